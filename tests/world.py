@@ -9,8 +9,8 @@ Expected flow::
         world.finish_job(world.running_job("m1"))     # the destroy succeeded
         world.settle()
 
-Guarantees: a pass is one call, so what follows what is the test's own decision; caches never lag, unless a
-test hides something from them with ``hide``; every request goes to the server, whose log and faults
+Guarantees: a pass is one call, so what follows what is the test's own decision; caches lag only when a
+test says so with ``cache.lag``; every request goes to the server, whose log and faults
 a test may use.
 """
 
@@ -28,9 +28,9 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Literal, Self
 
-import msgspec
 from prometheus_client import generate_latest
 from tests import state_secrets
+from tests.world_cache import WorldCache
 from tests.world_server import MANAGER, WorldServer
 
 from captf_controllers.api import annotations as keys
@@ -51,7 +51,6 @@ from captf_controllers.kinds.controllers import ADAPTERS
 from captf_controllers.observability.metrics import Metrics
 from captf_controllers.reconcile.environment import Environment, Options
 from captf_controllers.reconcile.reconciler import WorkloadReconciler
-from captf_controllers.rest import Read, Versions, versions_of
 from captf_controllers.state.cache import StateCache
 from captf_controllers.state.protection import discard, is_held, release_if_orphaned
 from captf_runtime import log
@@ -66,14 +65,11 @@ from captf_runtime.objects import (
     SECRET,
     Kind,
     Object,
-    ObjectKey,
     annotations_of,
     format_time,
-    key_of,
     labels_of,
     name_of,
     namespace_of,
-    parse_label_selector,
     uid_of,
 )
 from captf_runtime.testing.clock import VirtualClock
@@ -182,43 +178,6 @@ class SkippingClock:
         return self.wait(stop if stop is not None else threading.Event(), seconds)
 
 
-class FreshCache:
-    """The cache of a manager whose watches never lag: it shows what the server holds, and asks nobody.
-
-    ``hidden`` names Jobs that the cache has not shown yet.
-    """
-
-    def __init__(self, server: WorldServer) -> None:
-        self._server = server
-        self.hidden: set[str] = set()
-
-    def get(self, kind: Kind, name: str, namespace: str = "") -> Object:
-        found = self._server.objects.get(kind, namespace, name)
-        if found is None or (kind == JOB and name in self.hidden):
-            raise NotFound(f'{kind.resource} "{name}" not found', code=404, reason="NotFound")
-        return _copy_of(found)
-
-    def list(self, kind: Kind, namespace: str = "", *, label_selector: str = "") -> list[Object]:
-        selector = parse_label_selector(label_selector)
-        found = [
-            _copy_of(item)
-            for item in self._server.objects.items(kind, namespace)
-            if selector.matches(labels_of(item)) and not (kind == JOB and name_of(item) in self.hidden)
-        ]
-        return sorted(found, key=key_of)
-
-    def wait_for(self, kind: Kind, key: ObjectKey, resource_version: str, timeout: float) -> bool:
-        return True
-
-    def witness(self, read: Read) -> Versions | None:
-        try:
-            if read.name:
-                return versions_of([self.get(read.kind, read.name, read.namespace)])
-        except NotFound:
-            return frozenset()
-        return versions_of(self.list(read.kind, read.namespace, label_selector=read.selector))
-
-
 class EventLog:
     """The recorder's end: what was said, in order."""
 
@@ -323,7 +282,7 @@ class World:
         """A new manager process: nothing in memory survives but the API server's content."""
         self._options.update(options)
         self.events = getattr(self, "events", None) or EventLog()
-        self.cache = FreshCache(self.server)
+        self.cache = WorldCache(self.server, self.clock)
         for made in ("env", "_reconcilers"):
             vars(self).pop(made, None)
 
@@ -993,8 +952,3 @@ def _version(obj: Object) -> str:
 def _finished(job: Object) -> bool:
     conditions = (job.get("status") or {}).get("conditions") or []
     return any(item["type"] in ("Complete", "Failed") and item["status"] == "True" for item in conditions)
-
-
-def _copy_of(obj: Object) -> Object:
-    found: Object = msgspec.json.decode(msgspec.json.encode(obj))
-    return found

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import re
+from collections import deque
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,7 @@ from captf_runtime.client import Client
 from captf_runtime.client.transport import Answer
 from captf_runtime.objects import Kind, Object
 from captf_runtime.testing.fake import FakeApiServer
+from captf_runtime.testing.fake.store import Change
 from captf_runtime.testing.front.http_server import BODY_LIMIT, HttpRequest, Response
 from captf_runtime.testing.front.server import Call
 from captf_runtime.testing.front.status import forbidden
@@ -46,6 +48,9 @@ class WorldServer(FakeApiServer):
     def __init__(self, **options: Any) -> None:
         super().__init__(crds=definitions(), history_limit=1000, **options)
         self.objects.validators.append(self._misfits)
+        #: The latest commits with their times, for caches that lag.
+        self.changes: deque[tuple[float, Change]] = deque(maxlen=1000)
+        self.objects.listeners.append(lambda change: self.changes.append((self.clock.monotonic(), change)))
         self._schemas = {
             spec["names"]["kind"]: spec["versions"][0]["schema"]["openAPIV3Schema"]["properties"]
             for spec in (definition["spec"] for definition in definitions())

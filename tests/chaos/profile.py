@@ -10,6 +10,26 @@ from __future__ import annotations
 import os
 
 from hypothesis import HealthCheck, Phase, settings
+from hypothesis import strategies as st
+
+from captf_controllers.api.kinds import ALL_KINDS, OWNER_KINDS
+from captf_runtime.objects import (
+    CONFIG_MAP,
+    JOB,
+    LEASE,
+    NAMESPACE,
+    POD,
+    ROLE_BINDING,
+    SECRET,
+    SERVICE_ACCOUNT,
+)
+
+_BUILT_IN = CONFIG_MAP, JOB, LEASE, NAMESPACE, POD, ROLE_BINDING, SECRET, SERVICE_ACCOUNT
+WATCHED = [
+    kind.kind for kind in (*ALL_KINDS, *OWNER_KINDS.values(), *_BUILT_IN) if "Template" not in kind.kind
+]
+#: Seconds by which each informer trails the server: within and beyond what a pass waits for its own write.
+lags = st.fixed_dictionaries(dict.fromkeys(WATCHED, st.sampled_from([0, 1, 3, 8])))
 
 
 def chaos_profile(examples: int, steps: int = 30) -> settings:

@@ -2,7 +2,7 @@
 
 Each pass runs in a thread that stops ahead of every request and goes on when the story says so, so that the
 managers interleave request by request. A manager may die between any two requests, or never learn that its
-write was carried out. Its caches show the Jobs of the other one only when the story lets them catch up.
+write was carried out. Its caches lag; at first they show new Jobs only when the story lets them catch up.
 """
 
 from __future__ import annotations
@@ -16,8 +16,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from tests.chaos.cloud import OP, OWNER_KIND, OWNER_NAME, RestlessClock, finished
-from tests.chaos.profile import chaos_profile
-from tests.world import RUNNER_IMAGE, TEAM, EventLog, FreshCache, World
+from tests.chaos.profile import chaos_profile, lags
+from tests.world import RUNNER_IMAGE, TEAM, EventLog, World
+from tests.world_cache import WorldCache
 
 from captf_controllers.jobs.slots import JobSlots
 from captf_controllers.kinds.controllers import ADAPTERS
@@ -40,7 +41,6 @@ from captf_runtime.objects import (
     name_of,
     parse_time,
 )
-from captf_runtime.testing.apiserver import ApiServer
 
 CLUSTER, MACHINE, POOL = (
     ("TerraformCluster", "prod"),
@@ -146,29 +146,14 @@ class SteppedClient(Client):
         return answer
 
 
-class LaggingCache(FreshCache):
-    """A cache that has not shown the Jobs made since it last caught up."""
-
-    def __init__(self, server: ApiServer) -> None:
-        super().__init__(server)
-        self.server = server
-        self.catch_up()
-
-    def catch_up(self) -> None:
-        self.seen = {name_of(job) for job in self.server.objects.items(JOB, TEAM)}
-
-    def list(self, kind: Any, namespace: str = "", *, label_selector: str = "") -> list[Object]:
-        items = super().list(kind, namespace, label_selector=label_selector)
-        return [item for item in items if kind != JOB or name_of(item) in self.seen]
-
-
 class Manager:
     """One manager process."""
 
     def __init__(self, story: Story, number: int) -> None:
         self.story = story
         self.client = story.clients[number]
-        self.cache = LaggingCache(story.world.server)
+        self.cache = WorldCache(story.world.server, story.world.clock)
+        self.cache.lag(story.lags[number])
         self.passes: list[Pass] = []
         env = Environment(
             api=self.client,
@@ -179,6 +164,7 @@ class Manager:
             options=Options(runner_image=RUNNER_IMAGE),
             slots=JobSlots(story.world.clock),
             states=StateCache(),
+            witness=self.cache.witness,
         )
         self._reconcilers = {
             kind.kind: WorkloadReconciler(env, adapter()) for kind, adapter in ADAPTERS.items()
@@ -197,8 +183,8 @@ class Manager:
 class Story:
     """The server, two managers and what they have under way."""
 
-    def __init__(self, world: World, clients: list[SteppedClient]) -> None:
-        self.world = world
+    def __init__(self, world: World, clients: list[SteppedClient], late: list[dict[str, int]]) -> None:
+        self.world, self.lags = world, late
         self.clients = clients
         for client in clients:
             client.current = self._current
@@ -317,7 +303,7 @@ def clients(world: World) -> Iterator[list[SteppedClient]]:
         client.close()
 
 
-def begin(world: World, clients: list[SteppedClient]) -> Story:
+def begin(world: World, clients: list[SteppedClient], late: list[dict[str, int]]) -> Story:
     def build() -> None:
         for kind, name in PLACES:
             world.provisioned(kind, name) if kind != CLUSTER[0] else world.ensure_cluster()
@@ -326,7 +312,7 @@ def begin(world: World, clients: list[SteppedClient]) -> Story:
         client.current = lambda: None
     world.stage("the beginning", lambda: None)
     world.stage("all", build)
-    return Story(world, clients)
+    return Story(world, clients, late)
 
 
 def change(story: Story, place: Place, what: str, size: int) -> None:
@@ -365,7 +351,7 @@ def happen(story: Story, draw: Draw) -> None:
         case "time":
             story.pass_time(draw(st.sampled_from(WAITS), "seconds"))
         case "catch up":
-            story.managers[draw(st.integers(0, 1), "manager")].cache.catch_up()
+            story.managers[draw(st.integers(0, 1), "manager")].cache.lag(draw(lags, "lags"))
         case "step":
             item = draw(st.sampled_from(active), "pass")
             for _ in range(draw(st.integers(1, 12), "requests")):
@@ -395,7 +381,7 @@ def happen(story: Story, draw: Draw) -> None:
 def test_never_two_jobs_of_an_object_nor_a_cluster_change_beside_a_machines(
     world: World, clients: list[SteppedClient], data: st.DataObject
 ) -> None:
-    story = begin(world, clients)
+    story = begin(world, clients, [data.draw(lags) | {"Job": 4000} for _ in clients])
 
     def draw(strategy: st.SearchStrategy[Any], label: str = "") -> Any:
         return data.draw(strategy, label=label)
@@ -424,7 +410,7 @@ def _everything_ends(story: Story) -> None:
                     story.end(job, succeeded=True, lingers=False)
             for pod in story.pods():
                 story.end_pod(pod)
-            manager.cache.catch_up()
+            manager.cache.lag({})
             manager.reconcile(place)
             world.advance(61)
             if world.find(*place) is None:
