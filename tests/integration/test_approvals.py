@@ -10,7 +10,9 @@ from tests.world import IMAGE, TEAM, World
 from captf_controllers.api import names
 from captf_controllers.api.kinds import TERRAFORM_PLAN
 from captf_controllers.jobs.result import EMPTY_PLAN_HASH
+from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import Object, annotations_of, labels_of, name_of
+from captf_runtime.testing.faults import Match, error
 
 KIND, NAME = "TerraformCluster", "prod"
 PLAN: dict[str, Any] = {
@@ -99,6 +101,20 @@ class TestGuard:
         assert "module.role.terraform_data.network (replace)" in condition["message"]
         assert len(world.events.of("DestructivePlanBlocked", NAME)) == 1
         assert world.get(KIND, NAME)["status"]["pendingPlanRef"] == {"name": name_of(plan)}
+
+    @pytest.mark.parametrize("code", [500, 403])
+    def test_a_plan_that_could_not_be_made_is_made_later_unless_it_is_refused(
+        self, world: World, code: int
+    ) -> None:
+        world.finish_job(change(world), "blocked", plan=PLAN, steps=("init", "validate", "plan"))
+        world.server.faults.add(Match(verb="create", resource="terraformplans"), error(code, ""))
+        with pytest.raises(ApiError):
+            world.reconcile(KIND, NAME)
+        if code == 500:
+            world.server.faults.clear()
+        world.settle(KIND, NAME)
+        assert ("To approve" if code == 500 else "could not be recorded") in asj(world)["message"]
+        assert len(world.events.of("DestructivePlanBlocked", NAME)) == 1
 
     def test_what_never_worked_is_repaired_without_approval(self, world: World) -> None:
         """A first apply that failed half-way leaves resources that the next one has to replace."""

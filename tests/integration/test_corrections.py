@@ -221,6 +221,42 @@ def test_a_half_applied_upgrade_is_destroyed_by_its_image_when_the_old_one_canno
     assert image_of(case.job("destroy")) == OTHER
 
 
+@pytest.mark.parametrize(
+    ("applies", "padding", "destroyed"),
+    [
+        ("a succeeded, b failed, c blocked, d invalid", 0, "b"),
+        ("a succeeded, b failed, a blocked", 0, "b"),
+        ("a succeeded, b vanished, c unstarted", 0, "b"),
+        ("a failed, b invalid", 0, "a"),
+        ("a failed, b invalid, c failed", 0, "c"),
+        ("a failed, b succeeded, c blocked", 0, "b"),
+        ("a succeeded, b failed, b invalid", 600_000, "b"),
+        ("a succeeded, b failed, c blocked", 600_000, "a"),  # no Secret has room for both
+    ],
+)
+def test_inputs_that_never_ran_drive_no_destroy(
+    cluster_case: Case, applies: str, padding: int, destroyed: str
+) -> None:
+    case = cluster_case
+    case.add(variables={"padding": "x" * padding})
+    for region, end in map(str.split, applies.split(", ")):
+        case.spec(variables={"region": region})
+        case.advance(case.settle() + 1)
+        case.settle()
+        assert variables_of(case)["region"] == region
+        if end in ("vanished", "unstarted"):
+            case.lose_apply(begun=end == "vanished")
+        elif end in ("blocked", "invalid"):
+            case.end("blocked" if end == "blocked" else "failed", steps=("init", "validate"))
+        else:
+            case.world.write_state(case.kind, case.name, cluster=case.cluster)
+            case.end(end)
+    case.delete()
+    case.settle()
+    assert case.job("destroy")
+    assert variables_of(case)["region"] == destroyed
+
+
 def test_values_whose_source_went_with_the_object_are_kept(cluster_case: Case) -> None:
     case = cluster_case
     source = secret("values", {"region": "north"})

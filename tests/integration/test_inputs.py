@@ -393,7 +393,6 @@ def test_an_attempt_is_recorded(client: Client, owner: Owner) -> None:
     assert set(made["data"]) == {"main.tf.json", "terraform.tfvars.json"}
     record = read_records(client, owner).durable
     assert (record.files, record.inputs_hash, record.job) == (Files(b"main\n", b"{}\n"), "h2:a", "job-1")
-    assert record.usable
 
 
 def test_the_next_attempt_keeps_the_marks_and_drops_what_is_not_its_own(client: Client, owner: Owner) -> None:
@@ -401,7 +400,7 @@ def test_the_next_attempt_keeps_the_marks_and_drops_what_is_not_its_own(client: 
     inputs_records.mark_applied(client, owner)
     inputs_records.mark_may_have_applied(client, owner)
     inputs_records.record_unconfirmed(client, owner, "job-0")
-    inputs_records.add_unpullable(client, owner, "image-a")
+    inputs_records.add_unpullable(client, owner, "image-a", read_records(client, owner))
     other = {**owner.reference().to_dict(), "uid": "u-earlier"}
     client.patch(
         SECRET,
@@ -414,7 +413,7 @@ def test_the_next_attempt_keeps_the_marks_and_drops_what_is_not_its_own(client: 
     )
     write_attempt(client, owner, attempt(job="job-2", inputs_hash="h2:b"), read_records(client, owner))
     made = durable(client, owner)
-    assert set(made["data"]) == {"main.tf.json", "terraform.tfvars.json"}
+    assert set(made["data"]) == {"main.tf.json", "terraform.tfvars.json", "earlier-attempt.json"}
     assert owner_references(made) == [owner.reference()]
     assert annotations_of(made) == {
         "captf.io/image": IMAGE,
@@ -472,7 +471,6 @@ def test_marks_without_a_durable_secret_do_nothing(client: Client, owner: Owner)
     assert not inputs_records.mark_may_have_applied(client, owner)
     assert not inputs_records.record_unconfirmed(client, owner, "j")
     assert not inputs_records.clear_unconfirmed(client, owner)
-    assert not inputs_records.add_unpullable(client, owner, "i")
     assert read_records(client, owner) == Records()
 
 
@@ -493,7 +491,7 @@ def test_a_restore_clears_what_the_replaced_state_was_about(client: Client, owne
 def test_unpullable_images_are_remembered_oldest_first(client: Client, owner: Owner) -> None:
     write_attempt(client, owner, attempt(), Records())
     for image in ("a", "b", "a"):
-        assert inputs_records.add_unpullable(client, owner, image)
+        inputs_records.add_unpullable(client, owner, image, read_records(client, owner))
     assert read_records(client, owner).unpullable_images == ("a", "b")
 
 
@@ -550,9 +548,9 @@ def start(client: Client, owner: Owner, name: str, **more: Any) -> Attempt:
 def test_a_success_is_promoted_with_its_digest(client: Client, owner: Owner) -> None:
     begun = start(client, owner, "job-1", identity_kind="Secret")
     inputs_records.mark_may_have_applied(client, owner)
-    inputs_records.add_unpullable(client, owner, "x")
+    inputs_records.add_unpullable(client, owner, "x", read_records(client, owner))
     found = promote(client, owner, "job-1", DIGEST, read_records(client, owner))
-    assert (found.outcome, found.digest, found.digest_unknown) == ("promoted", DIGEST, False)
+    assert found == "recorded"
     made = applied(client, owner)
     assert annotations_of(made) == {
         "captf.io/image": IMAGE,
@@ -570,7 +568,7 @@ def test_a_success_is_promoted_with_its_digest(client: Client, owner: Owner) -> 
     assert not records.durable.may_have_applied
     assert records.unpullable_images == ()
     again = promote(client, owner, "job-1", DIGEST, records)
-    assert again.outcome == "already"
+    assert again == "recorded"
     assert applied(client, owner) == made
 
 
@@ -579,7 +577,9 @@ def test_the_per_run_secret_is_promoted_and_not_a_later_attempt(client: Client, 
     start(client, owner, "job-2", image="other:v2")
     inputs_records.mark_may_have_applied(client, owner)
     promote(client, owner, "job-1", DIGEST, read_records(client, owner))
+    inputs_records.record_success(client, owner, "job-1", read_records(client, owner))
     records = read_records(client, owner)
+    assert records.progress_of("job-2")
     assert records.applied.files.main == b"main of job-1\n"
     assert records.durable.may_have_applied  # the later attempt's mark
     assert records.durable.image_digest == ""  # it runs another image
@@ -588,13 +588,13 @@ def test_the_per_run_secret_is_promoted_and_not_a_later_attempt(client: Client, 
 def test_the_attempt_stands_in_for_a_per_run_secret_that_is_gone(client: Client, owner: Owner) -> None:
     start(client, owner, "job-1")
     client.delete(SECRET, "captf-run-job-1", owner.namespace, propagation_policy="Background")
-    assert promote(client, owner, "job-1", DIGEST, read_records(client, owner)).outcome == "promoted"
+    assert promote(client, owner, "job-1", DIGEST, read_records(client, owner)) == "recorded"
     start(client, owner, "job-2")
     client.delete(SECRET, "captf-run-job-2", owner.namespace, propagation_policy="Background")
     start(client, owner, "job-3")
     records = read_records(client, owner)
     lost = promote(client, owner, "job-2", DIGEST, records)
-    assert (lost.outcome, lost.digest) == ("unknown", DIGEST)
+    assert lost == "unknown"
     assert records.applied == read_records(client, owner).applied
 
 
@@ -606,7 +606,7 @@ def test_an_unknown_digest_keeps_the_one_of_the_same_image(
     promote(client, owner, "job-1", DIGEST, read_records(client, owner))
     start(client, owner, "job-2", image=image)
     found = promote(client, owner, "job-2", "", read_records(client, owner))
-    assert (found.digest, found.digest_unknown) == (DIGEST if kept else "", not kept)
+    assert found == ("recorded" if kept else "no digest")
     assert read_records(client, owner).pinned_digest == (DIGEST if kept else "")
 
 

@@ -9,8 +9,10 @@ Contents are clear text and secret: nothing here logs or raises any of them.
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, Literal, TypeVar
 
 import msgspec
@@ -21,7 +23,7 @@ from captf_controllers.api.canonical import Json, JsonError, parse
 from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.owner import Owner
 from captf_controllers.state.reading import data_of, metadata_of
-from captf_runtime.client.errors import AlreadyExists, Conflict, NotFound
+from captf_runtime.client.errors import AlreadyExists, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (
     JOB,
@@ -42,8 +44,10 @@ from .rendering import MAIN_FILE, MAX_INPUTS_BYTES, TFVARS_FILE, Files
 EXPORTS_FILE: Final = "applied-cluster-outputs.json"
 """Data key of a pool's durable Secret: the exports of its last successful apply."""
 
+_EARLIER_FILE: Final = "earlier-attempt.json"
+"""Data key of the durable Secret: an attempt that may have changed resources, until a later one may have."""
+
 MAX_UNPULLABLE: Final = 20
-_CONFLICT_RETRIES: Final = 5
 
 T = TypeVar("T")
 
@@ -56,12 +60,8 @@ class Attempt:
     """What one Job runs.
 
     Args:
-        files: its files.
-        inputs_hash: their hash.
         image: the image reference as the spec or the record writes it, never the digest that runs.
-        identity: name of the identity.
         identity_kind: `Secret` for a local Secret; anything else is the identity kind.
-        job: the Job.
     """
 
     files: Files
@@ -70,6 +70,10 @@ class Attempt:
     identity: str
     identity_kind: str
     job: str
+
+
+def _parts(attempt: Attempt) -> dict[str, Any]:
+    return {part.name: getattr(attempt, part.name) for part in fields(Attempt)}
 
 
 class ExportsChange(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
@@ -91,7 +95,8 @@ class Record(Attempt):
         data_keys: every data key of the Secret.
         applied_marker: whether an apply or restore ever succeeded.
         made_state: whether applies of the object found no state, and so made all that it lists.
-        may_have_applied: whether the attempt may have changed resources.
+        may_have_applied: whether an attempt since the last success may have changed resources.
+        earlier: that attempt, when it is not this one; without its files where the Secret had no room for them.
         unconfirmed_apply: an apply Job of which nobody knows what it did, "" for none.
         progress: how far the attempt came, None when its runner does not tell.
         unpullable_images: images that could not be pulled, oldest first.
@@ -107,6 +112,7 @@ class Record(Attempt):
     applied_marker: bool = False
     made_state: bool = False
     may_have_applied: bool = False
+    earlier: Attempt | None = None
     unconfirmed_apply: str = ""
     progress: Progress | None = None
     unpullable_images: tuple[str, ...] = ()
@@ -116,9 +122,11 @@ class Record(Attempt):
     applied_exports_hash: str = ""
 
     @property
-    def usable(self) -> bool:
-        """Whether both files are there."""
-        return bool(self.files.main) and bool(self.files.tfvars)
+    def as_run(self) -> Record:
+        """The record with the earlier attempt in the place of one that has changed nothing."""
+        if self.earlier is None or (self.progress is not None and self.progress.since):
+            return self
+        return replace(self, **_parts(self.earlier))
 
     def tfvars(self) -> Mapping[str, Json] | None:
         """Return the recorded variables, None when they cannot be read."""
@@ -144,9 +152,7 @@ class Records:
     @property
     def to_apply_again(self) -> Record | None:
         """The record that an object whose inputs count no more applies again: the applied one, else the attempt."""
-        return next(
-            (record for record in (self.applied, self.durable) if record is not None and record.usable), None
-        )
+        return _usable(self.applied) or _usable(self.durable)
 
     @property
     def secrets(self) -> tuple[Object, ...]:
@@ -196,10 +202,13 @@ class Records:
         progress = self.progress
         return progress.job if progress is not None and progress.cut_off else ""
 
+    def attempt_of(self, job: str) -> Record | None:
+        """The durable record, when it describes the apply of that Job."""
+        return self.durable if self.durable is not None and self.durable.job == job else None
+
     def progress_of(self, job: str) -> Progress | None:
         """How far the apply of that Job came, None when that is not known."""
-        progress = self.progress
-        return progress if progress is not None and progress.job == job else None
+        return self.progress if self.attempt_of(job) else None
 
     @property
     def unpullable_images(self) -> tuple[str, ...]:
@@ -207,12 +216,12 @@ class Records:
         return self.durable.unpullable_images if self.durable is not None else ()
 
 
-def read_records(client: Verbs, owner: Owner) -> Records:
-    """Read both records of an object from the API server.
+def _usable(record: Record | None) -> Record | None:
+    return record if record is not None and record.files.main and record.files.tfvars else None
 
-    Raises:
-        ApiError: the API server did not answer; a record that does not exist is None.
-    """
+
+def read_records(client: Verbs, owner: Owner) -> Records:
+    """Read both records of an object from the API server."""
     both = (names.durable_inputs_secret, names.applied_inputs_secret)
     return Records(*(_get(client, owner.namespace, name(owner.kind, owner.name)) for name in both))
 
@@ -241,6 +250,7 @@ def record_of(secret: Mapping[str, Any]) -> Record:
         applied_marker=notes.get(keys.APPLIED) == keys.TRUE,
         made_state=notes.get(keys.MADE_STATE) == keys.TRUE,
         may_have_applied=notes.get(keys.MAY_HAVE_APPLIED) == keys.TRUE,
+        earlier=_parsed(data_of(secret, _EARLIER_FILE), Attempt),
         unconfirmed_apply=notes.get(keys.UNCONFIRMED_APPLY, ""),
         progress=parse_progress(notes.get(keys.APPLY_PROGRESS), job),
         unpullable_images=tuple(_parsed(notes.get(keys.UNPULLABLE_IMAGES), list[str]) or ()),
@@ -251,10 +261,10 @@ def record_of(secret: Mapping[str, Any]) -> Record:
     )
 
 
-def _parsed(text: str | None, shape: type[T]) -> T | None:
+def _parsed(text: str | bytes | None, shape: type[T]) -> T | None:
     try:
         return msgspec.json.decode(text, type=shape) if text else None
-    except (msgspec.DecodeError, RecursionError):
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
         return None
 
 
@@ -263,13 +273,7 @@ def _parsed(text: str | None, shape: type[T]) -> T | None:
 
 @dataclass(frozen=True, slots=True)
 class RecordChoice:
-    """The record that a destroy, or a refresh and drift from a record, runs.
-
-    Args:
-        record: the record.
-        why: why this one.
-        mismatch: whether its hash is not that of the state.
-    """
+    """What a destroy, refresh or drift check runs, and why; `mismatch` when its hash is not the state's."""
 
     record: Record
     why: str
@@ -285,25 +289,19 @@ def choose_record(records: Records, state_hash: str) -> RecordChoice | None:
     Args:
         state_hash: the inputs hash of the state, "" when it has none.
     """
-    durable = records.durable if records.durable is not None and records.durable.usable else None
-    applied = records.applied if records.applied is not None and records.applied.usable else None
-    if durable is not None and durable.may_have_applied and (applied is None or durable.job != applied.job):
-        return _choice(durable, state_hash, f"the attempt of Job {durable.job} may have changed resources")
-    if state_hash:
-        if applied is not None and applied.inputs_hash == state_hash:
-            return _choice(applied, state_hash, "the last successful apply made the state")
-        if durable is not None and durable.inputs_hash == state_hash:
-            return _choice(durable, state_hash, "the newest attempt made the state")
-    if applied is not None:
-        return _choice(
-            applied, state_hash, "no record has the state's hash; the last successful apply is used"
-        )
-    if durable is not None:
-        return _choice(durable, state_hash, "no successful apply is recorded; the newest attempt is used")
-    return None
-
-
-def _choice(record: Record, state_hash: str, why: str) -> RecordChoice:
+    applied, ran = _usable(records.applied), _usable(records.durable and records.durable.as_run)
+    if ran and ran.may_have_applied and (applied is None or ran.job != applied.job):
+        record, why = ran, f"the attempt of Job {ran.job} may have changed resources"
+    elif applied and state_hash and applied.inputs_hash == state_hash:
+        record, why = applied, "the last successful apply made the state"
+    elif ran and state_hash and ran.inputs_hash == state_hash:
+        record, why = ran, "the newest attempt made the state"
+    elif applied:
+        record, why = applied, "no record has the state's hash; the last successful apply is used"
+    elif last := ran or _usable(records.durable):
+        record, why = last, "no successful apply is recorded; the newest attempt is used"
+    else:
+        return None
     return RecordChoice(record, why, bool(state_hash) and record.inputs_hash != state_hash)
 
 
@@ -337,8 +335,6 @@ def write_attempt(
     The marks of the object's history stay as they are; a pinned digest goes when the image is another one.
 
     Args:
-        attempt: what the Job runs.
-        records: the records as last read.
         makes_state: whether the apply finds none.
 
     Raises:
@@ -355,7 +351,19 @@ def write_attempt(
         notes[keys.MADE_STATE] = keys.TRUE
     if present is not None and present.image != attempt.image:
         notes[keys.IMAGE_DIGEST] = None
-    _store(client, owner, present, name, notes, attempt.files)
+    _store(client, owner, present, name, notes, attempt.files, _set_aside(present, attempt))
+
+
+def _set_aside(present: Record | None, attempt: Attempt) -> bytes:
+    """What may have changed resources, kept for a destroy: the attempt that takes its place may never run."""
+    if present is None or not (present.may_have_applied or present.earlier):
+        return b""
+    ran = Attempt(**_parts(present.as_run))
+    if ran.files == attempt.files and _notes(ran, None) == _notes(attempt, None):
+        return b""
+    whole = msgspec.json.encode(ran)
+    room = attempt.files.size + len(whole) <= MAX_INPUTS_BYTES
+    return whole if room else msgspec.json.encode(replace(ran, files=Files(b"", b"")))
 
 
 def record_secret(
@@ -364,7 +372,6 @@ def record_secret(
     """A Secret that belongs to the object and goes with it.
 
     Args:
-        name: the Secret's name.
         data: encoded content by key.
         notes: the annotations of a record, which is protected; None for a Secret that is none.
     """
@@ -387,14 +394,14 @@ def _store(
     name: str,
     notes: Mapping[str, str | None],
     files: Files,
+    earlier: bytes = b"",
 ) -> None:
     """Create a record, or change the one that was read. Of its other data only exports stay, while there is room."""
+    data = files.secret_data() | ({_EARLIER_FILE: base64.b64encode(earlier).decode()} if earlier else {})
     if present is None:
-        client.create(
-            SECRET, record_secret(owner, name, files.secret_data(), _set_only(notes)), owner.namespace
-        )
+        client.create(SECRET, record_secret(owner, name, data, _set_only(notes)), owner.namespace)
         return
-    room = files.size + len(present.applied_exports or b"") <= MAX_INPUTS_BYTES
+    room = files.size + len(earlier) + len(present.applied_exports or b"") <= MAX_INPUTS_BYTES
     stale = {key: None for key in present.data_keys if key != EXPORTS_FILE or not room}
     metadata = {
         "resourceVersion": resource_version_of(present.secret),
@@ -402,20 +409,13 @@ def _store(
         "annotations": dict(notes),
         "ownerReferences": [owner.reference().to_dict()],
     }
-    client.patch(SECRET, name, {"metadata": metadata, "data": stale | files.secret_data()}, owner.namespace)
+    client.patch(SECRET, name, {"metadata": metadata, "data": stale | data}, owner.namespace)
 
 
 def create_per_run(client: Verbs, job: Object, attempt: Attempt) -> None:
     """Create the Secret that a Job's pod mounts; the pod waits for it.
 
     A Secret of an earlier Job of that name, which is being collected, is deleted first.
-
-    Args:
-        job: the Job as the API server stored it.
-        attempt: what it runs.
-
-    Raises:
-        ApiError: the create failed.
     """
     name = names.per_run_secret(name_of(job))
     namespace = namespace_of(job)
@@ -434,38 +434,22 @@ def create_per_run(client: Verbs, job: Object, attempt: Attempt) -> None:
         "type": "Opaque",
         "data": dict(attempt.files.secret_data()),
     }
-    try:
+    with suppress(AlreadyExists):
         client.create(SECRET, secret, namespace)
         return
-    except AlreadyExists:
-        pass
-    try:
+    with suppress(NotFound):
         present = client.get(SECRET, name, namespace, metadata_only=True)
         if any(reference.uid == uid_of(job) for reference in owner_references(present)):
             return
         client.delete(SECRET, name, namespace, propagation_policy="Background", uid=uid_of(present))
-    except NotFound:
-        pass
     client.create(SECRET, secret, namespace)
 
 
 # Promotion -----------------------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class Promotion:
-    """What became of the inputs of an apply that succeeded.
-
-    Args:
-        outcome: `promoted` to the applied record; `already` there; `unknown` because neither the per-run
-            Secret nor the attempt record still holds them.
-        digest: the pinned digest, "" for none.
-        digest_unknown: whether none could be pinned.
-    """
-
-    outcome: Literal["promoted", "already", "unknown"]
-    digest: str = ""
-    digest_unknown: bool = False
+Promotion = Literal["recorded", "no digest", "unknown"]
+"""What became of the inputs of a success; `unknown` when neither its Secret nor the attempt record holds them."""
 
 
 def promote(client: Verbs, owner: Owner, job_name: str, image_digest: str, records: Records) -> Promotion:
@@ -474,9 +458,7 @@ def promote(client: Verbs, owner: Owner, job_name: str, image_digest: str, recor
     Run before the Job's per-run Secret is deleted.
 
     Args:
-        job_name: the apply Job.
         image_digest: `repository@sha256:…` that its pod ran, "" when it could not be read.
-        records: the records as last read.
 
     Raises:
         ApiError: reading or writing failed; nothing may be deleted then.
@@ -484,23 +466,16 @@ def promote(client: Verbs, owner: Owner, job_name: str, image_digest: str, recor
     applied = records.applied
     if applied is not None and applied.job == job_name:
         _settle_attempt(client, owner, job_name, applied.image, applied.image_digest, records)
-        return Promotion("already", applied.image_digest)
-    source = _promoted_source(client, owner, job_name, records)
+        return "recorded"
+    per_run = _get(client, owner.namespace, names.per_run_secret(job_name))
+    source = _usable(per_run) or _usable(records.attempt_of(job_name))
     if source is None:
-        return Promotion("unknown", applied.image_digest if applied is not None else "")
+        return "unknown"
     digest = image_digest or (applied.image_digest if applied and applied.image == source.image else "")
     notes = {**_notes(source, job_name), keys.IMAGE_DIGEST: digest or None}
     _store(client, owner, applied, names.applied_inputs_secret(owner.kind, owner.name), notes, source.files)
     _settle_attempt(client, owner, job_name, source.image, digest, records)
-    return Promotion("promoted", digest, digest_unknown=not digest)
-
-
-def _promoted_source(client: Verbs, owner: Owner, job_name: str, records: Records) -> Record | None:
-    source = _get(client, owner.namespace, names.per_run_secret(job_name))
-    if source is not None and source.usable:
-        return source
-    durable = records.durable
-    return durable if durable is not None and durable.job == job_name and durable.usable else None
+    return "recorded" if digest else "no digest"
 
 
 def _settle_attempt(
@@ -529,14 +504,17 @@ def mark_applied(client: Verbs, owner: Owner) -> bool:
     return mark(client, owner, {keys.APPLIED: keys.TRUE})
 
 
-def record_success(client: Verbs, owner: Owner) -> bool:
-    """Record that the newest apply succeeded: all that it made is in the state. False without a durable Secret."""
-    return mark(client, owner, {keys.APPLIED: keys.TRUE, keys.APPLY_PROGRESS: None})
+def record_success(client: Verbs, owner: Owner, job: str, records: Records) -> bool:
+    """Record that an apply succeeded: all that it made is in the state. What a later attempt wrote stays."""
+    if records.attempt_of(job) is None:
+        return mark_applied(client, owner)
+    notes = {keys.APPLIED: keys.TRUE, keys.APPLY_PROGRESS: None}
+    return mark(client, owner, notes, data={_EARLIER_FILE: None})
 
 
 def mark_may_have_applied(client: Verbs, owner: Owner) -> bool:
     """Record that the newest attempt may have changed resources; False without a durable Secret."""
-    return mark(client, owner, {keys.MAY_HAVE_APPLIED: keys.TRUE})
+    return mark(client, owner, {keys.MAY_HAVE_APPLIED: keys.TRUE}, data={_EARLIER_FILE: None})
 
 
 def record_unconfirmed(client: Verbs, owner: Owner, job: str) -> bool:
@@ -551,11 +529,8 @@ def clear_unconfirmed(client: Verbs, owner: Owner) -> bool:
 
 def clear_after_restore(client: Verbs, owner: Owner) -> bool:
     """Record a successful restore: the state that the other marks were about is replaced."""
-    return mark(
-        client,
-        owner,
-        {keys.APPLIED: keys.TRUE, keys.MAY_HAVE_APPLIED: None, keys.UNCONFIRMED_APPLY: None},
-    )
+    notes = {keys.APPLIED: keys.TRUE, keys.MAY_HAVE_APPLIED: None, keys.UNCONFIRMED_APPLY: None}
+    return mark(client, owner, notes)
 
 
 def mark(client: Verbs, owner: Owner, notes: Mapping[str, str | None], **more: Object) -> bool:
@@ -568,26 +543,8 @@ def mark(client: Verbs, owner: Owner, notes: Mapping[str, str | None], **more: O
     return True
 
 
-def add_unpullable(client: Verbs, owner: Owner, image: str) -> bool:
-    """Add an image that could not be pulled; False without a durable Secret.
-
-    Raises:
-        ApiError: the write failed, or conflicted again and again.
-    """
-    name = names.durable_inputs_secret(owner.kind, owner.name)
-    for remaining in reversed(range(_CONFLICT_RETRIES)):
-        try:
-            secret = client.get(SECRET, name, owner.namespace, metadata_only=True)
-            if image not in (known := record_of(secret).unpullable_images):
-                notes = {
-                    keys.UNPULLABLE_IMAGES: msgspec.json.encode([*known, image][-MAX_UNPULLABLE:]).decode()
-                }
-                metadata = {"resourceVersion": resource_version_of(secret), "annotations": notes}
-                client.patch(SECRET, name, {"metadata": metadata}, owner.namespace)
-            return True
-        except NotFound:
-            return False
-        except Conflict:
-            if not remaining:
-                raise
-    return False
+def add_unpullable(client: Verbs, owner: Owner, image: str, records: Records) -> None:
+    """Add an image that could not be pulled. Only the object's passes write this list, one after the other."""
+    if image not in records.unpullable_images:
+        images = [*records.unpullable_images, image][-MAX_UNPULLABLE:]
+        mark(client, owner, {keys.UNPULLABLE_IMAGES: msgspec.json.encode(images).decode()})

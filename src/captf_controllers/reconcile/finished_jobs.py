@@ -89,9 +89,9 @@ def _promote(scope: Scope) -> None:
     except REFUSED as error:
         warn(unknown, f"{lost}: the API server refused to record them: {error.reason}")
     else:
-        if promotion.outcome == "unknown":
+        if promotion == "unknown":
             warn(unknown, f"{lost}: neither its Secret nor the attempt record holds them any more")
-        if promotion.digest_unknown:
+        if promotion == "no digest":
             note = (
                 f"The pod of Job {apply.name} gave no image digest; later Jobs run the reference as written"
             )
@@ -111,7 +111,7 @@ def _remember_success(scope: Scope, apply: FinishedJob) -> None:
         if unknown and apply.job.annotations.get(keys.AFTER_INTERRUPTED_APPLY) == unknown:
             inputs_records.clear_unconfirmed(scope.client, scope.owner)
             scope.annotate(keys.UNCONFIRMED_APPLY, None)
-        inputs_records.record_success(scope.client, scope.owner)
+        inputs_records.record_success(scope.client, scope.owner, apply.name, scope.records)
     except REFUSED as error:
         scope.ctx.logger.warning("the inputs record cannot be marked as applied", job=apply.name, err=error)
     scope.read_records()

@@ -14,6 +14,7 @@ from captf_controllers.approvals.changes import Settle
 from captf_controllers.approvals.plans import PlanView, live_plan
 from captf_controllers.approvals.store import PlanOwner
 from captf_controllers.inputs.build import InputsResult
+from captf_controllers.reconcile.finished_jobs import REFUSED
 from captf_controllers.reconcile.scope import Scope
 
 
@@ -22,6 +23,16 @@ def keep(scope: Scope) -> None:
 
     Also while paused: what a Job did to a plan is told by its result, and the marks end that for good.
     """
+    try:
+        _keep(scope)
+    except Exception as error:
+        # The next pass needs the results again; but what is refused for good must not stop every pass here.
+        if not isinstance(error, REFUSED):
+            scope.jobs_to_mark = ()
+        raise
+
+
+def _keep(scope: Scope) -> None:
     if not (scope.mutable or scope.records.takes_over or any(job.blocked for job in scope.jobs.finished)):
         return
     scope.plans = store.list_plans(scope.env.cache, scope.owner)

@@ -123,7 +123,7 @@ def _fall_back(scope: Scope, job: JobView, pods: Sequence[PodFacts]) -> bool:
     following = next_image(job, spec_image, scope.records.unpullable_images)
     if not following:
         return False
-    add_unpullable(scope.client, scope.owner, job.image)
+    add_unpullable(scope.client, scope.owner, job.image, scope.records)
     detail = f"image {job.image} cannot be pulled; the next one runs {following}"
     if stuck.stop(scope.client, job, Stop("Unwanted", detail)):
         note = f"Stopped Job {job.name}: {detail}"
