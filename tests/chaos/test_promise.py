@@ -21,7 +21,7 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 from tests.chaos.cloud import Effect, Site, finished
-from tests.chaos.profile import chaos_profile
+from tests.chaos.profile import chaos_profile, lags
 from tests.chaos.witness import Fault, Passed, WitnessedWorld
 from tests.world import IDENTITY, OPERATOR, TEAM, Outcome, secret
 
@@ -156,10 +156,11 @@ class Chaos(RuleBasedStateMachine):
 
     # How a story begins ------------------------------------------------------------------------------
 
-    @initialize(stage=st.sampled_from(["nothing", "cluster", "machine", "all", "all", "deleting"]))
-    def begin(self, stage: str) -> None:
+    @initialize(stage=st.sampled_from(["nothing", "cluster", "machine", "all", "all", "deleting"]), late=lags)
+    def begin(self, stage: str, late: dict[str, int]) -> None:
         self.world.stage_cloud("the beginning", lambda: None)
         self.world.stage_cloud(f"chaos {stage}", lambda: self._build(stage))
+        self.world.cache.lag(late)
         self.world.log.seek(0)
         self.world.log.truncate()
 
@@ -241,7 +242,7 @@ class Chaos(RuleBasedStateMachine):
             self.world.finish(job, "succeeded")
 
     def restart(self) -> None:
-        self.world.restart()
+        self.world.replace_manager()
 
     def advance(self, seconds: int) -> None:
         """Time passes; a Job over its deadline is ended by the Job controller."""

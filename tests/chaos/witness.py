@@ -18,7 +18,7 @@ from captf_controllers.api import labels, names
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER
 from captf_runtime import log
-from captf_runtime.client.errors import ApiError, Forbidden
+from captf_runtime.client.errors import ApiError, Conflict, Forbidden
 from captf_runtime.objects import (
     JOB,
     NAMESPACE,
@@ -209,12 +209,13 @@ class WitnessedWorld(ChaosWorld):
         kept = self._retained_copies(site, before)
         known = {uid_of(job) for job in self.stored(JOB)}
         said = len(self.events.events)
+        stale = self.cache.behind
         passed = self._run(site, crash_after, fault)
         after = self.object_at(site)
         new = [run for run in self.note_jobs() if run.site == site]
         events = self.events.events[said:]
 
-        self._check_error(passed)
+        self._check_error(passed, stale)
         self._check_release(site, before, after, events, passed)
         for run in new:
             self._check_start(run.op, before, state)
@@ -228,10 +229,18 @@ class WitnessedWorld(ChaosWorld):
             {uid_of(job) for job in self.stored(JOB)} ^ known
         )
         passed = Passed(passed.requeue, passed.error, passed.crashed, passed.disturbed, progress)
-        self._check_way_out(site, after, passed)
+        if not stale:
+            self._check_way_out(site, after, passed)
         if passed.crashed:
-            self.restart()
+            self.replace_manager()
+        self.advance(2 if self.cache.lags else 0)
         return passed
+
+    def replace_manager(self) -> None:
+        """The new one lists afresh, and then lags as the old one did."""
+        lags = self.cache.lags
+        self.restart()
+        self.cache.lag(lags)
 
     def _run(self, site: Site, crash_after: int | None, fault: Fault | None) -> Passed:
         def die(number: int) -> None:
@@ -265,12 +274,14 @@ class WitnessedWorld(ChaosWorld):
 
     # What must hold
 
-    def _check_error(self, passed: Passed) -> None:
+    def _check_error(self, passed: Passed, stale: bool) -> None:
         if passed.disturbed or passed.error is None:
             return
         for error in _leaves(passed.error):
             refused = isinstance(error, Forbidden) and self.terminating()
-            assert refused, f"an undisturbed pass failed: {type(error).__name__}: {error}"
+            assert refused or (stale and isinstance(error, Conflict)), (
+                f"an undisturbed pass failed: {type(error).__name__}: {error}"
+            )
 
     def _check_release(
         self, site: Site, before: Object | None, after: Object | None, events: list[Any], passed: Passed
@@ -403,7 +414,7 @@ class WitnessedWorld(ChaosWorld):
         """A deleting object that waits says what for and how to leave."""
         if obj is None or not is_deleting(obj) or not has_finalizer(obj, finalizer_of(site.kind)):
             return
-        if passed.disturbed or passed.progress or self.cache.hidden or passed.requeue == SHORT:
+        if passed.disturbed or passed.progress or passed.requeue == SHORT:
             return
         conditions = self.conditions_of(obj)
         said = {type_: str(item.get("message", "")) for type_, item in conditions.items()}

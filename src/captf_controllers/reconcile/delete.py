@@ -9,7 +9,6 @@ from functools import partial
 from captf_controllers import delays
 from captf_controllers.api import conditions as types
 from captf_controllers.api import names, reasons
-from captf_controllers.api.annotations import ABANDON_INFRASTRUCTURE
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.api.labels import RETAINED_FROM_UID
 from captf_controllers.deletion import messages
@@ -41,7 +40,6 @@ from captf_controllers.reconcile import conditions, job_inputs, start, state
 from captf_controllers.reconcile.scope import Outcome, Scope, Starting
 from captf_controllers.state.reader import fetch_state
 from captf_controllers.state.reading import classify
-from captf_runtime.objects import annotations_of
 
 #: What the metric of decisions calls the steps.
 _START_REASONS: Mapping[str, str] = {"destroy": "Deleting", "restore": "RestoreRequested"}
@@ -130,18 +128,13 @@ def _prepare_credentials(scope: Scope) -> Obstacle | None:
 def _clean_up(scope: Scope, step: Cleanup) -> Outcome:
     """Run the cleanup; when every step is done the finalizer goes with the pass's last patch."""
     log = scope.ctx.logger
-    if step.mode == "abandoned":
-        # A last look: it may have been taken back, or Retain was set, which beats it.
-        live = scope.client.get(scope.kind, scope.name, scope.namespace)
-        if annotations_of(live).get(ABANDON_INFRASTRUCTURE) != scope.uid or start.retained_by_now(
-            scope, live
-        ):
-            return Outcome(delays.LAG)
-        if backups := backup_chunks(scope.client, scope.owner):
-            log.warning(
-                "the object is abandoned and its state backups go with it: no restore is possible afterwards",
-                backups=len(backups),
-            )
+    if step.mode != "destroyed" and start.overtaken(scope):
+        return Outcome(delays.LAG)
+    if step.mode == "abandoned" and (backups := backup_chunks(scope.client, scope.owner)):
+        log.warning(
+            "the object is abandoned and its state backups go with it: no restore is possible afterwards",
+            backups=len(backups),
+        )
     result = clean_up(scope.leases, step.mode)
     if not isinstance(result, KeptSecrets):
         scope.lease_holder = result.holder

@@ -18,7 +18,7 @@ from captf_controllers.deletion.holds import Departure, is_left_behind
 from captf_controllers.jobs.policy import restrict
 from captf_controllers.jobs.views import active_job, list_jobs
 from captf_controllers.observability.transitions import EventSpec
-from captf_controllers.reconcile import running_job, writes
+from captf_controllers.reconcile import running_job, start, writes
 from captf_controllers.reconcile.config import config_of
 from captf_controllers.reconcile.owners import find_owners
 from captf_controllers.reconcile.scope import Outcome, Scope
@@ -148,6 +148,8 @@ def _release_externally_managed(scope: Scope) -> Outcome:
     """Destroy nothing that somebody else manages: wait for a running Job, then keep everything as Retain does."""
     views = list_jobs(scope.env.cache, scope.namespace, scope.kind.kind, scope.name, uid=scope.uid)
     job = active_job(views) or running_job.unseen(scope, views)
+    if not job and start.overtaken(scope):
+        return Outcome(delays.LAG)
     result = job or clean_up(scope.leases, "retained")
     if not isinstance(result, KeptSecrets):
         scope.stop, scope.awaited = "externally-managed", result

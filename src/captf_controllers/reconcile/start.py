@@ -12,8 +12,12 @@ from dataclasses import replace
 from captf_controllers import delays
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
-from captf_controllers.api.annotations import PAUSED
-from captf_controllers.api.cluster import TerraformClusterSpec
+from captf_controllers.api.annotations import (
+    ABANDON_INFRASTRUCTURE,
+    DESTROY_INFRASTRUCTURE,
+    MANAGED_BY,
+    PAUSED,
+)
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER, TERRAFORM_MACHINE_POOL
 from captf_controllers.api.workspace import ActiveJob
 from captf_controllers.decide import Decision
@@ -36,15 +40,23 @@ from captf_controllers.jobs.stuck import make_way
 from captf_controllers.jobs.views import next_attempt, view_job
 from captf_controllers.observability.events import Events
 from captf_controllers.observability.refusals import words
-from captf_controllers.reconcile import config as configuration
 from captf_controllers.reconcile import job_inputs, writes
 from captf_controllers.reconcile.job_inputs import Material
 from captf_controllers.reconcile.owners import pauses
 from captf_controllers.reconcile.scope import Outcome, Scope, Starting
 from captf_controllers.state.lock import lock_version
 from captf_runtime.client.errors import ApiError, Forbidden, NamespaceTerminating, NotFound
-from captf_runtime.objects import JOB, NAMESPACE, SECRET, Object, annotations_of, is_deleting, name_of, uid_of
-from captf_runtime.resources import spec_of
+from captf_runtime.objects import (
+    JOB,
+    NAMESPACE,
+    SECRET,
+    Object,
+    annotations_of,
+    generation_of,
+    is_deleting,
+    name_of,
+    uid_of,
+)
 
 
 def credentials(scope: Scope) -> Credentials:
@@ -114,7 +126,7 @@ def _start(scope: Scope, starting: Starting, material: Material | None) -> Outco
     if wait:
         return Obstacle(wait.reason, wait.message, _clear_gate(scope, wait))
     writes.block_move(scope, blocked=True)
-    if _unwanted(scope):
+    if overtaken(scope):
         writes.block_move(scope, blocked=False)
         claim.withdraw()
         return Outcome(delays.LAG)
@@ -319,33 +331,32 @@ def _warn(scope: Scope, material: Material, request: JobRequest, job: Object) ->
 # is known to the next pass; this one only has to stop before what cannot be taken back.
 
 
-def _unwanted(scope: Scope) -> bool:
-    """Whether a Job that is about to be created is not wanted any more.
+def overtaken(scope: Scope) -> bool:
+    """Whether what the pass is about to start or let go of was decided on wishes that hold no longer.
 
-    Because the object was paused or deleted, is another one of its name, or is to be retained and not to be destroyed,
-    nor restored for that. clusterctl writes the pause and then reads block-move; here block-move is written and then
-    the pause is read: one side sees the other.
+    clusterctl writes the pause and then reads block-move; before a Job block-move is written and then the pause is
+    read here: one side sees the other.
     """
-    live = scope.client.get(scope.kind, scope.name, scope.namespace, metadata_only=not scope.deleting)
-    if uid_of(live) != scope.uid or is_deleting(live) != scope.deleting or PAUSED in annotations_of(live):
+    if _wishes(scope.client.get(scope.kind, scope.name, scope.namespace, metadata_only=True)) != _wishes(
+        scope.before
+    ):
         return True
+    if MANAGED_BY in annotations_of(scope.obj):
+        return False
     with suppress(NotFound):
         if scope.cluster_name and pauses(scope.client.get(CLUSTER, scope.cluster_name, scope.namespace)):
             return True
-    return scope.deleting and retained_by_now(scope, live)
-
-
-def retained_by_now(scope: Scope, live: Object) -> bool:
-    """Whether the policy is Retain by now: set on the object, or on the TerraformCluster that it inherits from.
-
-    The two come from different watches: a machine may be seen to go before its cluster is seen to have changed.
-    """
-    own = spec_of(live, type(scope.spec)).deletion_policy
+    # A machine may be seen to go before the cluster whose policy it inherits is seen to have changed.
     inherited = scope.owners.terraform_cluster if scope.kind != TERRAFORM_CLUSTER else None
-    if own is not None or inherited is None:
-        return own == "Retain"
-    try:
-        cluster = scope.client.get(TERRAFORM_CLUSTER, name_of(inherited), scope.namespace)
-    except NotFound:
-        return False
-    return configuration.inherited_policy(spec_of(cluster, TerraformClusterSpec)) == "Retain"
+    if scope.deleting and scope.spec.deletion_policy is None and inherited is not None:
+        with suppress(NotFound):
+            live = scope.client.get(
+                TERRAFORM_CLUSTER, name_of(inherited), scope.namespace, metadata_only=True
+            )
+            return generation_of(live) != generation_of(inherited)
+    return False
+
+
+def _wishes(obj: Object) -> tuple[object, ...]:
+    asked = PAUSED, MANAGED_BY, ABANDON_INFRASTRUCTURE, DESTROY_INFRASTRUCTURE
+    return uid_of(obj), generation_of(obj), is_deleting(obj), *map(annotations_of(obj).get, asked)
