@@ -6,7 +6,7 @@ import random
 import threading
 from collections.abc import Callable, Iterable
 
-from captf_runtime.cache.delivery import Delivery, Handler, HandlerRegistration
+from captf_runtime.cache.delivery import Backlog, Batch, Handler, HandlerRegistration
 from captf_runtime.cache.reflector import LastError, Reflector, StreamingLists, Transform
 from captf_runtime.cache.scope import Scope
 from captf_runtime.cache.store import Change, IndexFunction, Store
@@ -65,27 +65,14 @@ class Informer:
         self._objects_gauge.set(0)
         self._synced_gauge.set(0)
         self.store = Store(on_index_failure=self._index_failed, clock=clock)
-        self._delivery = Delivery(
-            lookup=lambda key: self.store.get(key.namespace, key.name),
-            on_failure=self._handler_failed,
-            on_synced=self._note_synced,
-            clock=clock,
-        )
-        self._reflector = Reflector(
-            client,
-            scope,
-            self,
-            transform=transform,
-            streaming=streaming,
-            metrics=self._metrics,
-            clock=clock,
-            draw=draw,
-        )
+        self._backlog = Backlog(self.store)
+        self._reflector = Reflector(client, scope, self, transform, streaming, self._metrics, clock, draw)
         self._resync_period = resync_period * (1.0 + draw(-RESYNC_SPREAD, RESYNC_SPREAD))
         self._next_resync: float | None = None
         self._first_handlers: list[HandlerRegistration] = []
         self._listed = False
-        self._lock = threading.Lock()
+        # Store and backlog change in one step under it: a new handler misses no change and sees none twice.
+        self._lock = threading.Condition()
         self._threads: list[ManagedThread] = []
         self._stop = threading.Event()
 
@@ -105,7 +92,22 @@ class Informer:
         Args:
             name: for logs.
         """
-        return self._delivery.add(handler, name, lambda: self.store.snapshot() if self._listed else None)
+        registration = HandlerRegistration(handler, name, self._remove_handler)
+        with self._lock:
+            if self._listed:
+                self._backlog.join(registration)
+            else:
+                self._first_handlers.append(registration)
+            self._lock.notify()
+        if registration.has_synced:
+            self._note_synced()
+        return registration
+
+    def _remove_handler(self, registration: HandlerRegistration) -> None:
+        with self._lock:
+            self._first_handlers = [one for one in self._first_handlers if one is not registration]
+            self._backlog.leave(registration)
+        self._note_synced()
 
     @property
     def has_listed(self) -> bool:
@@ -115,7 +117,7 @@ class Informer:
     @property
     def has_synced(self) -> bool:
         """True once the first complete list is stored and every handler added before has handled it."""
-        return self._listed and all(item.has_synced or item._removed for item in self._first_handlers)
+        return self._listed and all(item.has_synced for item in self._first_handlers)
 
     @property
     def last_error(self) -> LastError | None:
@@ -130,7 +132,8 @@ class Informer:
     @property
     def pending(self) -> int:
         """How many deliveries wait for handlers, resyncs apart."""
-        return self._delivery.pending
+        with self._lock:
+            return len(self._backlog)
 
     # Life -------------------------------------------------------------------------------------------
 
@@ -142,22 +145,17 @@ class Informer:
             if self._resync_period > 0:
                 self._next_resync = self._clock.monotonic() + self._resync_period
             for component, main in (("reflector", self._reflector.run), ("informer", self._deliver)):
-                self._threads.append(
-                    start_thread(
-                        component,
-                        main,
-                        metrics=self._metrics,
-                        stop=self._stop,
-                        restart=True,
-                        clock=self._clock,
-                    )
+                thread = start_thread(
+                    component, main, metrics=self._metrics, stop=self._stop, restart=True, clock=self._clock
                 )
+                self._threads.append(thread)
 
     def stop(self) -> None:
         """End reading and delivering soon; the store stays readable. Does not wait, see `join`."""
         self._stop.set()
         self._reflector.stop()
-        self._delivery.stop()
+        with self._lock:
+            self._lock.notify()
 
     def join(self, timeout: float) -> list[ManagedThread]:
         """Wait for the threads to end, in all at most so many seconds; returns those that have not."""
@@ -166,71 +164,78 @@ class Informer:
         return join_all(threads, timeout, self._clock)
 
     def _deliver(self) -> None:
-        self._delivery.run(lambda: self._next_resync, self._resync)
+        while taken := self._next():
+            registration, events, initial = taken
+            for event in events:
+                if registration.removed or self._stop.is_set():
+                    break
+                try:
+                    registration.handler(event)
+                except BaseException:
+                    self._handler_failures.inc()
+                    _logger.exception("a handler failed", handler=registration.name, kind=str(self.scope))
+            else:
+                registration._initial_left -= initial
+                if initial and registration.has_synced:
+                    self._note_synced()
 
-    def _resync(self) -> None:
-        assert self._next_resync is not None
-        self._next_resync = self._clock.monotonic() + self._resync_period
-        if self._listed:
-            self._delivery.resync(self.store.snapshot())
+    def _next(self) -> Batch | None:
+        with self._lock:
+            while not self._stop.is_set():
+                now = self._clock.monotonic()
+                if self._next_resync is not None and now >= self._next_resync:
+                    self._next_resync = now + self._resync_period
+                    self._backlog.resync()
+                if taken := self._backlog.take():
+                    return taken
+                self._clock.wait_condition(self._lock, self._next_resync and self._next_resync - now)
+        return None
 
     # What the reflector reports ---------------------------------------------------------------------
 
     def stored(self, namespace: str, name: str) -> StoredObject | None:
-        """See `Sink`."""
+        """What is stored now under this name."""
         return self.store.get(namespace, name)
 
     def replace(self, objects: Iterable[StoredObject], version: str) -> None:
-        """See `Sink`."""
-        if self._listed:
-            self._delivery.publish(lambda: self.store.replace(objects, version), final_unknown=True)
-        else:
-            self._delivery.publish_first(lambda: self._first_list(objects, version))
-            self._note_synced()
-        self._objects_gauge.set(len(self.store))
-
-    def _first_list(self, objects: Iterable[StoredObject], version: str) -> list[Change]:
-        changes = self.store.replace(objects, version)
-        # Under the delivery's lock: a handler is either here or sees the store as it is now.
-        self._first_handlers = list(self._delivery.registrations_locked())
-        self._listed = True
-        return changes
+        """Take a complete list."""
+        with self._lock:
+            changes = self.store.replace(objects, version)
+            self._publish(changes if self._listed else (), missed=True)
+            if self._listed:
+                return
+            for registration in self._first_handlers:
+                self._backlog.join(registration)
+            self._listed = True
+        self._note_synced()
 
     def put(self, obj: StoredObject, version: str) -> None:
-        """See `Sink`."""
-        self._delivery.publish(lambda: _listed(self.store.put(obj, version)))
-        self._objects_gauge.set(len(self.store))
+        """Take an object that was added or has changed."""
+        with self._lock:
+            self._publish([self.store.put(obj, version)])
 
     def remove(self, last: StoredObject, version: str) -> None:
-        """See `Sink`."""
-        self._delivery.publish(lambda: _listed(self.store.remove(last, version)))
-        self._objects_gauge.set(len(self.store))
+        """Take the last content of an object that was deleted."""
+        with self._lock:
+            self._publish([self.store.remove(last, version)])
 
     def advance(self, version: str) -> None:
-        """See `Sink`."""
+        """Note that everything up to this version has been seen."""
         self.store.advance(version)
 
-    # Failures of foreign code -----------------------------------------------------------------------
-
-    def _handler_failed(self, name: str, error: BaseException) -> None:
-        self._handler_failures.inc()
-        _logger.exception("a handler failed", handler=name, kind=str(self.scope), err=error)
+    def _publish(self, changes: Iterable[Change | None], *, missed: bool = False) -> None:
+        for change in filter(None, changes):
+            self._backlog.publish(change, missed=missed)
+        self._objects_gauge.set(len(self.store))
+        if self._backlog or not self._listed:
+            self._lock.notify()
 
     def _index_failed(self, name: str, header: Header, error: BaseException) -> None:
         self._handler_failures.inc()
-        _logger.error(
-            "an index function failed: the object is not in the index",
-            index=name,
-            kind=str(self.scope),
-            object=str(header.key),
-            err=error,
-        )
+        logger = _logger.bind(index=name, kind=str(self.scope), object=str(header.key))
+        logger.error("an index function failed: the object is not in the index", err=error)
 
     def _note_synced(self) -> None:
         if self.has_synced:
             self._synced_gauge.set(1)
         self._on_synced()
-
-
-def _listed(change: Change | None) -> list[Change]:
-    return [] if change is None else [change]

@@ -27,7 +27,7 @@ server can turn this loop into a burden for it.
 
 from __future__ import annotations
 
-import random
+import itertools
 import threading
 import weakref
 from collections import deque
@@ -40,6 +40,7 @@ import msgspec
 
 from captf_runtime.backoff import Backoff, spread
 from captf_runtime.cache.scope import Scope
+from captf_runtime.cache.store import unchanged
 from captf_runtime.cache.stored import StoredObject, store_header, store_object, store_raw
 from captf_runtime.client import (
     ApiError,
@@ -58,10 +59,10 @@ from captf_runtime.client import (
     WatchStream,
 )
 from captf_runtime.client.nesting import TooDeep
-from captf_runtime.clock import SYSTEM_CLOCK, Clock
+from captf_runtime.clock import Clock
 from captf_runtime.log import get_logger
 from captf_runtime.metrics import Metrics
-from captf_runtime.objects import Object, compare_resource_versions
+from captf_runtime.objects import Object, ObjectKey, compare_resource_versions
 
 _logger = get_logger(__name__)
 
@@ -88,18 +89,12 @@ STREAM_FAILURES = 2
 _END_OF_INITIAL_EVENTS = "k8s.io/initial-events-end"
 
 Transform = Callable[[Object], Object | None]
-"""Changes an object before it is stored; None leaves it out."""
+"""Changes an object before it is stored; None leaves it out. When it raises, the object is stored as it came."""
 
 
 @dataclass(frozen=True, slots=True)
 class LastError:
-    """What keeps a reflector from working.
-
-    Args:
-        message: the error's text.
-        time: when it last happened.
-        count: how many times in a row.
-    """
+    """What keeps a reflector from working: the text of an error, when it last happened, how often in a row."""
 
     message: str
     time: datetime
@@ -111,73 +106,35 @@ class LastError:
 
 
 class Sink(Protocol):
-    """Where a reflector puts what it sees."""
+    """Where a reflector puts what it sees: an `Informer`."""
 
-    def stored(self, namespace: str, name: str) -> StoredObject | None:
-        """What is stored now under this name."""
-        ...
-
-    def replace(self, objects: Iterable[StoredObject], version: str) -> None:
-        """A complete list."""
-        ...
-
-    def put(self, obj: StoredObject, version: str) -> None:
-        """An object was added or has changed."""
-        ...
-
-    def remove(self, last: StoredObject, version: str) -> None:
-        """An object was deleted; its last content."""
-        ...
-
-    def advance(self, version: str) -> None:
-        """Everything up to this version has been seen."""
-        ...
+    def stored(self, namespace: str, name: str) -> StoredObject | None: ...
+    def replace(self, objects: Iterable[StoredObject], version: str) -> None: ...
+    def put(self, obj: StoredObject, version: str) -> None: ...
+    def remove(self, last: StoredObject, version: str) -> None: ...
+    def advance(self, version: str) -> None: ...
 
 
 class StreamingLists:
-    """Whether the server answers lists as streams; learned once, shared by the reflectors of a client.
-
-    Args:
-        enabled: try it at all.
-    """
+    """Whether the server answers lists as streams; learned once, shared by the reflectors of a client."""
 
     def __init__(self, *, enabled: bool = False) -> None:
-        self._lock = threading.Lock()
-        self._usable = enabled
-        self._failures = 0
+        self.usable = enabled
+        self._failures = itertools.count(1)
 
-    @property
-    def usable(self) -> bool:
-        """False once it was found not to work, for the rest of the process."""
-        return self._usable
-
-    def give_up(self, reason: str) -> None:
-        """Use ordinary lists from now on."""
-        with self._lock:
-            if self._usable:
-                self._usable = False
-                _logger.info("lists are not streamed: using ordinary lists", reason=reason)
-
-    def ended_early(self) -> None:
-        """A stream ended before its end marker; the second time this is given up."""
-        with self._lock:
-            self._failures += 1
-            enough = self._failures >= STREAM_FAILURES
-        if enough:
-            self.give_up("streams ended before their end marker")
+    def failed(self, reason: str, *, for_good: bool) -> None:
+        """Use ordinary lists from now on, unless this may have been a first accident."""
+        if self.usable and (for_good or next(self._failures) >= STREAM_FAILURES):
+            self.usable = False
+            _logger.info("lists are not streamed: using ordinary lists", reason=reason)
 
     @classmethod
     def of(cls, client: Client) -> StreamingLists:
         """The shared, enabled instance of a client."""
-        with _streaming_lock:
-            found = _streaming_by_client.get(client)
-            if found is None:
-                found = _streaming_by_client[client] = cls(enabled=True)
-            return found
+        return _streaming_by_client.setdefault(client, cls(enabled=True))
 
 
 _streaming_by_client: weakref.WeakKeyDictionary[Client, StreamingLists] = weakref.WeakKeyDictionary()
-_streaming_lock = threading.Lock()
 
 
 class _BookmarkMeta(msgspec.Struct, rename="camel"):
@@ -190,11 +147,7 @@ class _Bookmark(msgspec.Struct):
 
 
 _decode_bookmark = msgspec.json.Decoder(_Bookmark).decode
-_decode_object: Callable[[bytes], Object] = msgspec.json.Decoder(dict).decode
-
-
-class _StreamUnusable(Exception):
-    """The server does not stream lists, or not to their end."""
+_UNREADABLE = (msgspec.MsgspecError, UnicodeDecodeError)
 
 
 class Reflector:
@@ -202,12 +155,6 @@ class Reflector:
 
     Guarantees: the sink gets one complete list, then each later change once and in order, as long as the
     server keeps them; after a gap, another complete list. `stop` ends a blocked read at once.
-
-    Args:
-        transform: changes each object before it is stored; one that raises is counted, and the object is
-            stored as it came.
-        streaming: whether to ask for lists as streams.
-        draw: source of randomness, like `random.uniform`.
     """
 
     def __init__(
@@ -215,12 +162,11 @@ class Reflector:
         client: Client,
         scope: Scope,
         sink: Sink,
-        *,
-        transform: Transform | None = None,
-        streaming: StreamingLists | None = None,
-        metrics: Metrics | None = None,
-        clock: Clock = SYSTEM_CLOCK,
-        draw: Callable[[float, float], float] = random.uniform,
+        transform: Transform | None,
+        streaming: StreamingLists | None,
+        metrics: Metrics,
+        clock: Clock,
+        draw: Callable[[float, float], float],
     ) -> None:
         self._client = client
         self._scope = scope
@@ -251,26 +197,16 @@ class Reflector:
         self._progress_at = float("-inf")
         self._completed_at = float("-inf")
         self._decode_failures = 0
-        self._last_error: LastError | None = None
+        self.last_error: LastError | None = None
 
         kind = scope.kind.kind
-        numbers = metrics if metrics is not None else Metrics()
-        self._relists = numbers.informer_relists.labels(kind)
-        self._reconnects = numbers.informer_reconnects.labels(kind)
-        self._decode_errors = numbers.informer_decode_errors.labels(kind)
-        self._idle = numbers.watch_idle.labels(kind)
-        self._transform_failures = numbers.handler_failures.labels(kind)
-        self._last_event = numbers.informer_last_event.labels(kind)
-
-    @property
-    def last_error(self) -> LastError | None:
-        """What keeps it from working now; None while all is well."""
-        return self._last_error
-
-    @property
-    def version(self) -> str:
-        """The last good version, "" before the first list."""
-        return self._version
+        self._logger = _logger.bind(kind=str(scope))
+        self._relists = metrics.informer_relists.labels(kind)
+        self._reconnects = metrics.informer_reconnects.labels(kind)
+        self._decode_errors = metrics.informer_decode_errors.labels(kind)
+        self._idle = metrics.watch_idle.labels(kind)
+        self._transform_failures = metrics.handler_failures.labels(kind)
+        self._last_event = metrics.informer_last_event.labels(kind)
 
     def stop(self) -> None:
         """Make `run` return soon; ends a blocked read. Any thread may call it."""
@@ -289,6 +225,12 @@ class Reflector:
         self._progress = False
         try:
             if not self._listed:
+                if self._lists > 0:
+                    self._relists.inc()
+                self._lists += 1
+                if self._streaming.usable:
+                    self._stream_list()
+            if not self._listed:
                 self._list()
             return self._watch()
         except Stopped:
@@ -302,7 +244,7 @@ class Reflector:
         except TransportError as error:
             if not self._progress:
                 return self._failed(error)
-            _logger.debug("a watch broke off: opening it again", kind=str(self._scope), err=error)
+            self._logger.debug("a watch broke off: opening it again", err=error)
             return 0.0
         except ApiError as error:
             return self._failed(error)
@@ -310,15 +252,6 @@ class Reflector:
     # List -------------------------------------------------------------------------------------------
 
     def _list(self) -> None:
-        if self._lists > 0:
-            self._relists.inc()
-        self._lists += 1
-        if self._streaming.usable:
-            try:
-                self._stream_list()
-                return
-            except _StreamUnusable as error:
-                _logger.debug("streamed list failed", kind=self._scope.kind.kind, reason=str(error))
         objects: list[StoredObject] = []
         version = ""
         self._pace()
@@ -336,30 +269,11 @@ class Reflector:
             if page.restarted:
                 objects.clear()
             version = page.resource_version
-            items, more = page.items, bool(page.continue_token)
-            del page  # nothing of a page may stay while the next one arrives
-            objects.extend(self._convert_all(items))
-            empty = not items
-            del items
-            if more and empty:
+            objects.extend(filter(None, map(self._convert, page.items)))
+            if page.continue_token and not page.items:
                 self._pace()
+            del page  # nothing of a page may stay while the next one arrives
         self._complete(objects, version)
-
-    def _convert_all(self, items: list[msgspec.Raw]) -> Iterable[StoredObject]:
-        for raw in items:
-            obj = self._convert(raw)
-            if obj is None:
-                continue
-            # An object that has not changed keeps its place in memory.
-            known = self._sink.stored(obj.header.namespace, obj.header.name)
-            if (
-                known is not None
-                and known.header.uid == obj.header.uid
-                and known.header.resource_version == obj.header.resource_version != ""
-            ):
-                yield known
-            else:
-                yield obj
 
     def _complete(self, objects: Iterable[StoredObject], version: str) -> None:
         self._sink.replace(objects, version)
@@ -369,109 +283,88 @@ class Reflector:
         # From now on a relist need not be older than what has been seen.
         self._list_version = version or None
         self._decode_failures = 0
-        self._last_error = None
+        self.last_error = None
 
     def _convert(self, raw: msgspec.Raw | bytes) -> StoredObject | None:
-        """Return what is to be stored, None for nothing."""
+        """Return what is to be stored of an item of a list, None for nothing."""
         try:
-            return self._transformed(store_raw(raw, self._form))
-        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            self._decode_errors.inc()
-            _logger.warning("an object cannot be read and is left out", kind=str(self._scope), err=error)
+            obj = self._transformed(store_raw(raw, self._form))
+        except _UNREADABLE as error:
+            self._left_out(error)
             return None
+        if obj is not None and self._lists > 1:
+            known = self._sink.stored(obj.header.namespace, obj.header.name)
+            if known is not None and unchanged(known.header, obj.header):
+                return known  # so that a relist does not hold everything twice
+        return obj
+
+    def _left_out(self, error: Exception) -> None:
+        self._decode_errors.inc()
+        self._logger.warning("an object cannot be read and is left out", err=error)
 
     def _transformed(self, seen: StoredObject) -> StoredObject | None:
         if self._transform is None:
             return seen
-        obj = _decode_object(seen.data)
+        obj = msgspec.json.decode(seen.data)
         try:
             changed = self._transform(obj)
             return None if changed is None else store_object(changed, self._form)
         except BaseException as error:  # noqa: BLE001 - a foreign function must not stop the cache
             self._transform_failures.inc()
-            _logger.warning(
-                "a transform failed: the object is kept as it is", kind=str(self._scope), err=error
-            )
+            self._logger.warning("a transform failed: the object is kept as it is", err=error)
             return seen
 
     # Streamed list ----------------------------------------------------------------------------------
 
     def _stream_list(self) -> None:
-        """List through a watch that begins with all objects, and go on with the same watch.
-
-        Raises:
-            _StreamUnusable: an ordinary list has to do it.
-        """
+        """List through a watch that begins with all objects, and go on with it; if the server can do that."""
         started = self._clock.monotonic()
-        initial: dict[tuple[str, str], StoredObject] = {}
         try:
-            stream = self._open(None, read_timeout=STREAM_SILENCE, send_initial_events=True)
-        except (Gone, TooManyRequests):
-            raise
+            stream = self._open(WATCH_SECONDS[1], initial=True)
         except ApiError as error:
-            if 400 <= error.code < 500 and error.code not in (401, 403, 404):
-                self._streaming.give_up(f"the server answers {error.code}")
-                raise _StreamUnusable(str(error)) from error
-            raise
-        last_event = started
-        try:
-            for event in stream:
-                now = self._clock.monotonic()
-                if event.type == "BOOKMARK":
-                    version, ended = self._bookmark(event)
-                    if ended and version:
-                        self._complete(initial.values(), version)
-                        stream.set_read_timeout(SILENCE)
-                        self._follow(stream, started)
-                        return
-                    if now - last_event > STREAM_SILENCE:
-                        break
-                else:
-                    last_event = now
-                    self._collect(initial, event)
-                if now - started > STREAM_TOTAL:
-                    break
-            else:
-                if self._stop.is_set():
-                    raise Stopped("the informer is stopped", ambiguous=False)
-                self._streaming.ended_early()
-                raise _StreamUnusable("the stream ended before its end marker")
-            self._streaming.give_up("no end marker came")
-            raise _StreamUnusable("no end marker came")
-        except RequestTimeout as error:
-            if self._listed:
+            if not 400 <= error.code < 500 or error.code in (401, 403, 404, 410, 429):
                 raise
-            self._streaming.give_up("no end marker came")
-            raise _StreamUnusable("no end marker came") from error
-        except (TransportError, InternalError) as error:
-            # A server whose etcd cannot report its progress begins the stream and ends it with a 500.
-            if self._listed or self._stop.is_set():
-                raise
-            self._streaming.ended_early()
-            raise _StreamUnusable(str(error)) from error
-        finally:
-            stream.close()
-
-    def _collect(self, initial: dict[tuple[str, str], StoredObject], event: WatchEvent) -> None:
-        obj = self._convert(event.raw)
-        if obj is None:
+            self._streaming.failed(f"the server answers {error.code}", for_good=True)
             return
-        key = (obj.header.namespace, obj.header.name)
-        if event.type == "DELETED":
-            initial.pop(key, None)
-        else:
-            initial[key] = obj
+        with stream:
+            try:
+                self._collect(stream, started)
+            except (TransportError, InternalError) as error:
+                # A server whose etcd cannot report its progress begins the stream and ends it with a 500.
+                if self._stop.is_set():
+                    raise
+                self._streaming.failed(str(error), for_good=isinstance(error, RequestTimeout))
+                return
+            stream.set_read_timeout(SILENCE)
+            self._follow(stream, started)
+
+    def _collect(self, stream: WatchStream, started: float) -> None:
+        objects: dict[ObjectKey, StoredObject | None] = {}
+        last_object = started
+        for event in stream:
+            now = self._clock.monotonic()
+            if event.type == "BOOKMARK":
+                version, ended = self._bookmark(event)
+                if ended and version:
+                    self._complete(filter(None, objects.values()), version)
+                    return
+            else:
+                last_object = now
+                if obj := self._convert(event.raw):
+                    objects[obj.key] = None if event.type == "DELETED" else obj
+            if now - last_object > STREAM_SILENCE or now - started > STREAM_TOTAL:
+                raise RequestTimeout("no end marker came", ambiguous=False)
+        raise TransportError("the stream ended before its end marker", ambiguous=False)
 
     # Watch ------------------------------------------------------------------------------------------
 
     def _watch(self) -> float:
         """Watch from the last good version until the server ends it; return the pause before the next."""
         started = self._clock.monotonic()
-        seconds = int(self._draw(*WATCH_SECONDS))
         if self._watches > 0:
             self._reconnects.inc()
         self._watches += 1
-        with self._open(self._version or None, read_timeout=SILENCE, seconds=seconds) as stream:
+        with self._open(int(self._draw(*WATCH_SECONDS))) as stream:
             return self._follow(stream, started)
 
     def _follow(self, stream: WatchStream, started: float) -> float:
@@ -483,12 +376,12 @@ class Reflector:
                 if self._stop.is_set():
                     break
                 events += 1
-                self._last_error = None
+                self.last_error = None
                 if event.type == "BOOKMARK":
-                    version, _ = self._bookmark(event)
-                    bookmarks = True
-                    self._advance(version)
-                    repeating = False
+                    bookmarks, repeating = True, False
+                    if version := self._newer(self._bookmark(event)[0]):
+                        self._version = self._list_version = version
+                        self._sink.advance(version)
                 else:
                     repeating = repeating and event.type == "ADDED"
                     self._apply(event, repeating)
@@ -496,83 +389,64 @@ class Reflector:
         except RequestTimeout:
             if bookmarks:
                 self._idle.inc()
-                _logger.info("a watch was silent for too long: opening it again", kind=str(self._scope))
+                self._logger.info("a watch was silent for too long: opening it again")
         else:
             if events == 0 and self._clock.monotonic() - started < SHORT_WATCH:
                 return self._failed(TransportError("the watch ended at once", ambiguous=False))
-        self._last_error = None
+        self.last_error = None
         return 0.0
 
     def _apply(self, event: WatchEvent, repeating: bool) -> None:
         if event.type not in ("ADDED", "MODIFIED", "DELETED"):
             raise WatchDecodeError(f"unknown type of event {event.type[:32]!r}")
         try:
-            obj: StoredObject | None
             try:
                 seen = store_raw(event.raw, self._form)
                 obj = self._transformed(seen)
             except TooDeep as error:
                 # One object that nobody can read must not keep the others from being seen.
                 seen, obj = store_header(event.raw, self._form), None
-                self._decode_errors.inc()
-                _logger.warning("an object cannot be read and is left out", kind=str(self._scope), err=error)
-        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+                self._left_out(error)
+        except _UNREADABLE as error:
             raise WatchDecodeError("the object of an event cannot be read") from error
         version = "" if repeating else self._newer(seen.header.resource_version)
         self._last_event.set(self._clock.now().timestamp())
         if version and version != self._version:
             self._progress = True
             self._progress_at = self._clock.monotonic()
-        if obj is None:
-            # Left out, by the transform or for its depth; an earlier state of it may have been let in.
-            self._sink.remove(seen, version)
-        elif event.type == "DELETED":
-            self._sink.remove(obj, version)
+        if obj is None or event.type == "DELETED":
+            # Of one that is left out, by the transform or for its depth, an earlier state may have been let in.
+            self._sink.remove(obj or seen, version)
         else:
             self._sink.put(obj, version)
         if version:
-            self._version = version
-            self._list_version = version
+            self._version = self._list_version = version
 
     def _bookmark(self, event: WatchEvent) -> tuple[str, bool]:
         try:
             meta = _decode_bookmark(event.raw).metadata
-        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        except _UNREADABLE as error:
             raise WatchDecodeError("a bookmark cannot be read") from error
         ended = (meta.annotations or {}).get(_END_OF_INITIAL_EVENTS) == "true"
         return meta.resource_version or "", ended
-
-    def _advance(self, version: str) -> None:
-        version = self._newer(version)
-        if version:
-            self._version = version
-            self._list_version = version
-            self._sink.advance(version)
 
     def _newer(self, version: str) -> str:
         """Return the version unless the last good one is known to be higher; then ""."""
         order = compare_resource_versions(version, self._version)
         return "" if order is not None and order < 0 else version
 
-    def _open(
-        self,
-        version: str | None,
-        *,
-        read_timeout: float,
-        seconds: int = WATCH_SECONDS[1],
-        send_initial_events: bool = False,
-    ) -> WatchStream:
+    def _open(self, seconds: int, *, initial: bool = False) -> WatchStream:
         self._pace()
         return self._client.watch(
             self._scope.kind,
             self._scope.namespace,
             label_selector=self._scope.label_selector,
             field_selector=self._scope.field_selector,
-            resource_version=version,
+            resource_version=None if initial else self._version or None,
             timeout_seconds=seconds,
             metadata_only=self._scope.metadata_only,
-            send_initial_events=send_initial_events,
-            read_timeout=read_timeout,
+            send_initial_events=initial,
+            read_timeout=STREAM_SILENCE if initial else SILENCE,
             cancellation=self._cancellation,
         )
 
@@ -583,8 +457,8 @@ class Reflector:
         now = self._clock.monotonic()
         # A server that says this of every version must not be asked without a pause. But one that forgets what
         # is a second old, or has brought changes since, is merely busy.
-        unchanged = self._progress_at < self._completed_at
-        fresh = not self._listed or (unchanged and now - self._completed_at < FRESH_VERSION)
+        idle = self._progress_at < self._completed_at
+        fresh = not self._listed or (idle and now - self._completed_at < FRESH_VERSION)
         again = fresh and now - self._outdated_at < OUTDATED_PERIOD
         self._outdated_at = now
         self._listed = False
@@ -602,10 +476,10 @@ class Reflector:
     def _failed(self, error: ApiError) -> float:
         if self._stop.is_set():
             return 0.0  # `stop` cut the connection: nothing failed
-        count = self._last_error.count + 1 if self._last_error is not None else 1
-        self._last_error = LastError(str(error), self._clock.now(), count)
-        log = _logger.warning if count == WARN_AT else _logger.debug
-        log("cannot list or watch: trying again", kind=str(self._scope), err=error)
+        count = self.last_error.count + 1 if self.last_error is not None else 1
+        self.last_error = LastError(str(error), self._clock.now(), count)
+        log = self._logger.warning if count == WARN_AT else self._logger.debug
+        log("cannot list or watch: trying again", err=error)
         if self._clock.monotonic() - self._progress_at < PROGRESS_PERIOD:
             self._backoff.reset()
         return self._backoff.next()

@@ -100,6 +100,7 @@ class Cache:
         metadata_only: bool = False,
         transform: Transform | None = None,
         indexes: Mapping[str, IndexFunction] | None = None,
+        resync_period: float | None = None,
     ) -> Informer:
         """Return the informer of a kind, made on the first call and then shared.
 
@@ -110,6 +111,7 @@ class Cache:
             metadata_only: fetch and keep nothing but metadata.
             transform: changes each object before it is stored.
             indexes: added before the informer starts, by name.
+            resync_period: in place of the cache's, if this call makes the informer.
 
         Raises:
             ValueError: the kind is followed already with another namespace, selector, form or transform; or
@@ -125,34 +127,28 @@ class Cache:
         with self._lock:
             if self._stopped:
                 raise CacheError(f"the cache was stopped: no informer for {scope}")
-            present = self._informers.get(kind)
-            if present is not None:
-                if present.scope != scope or present.transform is not transform:
-                    raise ValueError(
-                        f"this cache follows {present.scope} already and cannot also follow {scope}: "
-                        "use the same settings everywhere, or another cache"
-                    )
-                for name, function in (indexes or {}).items():
-                    present.add_index(name, function)
-                return present
-            made = Informer(
+            informer = self._informers.get(kind) or Informer(
                 self._client,
                 scope,
                 transform=transform,
                 streaming=self._streaming,
-                resync_period=self._resync_period,
+                resync_period=self._resync_period if resync_period is None else resync_period,
                 metrics=self._metrics,
                 clock=self._clock,
                 draw=self._draw,
                 on_synced=self._note_synced,
             )
+            if informer.scope != scope or informer.transform is not transform:
+                raise ValueError(
+                    f"this cache follows {informer.scope} already and cannot also follow {scope}: "
+                    "use the same settings everywhere, or another cache"
+                )
             for name, function in (indexes or {}).items():
-                made.add_index(name, function)
-            self._informers[kind] = made
-            started = self._started
-        if started:
-            made.start()
-        return made
+                informer.add_index(name, function)
+            self._informers[kind] = informer
+        if self._started:
+            informer.start()
+        return informer
 
     @property
     def informers(self) -> list[Informer]:
@@ -177,8 +173,7 @@ class Cache:
             if self._started:
                 raise CacheError(f"the cache {self.name} was started already")
             self._started = True
-            informers = list(self._informers.values())
-        for informer in informers:
+        for informer in self.informers:
             informer.start()
         self._supervisor = start_thread(
             "cache", lambda: self._supervise(stop), metrics=self._metrics, clock=self._clock
@@ -198,22 +193,17 @@ class Cache:
         """
         with self._lock:
             self._stopped = True
-            informers = list(self._informers.values())
-        for informer in informers:
+        for informer in self.informers:
             informer.stop()
-        with self._synced:
-            self._synced.notify_all()
+        self._note_synced()
         deadline = self._clock.monotonic() + timeout
         left: ListOf[ManagedThread] = []
-        for informer in informers:
+        for informer in self.informers:
             late = informer.join(max(0.0, deadline - self._clock.monotonic()))
             left += late
             if late:
-                _logger.warning(
-                    "an informer did not end in time",
-                    kind=str(informer.scope),
-                    threads=[thread.name for thread in late],
-                )
+                names = [thread.name for thread in late]
+                _logger.warning("an informer did not end in time", kind=str(informer.scope), threads=names)
         if self._supervisor is not None:
             join_all([self._supervisor], max(0.0, deadline - self._clock.monotonic()), self._clock)
         return left
@@ -244,17 +234,12 @@ class Cache:
                 self._clock.wait_condition(self._synced, left)
 
     def _not_synced(self, timeout: float) -> str:
-        parts = []
-        for informer in self.informers:
-            if informer.has_synced:
-                continue
-            if informer.last_error is not None:
-                reason = str(informer.last_error)
-            elif informer.has_listed:
-                reason = "handlers are still busy with the first list"
-            else:
-                reason = "the first list is not complete"
-            parts.append(f"{informer.scope}: {reason}")
+        busy, listing = "handlers are still busy with the first list", "the first list is not complete"
+        parts = [
+            f"{informer.scope}: {informer.last_error or (busy if informer.has_listed else listing)}"
+            for informer in self.informers
+            if not informer.has_synced
+        ]
         what = "stopped before it was synced" if self._stopped else f"not synced within {timeout:g} s"
         return f"cache {self.name} {what}: " + "; ".join(parts)
 
@@ -274,11 +259,8 @@ class Cache:
         """
         found = self._store(kind, namespace).get(namespace if kind.namespaced else "", name)
         if found is None:
-            hint = (
-                ": the kind is namespaced, and no namespace was given"
-                if kind.namespaced and not namespace
-                else ""
-            )
+            forgotten = kind.namespaced and not namespace
+            hint = ": the kind is namespaced, and no namespace was given" if forgotten else ""
             raise NotFound(f'{kind.resource} "{name}" not found{hint}', code=404, reason="NotFound")
         return found.decode()
 
@@ -311,12 +293,16 @@ class Cache:
             ValueError: a selector that the cache cannot answer, an unknown index, or a question that only
                 the server can answer (a version, a page).
         """
-        return [
-            obj.decode()
-            for obj in self._select(
-                kind, namespace, label_selector, index, field_selector, resource_version, continue_token
+        store = self._store(kind, namespace)
+        if resource_version is not None or continue_token:
+            raise ValueError(
+                f"{kind.resource}: the cache knows neither versions nor pages: ask the uncached client"
             )
-        ]
+        if field_selector:
+            if index is not None:
+                raise ValueError(f"{kind.resource}: give a field selector or an index, not both")
+            index = _index_of(kind, store, field_selector)
+        return [obj.decode() for obj in self._select(kind, namespace, label_selector, index)]
 
     def headers(
         self,
@@ -350,24 +336,9 @@ class Cache:
         return store.index_values(index)
 
     def _select(
-        self,
-        kind: Kind,
-        namespace: str,
-        label_selector: str,
-        index: tuple[str, str] | None,
-        field_selector: str = "",
-        resource_version: str | None = None,
-        continue_token: str = "",
+        self, kind: Kind, namespace: str, label_selector: str, index: tuple[str, str] | None
     ) -> ListOf[StoredObject]:
         store = self._store(kind, namespace)
-        if resource_version is not None or continue_token:
-            raise ValueError(
-                f"{kind.resource}: the cache knows neither versions nor pages: ask the uncached client"
-            )
-        if field_selector:
-            if index is not None:
-                raise ValueError(f"{kind.resource}: give a field selector or an index, not both")
-            index = _index_of(kind, store, field_selector)
         if index is not None and not store.has_index(index[0]):
             raise ValueError(f"{kind.resource}: there is no index named {index[0]!r}")
         return store.labelled(namespace if kind.namespaced else "", label_selector, index)
@@ -384,12 +355,9 @@ class Cache:
         """
 
         def seen(store: Store) -> bool:
-            found = store.peek(key.namespace, key.name)
+            found = store.get(key.namespace, key.name)
             stored = store.version if found is None else found.header.resource_version
-            if stored == resource_version:
-                return True
-            order = compare_resource_versions(stored, resource_version)
-            return order is not None and order >= 0
+            return stored == resource_version or compare_resource_versions(stored, resource_version) in (0, 1)
 
         return self._covering(kind, key.namespace).store.wait_for(seen, timeout)
 
@@ -402,7 +370,7 @@ class Cache:
         """
 
         def gone(store: Store) -> bool:
-            found = store.peek(key.namespace, key.name)
+            found = store.get(key.namespace, key.name)
             return found is None or found.header.uid != uid
 
         return self._store(kind, key.namespace).wait_for(gone, timeout)
@@ -422,11 +390,8 @@ class Cache:
     def _store(self, kind: Kind, namespace: str = "") -> Store:
         informer = self._covering(kind, namespace)
         if not informer.has_listed:
-            if not self._started:
-                reason = (
-                    "the cache was not started: start it, or run it with a manager, and wait for its sync"
-                )
-            else:
+            reason = "the cache was not started: start it, or run it with a manager, and wait for its sync"
+            if self._started:
                 reason = str(informer.last_error or "wait for its sync before reading")
             raise NotSynced(f"{informer.scope} is not synced yet: {reason}")
         return informer.store

@@ -9,8 +9,10 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterable
+from functools import lru_cache
+
+import msgspec
 
 from captf_runtime.cache.field_index import FieldIndex
 from captf_runtime.cache.stored import Header, StoredObject
@@ -18,14 +20,14 @@ from captf_runtime.clock import SYSTEM_CLOCK, Clock
 from captf_runtime.locks import YieldingLock
 from captf_runtime.objects import ObjectKey, compare_resource_versions, parse_label_selector
 
-_SHARED_VALUES = 1024
+_FEW = 16
+"""Up to so many objects of an index value are kept in a tuple: a set takes five times the memory."""
 
 IndexFunction = Callable[[Header], Iterable[str]] | FieldIndex
 """Names the values under which an object is to be found. Pure; a plain function sees the header only."""
 
 
-@dataclass(frozen=True, slots=True)
-class Change:
+class Change(msgspec.Struct, frozen=True, gc=False):
     """What happened to one key.
 
     Args:
@@ -42,19 +44,43 @@ class Change:
     def key(self) -> ObjectKey:
         """Namespace and name of the object."""
         obj = self.new or self.old
-        if obj is None:
-            raise ValueError("a change is about an object, before or after")
+        assert obj is not None
         return obj.header.key
 
 
-@dataclass(slots=True)
 class _Index:
-    function: IndexFunction
-    buckets: dict[str, set[StoredObject]] = field(default_factory=dict)
-    # Remembered, not computed again: a function that answers differently later must leave no remains.
-    values: dict[StoredObject, tuple[str, ...]] = field(default_factory=dict)
-    # Many objects have the same few values: one tuple for all.
-    shared: dict[tuple[str, ...], tuple[str, ...]] = field(default_factory=dict)
+    def __init__(self, function: IndexFunction) -> None:
+        self.function = function
+        self.buckets: dict[str, tuple[StoredObject, ...] | set[StoredObject]] = {}
+        # Remembered, not computed again: a function that answers differently later must leave no remains.
+        self._values: dict[StoredObject, tuple[str, ...]] = {}
+
+    def add(self, obj: StoredObject) -> None:
+        function = self.function
+        found = function.values(obj.decode()) if isinstance(function, FieldIndex) else function(obj.header)
+        if values := _distinct(*found):
+            self._values[obj] = values
+        for value in values:
+            bucket = self.buckets.get(value, ())
+            if isinstance(bucket, set):
+                bucket.add(obj)
+            else:
+                self.buckets[value] = (*bucket, obj) if len(bucket) < _FEW else {*bucket, obj}
+
+    def remove(self, obj: StoredObject) -> None:
+        for value in self._values.pop(obj, ()):
+            bucket = self.buckets[value]
+            if len(bucket) == 1:
+                del self.buckets[value]
+            elif isinstance(bucket, set):
+                bucket.remove(obj)
+            else:
+                self.buckets[value] = tuple(other for other in bucket if other is not obj)
+
+
+@lru_cache(256)  # many objects have the same few values: one tuple for all
+def _distinct(*values: str) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(values))
 
 
 class Store:
@@ -76,7 +102,6 @@ class Store:
         self._clock = clock
         self._lock = YieldingLock()
         self._changed = self._lock.condition()
-        self._waiting = 0
         self._namespaces: dict[str, dict[str, StoredObject]] = {}
         self._count = 0
         self._indexes: dict[str, _Index] = {}
@@ -111,14 +136,13 @@ class Store:
     def put(self, obj: StoredObject, version: str = "") -> Change | None:
         """Store an object that the watch reported; None when it is not newer than what is stored."""
         with self._lock:
-            header = obj.header
-            old = self.peek(header.namespace, header.name)
-            if old is not None and not _newer(header, old.header):
-                self._seen(version)
-                return None
-            self._put(obj, old)
+            header, change = obj.header, None
+            old = self.get(header.namespace, header.name)
+            if old is None or _newer(header, old.header):
+                self._namespaces.setdefault(header.namespace, {})[header.name] = obj
+                change = self._account(old, obj)
             self._seen(version)
-            return Change(old, obj)
+            return change
 
     def remove(self, last: StoredObject, version: str = "") -> Change | None:
         """Remove an object that the watch reported as deleted, with its last content.
@@ -126,16 +150,15 @@ class Store:
         Returns None when it is not stored, or when what is stored under its name is a later object.
         """
         with self._lock:
-            header = last.header
-            old = self.peek(header.namespace, header.name)
-            if old is not None and old.header.uid != header.uid and not _newer(header, old.header):
-                old = None
-            if old is not None:
-                self._drop(old)
+            header, change = last.header, None
+            old = self.get(header.namespace, header.name)
+            if old is not None and (old.header.uid == header.uid or _newer(header, old.header)):
+                del self._namespaces[header.namespace][header.name]
+                if not self._namespaces[header.namespace]:
+                    del self._namespaces[header.namespace]
+                change = self._account(old, None, last if old.header.uid == header.uid else None)
             self._seen(version)
-            if old is None:
-                return None
-            return Change(old, None, last if last.header.uid == old.header.uid else None)
+            return change
 
     def replace(self, objects: Iterable[StoredObject], version: str) -> list[Change]:
         """Make the store equal to a complete list, in one step; returns what that changed."""
@@ -143,20 +166,17 @@ class Store:
             fresh: dict[str, dict[str, StoredObject]] = {}
             for obj in objects:
                 fresh.setdefault(obj.header.namespace, {})[obj.header.name] = obj
-            changes: list[Change] = []
-            for namespace, names in list(self._namespaces.items()):
-                kept = fresh.get(namespace, {})
-                for name, old in list(names.items()):
-                    if name not in kept:
-                        self._drop(old)
-                        changes.append(Change(old, None))
-            for names in fresh.values():
-                for obj in names.values():
-                    found = self.peek(obj.header.namespace, obj.header.name)
-                    if found is obj or (found is not None and _same(found.header, obj.header)):
-                        continue
-                    self._put(obj, found)
-                    changes.append(Change(found, obj))
+            gone = [old for old in self._in("") if old.header.name not in fresh.get(old.header.namespace, ())]
+            changes = [self._account(old, None) for old in gone]
+            for namespace, names in fresh.items():
+                before = self._namespaces.get(namespace, {})
+                for name, obj in names.items():
+                    old = before.get(name)
+                    if old is not None and (old is obj or unchanged(old.header, obj.header)):
+                        names[name] = old
+                    else:
+                        changes.append(self._account(old, obj))
+            self._namespaces = fresh
             self._seen(version)
             return changes
 
@@ -168,9 +188,11 @@ class Store:
     # Reads ------------------------------------------------------------------------------------------
 
     def get(self, namespace: str, name: str) -> StoredObject | None:
-        """Return an object, None when there is none."""
-        with self._lock:
-            return self.peek(namespace, name)
+        """Return an object, None when there is none. Takes no lock: each change shows in one assignment."""
+        names = self._namespaces.get(namespace)
+        return None if names is None else names.get(name)
+
+    peek = get
 
     def select(
         self,
@@ -190,22 +212,16 @@ class Store:
             KeyError: there is no such index.
         """
         with self._lock:
-            found: Iterable[StoredObject]
-            if index is not None:
-                found = list(self._indexes[index[0]].buckets.get(index[1], ()))
-                if namespace:
-                    found = [obj for obj in found if obj.header.namespace == namespace]
-            elif namespace:
-                found = list(self._namespaces.get(namespace, {}).values())
-            else:
-                found = [obj for names in self._namespaces.values() for obj in names.values()]
+            found = self._in(namespace) if index is None else list(self._bucket(index))
+        if namespace and index is not None:
+            found = [obj for obj in found if obj.header.namespace == namespace]
         if matches is not None:
             found = [obj for obj in found if matches(obj.header)]
         return sorted(found, key=lambda obj: (obj.header.namespace, obj.header.name))
 
     def count(self, namespace: str) -> int:
         """Return how many objects a namespace has, or all ("") have, in constant time."""
-        with self._changed:
+        with self._lock:
             return len(self._namespaces.get(namespace, ())) if namespace else self._count
 
     def index_label(self, key: str) -> None:
@@ -215,24 +231,27 @@ class Store:
     def labelled(
         self, namespace: str, label_selector: str, index: tuple[str, str] | None = None
     ) -> list[StoredObject]:
-        """`select` by a label selector."""
+        """`select` by a label selector, among the fewest objects that the namespace or an indexed label leaves."""
         if not label_selector:
             return self.select(namespace, index=index)
         selector = parse_label_selector(label_selector)
-        for wanted in selector.requirements:
-            if wanted.operator == "in" and len(wanted.values) == 1 and f"label {wanted.key}" in self._indexes:
-                index = index or (f"label {wanted.key}", wanted.values[0])
+        if index is None:
+            fewest = self.count(namespace)
+            for wanted in selector.requirements:
+                if wanted.operator == "in" and len(wanted.values) == 1:
+                    entry = (f"label {wanted.key}", wanted.values[0])
+                    if self.has_index(entry[0]) and (size := len(self._bucket(entry))) < fewest:
+                        index, fewest = entry, size
         return self.select(namespace, index=index, matches=lambda header: selector.matches(header.labels))
 
     def snapshot(self) -> list[StoredObject]:
         """Return all objects, in no particular order."""
         with self._lock:
-            return [obj for names in self._namespaces.values() for obj in names.values()]
+            return self._in("")
 
     def has_index(self, name: str) -> bool:
         """Say whether there is an index of this name."""
-        with self._lock:
-            return name in self._indexes
+        return name in self._indexes
 
     def index_values(self, name: str) -> set[str]:
         """Return the values of an index that hold at least one object. Raises KeyError without the index."""
@@ -243,73 +262,46 @@ class Store:
         """Block until `predicate` holds; it is called under the lock after changes. False at the timeout."""
         deadline = self._clock.monotonic() + timeout
         with self._lock:
-            self._waiting += 1
-            try:
-                while not predicate(self):
-                    left = deadline - self._clock.monotonic()
-                    if left <= 0:
-                        return False
-                    self._clock.wait_condition(self._changed, left)
-                return True
-            finally:
-                self._waiting -= 1
+            while not predicate(self):
+                left = deadline - self._clock.monotonic()
+                if left <= 0:
+                    return False
+                self._clock.wait_condition(self._changed, left)
+            return True
 
-    def peek(self, namespace: str, name: str) -> StoredObject | None:
-        """Like `get`, for a predicate of `wait_for`, which already holds the lock."""
-        names = self._namespaces.get(namespace)
-        return None if names is None else names.get(name)
+    def _bucket(self, index: tuple[str, str]) -> Collection[StoredObject]:
+        return self._indexes[index[0]].buckets.get(index[1], ())
 
     # Under the lock ---------------------------------------------------------------------------------
 
-    def _put(self, obj: StoredObject, old: StoredObject | None) -> None:
-        if old is not None:
-            self._unindex(old)
-        else:
-            self._count += 1
-        self._namespaces.setdefault(obj.header.namespace, {})[obj.header.name] = obj
+    def _in(self, namespace: str) -> list[StoredObject]:
+        if namespace:
+            return list(self._namespaces.get(namespace, {}).values())
+        return [obj for names in self._namespaces.values() for obj in names.values()]
+
+    def _account(
+        self, old: StoredObject | None, new: StoredObject | None, last: StoredObject | None = None
+    ) -> Change:
+        """Bring the count and the indexes up to date with a change."""
+        self._count += (old is None) - (new is None)
         for name, index in self._indexes.items():
-            values = self._values(name, index, obj)
-            if values:
-                if len(index.shared) >= _SHARED_VALUES:
-                    index.shared.clear()
-                values = index.shared.setdefault(values, values)
-                index.values[obj] = values
-                for value in values:
-                    index.buckets.setdefault(value, set()).add(obj)
-
-    def _drop(self, old: StoredObject) -> None:
-        names = self._namespaces[old.header.namespace]
-        del names[old.header.name]
-        if not names:
-            del self._namespaces[old.header.namespace]
-        self._count -= 1
-        self._unindex(old)
-
-    def _unindex(self, old: StoredObject) -> None:
-        for index in self._indexes.values():
-            for value in index.values.pop(old, ()):
-                bucket = index.buckets[value]
-                bucket.discard(old)
-                if not bucket:
-                    del index.buckets[value]
-
-    def _values(self, name: str, index: _Index, obj: StoredObject) -> tuple[str, ...]:
-        try:
-            if isinstance(index.function, FieldIndex):
-                return tuple(dict.fromkeys(index.function.values(obj.decode())))
-            return tuple(dict.fromkeys(index.function(obj.header)))
-        except BaseException as error:  # noqa: BLE001 - a foreign function must not stop the cache
-            self._on_index_failure(name, obj.header, error)
-            return ()
+            if old is not None:
+                index.remove(old)
+            if new is not None:
+                try:
+                    index.add(new)
+                except BaseException as error:  # noqa: BLE001 - a foreign function must not stop the cache
+                    self._on_index_failure(name, new.header, error)
+        return Change(old, new, last)
 
     def _seen(self, version: str) -> None:
         if version:
             self._version = version
-        if self._waiting:
-            self._changed.notify_all()
+        self._changed.notify_all()
 
 
-def _same(old: Header, new: Header) -> bool:
+def unchanged(old: Header, new: Header) -> bool:
+    """Say whether two headers are known to be of the same state of the same object."""
     return old.uid == new.uid and old.resource_version == new.resource_version and old.resource_version != ""
 
 
@@ -320,6 +312,4 @@ def _newer(new: Header, old: Header) -> bool:
     compared counts as newer.
     """
     order = compare_resource_versions(new.resource_version, old.resource_version)
-    if order is None:
-        return not _same(old, new)
-    return order > 0
+    return not unchanged(old, new) if order is None else order > 0

@@ -10,6 +10,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from types import MappingProxyType
 from typing import cast
 
@@ -19,10 +20,8 @@ from captf_runtime.client.lists import fill_kind
 from captf_runtime.client.nesting import TooDeep, cut, is_deep
 from captf_runtime.objects import Kind, Object, ObjectKey, OwnerReference
 
-_MANAGED_FIELDS = b'"managedFields":'
-_NO_LABELS: Mapping[str, str] = MappingProxyType({})
-_SHARED_LABEL_SETS = 1024
-_label_sets: dict[tuple[tuple[str, str], ...], Mapping[str, str]] = {}
+# Thousands of objects share few namespaces, labels and owners. Python 3.12 alone never frees an interned text.
+_shared: Callable[[str], str] = lru_cache(4096)(str) if sys.version_info[:2] == (3, 12) else sys.intern
 
 
 class Header(msgspec.Struct, frozen=True, gc=False, eq=False):
@@ -101,7 +100,7 @@ class StoredObject(msgspec.Struct, frozen=True, gc=False, eq=False):
         return fill_kind(_decode_object(self.data), self.form.kind, metadata_only=self.form.metadata_only)
 
 
-class _Owner(msgspec.Struct, rename="camel"):
+class _Owner(msgspec.Struct, frozen=True, rename="camel"):
     api_version: str = ""
     kind: str = ""
     name: str = ""
@@ -117,9 +116,9 @@ class _Metadata(msgspec.Struct, rename="camel"):
     resource_version: str | None = None
     generation: int | None = None
     labels: dict[str, str] | None = None
-    owner_references: list[_Owner] | None = None
+    owner_references: tuple[_Owner, ...] | None = None
     deletion_timestamp: str | None = None
-    managed_fields: msgspec.Raw = msgspec.field(default_factory=msgspec.Raw)
+    managed_fields: msgspec.Raw = msgspec.Raw()
 
 
 class _Item(msgspec.Struct):
@@ -149,9 +148,8 @@ def store_raw(raw: msgspec.Raw | bytes, form: Form) -> StoredObject:
     if is_deep(data, _LEVELS):
         raise TooDeep("the object is nested too deeply")
     metadata = _decode_item(data).metadata
-    managed = bytes(metadata.managed_fields)
-    if managed:
-        data = _without_managed_fields(data, managed)
+    if metadata.managed_fields:
+        data = _without_managed_fields(data, len(metadata.managed_fields))
     return StoredObject(_header(metadata), data, form)
 
 
@@ -171,60 +169,37 @@ def store_header(raw: bytes, form: Form) -> StoredObject:
 
 
 def _header(metadata: _Metadata) -> Header:
-    owners: tuple[OwnerReference, ...] = ()
-    if metadata.owner_references:
-        owners = tuple(
-            OwnerReference(
-                owner.api_version,
-                owner.kind,
-                owner.name,
-                owner.uid,
-                owner.controller is True,
-                owner.block_owner_deletion is True,
-            )
-            for owner in metadata.owner_references
-        )
     return Header(
-        # Thousands of objects share few namespaces: one text for all.
-        sys.intern(metadata.namespace) if metadata.namespace else "",
+        _shared(metadata.namespace or ""),
         metadata.name,
         metadata.uid or "",
         metadata.resource_version or "",
         metadata.generation or 0,
-        _shared(metadata.labels) if metadata.labels else _NO_LABELS,
-        owners,
+        _labels(*(metadata.labels or {}).items()),
+        tuple(map(_owner, metadata.owner_references)) if metadata.owner_references else (),
         metadata.deletion_timestamp or "",
     )
 
 
-def _shared(labels: dict[str, str]) -> Mapping[str, str]:
-    """Return one mapping for all objects with these labels: one for each would cost more than the rest."""
-    items = tuple(labels.items())
-    found = _label_sets.get(items)
-    if found is None:
-        if len(_label_sets) >= _SHARED_LABEL_SETS:
-            _label_sets.clear()
-        found = _label_sets[items] = MappingProxyType(labels)
-    return found
+@lru_cache(256)
+def _labels(*pairs: tuple[str, str]) -> Mapping[str, str]:
+    return MappingProxyType({_shared(key): _shared(value) for key, value in pairs})
 
 
-def _without_managed_fields(data: bytes, managed: bytes) -> bytes:
-    """Cut the entry out of the text, which is ten times quicker than decoding and encoding it.
+@lru_cache(256)
+def _owner(owner: _Owner) -> OwnerReference:
+    version, kind, name, uid = map(_shared, (owner.api_version, owner.kind, owner.name, owner.uid))
+    return OwnerReference(version, kind, name, uid, bool(owner.controller), bool(owner.block_owner_deletion))
 
-    The entry is found by its full text. Should that occur twice (an object may hold another object's text
-    only escaped, but a key of the same name elsewhere may hold an equal value), the long way is taken.
+
+def _without_managed_fields(data: bytes, length: int) -> bytes:
+    """Cut the entry, whose value has this length, out of the text.
+
+    Decoding and encoding takes ten times as long. It is left for a text that has the key twice or is not compact.
     """
-    entry = _MANAGED_FIELDS + managed
-    start = data.find(entry)
-    if start >= 0 and data.find(entry, start + 1) < 0:
-        end = start + len(entry)
-        if data[start - 1 : start] == b",":
-            return data[: start - 1] + data[end:]
-        if data[start - 1 : start] == b"{":
-            if data[end : end + 1] == b",":
-                return data[:start] + data[end + 1 :]
-            if data[end : end + 1] == b"}":
-                return data[:start] + data[end:]
+    parts = data.split(b'"managedFields"')
+    if len(parts) == 2 and parts[0][-1:] == b"," and parts[1][:2] == b":[":
+        return parts[0][:-1] + parts[1][length + 1 :]
     obj = _decode_object(data)
     del obj["metadata"]["managedFields"]
     return _encode(obj)
