@@ -911,7 +911,7 @@ class World:
 
     def scrape(self) -> str:
         """The metrics page."""
-        return generate_latest(self.metrics.registry).decode()
+        return b"".join((generate_latest(self.metrics.registry), *self.metrics.gauges())).decode()
 
     def forget_requests(self) -> None:
         """Begin the server's log of requests anew."""

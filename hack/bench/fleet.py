@@ -1,25 +1,28 @@
 """A fleet under one `captf-manager` process, on a real API server, with Jobs that end at once: `make bench-fleet`.
 
-Each cluster has a namespace. The fleet is brought to Ready, left alone for a resync, taken over by a new manager, and a
+The fleet grows in equal steps, is taken over by a new manager while Jobs run, is left alone for a sync period, and a
 fifth of it is deleted. Exits 1 when a figure is missed. Linux only.
 """
 
 from __future__ import annotations
 
+import gc
 import json
+import os
+import re
 import sys
 import time
 import urllib.request
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from datetime import UTC, datetime
+from itertools import product
 from pathlib import Path
 
 import click
-from prometheus_client.parser import text_string_to_metric_families
+from tenacity import retry, retry_if_exception_type, stop_after_attempt, wait_fixed
 from tests import state_secrets
 from tests.world import DIGEST, OUTPUTS
 
@@ -33,29 +36,48 @@ from captf_controllers.api.kinds import (
 )
 from captf_controllers.tour import manifests
 from captf_controllers.tour.stage import Stage, find_runtime
-from captf_runtime import Client, Context, Controller, Object, Request
-from captf_runtime.cache import Deleted, Event
-from captf_runtime.client import AlreadyExists
-from captf_runtime.objects import (
-    JOB,
-    LEASE,
-    NAMESPACE,
-    POD,
-    SECRET,
-    ObjectKey,
-    format_time,
-    labels_of,
-    uid_of,
-)
+from captf_runtime import Client, Context, Controller, Object, Request, Result
+from captf_runtime.cache import Added, Deleted, Event
+from captf_runtime.client import AlreadyExists, ApiError, NotFound
+from captf_runtime.objects import JOB, LEASE, NAMESPACE, POD, SECRET, Kind, ObjectKey, format_time, labels_of
 from captf_runtime.testing.real_control_plane import RealControlPlane, reserved_port
 from captf_runtime.testing.running_manager import RunningManager
 
-SYNC_PERIOD = 600
-"""The manager's default."""
+#: Seconds without progress after which a wait is given up; longer than the manager's own waits for a lost race.
+PATIENCE = 150
+SCRAPE_SECONDS = 30
+#: The servers share the processor with the manager: they collect less garbage, and queue nobody.
+SERVER_ENVIRONMENT = {"GOGC": "400", "GOMEMLIMIT": "10GiB", "ETCD_QUOTA_BACKEND_BYTES": str(8 * 2**30)}
+SERVER_FLAGS = ("--enable-priority-and-fairness=false", "--profiling=false")
+#: Drift checks are work, not rest.
+MANAGER_FLAGS = ("--drift-default-interval=24h", "--leader-elect", "--log-format=json")
+SERIES = re.compile(
+    r"\n(?:rest_client_request_duration_seconds_count\S*verb=\"(\w+)\""
+    r"|(?:controller_runtime|workqueue)_(reconcile_total|depth|active_workers))\S* (\S+)"
+)
+VERBS = ("get", "list", "watch", "create", "update", "patch", "delete")
+HEAD = """\
+| | seconds | requests | passes | processor s | servers' s | MiB | requests by verb |
+| --- | ---: | ---: | ---: | ---: | ---: | ---: | --- |"""
+
+persistently = retry(
+    retry=retry_if_exception_type(ApiError), stop=stop_after_attempt(10), wait=wait_fixed(2), reraise=True
+)
+Usage = dict[str, float]
 
 
 class Plane(RealControlPlane):
     CONTROLLERS = "garbagecollector,serviceaccount"
+
+    def process_ids(self) -> list[int]:
+        return [part.process.pid for part in self._parts]
+
+
+@persistently
+def create(client: Client, kind: Kind, obj: Object) -> Object:
+    with suppress(AlreadyExists):
+        return client.create(kind, obj)
+    return client.get(kind, obj["metadata"]["name"], obj["metadata"].get("namespace", ""))
 
 
 def end_job(client: Client, job: Object) -> None:
@@ -63,8 +85,7 @@ def end_job(client: Client, job: Object) -> None:
     metadata, template = job["metadata"], job["spec"]["template"]
     namespace, name, owner = metadata["namespace"], metadata["name"], metadata["ownerReferences"][0]
     op, now = labels_of(job)[labels.OP], format_time(datetime.now(UTC))
-    suffix = names.state_suffix(namespace, owner["kind"], owner["name"])
-    applied = op == "apply"
+    suffix, applied = names.state_suffix(namespace, owner["kind"], owner["name"]), op == "apply"
     document = state_secrets.document(
         serial=1 if applied else 2, outputs=OUTPUTS[owner["kind"]] if applied else {}, resources=5 * applied
     )
@@ -75,36 +96,42 @@ def end_job(client: Client, job: Object) -> None:
         namespace=namespace,
         labels=names.state_labels(owner["kind"], owner["name"], labels_of(job)[labels.CLUSTER_NAME]),
     )
-    of_job = {"apiVersion": "batch/v1", "kind": "Job", "name": name, "uid": uid_of(job), "controller": True}
-    pod = {
-        **template,
-        "metadata": {**template["metadata"], "name": f"{name}-x7k2p", "ownerReferences": [of_job]},
-    }
-    with suppress(AlreadyExists):
-        client.create(POD, pod, namespace)
-        if applied:
-            client.create(SECRET, state)
-            lock = {"name": names.state_lock_lease(suffix), "labels": labels_of(state)}
-            client.create(LEASE, {"metadata": lock}, namespace)
-    if op == "destroy":
+    if applied:
+        lock = {"name": names.state_lock_lease(suffix), "namespace": namespace, "labels": labels_of(state)}
+        create(client, LEASE, {"metadata": lock})
+        create(client, SECRET, state)
+    elif op == "destroy":
         client.patch(SECRET, names.state_secret(suffix), {"data": state["data"]}, namespace)
+
     image = template["spec"]["containers"][0]["image"]
+    container = {"name": "source", "image": image}
+    of_job = {
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "name": name,
+        "uid": metadata["uid"],
+        "controller": True,
+    }
+    pod = template["metadata"] | {
+        "name": f"{name}-x7k2p",
+        "namespace": namespace,
+        "ownerReferences": [of_job],
+    }
+    account = {
+        "serviceAccountName": template["spec"]["serviceAccountName"],
+        "automountServiceAccountToken": False,
+    }
+    create(client, POD, {"metadata": pod, "spec": {"containers": [container], **account}})
     result = {
         "version": 1,
         "op": op,
         "image": {"ref": image},
-        "steps": [{"name": op, "seconds": 0.1, "exit": 0}],
+        "steps": [{"name": op, "seconds": 1, "exit": 0}],
     }
     ended = {"exitCode": 0, "message": json.dumps(result), "startedAt": now, "finishedAt": now}
-    repository = image.partition("@")[0].partition(":")[0]
-    container = {
-        "name": "source",
-        "image": image,
-        "imageID": f"{repository}@{DIGEST}",
-        "state": {"terminated": ended},
-    }
+    container |= {"imageID": f"{re.split('[:@]', image)[0]}@{DIGEST}", "state": {"terminated": ended}}
     status: Object = {"phase": "Succeeded", "containerStatuses": [container]}
-    client.patch(POD, pod["metadata"]["name"], {"status": status}, namespace, subresource="status")
+    client.patch(POD, pod["name"], {"status": status}, namespace, subresource="status")
     told = [
         {"type": type_, "status": "True", "lastTransitionTime": now}
         for type_ in ("SuccessCriteriaMet", "Complete")
@@ -113,158 +140,266 @@ def end_job(client: Client, job: Object) -> None:
     client.patch(JOB, name, {"status": status}, namespace, subresource="status")
 
 
-@dataclass(frozen=True)
-class Row:
-    what: str
-    seconds: float
-    requests: float
-    processor: float
-    mib: float
+def processor_seconds(pid: int) -> float:
+    user, system = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]
+    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
 
-class Fleet:
-    def __init__(self, stage: Stage, node: RunningManager, port: int) -> None:
-        self.stage, self.client, self.port = stage, stage.client, port
-        self.ready: dict[ObjectKey, bool] = {}
-        self.jobs: set[Request] = set()
-        self.rows: list[Row] = []
-        for kind in (TERRAFORM_CLUSTER, TERRAFORM_MACHINE):
-            node.cache.informer(kind).add_handler(self._see, name="fleet")
+def mib(pid: int, field: str) -> float:
+    return int(Path(f"/proc/{pid}/status").read_text().partition(f"{field}:")[2].split()[0]) / 1024
 
-        def end(_: Context, request: Request) -> None:
-            if request not in self.jobs:
-                end_job(self.client, node.cache.get(JOB, request.name, request.namespace))
-                self.jobs.add(request)
 
-        node.add(Controller("node", for_=JOB, reconciler=end, cache=node.cache, concurrency=4))
-        node.start()
+class Meter:
+    """Reads what the manager uses, prints the rows, and judges the figures."""
 
-    def _see(self, event: Event) -> None:
-        if isinstance(event, Deleted):
-            del self.ready[event.obj.key]
-        else:
-            shown = event.obj.decode().get("status", {}).get("conditions", ())
-            self.ready[event.obj.key] = any(
-                (each["type"], each["status"]) == ("Ready", "True") for each in shown
-            )
+    def __init__(self, stage: Stage, port: int, servers: Sequence[int]) -> None:
+        self.stage, self.port, self.servers = stage, port, servers
+        self.peak = 0.0
+        self.verdicts: list[tuple[bool, str]] = []
 
-    def add_cluster(self, namespace: str, machines: int) -> None:
-        create = self.client.create
-        create(NAMESPACE, manifests.namespace(namespace))
-        create(
-            TERRAFORM_CLUSTER,
-            manifests.terraform_cluster(create(CLUSTER, manifests.cluster(namespace=namespace)), namespace),
-        )
-        provisioned = {"status": {"initialization": {"infrastructureProvisioned": True}}}
-        self.client.patch(CLUSTER, manifests.CLUSTER_NAME, provisioned, namespace, subresource="status")
-        for name in (f"m{number}" for number in range(machines)):
-            create(
-                SECRET, manifests.secret(f"{name}-bootstrap", namespace, {"value": "#cloud-config\n" * 150})
-            )
-            owner = create(MACHINE, manifests.machine(name, namespace=namespace))
-            create(TERRAFORM_MACHINE, manifests.terraform_machine(owner, namespace=namespace))
-
-    def delete(self, key: ObjectKey) -> None:
-        self.client.delete(TERRAFORM_MACHINE, key.name, key.namespace, propagation_policy="Background")
-
-    def metrics(self) -> Counter[str]:
-        """The sums of the manager's series that are of interest; none while it does not answer."""
-        wanted = (
-            "rest_client_requests_total",
-            "workqueue_depth",
-            "process_cpu_seconds_total",
-            "process_resident_memory_bytes",
-        )
-        found: Counter[str] = Counter()
+    @retry(
+        retry=retry_if_exception_type(OSError), stop=stop_after_attempt(5), wait=wait_fixed(2), reraise=True
+    )
+    def read(self) -> Usage:
+        found = dict.fromkeys((*VERBS, "requests", "processor", "reconcile_total"), 0.0)
+        found |= {"seconds": time.monotonic(), "servers": sum(map(processor_seconds, self.servers))}
+        if self.stage.manager is None:
+            return found
+        self.stage.check_manager()
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with suppress(OSError), opener.open(f"http://127.0.0.1:{self.port}/metrics", timeout=120) as page:
-            lines = "".join(line for line in map(bytes.decode, page) if line.startswith(wanted))
-            for family in text_string_to_metric_families(lines):
-                for sample in family.samples:
-                    found[sample.name] += sample.value
-        return found
+        with opener.open(f"http://127.0.0.1:{self.port}/metrics", timeout=60) as page:
+            for verb, series, value in SERIES.findall(page.read().decode()):
+                for key in (verb, "requests") if verb else (series,):
+                    found[key] = found.get(key, 0) + float(value)
+        pid = self.stage.manager.process.pid
+        self.peak = max(self.peak, mib(pid, "VmHWM"))
+        return found | {"processor": processor_seconds(pid), "mib": mib(pid, "VmRSS")}
 
-    def wait(self, reached: Callable[[], object], pause: float = 0.2) -> None:
-        while not reached():
+    @contextmanager
+    def row(self, what: str) -> Iterator[Usage]:
+        """What was used in the block is filled in at its end."""
+        before = self.read()
+        used: Usage = {}
+        yield used
+        used |= {key: now if key == "mib" else now - before.get(key, 0) for key, now in self.read().items()}
+        verbs = ", ".join(f"{used[verb]:,.0f} {verb}" for verb in VERBS if used[verb])
+        click.echo(
+            f"| {what} | {used['seconds']:,.0f} | {used['requests']:,.0f} | {used['reconcile_total']:,.0f} "
+            f"| {used['processor']:,.1f} | {used['servers']:,.0f} | {used['mib']:.0f} | {verbs} |"
+        )
+
+    def hold(self, what: str, value: float, limit: float) -> None:
+        self.verdicts.append((value <= limit, f"{value:,.1f} {what}, to hold: at most {limit:g}"))
+
+    def wait(self, what: str, left: Callable[[], float], pause: float = 0.2) -> None:
+        """Until none is left. A wait that makes no progress is a missed figure, and the run goes on."""
+        least, since = float("inf"), 0.0
+        while (count := left()) > 0:
             self.stage.check_manager()
+            if count < least:
+                least, since = count, time.monotonic()
+            elif time.monotonic() - since > PATIENCE:
+                click.echo(f"given up: {count:,.0f} {what}", err=True)
+                self.hold(what, count, 0)
+                return
             time.sleep(pause)
 
     def drain(self) -> None:
-        self.wait(lambda: self.metrics().get("workqueue_depth") == 0, 1 + len(self.ready) / 1000)
-
-    @contextmanager
-    def measured(self, what: str) -> Iterator[None]:
-        before, began = self.metrics(), time.monotonic()
-        yield
-        seconds, after = time.monotonic() - began, self.metrics()
-        used = after - before
-        mib = after["process_resident_memory_bytes"] / 2**20
-        row = Row(what, seconds, used["rest_client_requests_total"], used["process_cpu_seconds_total"], mib)
-        self.rows.append(row)
-        click.echo(f"| {what} | {seconds:,.0f} | {row.requests:,.0f} | {row.processor:,.1f} | {mib:.0f} |")
+        self.wait("passes still due", lambda: (now := self.read())["depth"] + now["active_workers"], 2)
 
 
-@click.command(help=__doc__)
-@click.option("--clusters", default=100, show_default=True)
-@click.option("--machines", default=100, show_default=True, help="In each cluster.")
-@click.option(
-    "--idle", default=SYNC_PERIOD, show_default=True, help="Seconds of rest, and the sync period then."
-)
+class Fleet:
+    """Plays Cluster API and the nodes. Each cluster has a namespace."""
+
+    def __init__(self, node: RunningManager, meter: Meter, pool: ThreadPoolExecutor) -> None:
+        self.client, self.cache, self.meter, self.pool = node.client, node.cache, meter, pool
+        self.present: set[ObjectKey] = set()
+        self.ready: set[ObjectKey] = set()
+        #: The ops of all Jobs that were ever started, by their uid.
+        self.jobs: dict[str, str] = {}
+        self.jobs_run_on = False
+        for kind in (TERRAFORM_CLUSTER, TERRAFORM_MACHINE):
+            node.cache.informer(kind).add_handler(self._see, name="fleet")
+        new = [lambda event: isinstance(event, Added)]
+        node.add(
+            Controller(
+                "node", for_=JOB, reconciler=self._run, cache=node.cache, predicates=new, concurrency=4
+            )
+        )
+        node.start()
+
+    def _see(self, event: Event) -> None:
+        (self.present.discard if isinstance(event, Deleted) else self.present.add)(event.obj.key)
+        shown = event.obj.decode().get("status", {}).get("conditions", ())
+        if any((each["type"], each["status"]) == ("Ready", "True") for each in shown):
+            self.ready.add(event.obj.key)
+
+    def _run(self, _: Context, request: Request) -> Result | None:
+        with suppress(NotFound):
+            job = self.cache.get(JOB, request.name, request.namespace)
+            self.jobs[job["metadata"]["uid"]] = labels_of(job)[labels.OP]
+            if self.jobs_run_on:
+                return Result(requeue_after=1)
+            if not job.get("status", {}).get("succeeded"):
+                end_job(self.client, job)
+        return None
+
+    def grow(self, namespaces: Sequence[str], machines: int) -> None:
+        """As with Cluster API, machines come when their cluster is Ready."""
+        clusters = set(self.pool.map(self._add_cluster, namespaces))
+        self.meter.wait("clusters not Ready", lambda: len(clusters - self.ready))
+        added = set(self.pool.map(self._add_machine, machines_of(namespaces, range(machines))))
+        self.meter.wait("machines not Ready", lambda: len(added - self.ready))
+        self.meter.drain()
+
+    @persistently
+    def _add_cluster(self, namespace: str) -> ObjectKey:
+        create(self.client, NAMESPACE, manifests.namespace(namespace))
+        owner = create(self.client, CLUSTER, manifests.cluster(namespace=namespace))
+        provisioned = {"status": {"initialization": {"infrastructureProvisioned": True}}}
+        self.client.patch(CLUSTER, manifests.CLUSTER_NAME, provisioned, namespace, subresource="status")
+        create(self.client, TERRAFORM_CLUSTER, manifests.terraform_cluster(owner, namespace))
+        return ObjectKey(namespace, manifests.CLUSTER_NAME)
+
+    def _add_machine(self, key: ObjectKey) -> ObjectKey:
+        data = {"value": "#cloud-config\n" * 150}
+        create(self.client, SECRET, manifests.secret(f"{key.name}-bootstrap", key.namespace, data))
+        owner = create(self.client, MACHINE, manifests.machine(key.name, namespace=key.namespace))
+        create(self.client, TERRAFORM_MACHINE, manifests.terraform_machine(owner, namespace=key.namespace))
+        return key
+
+    def delete(self, machines: Sequence[ObjectKey]) -> set[ObjectKey]:
+        @persistently
+        def delete(key: ObjectKey) -> ObjectKey:
+            with suppress(NotFound):
+                self.client.delete(
+                    TERRAFORM_MACHINE, key.name, key.namespace, propagation_policy="Background"
+                )
+            return key
+
+        return set(self.pool.map(delete, machines))
+
+
+def machines_of(namespaces: Sequence[str], numbers: Sequence[int]) -> list[ObjectKey]:
+    return [
+        ObjectKey(namespace, f"{namespace}-m{number}") for number, namespace in product(numbers, namespaces)
+    ]
+
+
+def grow(fleet: Fleet, clusters: int, machines: int, steps: int, minutes: float) -> list[str]:
+    """The namespaces of the clusters that came up."""
+    meter, deadline = fleet.meter, time.monotonic() + 60 * minutes
+    namespaces: list[str] = []
+    costs: list[float] = []
+    with meter.row("all steps to Ready") as up:
+        for size in sorted({clusters * step // steps for step in range(1, steps + 1)} - {0}):
+            if time.monotonic() > deadline:
+                break
+            new = [f"c{number}" for number in range(len(namespaces), size)]
+            with meter.row(f"to {size * machines:,} machines in {size} clusters") as used:
+                fleet.grow(new, machines)
+            namespaces += new
+            costs.append(used["processor"] / len(new))
+    meter.hold("clusters left out for want of time", clusters - len(namespaces), 0)
+    meter.hold("requests for each object to Ready", up["requests"] / len(fleet.present), 90)
+    third = max(1, len(costs) // 3)
+    meter.hold(
+        "times the processor in the last steps as in the first", sum(costs[-third:]) / sum(costs[:third]), 1.5
+    )
+    return namespaces
+
+
+def take_over(fleet: Fleet, namespaces: Sequence[str], machines: int, flags: Sequence[str]) -> None:
+    """SIGTERM while Jobs run, a slot short of the limit at most; the next manager finds a deletion to begin."""
+    meter, stage = fleet.meter, fleet.meter.stage
+    *running, last = machines_of(namespaces, (machines - 2, machines - 1))[-200:]
+    fleet.jobs_run_on, started = True, len(fleet.jobs) + len(running)
+    doomed = fleet.delete(running)
+    meter.wait("destroys not started", lambda: started - len(fleet.jobs))
+    meter.drain()
+    began = time.monotonic()
+    meter.hold("as exit status after SIGTERM", abs(stage.stop_manager() or 0), 0)
+    meter.hold(
+        f"seconds from SIGTERM to the end, with {len(running)} Jobs running", time.monotonic() - began, 30
+    )
+    lease = persistently(fleet.client.get)(LEASE, names.ELECTION_LEASE, manifests.OPERATOR)
+    meter.hold("holders of the election lease then", bool(lease["spec"].get("holderIdentity")), 0)
+    doomed |= fleet.delete([last])
+    with meter.row("a new manager, to the destroy of a machine deleted meanwhile") as first:
+        stage.start_manager(*flags)
+        meter.wait("destroys not started", lambda: started + 1 - len(fleet.jobs))
+    meter.hold("seconds to a new manager's first action", first["seconds"], 60)
+    with meter.row("and until it has looked at all"):
+        fleet.jobs_run_on = False
+        meter.wait("machines not gone", lambda: len(doomed & fleet.present))
+        meter.drain()
+
+
+def rest(meter: Meter, seconds: int) -> None:
+    with meter.row(f"idle for {seconds} s, scraped every {SCRAPE_SECONDS}") as idle:
+        for left in range(seconds, 0, -SCRAPE_SECONDS):
+            meter.read()
+            time.sleep(min(left, SCRAPE_SECONDS))
+    meter.hold("% of a core at rest", 100 * idle["processor"] / idle["seconds"], 2)
+    meter.hold("MiB at rest", idle["mib"], 300)
+
+
+def shrink(fleet: Fleet, machines: Sequence[ObjectKey]) -> None:
+    meter = fleet.meter
+    with meter.row(f"{len(machines):,} deleted at once") as down:
+        doomed = fleet.delete(machines)
+        meter.wait("machines not gone", lambda: len(doomed & fleet.present))
+        meter.drain()
+    meter.hold("requests for each deletion", down["requests"] / len(doomed), 90)
+    meter.hold("MiB at the peak of either manager", meter.peak, 512)
+    jobs, ever = Counter(fleet.jobs.values()), len(fleet.ready | fleet.present)
+    odd = abs(jobs["apply"] - ever) + abs(jobs["destroy"] - (ever - len(fleet.present)))
+    meter.hold("applies and destroys other than one for each object", odd, 0)
+
+
+@click.command(help=__doc__, context_settings={"show_default": True})
+@click.option("--clusters", type=click.IntRange(1), default=100)
+@click.option("--machines", type=click.IntRange(5), default=100, help="In each cluster.")
+@click.option("--steps", type=click.IntRange(1), default=10, help="In which the clusters come.")
+@click.option("--minutes", type=click.FloatRange(1), default=60, help="After which no further step begins.")
+@click.option("--idle", type=click.IntRange(1), default=600, help="Seconds of rest; the sync period is 600.")
 @click.option("--log", type=Path, help="Keep the managers' log in this file.")
-def main(clusters: int, machines: int, idle: int, log: Path | None) -> None:
-    count = clusters * (machines + 1)
+def main(clusters: int, machines: int, steps: int, minutes: float, idle: int, log: Path | None) -> None:
+    os.environ.update(SERVER_ENVIRONMENT | dict(os.environ))
+    gc.set_threshold(50_000)
     with (
-        Plane() as plane,
+        Plane(arguments=SERVER_FLAGS) as plane,
         Stage(runtime=find_runtime(), kubeconfig=plane.kubeconfig) as stage,
         RunningManager(stage.client) as node,
         reserved_port() as port,
         ThreadPoolExecutor(4) as pool,
     ):
         stage.kubelet.stop()
-        # Drift checks are work, not rest.
-        flags = (f"--diagnostics-address=127.0.0.1:{port}", "--drift-default-interval=24h")
-        fleet = Fleet(stage, node, port)
-        stage.client.create(
-            SECRET, manifests.secret("cloud-credentials", manifests.OPERATOR, {"KEY": "none"})
+        plane.stop_controllers()  # the garbage collector would follow every write, with nothing to collect yet
+        meter = Meter(stage, port, plane.process_ids())
+        fleet = Fleet(node, meter, pool)
+        create(
+            stage.client, SECRET, manifests.secret("cloud-credentials", manifests.OPERATOR, {"KEY": "none"})
         )
-        stage.client.create(TERRAFORM_CLUSTER_IDENTITY, manifests.identity())
-        list(pool.map(lambda number: fleet.add_cluster(f"c{number}", machines), range(clusters)))
-        click.echo(
-            "| | seconds | requests | processor s | MiB at the end |\n| --- | ---: | ---: | ---: | ---: |"
-        )
+        create(stage.client, TERRAFORM_CLUSTER_IDENTITY, manifests.identity())
+        flags = (*MANAGER_FLAGS, f"--diagnostics-address=127.0.0.1:{port}")
+        click.echo(HEAD)
         try:
-            with fleet.measured(f"{clusters * machines:,} machines in {clusters} clusters, to Ready"):
+            with meter.row("an empty manager starts"):
                 stage.start_manager(*flags)
-                fleet.wait(lambda: sum(list(fleet.ready.values())) == count)
-                fleet.drain()
-            stage.stop_manager()
-            jobs = len(fleet.jobs)
-            fleet.delete(ObjectKey(f"c{clusters - 1}", f"m{machines - 1}"))
-            with fleet.measured("a new manager, to the destroy of a machine deleted meanwhile"):
-                stage.start_manager(*flags, f"--sync-period={idle}s")
-                fleet.wait(lambda: len(fleet.jobs) > jobs)
-            with fleet.measured("and until it has looked at all"):
-                fleet.wait(lambda: len(fleet.ready) < count)
-                fleet.drain()
-            with fleet.measured("idle for a sync period"):
-                time.sleep(idle)
-            doomed = [ObjectKey(f"c{c}", f"m{m}") for c in range(clusters) for m in range(machines // 5)]
-            with fleet.measured(f"{len(doomed):,} deleted at once"):
-                list(pool.map(fleet.delete, doomed))
-                fleet.wait(lambda: len(fleet.ready) == count - 1 - len(doomed))
+                identity = (TERRAFORM_CLUSTER_IDENTITY, manifests.IDENTITY)
+                meter.wait("identities without a status", lambda: "status" not in stage.client.get(*identity))
+            namespaces = grow(fleet, clusters, machines, steps, minutes)
+            take_over(fleet, namespaces, machines, flags)
+            plane.start_controllers()
+            rest(meter, idle)
+            shrink(fleet, machines_of(namespaces, range(machines // 5)))
         finally:
+            for holds, figure in meter.verdicts:
+                click.echo(f"{'holds' if holds else 'MISSED'}: {figure}")
             if log:
                 log.write_text(stage.manager_log())
-    up, _, _, rest, down = fleet.rows
-    figures = {
-        "requests for each object to Ready": (up.requests / count, 150),
-        "requests for each deletion": (down.requests / len(doomed), 100),
-        "% of a core at rest": (100 * rest.processor / rest.seconds, 2),
-        "MiB at rest": (rest.mib, 300),
-    }
-    for what, (value, limit) in figures.items():
-        click.echo(f"{'holds' if value <= limit else 'MISSED'}: {value:.1f} {what}, to hold: {limit}")
-    sys.exit(any(value > limit for value, limit in figures.values()))
+    sys.exit(not all(holds for holds, _ in meter.verdicts))
 
 
 if __name__ == "__main__":

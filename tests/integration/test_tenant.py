@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import gzip
 import json
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -37,7 +38,7 @@ from captf_controllers.api.kinds import (
     TERRAFORM_PLAN,
     WORKLOAD_KINDS,
 )
-from captf_controllers.identity.usage import Users, users_in
+from captf_controllers.identity.usage import users_of
 from captf_controllers.state.protection import discard
 from captf_runtime.client.errors import Invalid
 from captf_runtime.objects import (
@@ -370,7 +371,7 @@ def test_who_uses_an_identity_is_found_in_linear_time() -> None:
 
         Counted.reads = 0
         own = [made(f"x{index}") for index in range(count)]
-        assert list(users_in(Users(own, own, own, own), IDENTITY)) == []
+        assert list(users_of(SimpleNamespace(list=lambda *_: own), IDENTITY)) == []
         return Counted.reads
 
     assert reads(400) <= 4 * reads(100) + 100

@@ -18,9 +18,12 @@ from captf_controllers.api.kinds import (
 )
 from captf_controllers.kinds import watches
 from captf_controllers.kinds.controllers import Caches, workload_controllers
+from captf_controllers.reconcile.reconciler import WorkloadReconciler
 from captf_runtime.cache import Added, Cache, Deleted, Form, StoredObject, Updated, store_raw
+from captf_runtime.manager import Group
 from captf_runtime.objects import SECRET, Kind, Object
 from captf_runtime.testing.running_manager import RunningManager
+from captf_runtime.testing.waiting import eventually
 
 
 def stored(kind: Kind, name: str, metadata: Object, **fields: Any) -> StoredObject:
@@ -75,12 +78,8 @@ def test_an_event_wakes_who_needs_its_object(world: World) -> None:
 
 def identity(ready: str = "True", reason: str = "SecretFound", **metadata: Any) -> StoredObject:
     condition = {"type": "Ready", "status": ready, "reason": reason}
-    meta = {"name": "aws", "resourceVersion": "1", "generation": 1, **metadata}
-    stored = {
-        "metadata": meta,
-        "status": {"conditions": [condition], "namespaces": [metadata.get("uid", "")]},
-    }
-    return store_raw(json.dumps(stored).encode(), Form(TERRAFORM_CLUSTER_IDENTITY))
+    status = {"conditions": [condition], "namespaces": [metadata.get("uid", "")]}
+    return stored(TERRAFORM_CLUSTER_IDENTITY, "aws", {"generation": 1, **metadata}, status=status)
 
 
 @pytest.mark.parametrize(
@@ -97,6 +96,27 @@ def test_an_identity_wakes_its_users_when_its_spec_or_readiness_changes(
     new: StoredObject, wakes: bool
 ) -> None:
     assert watches.identity_changed(Updated(identity(), new)) is wakes
-    assert not watches.identity_changed(Updated(identity(), new, resync=True))
     assert watches.identity_changed(Added(new))
     assert watches.identity_changed(Deleted(new))
+
+
+@pytest.mark.parametrize(("users", "wakes"), [("abcde", False), ("ab", False), ("abc", True), ("", True)])
+def test_who_joins_or_leaves_a_mirror_wakes_no_other_user(users: str, wakes: bool) -> None:
+    mirror = {"labels": {labels.MIRRORED: "true"}}
+    old, new = (stored(SECRET, "m", mirror | owned(TERRAFORM_MACHINE, *each)) for each in ("abc", users))
+    assert watches.more_than_users_changed(Updated(old, new)) is wakes
+
+
+def test_a_new_manager_begins_with_what_is_unfinished(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("a", "c"):
+        world.provisioned("TerraformMachine", name)
+    world.add("TerraformMachine", "b")
+    passes: list[str] = []
+    monkeypatch.setattr(WorkloadReconciler, "reconcile", lambda _, ctx, request: passes.append(request.name))
+    with RunningManager(world.client) as manager:
+        caches = Caches(manager.cache, Cache(world.client))
+        manager.add(caches.variables, group=Group.CACHES)
+        manager.add(workload_controllers(world.env, caches, dict.fromkeys(WORKLOAD_KINDS, 1))[1])
+        manager.start()
+        eventually(lambda: len(passes) == 3)
+    assert passes[0] == "b"

@@ -14,12 +14,13 @@ from urllib.parse import urlsplit
 
 import pytest
 import yaml
+from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 from tests.manifests import CONFIG, ROOT, of_kind
 
 from captf_controllers.api.kinds import WORKLOAD_KINDS
-from captf_controllers.observability.metrics import JobSample, Metrics, ObjectGauges
-from captf_runtime.metrics import Metrics as RuntimeMetrics
+from captf_controllers.cli.wiring import ServedMetrics
+from captf_controllers.observability.metrics import JobSample, ObjectGauges
 from captf_runtime.queue import WorkQueue
 from captf_runtime.testing.programs import require
 
@@ -55,19 +56,20 @@ GROUPING = re.compile(r"by \(([^)]*)\)")
 
 def served() -> list[Sample]:
     """What a manager serves after a bad day."""
-    library, kind = RuntimeMetrics(), "TerraformCluster"
+    library, kind = ServedMetrics(), "TerraformCluster"
     library.reconcile_errors.labels("terraformcluster").inc()
     library.rest_requests.labels("200", "GET", "api").inc()
     library.add_queue("terraformcluster", WorkQueue().stats)
-    metrics = Metrics(library.registry)
+    metrics = library.own
     metrics.job_finished(kind, JobSample("destroy", "failed", duration=60, queued=10))
     metrics.state_unreadable(kind, "StateLost")
-    metrics.serve_active_jobs(lambda: {(kind, "apply"): 1})
+    metrics.active_jobs = lambda: {(kind, "apply"): 1}
     gauges = ObjectGauges(
         drift_detected=True, state_bytes=1, inputs_bytes=1, last_success={"drift": datetime.now(UTC)}
     )
     metrics.record_object(kind, "team-a", "prod", gauges)
-    return [sample for family in library.registry.collect() for sample in family.samples]
+    families = text_string_to_metric_families(library.exposition().decode())
+    return [sample for family in families for sample in family.samples]
 
 
 def promtool(folder: Path, *arguments: str) -> None:
@@ -87,18 +89,16 @@ def test_the_rules_are_the_ones_of_the_specification_in_their_order() -> None:
 def test_the_rule_speaks_of_series_labels_and_values_that_exist(rule: dict[str, Any]) -> None:
     known = {sample.name: set(sample.labels) for sample in served()}
     carried: set[str] = set()
-    found = 0
     for name, matchers, bare in SELECTOR.findall(rule["expr"]):
         series = name or bare
         assert series in known, series
-        found += 1
         carried |= known[series]
         for label, operator, value in MATCHER.findall(matchers):
             assert label in known[series], f"{series} has no label {label}"
             if label in VALUES:
                 values = value.split("|") if operator == "=~" else [value]
                 assert set(values) <= VALUES[label]
-    assert found
+    assert carried
     for labels in GROUPING.findall(rule["expr"]):
         assert {label.strip() for label in labels.split(",")} <= carried
     for label in re.findall(r"\$labels\.(\w+)", rule["annotations"]["description"]):
@@ -119,15 +119,8 @@ def test_an_installation_names_the_place_of_its_runbooks(tmp_path: Path) -> None
     (overlay,) = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs" / "operate.md").read_text(), re.DOTALL)
     beside = os.path.relpath(CONFIG, tmp_path.resolve())
     (tmp_path / "kustomization.yaml").write_text(overlay.replace("../captf/config", beside))
-    done = subprocess.run(
-        [require("kubectl"), "kustomize", str(tmp_path)],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
-    objects = [document for document in yaml.safe_load_all(done.stdout) if document]
+    rendered = subprocess.check_output([require("kubectl"), "kustomize", tmp_path])
+    objects = [document for document in yaml.safe_load_all(rendered) if document]
     rules = of_kind(objects, "PrometheusRule")["spec"]["groups"][0]["rules"]
     assert [rule["annotations"]["runbook_url"] for rule in rules] == [
         f"https://wiki.example.com/platform/captf/docs/operate.md#{rule['alert'].lower()}" for rule in rules

@@ -24,7 +24,7 @@ from captf_controllers.identity.reconciler import (
     used_namespaces,
 )
 from captf_controllers.identity.sweep import accounts_in_use, sweep_all, sweep_namespace
-from captf_controllers.identity.usage import find_users, users_in
+from captf_controllers.identity.usage import users_of
 from captf_runtime.client import InternalError, NotFound
 from captf_runtime.controller import Request
 from captf_runtime.objects import JOB, LEASE, ROLE_BINDING, SECRET, SERVICE_ACCOUNT, name_of
@@ -51,7 +51,7 @@ def put_capi_cluster(api, name="prod", infrastructure="tc", kind="TerraformClust
 
 
 def users(api, identity="aws", namespace=""):
-    return [name_of(obj) for obj in users_in(find_users(api, namespace), identity)]
+    return [name_of(obj) for obj in users_of(api, identity, namespace)]
 
 
 AWS = {"identityRef": {"name": "aws"}}

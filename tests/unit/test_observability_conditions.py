@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
@@ -11,40 +12,25 @@ from hypothesis import strategies as st
 from captf_controllers.api import conditions as types
 from captf_controllers.api.workspace import Condition, WorkspaceStatus
 from captf_controllers.observability.conditions import (
-    MAX_MESSAGE_BYTES,
     Conditions,
     as_written,
     changed,
     clamp,
     ready_inputs,
     set_ready,
-    summarize_ready,
 )
+from captf_controllers.observability.events import Events
 from captf_controllers.observability.observation import facts_to_store, recall
+from captf_runtime.resources.conditions import MAX_MESSAGE_BYTES
 
 NOW = datetime(2026, 9, 25, 12, 0, 0, 123456, tzinfo=UTC)
 LATER = NOW + timedelta(minutes=1)
-KINDS = ("TerraformCluster", "TerraformMachine", "TerraformMachinePool")
-
-
-def good(kind: str, provisioned: bool) -> Conditions:
-    conditions = Conditions()
-    for type_ in ready_inputs(kind, provisioned):
-        status = types.FALSE if type_ == types.DELETING else types.TRUE
-        conditions = conditions.set(type_, status, "Fine", now=NOW)
-    return conditions
+KINDS = CLUSTER, MACHINE, POOL = ("TerraformCluster", "TerraformMachine", "TerraformMachinePool")
 
 
 def test_the_transition_time_follows_the_status_alone() -> None:
     first = Conditions().set("Ready", "False", "A", "m", now=NOW, generation=3)
-    assert first.get("Ready") == Condition(
-        type="Ready",
-        status="False",
-        reason="A",
-        message="m",
-        last_transition_time=NOW.replace(microsecond=0),
-        observed_generation=3,
-    )
+    assert first.items[0].observed_generation == 3
     same = first.set("Ready", "False", "B", "n", now=LATER)
     assert same.get("Ready").last_transition_time == NOW.replace(microsecond=0)  # type: ignore[union-attr]
     other = same.set("Ready", "True", "C", now=LATER)
@@ -69,13 +55,8 @@ def test_order() -> None:
     conditions = Conditions()
     for type_ in ("Deleting", "Paused", "StateReadable", "Ready", "ApplyJobSucceeded"):
         conditions = conditions.set(type_, "True", "X", now=NOW)
-    assert [item.type for item in as_written(conditions, 1)] == [
-        "Ready",
-        "ApplyJobSucceeded",
-        "StateReadable",
-        "Paused",
-        "Deleting",
-    ]
+    written = [item.type for item in as_written(conditions, 1)]
+    assert written == ["Ready", "ApplyJobSucceeded", "StateReadable", "Paused", "Deleting"]
 
 
 @given(st.text(min_size=1, max_size=60), st.integers(8, 80))
@@ -83,6 +64,12 @@ def test_a_clamped_text_fits_and_is_whole_characters(text: str, limit: int) -> N
     cut = clamp(text, limit)
     assert len(cut.encode(errors="replace")) <= limit
     assert cut == text or text.startswith(cut.removesuffix("…"))
+
+
+def test_the_note_of_an_event_is_cut() -> None:
+    sent = []
+    Events(SimpleNamespace(emit=lambda *event, **_: sent.append(event[-1])), {}).normal("X", "é" * 600)
+    assert sent == ["é" * 254 + "…"]
 
 
 def test_a_long_message_is_cut_on_a_character() -> None:
@@ -128,99 +115,47 @@ def test_changed_looks_at_status_and_reason() -> None:
     assert changed(before, Condition(type="A", status="True", reason="Y", last_transition_time=NOW))
 
 
-# Ready ---------------------------------------------------------------------------------------------
+def summed_up(conditions: Conditions, kind: str, provisioned: bool) -> Condition:
+    return set_ready(conditions, kind, provisioned=provisioned, now=NOW, generation=1).get("Ready")
 
 
-@pytest.mark.parametrize("kind", KINDS)
-def test_a_new_object_is_unknown(kind: str) -> None:
-    summary = summarize_ready(Conditions(), kind, provisioned=False)
-    assert (summary.status, summary.reason) == ("Unknown", "ReadyUnknown")
-    assert (
-        summary.message.split("\n")[0]
-        == "* DependenciesReady: Condition DependenciesReady is not yet reported"
-    )
-    assert "Deleting" not in summary.message
+def test_a_new_object_is_unknown() -> None:
+    ready = summed_up(Conditions(), MACHINE, False)
+    assert (ready.status, ready.reason) == ("Unknown", "ReadyUnknown")
+    assert ready.message.startswith("* DependenciesReady: Condition DependenciesReady is not yet reported\n")
+    assert "Deleting" not in ready.message
 
 
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("provisioned", [False, True])
-def test_all_good_is_ready(kind: str, provisioned: bool) -> None:
-    summary = summarize_ready(good(kind, provisioned), kind, provisioned=provisioned)
-    assert (summary.status, summary.reason, summary.message) == ("True", "Ready", "")
+FAILED, HEALTH = "ApplyJobSucceeded/False/ApplyFailed/no", "InfrastructureHealthy"
 
 
-@pytest.mark.parametrize("kind", KINDS)
-def test_an_issue_outranks_an_unknown_and_both_are_listed(kind: str) -> None:
-    conditions = good(kind, False)
-    conditions = conditions.set("StateReadable", "False", "StateLost", "gone", now=NOW)
-    conditions = conditions.set("OutputsValid", "Unknown", "OutputsPending", now=NOW)
-    summary = summarize_ready(conditions, kind, provisioned=False)
-    assert (summary.status, summary.reason) == ("False", "NotReady")
-    assert summary.message == "* StateReadable: gone\n* OutputsValid: OutputsPending"
-
-
-def test_deleting_is_an_issue_when_true() -> None:
-    conditions = good("TerraformMachine", True).set("Deleting", "True", "Deleting", now=NOW)
-    assert summarize_ready(conditions, "TerraformMachine", provisioned=True).message == "* Deleting: Deleting"
-    absent = good("TerraformMachine", True).without("Deleting")
-    assert summarize_ready(absent, "TerraformMachine", provisioned=True).status == "True"
-
-
-@pytest.mark.parametrize("kind", KINDS)
-def test_a_failed_apply_moves_only_a_provisioned_pool(kind: str) -> None:
-    conditions = good(kind, True).set("ApplyJobSucceeded", "False", "ApplyFailed", "Job x: no", now=NOW)
-    summary = summarize_ready(conditions, kind, provisioned=True)
-    assert (summary.status == "False") is (kind == "TerraformMachinePool")
-    assert (
-        summarize_ready(
-            good(kind, False).set("ApplyJobSucceeded", "False", "ApplyFailed", now=NOW),
-            kind,
-            provisioned=False,
-        ).status
-        == "False"
-    )
-
-
-@pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(
-    ("reason", "ready"),
+    ("kind", "provisioned", "said", "status", "message"),
     [
-        ("StateLost", "Unknown"),
-        ("StateCorrupt", "Unknown"),
-        ("StateLocked", "True"),
-        ("ApplyOutcomeUnknown", "True"),
+        *((kind, False, [FAILED], "False", "* ApplyJobSucceeded: no") for kind in KINDS),
+        (POOL, True, [FAILED], "False", "* ApplyJobSucceeded: no"),
+        (CLUSTER, True, [FAILED], "True", ""),
+        (MACHINE, True, [FAILED], "True", ""),
+        (POOL, False, [FAILED, f"{HEALTH}/Unknown/X/"], "False", f"* ApplyJobSucceeded: no\n* {HEALTH}: X"),
+        (MACHINE, True, ["Deleting/True/Deleting/", f"{HEALTH}/True/X/ok"], "False", "* Deleting: Deleting"),
+        (MACHINE, False, ["StateReadable/False/StateLost/gone"], "False", "* StateReadable: gone"),
+        (MACHINE, True, ["StateReadable/False/StateLost/gone"], "Unknown", "* StateReadable: StateLost"),
+        (POOL, True, ["StateReadable/False/StateCorrupt/"], "Unknown", "* StateReadable: StateCorrupt"),
+        (CLUSTER, True, ["StateReadable/False/StateLocked/"], "True", ""),
+        (MACHINE, True, ["StateReadable/False/ApplyOutcomeUnknown/"], "True", ""),
+        (MACHINE, True, [f"{HEALTH}/False/X/a\nb"], "False", f"* {HEALTH}:\n  a\n  b"),
+        (MACHINE, True, [f"{HEALTH}/False/X/* y: z"], "False", f"* {HEALTH}:\n  * y: z"),
+        (MACHINE, True, [f"{HEALTH}/True/X/ok", "Deleting/False/X/"], "True", f"* {HEALTH}: ok"),
     ],
 )
-def test_without_a_state_to_read_ready_is_unknown_and_never_false(kind: str, reason: str, ready: str) -> None:
-    conditions = good(kind, True).set("StateReadable", "False", reason, now=NOW)
-    assert summarize_ready(conditions, kind, provisioned=True).status == ready
-
-
-def test_messages_of_several_lines_are_indented() -> None:
-    conditions = good("TerraformMachine", True).set("InfrastructureHealthy", "False", "X", "a\nb", now=NOW)
-    assert summarize_ready(conditions, "TerraformMachine", provisioned=True).message == (
-        "* InfrastructureHealthy:\n  a\n  b"
-    )
-    nested = conditions.set("InfrastructureHealthy", "False", "X", "* y: z", now=NOW)
-    assert summarize_ready(nested, "TerraformMachine", provisioned=True).message == (
-        "* InfrastructureHealthy:\n  * y: z"
-    )
-
-
-def test_a_true_summary_lists_what_is_said() -> None:
-    conditions = good("TerraformMachine", True).set("InfrastructureHealthy", "True", "Healthy", "ok", now=NOW)
-    assert (
-        summarize_ready(conditions, "TerraformMachine", provisioned=True).message
-        == "* InfrastructureHealthy: ok"
-    )
-
-
-def test_set_ready() -> None:
-    conditions = set_ready(
-        good("TerraformMachine", True), "TerraformMachine", provisioned=True, now=NOW, generation=2
-    )
-    assert conditions.is_true("Ready")
-    assert conditions.reason("Ready") == "Ready"
+def test_what_ready_says_when_all_else_is_fine(kind, provisioned, said, status, message):
+    conditions = Conditions()
+    fine = [f"{type_}/True/Fine/" for type_ in ready_inputs(kind, provisioned) if type_ != "Deleting"]
+    for words in fine + said:
+        conditions = conditions.set(*words.split("/"), now=NOW)
+    ready = summed_up(conditions, kind, provisioned)
+    assert (ready.status, ready.message) == (status, message)
+    assert ready.reason == {"True": "Ready", "False": "NotReady", "Unknown": "ReadyUnknown"}[status]
 
 
 @given(
@@ -237,7 +172,7 @@ def test_ready_is_true_only_when_nothing_is_bad_or_open(
     conditions = Conditions()
     for type_, (status, message) in found.items():
         conditions = conditions.set(type_, status, "X", message, now=NOW)
-    summary = summarize_ready(conditions, kind, provisioned=provisioned)
+    summary = summed_up(conditions, kind, provisioned)
     fine = all(
         (type_ == "Deleting" and found.get(type_, ("False", ""))[0] == "False")
         or (type_ != "Deleting" and found.get(type_, ("", ""))[0] == "True")

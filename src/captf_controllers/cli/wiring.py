@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 import socket
 import threading
+from functools import partial
 from pathlib import Path
 
 from captf_controllers import __version__
 from captf_controllers.api import names
-from captf_controllers.api.kinds import TERRAFORM_CLUSTER, TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL
+from captf_controllers.api.kinds import WORKLOAD_KINDS
 from captf_controllers.cli.build import CONTRACT, commit
-from captf_controllers.cli.job_counter import count_jobs
 from captf_controllers.cli.options import ManagerOptions
 from captf_controllers.cli.sweeper import Sweeper
 from captf_controllers.cli.witnesses import Witnesses
@@ -19,6 +19,7 @@ from captf_controllers.inputs.registry import Registry
 from captf_controllers.jobs.slots import JobSlots
 from captf_controllers.kinds.controllers import (
     Caches,
+    count_jobs,
     emptied_namespace_controller,
     identity_controller,
     machine_template_controller,
@@ -64,6 +65,17 @@ DIAGNOSTICS_CERTIFICATES = Path("/tmp/k8s-metrics-server/serving-certs")
 
 class SetupError(Exception):
     """A step of the set-up failed; the message says which and what to do."""
+
+
+class ServedMetrics(RuntimeMetrics):
+    """The library's series and CAPTF's own, on one page."""
+
+    def __init__(self) -> None:
+        super().__init__(process=True)
+        self.own = Metrics(self.registry)
+
+    def exposition(self) -> bytes:
+        return b"".join((super().exposition(), *self.own.gauges()))
 
 
 def own_namespace(options: ManagerOptions) -> str:
@@ -114,7 +126,7 @@ def build_manager(options: ManagerOptions, *, clock: Clock = SYSTEM_CLOCK) -> Ma
     without a usable configuration.
     """
     workers = sum(options.concurrency.values())
-    runtime_metrics = RuntimeMetrics(process=True)
+    runtime_metrics = ServedMetrics()
     client = Client.from_config(
         kubeconfig=options.kubeconfig or None,
         user_agent=CONTROLLER,
@@ -130,16 +142,12 @@ def build_manager(options: ManagerOptions, *, clock: Clock = SYSTEM_CLOCK) -> Ma
         metrics=runtime_metrics,
         clock=clock,
     )
-    caches = Caches(
-        main=_cache(client, options, runtime_metrics, clock),
-        variables=_cache(client, options, runtime_metrics, clock),
-        namespace=options.namespace,
-    )
-    metrics = Metrics(runtime_metrics.registry)
-    slots = JobSlots(clock)
-    metrics.serve_active_jobs(lambda: slots.active() if caches.main.has_synced() else None)
+    cache = partial(Cache, client, resync_period=options.sync_period, clock=clock, metrics=runtime_metrics)
+    caches = Caches(cache(), cache(), options.namespace)
+    metrics, slots = runtime_metrics.own, JobSlots(clock)
+    metrics.active_jobs = lambda: slots.active() if caches.main.has_synced() else {}
     metrics.build_info(__version__, commit(), CONTRACT)
-    count_jobs(slots, caches.main, options.namespace)
+    count_jobs(slots, caches)
     # Not the manager's series: its informer of Secrets would write over those of the managed ones.
     witnesses = Witnesses(Cache(client, resync_period=0, clock=clock, name="witnesses"))
     env = Environment(
@@ -169,11 +177,7 @@ def build_manager(options: ManagerOptions, *, clock: Clock = SYSTEM_CLOCK) -> Ma
         recorder=recorder,
         clock=clock,
     )
-    concurrency = {
-        TERRAFORM_CLUSTER: options.concurrency["terraformcluster"],
-        TERRAFORM_MACHINE: options.concurrency["terraformmachine"],
-        TERRAFORM_MACHINE_POOL: options.concurrency["terraformmachinepool"],
-    }
+    concurrency = {kind: options.concurrency[kind.kind.lower()] for kind in WORKLOAD_KINDS}
     workloads = workload_controllers(env, caches, concurrency)
     identities = identity_controller(env, caches, options.concurrency["terraformclusteridentity"])
     templates = machine_template_controller(env, caches, options.concurrency["terraformmachinetemplate"])
@@ -254,15 +258,6 @@ def _serve_diagnostics(manager: Manager, options: ManagerOptions, client: Client
 def run_manager(options: ManagerOptions, stop: threading.Event | None = None) -> int:
     """Build the manager and run it until it stops; the exit status of the process."""
     return build_manager(options).run(stop)
-
-
-def _cache(client: Client, options: ManagerOptions, metrics: RuntimeMetrics, clock: Clock) -> Cache:
-    return Cache(
-        client,
-        resync_period=options.sync_period,
-        clock=clock,
-        metrics=metrics,
-    )
 
 
 def _pass_options(options: ManagerOptions, runner_image: str) -> Options:

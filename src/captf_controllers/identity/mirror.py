@@ -22,7 +22,6 @@ from typing import Any
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names
 from captf_controllers.api.owner import Owner
-from captf_runtime.cache import Event, Updated
 from captf_runtime.client import AlreadyExists, Conflict, NotFound, retry_on_conflict
 from captf_runtime.client.deletes import delete_as_read
 from captf_runtime.client.verbs import Verbs
@@ -140,14 +139,6 @@ def mirror_change(mirror: Object, source: Object, owner: Owner) -> tuple[Object 
         meta["ownerReferences"] = references_with(mirror, owner.reference())
         changed = True
     return (wanted if changed else None), repaired
-
-
-def more_than_a_user_changed(event: Event) -> bool:
-    """False for a mirror that gains or loses one of several users: each machine would wake all the others."""
-    if not isinstance(event, Updated) or labels.MIRRORED not in event.new.header.labels:
-        return True
-    before, after = len(event.old.header.owner_references), len(event.new.header.owner_references)
-    return abs(before - after) != 1 or min(before, after) <= 1
 
 
 _TURNS = tuple(threading.RLock() for _ in range(64))

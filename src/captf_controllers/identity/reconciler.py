@@ -8,6 +8,7 @@ would let the garbage collector delete the operator's credentials together with 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from typing import Final
 
 import msgspec
@@ -17,13 +18,13 @@ from captf_controllers.api import names, reasons
 from captf_controllers.api.conditions import FALSE, TRUE
 from captf_controllers.api.definitions import to_object
 from captf_controllers.api.identity import TerraformClusterIdentitySpec, TerraformClusterIdentityStatus
-from captf_controllers.api.kinds import GROUP, TERRAFORM_CLUSTER, TERRAFORM_CLUSTER_IDENTITY
+from captf_controllers.api.kinds import GROUP, TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.api.labels import IDENTITY_SOURCE, MIRRORED, is_watched
 from captf_controllers.identity.credentials import missing_keys
 from captf_controllers.identity.mirror import is_mirror_of, mirrored_identity
 from captf_controllers.identity.protection import deleted_message, protect, release
 from captf_controllers.identity.sources import Source, source_of
-from captf_controllers.identity.usage import Users, find_users, users_in
+from captf_controllers.identity.usage import users_of
 from captf_controllers.observability.conditions import Conditions
 from captf_controllers.observability.events import Events, EventSink
 from captf_controllers.observability.observation import Observation
@@ -46,8 +47,6 @@ from captf_runtime.objects import (
 )
 from captf_runtime.resources import spec_of, status_of
 
-__all__ = ["IdentityReconciler", "identity_requests", "ready_observation", "used_namespaces"]
-
 logger = get_logger(__name__)
 
 READ_SECONDS: Final = 15.0
@@ -57,6 +56,7 @@ MAX_NAMESPACES: Final = 1000
 """What the schema of `status.namespaces` takes; one more would make the whole status write fail."""
 
 
+@dataclass(frozen=True)
 class IdentityReconciler:
     """Reconciles one identity.
 
@@ -68,40 +68,25 @@ class IdentityReconciler:
         watch_filter: the label value that an identity must bear, "" for any; a mirror wakes others too.
     """
 
-    def __init__(
-        self,
-        bind: Callable[[Context], Verbs],
-        cache: Reader,
-        sink: EventSink | None,
-        clock: Clock = SYSTEM_CLOCK,
-        *,
-        watch_filter: str = "",
-    ) -> None:
-        self._bind = bind
-        self._cache = cache
-        self._sink = sink
-        self._clock = clock
-        self._watch_filter = watch_filter
+    bind: Callable[[Context], Verbs]
+    cache: Reader
+    sink: EventSink | None
+    clock: Clock = SYSTEM_CLOCK
+    watch_filter: str = ""
 
     def reconcile(self, ctx: Context, request: Request) -> Result | None:
-        """Report on the identity; one that is gone or going only lets go of its Secret.
-
-        Raises:
-            ApiError: a read or write failed.
-        """
-        client = self._bind(ctx)
+        """Report on the identity; one that is gone or going only lets go of its Secret."""
+        client = self.bind(ctx)
         self._release_sources(client)
         try:
-            identity = self._cache.get(TERRAFORM_CLUSTER_IDENTITY, request.name)
+            identity = self.cache.get(TERRAFORM_CLUSTER_IDENTITY, request.name)
         except NotFound:
             return None
-        if is_deleting(identity):
-            return None
-        if not is_watched(identity, self._watch_filter):
+        if is_deleting(identity) or not is_watched(identity, self.watch_filter):
             return None
         spec = spec_of(identity, TerraformClusterIdentitySpec)
         source = _read_source(client, spec)
-        namespaces = used_namespaces(self._cache, name_of(identity))
+        namespaces = used_namespaces(self.cache, name_of(identity))
         if source is not None:
             source = _disown(client, identity, source)
             if namespaces:
@@ -115,16 +100,17 @@ class IdentityReconciler:
 
     def _release_sources(self, client: Verbs) -> None:
         """Release every Secret that no identity in use names: also one that an identity has turned away from."""
-        marked = client.list(SECRET, label_selector=IDENTITY_SOURCE, metadata_only=True)
+        # From the server's cache, or it would read all its Secrets: a mark that is missed is found the next time.
+        marked = client.list(SECRET, label_selector=IDENTITY_SOURCE, metadata_only=True, resource_version="0")
         unused = {Source(namespace_of(secret), name_of(secret)): secret for secret in marked}
-        mirrored = set(map(mirrored_identity, self._cache.list(SECRET, label_selector=f"{MIRRORED}=true")))
-        for identity in self._cache.list(TERRAFORM_CLUSTER_IDENTITY):
+        mirrored = set(map(mirrored_identity, self.cache.list(SECRET, label_selector=f"{MIRRORED}=true")))
+        for identity in self.cache.list(TERRAFORM_CLUSTER_IDENTITY):
             source, name = source_of(identity), name_of(identity)
             if source is None or source not in unused:
                 continue
             # Live before a release: the cache may be that of one namespace.
             cached = name in mirrored and status_of(identity, TerraformClusterIdentityStatus).namespaces
-            if cached or any(users_in(find_users(client), name)):
+            if cached or any(users_of(client, name)):
                 del unused[source]
         for secret in unused.values():
             release(client, secret, IDENTITY_SOURCE)
@@ -140,7 +126,7 @@ class IdentityReconciler:
             ready.status,
             ready.reason,
             ready.message,
-            now=self._clock.now(),
+            now=self.clock.now(),
             generation=generation_of(identity),
         )
         after = msgspec.structs.replace(before, conditions=conditions.items, namespaces=namespaces or None)
@@ -156,9 +142,9 @@ class IdentityReconciler:
         self._tell(identity, was, ready)
 
     def _tell(self, identity: Object, was: str | None, ready: Observation) -> None:
-        events = Events(self._sink, identity)
+        events = Events(self.sink, identity)
         if ready.status == FALSE and was != FALSE:
-            events.warning(reasons.EVENT_IDENTITY_SECRET_NOT_FOUND, ready.message)
+            events.emit("Warning", reasons.EVENT_IDENTITY_SECRET_NOT_FOUND, ready.message)
         elif ready.status == TRUE and was == FALSE:
             # An identity that is new and complete is quiet.
             reference = spec_of(identity, TerraformClusterIdentitySpec).secret_ref
@@ -191,9 +177,6 @@ def used_namespaces(cache: Reader, identity: str) -> tuple[str, ...]:
     """Namespaces that hold the identity's mirror and an object that uses it: sorted, at most 1000.
 
     Both halves count: a Secret that anybody can create must not pin the identity for ever.
-
-    Raises:
-        ApiError: a list failed.
     """
     name = names.credential_mirror(identity)
     holding = sorted(
@@ -201,15 +184,7 @@ def used_namespaces(cache: Reader, identity: str) -> tuple[str, ...]:
         for mirror in cache.list(SECRET, label_selector=f"{MIRRORED}=true")
         if name_of(mirror) == name and not is_deleting(mirror) and is_mirror_of(mirror, identity)
     )
-    used: list[str] = []
-    for namespace in holding:
-        # Mostly a cluster answers it, and its machines need not be decoded.
-        clusters = Users(list(cache.list(TERRAFORM_CLUSTER, namespace)), (), ())
-        if any(users_in(clusters, identity)) or any(users_in(find_users(cache, namespace), identity)):
-            used.append(namespace)
-            if len(used) == MAX_NAMESPACES:
-                break
-    return tuple(used)
+    return tuple(one for one in holding if any(users_of(cache, identity, one)))[:MAX_NAMESPACES]
 
 
 def identity_requests(secret: Object) -> Iterable[Request]:
@@ -250,8 +225,6 @@ def _disown(client: Verbs, identity: Object, source: Object) -> Object:
     }
     source = client.patch(SECRET, name_of(source), patch, namespace_of(source))
     logger.info(
-        "owner reference taken off the source Secret",
-        namespace=namespace_of(source),
-        name=name_of(source),
+        "owner reference taken off the source Secret", namespace=namespace_of(source), name=name_of(source)
     )
     return source

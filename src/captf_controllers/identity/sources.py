@@ -9,19 +9,17 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NamedTuple
 
 from captf_controllers.api import names
 from captf_controllers.api.identity import TerraformClusterIdentitySpec
-from captf_runtime.cache import Deleted, Event, Informer, Scope, Updated
+from captf_runtime.cache import Deleted, Event, Informer, Scope
 from captf_runtime.client import Client
 from captf_runtime.clock import SYSTEM_CLOCK, Clock
 from captf_runtime.log import get_logger
-from captf_runtime.metrics import Metrics
 from captf_runtime.objects import SECRET, Object
 from captf_runtime.resources import spec_of
-
-__all__ = ["QUIET_SECONDS", "Source", "SourceWatches", "source_of"]
 
 logger = get_logger(__name__)
 
@@ -67,8 +65,6 @@ class SourceWatches:
         self._client = client
         self._wake = wake
         self._clock = clock
-        # Not the manager's series: these informers would write over those of the managed Secrets.
-        self._metrics = Metrics()
         self._lock = threading.Lock()
         self._changed = threading.Event()
         self._sources: dict[str, Source] = {}
@@ -113,10 +109,8 @@ class SourceWatches:
             scope = Scope(
                 SECRET, source.namespace, field_selector=f"metadata.name={source.name}", metadata_only=True
             )
-            informer = Informer(
-                self._client, scope, resync_period=0, metrics=self._metrics, clock=self._clock
-            )
-            informer.add_handler(self._note(source), name="identity-source")
+            informer = Informer(self._client, scope, resync_period=0, clock=self._clock)
+            informer.add_handler(partial(self._note, source), name="identity-source")
             self._informers[source] = informer
             informer.start()
 
@@ -128,15 +122,10 @@ class SourceWatches:
             if informer.join(_JOIN_SECONDS):
                 logger.warning("the watch of a source Secret did not end in time", scope=str(informer.scope))
 
-    def _note(self, source: Source) -> Callable[[Event], None]:
-        def note(event: Event) -> None:
-            if isinstance(event, Updated) and event.resync:
-                return
-            with self._lock:
-                self._due.update(name for name, named in self._sources.items() if named == source)
-            self._changed.set()
-
-        return note
+    def _note(self, source: Source, _: Event) -> None:
+        with self._lock:
+            self._due.update(name for name, named in self._sources.items() if named == source)
+        self._changed.set()
 
     def _take_due(self) -> list[str]:
         now = self._clock.monotonic()

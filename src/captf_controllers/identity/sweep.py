@@ -7,8 +7,9 @@ clears what a move leaves behind.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
 
 from captf_controllers.api import labels
 from captf_controllers.api.kinds import (
@@ -25,6 +26,7 @@ from captf_controllers.identity.runner_access import (
     delete_binding,
     subjects_after,
 )
+from captf_controllers.inputs.contract import at
 from captf_runtime.client import ApiError, Conflict, NotFound
 from captf_runtime.client.deletes import delete_as_read
 from captf_runtime.client.verbs import Verbs
@@ -34,14 +36,11 @@ from captf_runtime.objects import (
     ROLE_BINDING,
     SECRET,
     SERVICE_ACCOUNT,
-    Kind,
     Object,
     labels_of,
     name_of,
     namespace_of,
 )
-
-__all__ = ["accounts_in_use", "sweep_all", "sweep_namespace"]
 
 logger = get_logger(__name__)
 
@@ -58,17 +57,9 @@ def sweep_all(client: Verbs, namespace: str = "") -> None:
         ApiError: the namespaces could not be listed.
         ExceptionGroup: sweeps of single namespaces failed.
     """
-    if namespace:
-        namespaces = {namespace}
-    else:
-        namespaces = {
-            namespace_of(obj)
-            for kind, selector in {
-                **dict.fromkeys(_SWEPT, _MANAGED),
-                SECRET: labels.LOCAL_CREDENTIALS,
-            }.items()
-            for obj in client.list(kind, label_selector=selector, metadata_only=True)
-        }
+    selectors = dict.fromkeys(_SWEPT, _MANAGED) | {SECRET: labels.LOCAL_CREDENTIALS}
+    found = (client.list(kind, label_selector=by, metadata_only=True) for kind, by in selectors.items())
+    namespaces = {namespace} if namespace else {namespace_of(obj) for listed in found for obj in listed}
     errors: list[Exception] = []
     for name in sorted(namespaces):
         try:
@@ -100,7 +91,14 @@ def sweep_namespace(client: Verbs, namespace: str) -> list[str]:
     if not found or _has_objects(client, namespace):
         # An object may have appeared between the first look and the lists.
         return []
-    deleted, errors = _delete(client, namespace, found)
+    deleted, errors = [], []
+    for kind, obj in found:
+        try:
+            with suppress(NotFound, Conflict):
+                delete_as_read(client, kind, obj, namespace)
+                deleted.append(f"{kind.kind}/{name_of(obj)}")
+        except ApiError as error:
+            errors.append(error)
     if deleted:
         logger.warning("namespace swept", namespace=namespace, deleted=deleted)
     if errors:
@@ -132,21 +130,17 @@ def accounts_in_use(
         # Of two TerraformClusters of one Cluster, one replacing the other, either may be the machine's.
         candidates = by_label.get(label, ()) if label else ()
         for cluster in candidates:
-            used.add(_default_account(cluster) or _account(cluster) or DEFAULT_SERVICE_ACCOUNT_NAME)
+            used.add(_account(cluster, "defaults") or _account(cluster) or DEFAULT_SERVICE_ACCOUNT_NAME)
         if not candidates:
             used.add(DEFAULT_SERVICE_ACCOUNT_NAME)
-            used.update(name for name in map(_default_account, clusters) if name)
+            used.update(filter(None, (_account(cluster, "defaults") for cluster in clusters)))
     return used
 
 
 def _has_objects(client: Verbs, namespace: str) -> bool:
-    return any(len(page) > 0 for kind in WORKLOAD_KINDS for page in _first_page(client, kind, namespace))
-
-
-def _first_page(client: Verbs, kind: Kind, namespace: str) -> Iterable[Any]:
-    for page in client.pages(kind, namespace, limit=1, metadata_only=True):
-        yield page
-        return
+    return any(
+        len(next(client.pages(kind, namespace, limit=1, metadata_only=True))) for kind in WORKLOAD_KINDS
+    )
 
 
 def _prune(client: Verbs, namespace: str) -> None:
@@ -170,44 +164,12 @@ def _prune(client: Verbs, namespace: str) -> None:
     left = subjects_after(present, namespace, "", lambda name: name in used)
     if len(left) == len(present):
         return
-    try:
+    with suppress(NotFound, Conflict):  # somebody is at it; the next sweep looks again
         if left:
             client.update(ROLE_BINDING, {**binding, "subjects": left})
         else:
             delete_binding(client, namespace, binding)
-    except (NotFound, Conflict):
-        # Somebody is at it; the next sweep looks again.
-        return
 
 
-def _delete(
-    client: Verbs, namespace: str, found: Iterable[tuple[Kind, Object]]
-) -> tuple[list[str], list[Exception]]:
-    deleted: list[str] = []
-    errors: list[Exception] = []
-    for kind, obj in found:
-        try:
-            delete_as_read(client, kind, obj, namespace)
-        except (NotFound, Conflict):
-            continue
-        except ApiError as error:
-            errors.append(error)
-            continue
-        deleted.append(f"{kind.kind}/{name_of(obj)}")
-    return deleted, errors
-
-
-def _account(obj: Object) -> str:
-    return _account_in(_mapping(obj.get("spec")))
-
-
-def _default_account(cluster: Object) -> str:
-    return _account_in(_mapping(_mapping(cluster.get("spec")).get("defaults")))
-
-
-def _account_in(level: Mapping[str, Any]) -> str:
-    return str(_mapping(level.get("jobs")).get("serviceAccountName") or "")
-
-
-def _mapping(value: object) -> Mapping[str, Any]:
-    return value if isinstance(value, dict) else {}
+def _account(obj: Object, *level: str) -> str:
+    return str(at(obj, "spec", *level, "jobs", "serviceAccountName") or "")

@@ -6,8 +6,9 @@ still uses its identity. A machine or pool finds its TerraformCluster in two way
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from itertools import chain
 from typing import Any
 
 from captf_controllers.api import labels
@@ -18,124 +19,61 @@ from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE_POOL,
 )
 from captf_controllers.api.references import infrastructure_reference, reference_group
+from captf_controllers.inputs.contract import at
 from captf_runtime.client import NotFound, Reader
-from captf_runtime.objects import Object, labels_of, name_of, namespace_of
-
-__all__ = ["Users", "find_users", "users_in"]
-
-
-@dataclass(frozen=True, slots=True)
-class Users:
-    """The objects of some namespaces that may use an identity. `clusters` are Cluster API's."""
-
-    terraform_clusters: Sequence[Object]
-    machines: Sequence[Object]
-    pools: Sequence[Object]
-    clusters: Sequence[Object] = ()
+from captf_runtime.client.verbs import Verbs
+from captf_runtime.objects import Kind, Object, labels_of, name_of, namespace_of
 
 
-def find_users(reader: Reader, namespace: str = "") -> Users:
-    """Read what may use an identity in a namespace, "" for all.
-
-    Raises:
-        ApiError: a list failed. That Cluster API's Cluster is not served is no failure: nothing refers by it.
-    """
-    try:
-        clusters = list(reader.list(CLUSTER, namespace))
-    except NotFound:
-        clusters = []
-    return Users(
-        terraform_clusters=list(reader.list(TERRAFORM_CLUSTER, namespace)),
-        machines=list(reader.list(TERRAFORM_MACHINE, namespace)),
-        pools=list(reader.list(TERRAFORM_MACHINE_POOL, namespace)),
-        clusters=clusters,
-    )
-
-
-def users_in(users: Users, identity: str) -> Iterator[Object]:
-    """The objects that use the identity: clusters first, then machines, then pools. Pure.
+def users_of(reader: Reader, identity: str, namespace: str = "") -> Iterator[Object]:
+    """The objects that use the identity: clusters, then machines, then pools, read no further than they are asked for.
 
     Deleting objects count: their destroy needs the credentials. A reference of kind Secret never does, even
     when that Secret shares the identity's name.
     """
-    for cluster in users.terraform_clusters:
-        if _identity_name(_reference(cluster)) == identity:
-            yield cluster
-    lookup = _Lookup.of(users)
-    for obj in (*users.machines, *users.pools):
-        if identity in _names_of(obj, lookup):
-            yield obj
+    clusters = sorted(reader.list(TERRAFORM_CLUSTER, namespace), key=name_of)
+    yield from (cluster for cluster in clusters if _identity(at(cluster, "spec")) == identity)
+    bequeathing = {
+        key
+        for key, cluster in _by_cluster_name(reader, namespace, clusters)
+        if _identity(at(cluster, "spec", "defaults"), at(cluster, "spec")) == identity
+    }
+    for kind in (TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL):
+        for obj in _each(reader, kind, namespace):
+            own = _identity(at(obj, "spec"))
+            if own == identity or (own is None and _cluster_name(obj) in bequeathing):
+                yield obj
 
 
-@dataclass(frozen=True, slots=True)
-class _Lookup:
-    """The clusters by namespace and the name that finds them: a search of each for every machine would let one
-    namespace with thousands of both keep the manager busy.
-    """
-
-    by_label: Mapping[tuple[str, str], Object]
-    by_name: Mapping[tuple[str, str], Object]
-    clusters: Mapping[tuple[str, str], Object]
-
-    @classmethod
-    def of(cls, users: Users) -> _Lookup:
-        by_label: dict[tuple[str, str], Object] = {}
-        # Of several with the same label the one with the lowest name counts, so it is entered last.
-        for cluster in sorted(users.terraform_clusters, key=name_of, reverse=True):
-            by_label[namespace_of(cluster), labels_of(cluster).get(labels.CLUSTER_NAME, "")] = cluster
-        return cls(
-            by_label,
-            {(namespace_of(cluster), name_of(cluster)): cluster for cluster in users.terraform_clusters},
-            {(namespace_of(cluster), name_of(cluster)): cluster for cluster in users.clusters},
-        )
+def _by_cluster_name(
+    reader: Reader, namespace: str, clusters: Sequence[Object]
+) -> Iterator[tuple[tuple[str, str], Object]]:
+    """Each TerraformCluster under the Cluster that it is labelled with, and under the one that refers to it."""
+    # Of several with the same label the one with the lowest name counts.
+    yield from {key: one for one in reversed(clusters) if (key := _cluster_name(one))[1]}.items()
+    named = {(namespace_of(one), name_of(one)): one for one in clusters}
+    with suppress(NotFound):  # where Clusters are not served, nothing refers by them
+        for owner in _each(reader, CLUSTER, namespace):
+            to = infrastructure_reference(owner, CLUSTER)
+            ours = (reference_group(to), to.get("kind")) == (TERRAFORM_CLUSTER.group, TERRAFORM_CLUSTER.kind)
+            if ours and (cluster := named.get((namespace_of(owner), str(to.get("name"))))):
+                yield (namespace_of(owner), name_of(owner)), cluster
 
 
-def _names_of(obj: Object, lookup: _Lookup) -> set[str]:
-    own = _reference(obj)
-    if _is_set(own):
-        return {_identity_name(own)}
-    found: set[str] = set()
-    for cluster in (_by_label(obj, lookup), _by_reference(obj, lookup)):
-        if cluster is None:
-            continue
-        spec = _mapping(cluster.get("spec"))
-        inherited = _mapping(_mapping(spec.get("defaults")).get("identityRef"))
-        found.add(_identity_name(inherited if _is_set(inherited) else _reference(cluster)))
-    return found
+def _each(reader: Reader, kind: Kind, namespace: str) -> Iterable[Object]:
+    """Of the API server a page at a time: a whole fleet, decoded, would not fit the manager's memory."""
+    if isinstance(reader, Verbs):
+        return chain.from_iterable(reader.pages(kind, namespace))
+    return reader.list(kind, namespace)
 
 
-def _by_label(obj: Object, lookup: _Lookup) -> Object | None:
-    label = labels_of(obj).get(labels.CLUSTER_NAME)
-    return lookup.by_label.get((namespace_of(obj), label)) if label else None
+def _cluster_name(obj: Object) -> tuple[str, str]:
+    return namespace_of(obj), labels_of(obj).get(labels.CLUSTER_NAME, "")
 
 
-def _by_reference(obj: Object, lookup: _Lookup) -> Object | None:
-    label = labels_of(obj).get(labels.CLUSTER_NAME)
-    cluster = lookup.clusters.get((namespace_of(obj), label)) if label else None
-    if cluster is None:
-        return None
-    reference = infrastructure_reference(cluster, CLUSTER)
-    if (
-        reference_group(reference) != TERRAFORM_CLUSTER.group
-        or reference.get("kind") != TERRAFORM_CLUSTER.kind
-    ):
-        return None
-    return lookup.by_name.get((namespace_of(obj), str(reference.get("name"))))
-
-
-def _reference(obj: Object) -> Mapping[str, Any]:
-    return _mapping(_mapping(obj.get("spec")).get("identityRef"))
-
-
-def _is_set(reference: Mapping[str, Any]) -> bool:
-    return bool(reference.get("name"))
-
-
-def _identity_name(reference: Mapping[str, Any]) -> str:
-    if reference.get("kind") == "Secret":
-        return ""
-    return str(reference.get("name") or "")
-
-
-def _mapping(value: object) -> Mapping[str, Any]:
-    return value if isinstance(value, dict) else {}
+def _identity(*levels: Any) -> str | None:
+    """What the first `identityRef` with a name says: "" for a Secret. None without one."""
+    for reference in (at(level, "identityRef") for level in levels):
+        if at(reference, "name"):
+            return "" if reference.get("kind") == "Secret" else str(reference["name"])
+    return None

@@ -221,6 +221,14 @@ def view_job(job: Mapping[str, Any]) -> JobView:
     )
 
 
+def as_viewed(job: Object) -> Object:
+    """The Job without what `view_job` does not read of its spec, which is most of its size."""
+    spec = part(job, "spec")
+    image = _source(part(spec, "template", "spec").get("containers")).get("image", "")
+    template = {"spec": {"containers": [{"name": SOURCE_CONTAINER, "image": image}]}}
+    return job | {"spec": {"activeDeadlineSeconds": spec.get("activeDeadlineSeconds"), "template": template}}
+
+
 def owner_selector(kind: str, name: str) -> str:
     """The label selector of everything labelled as belonging to the object."""
     return f"{labels.OWNER_KIND}={kind},{labels.OWNER_NAME}={names.label_value(name)}"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -20,10 +20,12 @@ from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE_TEMPLATE,
     TERRAFORM_PLAN,
 )
-from captf_controllers.identity.mirror import more_than_a_user_changed
+from captf_controllers.api.owner import Owner
 from captf_controllers.identity.reconciler import IdentityReconciler, identity_requests
 from captf_controllers.identity.sources import SourceWatches
 from captf_controllers.identity.sweep import sweep_namespace
+from captf_controllers.jobs.slots import JobSlots
+from captf_controllers.jobs.views import as_viewed
 from captf_controllers.kinds import watches
 from captf_controllers.kinds.cluster import ClusterAdapter
 from captf_controllers.kinds.machine import MachineAdapter
@@ -33,7 +35,7 @@ from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.reconciler import WorkloadReconciler
 from captf_controllers.reconcile.scope import Adapter
 from captf_controllers.state.protection import release_if_orphaned
-from captf_runtime.cache import Cache, FieldIndex
+from captf_runtime.cache import Cache, Deleted, Event, FieldIndex
 from captf_runtime.client import Client, Conflict, NotFound
 from captf_runtime.controller import (
     Context,
@@ -48,10 +50,13 @@ from captf_runtime.controller import (
     predicates,
 )
 from captf_runtime.objects import CONFIG_MAP, JOB, NAMESPACE, SECRET, Kind, Object, namespace_of
+from captf_runtime.queue import LOW
 
 MANAGED_SELECTOR = f"{labels.MANAGED}=true"
 JOB_SELECTOR = f"{MANAGED_SELECTOR},{labels.OWNER_KIND}"
 VARIABLES_SELECTOR = f"{labels.VARIABLES}=true"
+#: What no pass reads is not kept of the kinds that come with each machine.
+_SLIMMED: dict[Kind, Callable[[Object], Object]] = {JOB: as_viewed, MACHINE: lambda obj: obj | {"status": {}}}
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,11 +76,12 @@ class Caches:
             "namespace": self.namespace if kind.namespaced else "",
             "label_selector": {JOB: JOB_SELECTOR, SECRET: MANAGED_SELECTOR}.get(kind, ""),
             "metadata_only": kind in (SECRET, CONFIG_MAP, NAMESPACE),
+            "transform": _SLIMMED.get(kind),
         }
 
     def watch(self, kind: Kind, handler: EventHandler, *passing: Predicate) -> Watch:
         """All of ``passing`` must let an event by."""
-        return Watch(kind, handler, passing, cache=self.main, options=self.options(kind))
+        return Watch(kind, handler, (watches.news, *passing), cache=self.main, options=self.options(kind))
 
     def controller(self, kind: Kind, name: str = "", **more: Any) -> Controller:
         return Controller(
@@ -101,21 +107,46 @@ def workload_controllers(env: Environment, caches: Caches, concurrency: dict[Kin
 def _controller(env: Environment, caches: Caches, kind: Kind, concurrency: int) -> Controller:
     concerned = watches.Concerned(caches.main, kind)
     caches.main.informer(kind, indexes={watches.NEEDS: FieldIndex(concerned.needs)}, **caches.options(kind))
-    reconciler, watched = WorkloadReconciler(env, ADAPTERS[kind]()), list(_watches(caches, kind, concerned))
-    return caches.controller(kind, reconciler=reconciler, watches=watched, concurrency=concurrency)
+
+    def hurry(event: Event) -> tuple[()]:
+        # A request that a handler returns for the first list would wait among the thousands that are Ready.
+        controller.enqueue(Request(event.obj.header.namespace, event.obj.header.name))
+        return ()
+
+    watched = [Watch(kind, hurry, [watches.found_unfinished]), *_watches(caches, kind, concerned)]
+    reconciler = WorkloadReconciler(env, ADAPTERS[kind]())
+    controller = caches.controller(kind, reconciler=reconciler, watches=watched, concurrency=concurrency)
+    return controller
+
+
+def count_jobs(slots: JobSlots, caches: Caches) -> None:
+    """Let the informers of Jobs and of the workload kinds tell the slots what they see."""
+
+    def see(event: Event) -> None:
+        kind, header, gone = event.obj.kind, event.obj.header, isinstance(event, Deleted)
+        if kind != JOB:
+            tell = slots.owner_gone if gone else slots.owner_seen
+            tell(Owner(kind.kind, header.namespace, header.name, header.uid))
+        elif gone:
+            slots.job_gone(header.namespace, header.name)
+        else:
+            slots.job_seen(event.obj.decode())
+
+    for kind in (JOB, *ADAPTERS):
+        caches.main.informer(kind, **caches.options(kind)).add_handler(see, name="job-slots")
 
 
 def _watches(caches: Caches, kind: Kind, concerned: watches.Concerned) -> Iterator[Watch]:
     watch = caches.watch
     yield watch(JOB, enqueue_owner(kind))
     yield watch(TERRAFORM_PLAN, enqueue_owner(kind))
-    yield watch(SECRET, concerned.by_secret, more_than_a_user_changed)
+    yield watch(SECRET, concerned.by_secret, watches.more_than_users_changed)
     yield watch(TERRAFORM_CLUSTER_IDENTITY, enqueue_mapped(concerned.by_identity), watches.identity_changed)
     yield watch(NAMESPACE, enqueue_mapped(concerned.by_namespace), predicates.labels_changed())
     for source, field in ((CONFIG_MAP, "configMapRef"), (SECRET, "secretRef")):
         options = caches.options(source) | {"label_selector": VARIABLES_SELECTOR}
         users = enqueue_mapped(partial(concerned.by_source, field))
-        yield Watch(source, users, cache=caches.variables, options=options)
+        yield Watch(source, users, [watches.news], cache=caches.variables, options=options)
     if kind == TERRAFORM_CLUSTER:
         yield watch(CLUSTER, enqueue_mapped(partial(concerned.by_owner, CLUSTER)), watches.cluster_changed)
         for member in (TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL):
@@ -142,7 +173,7 @@ def identity_controller(env: Environment, caches: Caches, concurrency: int) -> C
             env.api.bind, caches.main, env.recorder, env.clock, watch_filter=env.options.watch_filter
         ),
         watches=[
-            caches.watch(SECRET, enqueue_mapped(identity_requests), more_than_a_user_changed),
+            caches.watch(SECRET, enqueue_mapped(identity_requests), watches.more_than_users_changed),
             *(caches.watch(kind, enqueue_mapped(all_unused), watches.deleted) for kind in ADAPTERS),
         ],
         predicates=_own_changes(env),
@@ -214,7 +245,7 @@ def source_watches(
         for controller in workloads:
             concerned = watches.Concerned(caches.main, controller.kind)
             for request in concerned.by_identity({"metadata": {"name": identity}}):
-                controller.enqueue(request)
+                controller.enqueue(request, priority=LOW)  # they may be the whole fleet
 
     made = SourceWatches(client, wake, env.clock)
     caches.main.informer(TERRAFORM_CLUSTER_IDENTITY).add_handler(made, name="identity-sources")

@@ -5,14 +5,15 @@ Each is found by an index of what it needs, so an event costs as much as it wake
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
 
 from captf_controllers.api import labels, names
 from captf_controllers.api.conditions import READY
 from captf_controllers.api.kinds import CLUSTER, GROUP, TERRAFORM_CLUSTER, TERRAFORM_MACHINE
 from captf_controllers.api.references import infrastructure_reference, reference_group
 from captf_controllers.jobs.views import part
-from captf_runtime.cache import Cache, Deleted, Event, Header, Updated
+from captf_runtime.cache import Added, Cache, Deleted, Event, Header, Updated
 from captf_runtime.controller import Predicate, Request
 from captf_runtime.controller.handlers import objects_in
 from captf_runtime.objects import (
@@ -114,19 +115,41 @@ def _identity(obj: Object, *path: str) -> str:
     return "" if reference.get("kind") == "Secret" else reference.get("name", "")
 
 
+def news(event: Event) -> bool:
+    """False for the first list and for a resync: then every object has a pass by its own informer."""
+    return not ((isinstance(event, Added) and event.initial) or (isinstance(event, Updated) and event.resync))
+
+
+def found_unfinished(event: Event) -> bool:
+    """Whether the first list shows an object that is not Ready, runs a Job, or has a spec that no pass has seen."""
+    if not (isinstance(event, Added) and event.initial):
+        return False
+    status = part(event.obj.decode(), "status")
+    ready = [(one.get("status"), one.get("observedGeneration")) for one in _ready(status)]
+    return ready != [("True", event.obj.header.generation)] or "activeJob" in status
+
+
+def _ready(status: Mapping[str, Any]) -> list[Object]:
+    return [one for one in status.get("conditions") or () if one.get("type") == READY]
+
+
+def more_than_users_changed(event: Event) -> bool:
+    """False for a mirror that gains or loses some of several users: each machine would wake all the others."""
+    if not isinstance(event, Updated) or labels.MIRRORED not in event.new.header.labels:
+        return True
+    before, after = event.old.header.owner_references, event.new.header.owner_references
+    return before == after or min(len(before), len(after)) <= 1
+
+
 def deleted(event: Event) -> bool:
     return isinstance(event, Deleted)
 
 
 def _changes(read: Callable[[Object], object]) -> Predicate:
     """Lets an update by only when it changes what `read` returns."""
-
-    def changed(event: Event) -> bool:
-        if not isinstance(event, Updated):
-            return True
-        return not event.resync and read(event.old.decode()) != read(event.new.decode())
-
-    return changed
+    return lambda event: (
+        not isinstance(event, Updated) or read(event.old.decode()) != read(event.new.decode())
+    )
 
 
 @_changes
@@ -143,8 +166,7 @@ def cluster_changed(cluster: Object) -> object:
 @_changes
 def identity_changed(identity: Object) -> object:
     """What an identity says and whether its Secret is there; not the namespaces in its status."""
-    conditions = part(identity, "status").get("conditions") or ()
-    ready = [(one.get("status"), one.get("reason")) for one in conditions if one.get("type") == READY]
+    ready = [(one.get("status"), one.get("reason")) for one in _ready(part(identity, "status"))]
     return generation_of(identity), is_deleting(identity), ready
 
 

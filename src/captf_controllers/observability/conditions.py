@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
@@ -12,7 +11,6 @@ from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.conditions import FALSE, TRUE, UNKNOWN, Status
 from captf_controllers.observability.observation import Observation
-from captf_runtime.resources.conditions import MAX_MESSAGE_BYTES as MAX_MESSAGE_BYTES
 from captf_runtime.resources.conditions import Condition
 from captf_runtime.resources.conditions import Conditions as Conditions
 from captf_runtime.resources.conditions import clamp as clamp
@@ -48,9 +46,6 @@ def changed(before: Observation | None, after: Observation | Condition) -> bool:
     return before is None or before.status != after.status or before.reason != after.reason
 
 
-# Messages about a Job ------------------------------------------------------------------------------
-
-
 def job_message(job: str, detail: str = "") -> str:
     """Return the message of a condition that is about a Job: `Job <name>`, then `: <detail>`."""
     return f"Job {job}: {detail}" if detail else f"Job {job}"
@@ -60,8 +55,6 @@ def next_attempt(at: str) -> str:
     """Return the sentence, with a space before it, that says when what failed is tried again; `at` is "" if unknown."""
     return f" Next attempt {f'not before {at}' if at else 'after the backoff'}."
 
-
-# Ready ---------------------------------------------------------------------------------------------
 
 _BEFORE_PROVISIONING: Final = (
     types.DEPENDENCIES_READY,
@@ -75,11 +68,7 @@ _BEFORE_PROVISIONING: Final = (
     types.DELETING,
 )
 _AFTER_PROVISIONING: Final = (types.INFRASTRUCTURE_HEALTHY, types.DELETING)
-_POOL_AFTER_PROVISIONING: Final = (
-    types.INFRASTRUCTURE_HEALTHY,
-    types.APPLY_JOB_SUCCEEDED,
-    types.DELETING,
-)
+_POOL_AFTER_PROVISIONING: Final = (types.INFRASTRUCTURE_HEALTHY, types.APPLY_JOB_SUCCEEDED, types.DELETING)
 _UNREAD: Final = reasons.STATE_HOLDS - {reasons.APPLY_OUTCOME_UNKNOWN}
 
 
@@ -94,56 +83,25 @@ def ready_inputs(kind: str, provisioned: bool) -> tuple[str, ...]:
     return _POOL_AFTER_PROVISIONING if kind == "TerraformMachinePool" else _AFTER_PROVISIONING
 
 
-@dataclass(frozen=True, slots=True)
-class ReadySummary:
-    """What `Ready` says."""
-
-    status: Status
-    reason: str
-    message: str
-
-
-def summarize_ready(conditions: Conditions, kind: str, *, provisioned: bool) -> ReadySummary:
-    """Sum up the conditions of a workload object.
-
-    Args:
-        conditions: the conditions after this pass.
-        kind: the object's kind.
-        provisioned: `status.initialization.provisioned` after this pass.
-    """
-    issues: list[str] = []
-    unknowns: list[str] = []
-    bullets: list[tuple[str, str]] = []
+def set_ready(
+    conditions: Conditions, kind: str, *, provisioned: bool, now: datetime, generation: int
+) -> Conditions:
+    """Return the conditions with `Ready` set to their summary: all that is not well, or else all that is said."""
+    found: list[tuple[Status, str, str]] = []
     for type_ in ready_inputs(kind, provisioned):
-        condition = conditions.get(type_)
-        if condition is None:
-            if type_ == types.DELETING:
-                continue
-            verdict, message = UNKNOWN, f"Condition {type_} is not yet reported"
-        else:
+        if condition := conditions.get(type_):
             verdict = _verdict(condition)
-            message = condition.message
-            if verdict != TRUE:
-                message = message or condition.reason
-        if verdict == FALSE:
-            issues.append(type_)
-        elif verdict == UNKNOWN:
-            unknowns.append(type_)
-        bullets.append((verdict, _bullet(type_, message) if message else ""))
+            found.append((verdict, type_, condition.message or ("" if verdict == TRUE else condition.reason)))
+        elif type_ != types.DELETING:
+            found.append((UNKNOWN, type_, f"Condition {type_} is not yet reported"))
     if provisioned and (unread := conditions.reason(types.STATE_READABLE)) in _UNREAD:
         # Never False: what runs is none the worse for it, only nobody can tell.
-        unknowns.append(types.STATE_READABLE)
-        bullets.append((UNKNOWN, _bullet(types.STATE_READABLE, unread)))
-    if issues or unknowns:
-        shown = [text for verdict, text in bullets if verdict != TRUE]
-    else:
-        shown = [text for _, text in bullets if text]
-    message = "\n".join(shown)
-    if issues:
-        return ReadySummary(FALSE, reasons.NOT_READY, message)
-    if unknowns:
-        return ReadySummary(UNKNOWN, reasons.READY_UNKNOWN, message)
-    return ReadySummary(TRUE, reasons.READY, message)
+        found.append((UNKNOWN, types.STATE_READABLE, unread))
+    status = min((verdict for verdict, _, _ in found), key=(FALSE, UNKNOWN, TRUE).index)
+    reason = {FALSE: reasons.NOT_READY, UNKNOWN: reasons.READY_UNKNOWN, TRUE: reasons.READY}[status]
+    shown = [one for one in found if one[0] != TRUE] or found
+    message = "\n".join(_bullet(type_, text) for _, type_, text in shown if text)
+    return conditions.set(types.READY, status, reason, message, now=now, generation=generation)
 
 
 def _verdict(condition: Condition) -> Status:
@@ -159,13 +117,3 @@ def _bullet(type_: str, message: str) -> str:
         indented = "\n".join(f"  {line}" for line in message.split("\n"))
         return f"* {type_}:\n{indented}"
     return f"* {type_}: {message}"
-
-
-def set_ready(
-    conditions: Conditions, kind: str, *, provisioned: bool, now: datetime, generation: int
-) -> Conditions:
-    """Return the conditions with `Ready` set to their summary."""
-    summary = summarize_ready(conditions, kind, provisioned=provisioned)
-    return conditions.set(
-        types.READY, summary.status, summary.reason, summary.message, now=now, generation=generation
-    )

@@ -7,12 +7,10 @@ per pass, and a failed emission never fails a pass.
 
 from __future__ import annotations
 
-from typing import Final, Literal, Protocol
+from typing import Final, Literal, NamedTuple, Protocol
 
 from captf_controllers.observability.conditions import MAX_NOTE_BYTES, legible
 from captf_runtime.objects import Object
-
-__all__ = ["CONTROLLER", "DELETE", "RECONCILE", "EventSink", "EventType", "Events"]
 
 CONTROLLER: Final = "captf-manager"
 """What reports the manager's events; the runner's come from `captf.io/runner`."""
@@ -43,31 +41,14 @@ class EventSink(Protocol):
         ...
 
 
-class Events:
-    """The events of one object in one pass.
+class Events(NamedTuple):
+    """The events of one object; without a sink they are dropped."""
 
-    Args:
-        sink: where they go; None drops them.
-        obj: the object that they are about.
-    """
+    sink: EventSink | None
+    obj: Object
 
-    __slots__ = ("_obj", "_sink")
-
-    def __init__(self, sink: EventSink | None, obj: Object) -> None:
-        self._sink = sink
-        self._obj = obj
-
-    def normal(
-        self, reason: str, note: str, *, job: Object | None = None, action: Action = RECONCILE
-    ) -> None:
-        """Something happened as it should. `job` is the Job that it is related to."""
-        self.emit("Normal", reason, note, job=job, action=action)
-
-    def warning(
-        self, reason: str, note: str, *, job: Object | None = None, action: Action = RECONCILE
-    ) -> None:
-        """Something happened that someone should look at."""
-        self.emit("Warning", reason, note, job=job, action=action)
+    def normal(self, reason: str, note: str) -> None:
+        self.emit("Normal", reason, note)
 
     def emit(
         self,
@@ -78,16 +59,8 @@ class Events:
         job: Object | None = None,
         action: Action = RECONCILE,
     ) -> None:
-        """Emit an event; its note is cut to what a reader of `kubectl describe` can use."""
-        if self._sink is None:
-            return
-        self._sink.emit(
-            self._obj,
-            type_,
-            reason,
-            action,
-            legible(note, MAX_NOTE_BYTES),
-            related=job,
+        """Emit an event, related to a `job`; its note is cut to what a reader of `kubectl describe` can use."""
+        if self.sink is not None:
             # The end of an object's life is told once, and nothing repeats it.
-            important=action == DELETE or type_ == "Warning",
-        )
+            important, note = action == DELETE or type_ == "Warning", legible(note, MAX_NOTE_BYTES)
+            self.sink.emit(self.obj, type_, reason, action, note, related=job, important=important)

@@ -11,15 +11,14 @@ nobody scrapes.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field, replace
+import json
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final, Literal, NamedTuple, get_args
 
 from prometheus_client import CollectorRegistry, Counter, Histogram
-from prometheus_client.core import GaugeMetricFamily
-from prometheus_client.metrics_core import Metric
-from prometheus_client.registry import Collector
 
 from captf_controllers.api.kinds import WORKLOAD_KINDS
 from captf_controllers.api.workspace import OPERATIONS
@@ -65,144 +64,102 @@ IDENTITY_DENIALS: Final[Mapping[str, str]] = {
     "CredentialsIncomplete": "notfound",
     "NamespaceNotAllowed": "namespace",
 }
-LAST_SUCCESS_OPS: Final = ("apply", "destroy", "refresh", "drift")
+LAST_SUCCESS_OPS: Final = frozenset({"apply", "destroy", "refresh", "drift"})
 
 
-def exponential_buckets(low: float, high: float, count: int) -> tuple[float, ...]:
-    """Bounds from `low` to `high` that grow by the same factor: low * (high / low) ** (i / (count - 1))."""
+def _exponential(low: float, high: float, count: int) -> tuple[float, ...]:
     return tuple(low * (high / low) ** (i / (count - 1)) for i in range(count))
 
 
-_OBJECT: Final = ("kind", "namespace", "name")
+def _series(name: str, labels: str, help_: str, buckets: tuple[float, ...] = ()) -> Series:
+    """The type follows from Prometheus' rules for names."""
+    type_: Final = "histogram" if buckets else "counter" if name.endswith("_total") else "gauge"
+    return Series(name, type_, tuple(labels.split()), f"[ALPHA] {help_}", buckets)
 
 
-def _series(
-    name: str,
-    type_: Literal["counter", "gauge", "histogram"],
-    labels: tuple[str, ...],
-    help_: str,
-    buckets: tuple[float, ...] = (),
-) -> Series:
-    return Series(name, type_, labels, f"[ALPHA] {help_}", buckets)
-
-
+_OBJECT: Final = "kind namespace name"
 SERIES: Final = (
-    _series("captf_jobs_total", "counter", ("kind", "op", "result"), "Jobs that finished, by result."),
+    _series("captf_jobs_total", "kind op result", "Jobs that finished, by result."),
     _series(
         "captf_job_duration_seconds",
-        "histogram",
-        ("kind", "op", "result"),
+        "kind op result",
         "From the start of a Job to its end.",
-        exponential_buckets(15, 7200, 10),
+        _exponential(15, 7200, 10),
     ),
     _series(
         "captf_job_step_duration_seconds",
-        "histogram",
-        ("kind", "op", "step"),
+        "kind op step",
         "Duration of the steps of finished Jobs.",
-        exponential_buckets(1, 7200, 12),
+        _exponential(1, 7200, 12),
     ),
     _series(
         "captf_job_queue_seconds",
-        "histogram",
-        ("kind", "op"),
+        "kind op",
         "From the creation of a Job to the start of its module container.",
         (5, 10, 20, 30, 60, 120, 180, 300, 600, 900, 1800),
     ),
     _series(
         "captf_job_errors_total",
-        "counter",
-        ("kind", "op", "error_kind", "step"),
+        "kind op error_kind step",
         "Jobs that did not succeed, by class of the error and failed step.",
     ),
     _series(
-        "captf_jobs_active",
-        "gauge",
-        ("kind", "op"),
-        "Unfinished Jobs of existing objects, at the moment of the scrape.",
+        "captf_jobs_active", "kind op", "Unfinished Jobs of existing objects, at the moment of the scrape."
     ),
     _series(
         "captf_job_attempts",
-        "histogram",
-        ("kind", "op"),
+        "kind op",
         "How many tries a succeeded Job took since its operation last succeeded.",
         tuple(float(n) for n in range(1, 11)),
     ),
     _series(
-        "captf_resources_changed_total",
-        "counter",
-        ("kind", "op", "action"),
-        "Resources that finished Jobs changed, by action.",
+        "captf_resources_changed_total", "kind op action", "Resources that finished Jobs changed, by action."
     ),
     _series(
         "captf_drift_resources_total",
-        "counter",
-        ("kind", "action"),
+        "kind action",
         "Resources that drift checks found changed, by the action that would mend them.",
     ),
     _series(
         "captf_reconcile_op_decisions_total",
-        "counter",
-        ("kind", "op", "reason"),
+        "kind op reason",
         "Decisions of passes: the operation wanted, and why.",
     ),
     _series(
         "captf_state_read_errors_total",
-        "counter",
-        ("kind", "reason"),
+        "kind reason",
         "Times that a state became lost, unreadable or locked.",
     ),
-    _series("captf_state_resources", "gauge", _OBJECT, "Managed resources in the state."),
-    _series("captf_state_bytes", "gauge", _OBJECT, "Compressed size of the state over all its Secrets."),
-    _series("captf_inputs_bytes", "gauge", _OBJECT, "Size of the rendered inputs."),
-    _series(
-        "captf_inputs_hash_changes_total", "counter", ("kind",), "Applies that started for changed inputs."
-    ),
-    _series(
-        "captf_outputs_invalid_total",
-        "counter",
-        ("kind", "reason"),
-        "Times that a module's outputs became invalid.",
-    ),
-    _series("captf_state_backups_total", "counter", ("kind", "result"), "Backups taken, pruned and skipped."),
-    _series("captf_state_restores_total", "counter", ("kind", "result"), "Restores, by result."),
-    _series("captf_ready", "gauge", _OBJECT, "Condition Ready: 1 True, 0 False, -1 Unknown or absent."),
+    _series("captf_state_resources", _OBJECT, "Managed resources in the state."),
+    _series("captf_state_bytes", _OBJECT, "Compressed size of the state over all its Secrets."),
+    _series("captf_inputs_bytes", _OBJECT, "Size of the rendered inputs."),
+    _series("captf_inputs_hash_changes_total", "kind", "Applies that started for changed inputs."),
+    _series("captf_outputs_invalid_total", "kind reason", "Times that a module's outputs became invalid."),
+    _series("captf_state_backups_total", "kind result", "Backups taken, pruned and skipped."),
+    _series("captf_state_restores_total", "kind result", "Restores, by result."),
+    _series("captf_ready", _OBJECT, "Condition Ready: 1 True, 0 False, -1 Unknown or absent."),
     _series(
         "captf_infrastructure_healthy",
-        "gauge",
         _OBJECT,
         "Condition InfrastructureHealthy: 1 True, 0 False, -1 Unknown or absent.",
     ),
-    _series("captf_drift_detected", "gauge", _OBJECT, "1 while DriftDetected is True, else 0."),
+    _series("captf_drift_detected", _OBJECT, "1 while DriftDetected is True, else 0."),
     _series(
         "captf_last_success_timestamp_seconds",
-        "gauge",
-        (*_OBJECT, "op"),
+        f"{_OBJECT} op",
         "When an operation of the object last succeeded, in Unix seconds.",
     ),
     _series(
-        "captf_unhealthy_samples",
-        "gauge",
-        ("namespace", "name"),
-        "Consecutive unhealthy samples of a TerraformMachine.",
+        "captf_unhealthy_samples", "namespace name", "Consecutive unhealthy samples of a TerraformMachine."
     ),
     _series(
-        "captf_remediation_requests_total",
-        "counter",
-        ("action",),
-        "Requests to replace a Machine, made and withdrawn.",
+        "captf_remediation_requests_total", "action", "Requests to replace a Machine, made and withdrawn."
     ),
-    _series(
-        "captf_lock_force_unlocks_total", "counter", ("kind",), "Jobs started with a stale lock to remove."
-    ),
-    _series(
-        "captf_lease_waits_total", "counter", ("kind", "reason"), "Waits for a lease or slot that began."
-    ),
-    _series(
-        "captf_plan_approvals_total", "counter", ("kind", "result"), "TerraformPlans that changed phase."
-    ),
-    _series("captf_identity_denied_total", "counter", ("reason",), "Times that an object lost its identity."),
-    _series("captf_build_info", "gauge", ("version", "commit", "contract"), "Constant 1."),
+    _series("captf_lock_force_unlocks_total", "kind", "Jobs started with a stale lock to remove."),
+    _series("captf_lease_waits_total", "kind reason", "Waits for a lease or slot that began."),
+    _series("captf_plan_approvals_total", "kind result", "TerraformPlans that changed phase."),
+    _series("captf_identity_denied_total", "reason", "Times that an object lost its identity."),
+    _series("captf_build_info", "version commit contract", "Constant 1."),
 )
 """Every `captf_*` series but the library's own."""
 
@@ -271,25 +228,21 @@ class ObjectGauges:
     unhealthy_samples: int | None = None
 
 
-ActiveJobs = Mapping[tuple[str, str], int]
-
-
 class Metrics:
     """Records into the series of `SERIES`. Thread-safe.
 
-    Args:
-        registry: where the series are registered, the one that the manager serves; a private one by default.
-
-    Raises:
-        ValueError: the registry already has them.
+    Counters and histograms are in the `registry`. The gauges are written out by `gauges`: for those of 10,000 objects
+    the client library would take a second at every scrape.
     """
 
     def __init__(self, registry: CollectorRegistry | None = None) -> None:
         self.registry: Final = registry if registry is not None else CollectorRegistry(auto_describe=False)
+        #: Asked at every scrape; by kind and op.
+        self.active_jobs: Callable[[], Mapping[tuple[str, str], int]] = dict
         self._counters: dict[str, Counter] = {}
         self._histograms: dict[str, Histogram] = {}
-        self._gauges = _Gauges()
-        self.registry.register(self._gauges)
+        #: The values of each gauge by the text of their labels.
+        self._gauges: dict[str, dict[str, float]] = {}
         for series in SERIES:
             declared = series.name, series.help, series.labels
             if series.type == "counter":
@@ -298,7 +251,17 @@ class Metrics:
                 self._histograms[series.name] = Histogram(
                     *declared, registry=self.registry, buckets=series.buckets
                 )
+            else:
+                self._gauges[series.name] = {}
         self._create_at_zero()
+
+    def gauges(self) -> Iterator[bytes]:
+        """Each gauge in Prometheus' text format."""
+        active = self.active_jobs().items()
+        self._gauges["captf_jobs_active"] = {_labels(kind=kind, op=op): count for (kind, op), count in active}
+        for name, help_ in ((one.name, one.help) for one in SERIES if one.type == "gauge"):
+            lines = [f"{name}{{{of}}} {float(value)}\n" for of, value in self._gauges[name].copy().items()]
+            yield f"# HELP {name} {help_}\n# TYPE {name} gauge\n{''.join(lines)}".encode()
 
     def _create_at_zero(self) -> None:
         # increase() does not see the step from "no series" to 1, which is the first failure after a start.
@@ -313,16 +276,6 @@ class Metrics:
             self._counters["captf_lock_force_unlocks_total"].labels(kind)
         for reason in sorted(set(IDENTITY_DENIALS.values())):
             self._counters["captf_identity_denied_total"].labels(reason)
-
-    # Jobs -----------------------------------------------------------------------------------------
-
-    def serve_active_jobs(self, read: Callable[[], ActiveJobs | None]) -> None:
-        """Compute `captf_jobs_active` from `read` at every scrape: counts by (kind, op).
-
-        `read` answers None before the Job cache has synced; then, and for unknown kinds and ops, nothing is
-        exposed.
-        """
-        self._gauges.active = read
 
     def job_finished(self, kind: str, sample: JobSample) -> None:
         """Record a Job, once, in the pass that counts it."""
@@ -354,8 +307,6 @@ class Metrics:
             error_kind, step = ("deadline" if sample.deadline else "unknown"), "none"
         self._counters["captf_job_errors_total"].labels(kind, sample.op, error_kind, step).inc()
 
-    # Decisions, state, inputs ---------------------------------------------------------------------
-
     def decision(self, kind: str, op: str, reason: str) -> None:
         """A pass decided: `op` is an operation, `finalizer` or `none`; `reason` a constant of the code."""
         if op not in (*OPERATIONS, "finalizer", "none"):
@@ -384,8 +335,6 @@ class Metrics:
         """A restore succeeded or failed, or its request named no backup."""
         self._inc("captf_state_restores_total", kind, result)
 
-    # Locks, leases, approvals, identity, remediation ----------------------------------------------
-
     def force_unlock(self, kind: str) -> None:
         """A Job was started with a stale lock to remove."""
         self._inc("captf_lock_force_unlocks_total", kind)
@@ -410,28 +359,42 @@ class Metrics:
 
     def build_info(self, version: str, commit: str, contract: str) -> None:
         """Expose what is running; called once at start."""
-        self._gauges.build = version, commit, contract
-
-    # Per object -----------------------------------------------------------------------------------
+        self._gauges["captf_build_info"] = {_labels(commit=commit, contract=contract, version=version): 1}
 
     def record_object(self, kind: str, namespace: str, name: str, gauges: ObjectGauges) -> None:
         """Set the per-object gauges at the end of a pass that keeps its object."""
-        key = kind, namespace, name
-        known = self._gauges.objects.get(key, gauges)
-        successes = {**known.last_success, **gauges.last_success}
-        self._gauges.objects[key] = replace(
-            gauges,
-            state_resources=known.state_resources
-            if gauges.state_resources is None
-            else gauges.state_resources,
-            state_bytes=known.state_bytes if gauges.state_bytes is None else gauges.state_bytes,
-            inputs_bytes=gauges.inputs_bytes or known.inputs_bytes or None,
-            last_success={op: successes[op] for op in successes.keys() - gauges.unscheduled},
-        )
+        of = _labels(kind=kind, name=name, namespace=namespace)
+        for series, value in (
+            ("captf_ready", _tristate(gauges.ready)),
+            ("captf_infrastructure_healthy", _tristate(gauges.healthy)),
+            ("captf_drift_detected", gauges.drift_detected),
+            ("captf_state_resources", gauges.state_resources),
+            ("captf_state_bytes", gauges.state_bytes),
+            ("captf_inputs_bytes", gauges.inputs_bytes or None),
+        ):
+            if value is not None:
+                self._set(series, of, value)
+        for op in (gauges.last_success.keys() | gauges.unscheduled) & LAST_SUCCESS_OPS:
+            at = None if op in gauges.unscheduled else gauges.last_success[op].timestamp()
+            self._set("captf_last_success_timestamp_seconds", f'{of},op="{op}"', at)
+        if kind == "TerraformMachine":
+            of = _labels(name=name, namespace=namespace)
+            self._set("captf_unhealthy_samples", of, gauges.unhealthy_samples or None)
 
     def remove_object(self, kind: str, namespace: str, name: str) -> None:
         """Remove every series of the object: it is gone, released, or left the watch filter."""
-        self._gauges.objects.pop((kind, namespace, name), None)
+        of = _labels(kind=kind, name=name, namespace=namespace)
+        for series in PER_OBJECT:
+            for labels in (of, *(f'{of},op="{op}"' for op in LAST_SUCCESS_OPS)):
+                self._set(series, labels, None)
+        if kind == "TerraformMachine":
+            self._set("captf_unhealthy_samples", _labels(name=name, namespace=namespace), None)
+
+    def _set(self, series: str, labels: str, value: float | None) -> None:
+        if value is None:
+            self._gauges[series].pop(labels, None)
+        else:
+            self._gauges[series][sys.intern(labels)] = value
 
     def _inc(self, series: str, *labels: str, by: int = 1) -> None:
         if by > 0:
@@ -442,43 +405,9 @@ class Metrics:
             self._histograms[series].labels(*labels).observe(value)
 
 
-class _Gauges(Collector):
-    """Makes all gauges at the scrape: a record of each object takes far less memory than its series would."""
-
-    def __init__(self) -> None:
-        self.active: Callable[[], ActiveJobs | None] = lambda: None
-        self.build: tuple[str, ...] = ()
-        self.objects: dict[tuple[str, str, str], ObjectGauges] = {}
-
-    def describe(self) -> list[GaugeMetricFamily]:
-        return [
-            GaugeMetricFamily(one.name, one.help, labels=one.labels) for one in SERIES if one.type == "gauge"
-        ]
-
-    def collect(self) -> Iterable[Metric]:
-        families = {family.name: family for family in self.describe()}
-        for series, labels, value in self._samples():
-            if value is not None:
-                families[series].add_metric(labels, value)
-        return families.values()
-
-    def _samples(self) -> Iterable[tuple[str, tuple[str, ...], float | None]]:
-        if self.build:
-            yield "captf_build_info", self.build, 1
-        for (kind, op), count in (self.active() or {}).items():
-            if kind in KINDS and op in OPERATIONS and count > 0:
-                yield "captf_jobs_active", (kind, op), count
-        for key, gauges in self.objects.copy().items():
-            yield "captf_ready", key, _tristate(gauges.ready)
-            yield "captf_infrastructure_healthy", key, _tristate(gauges.healthy)
-            yield "captf_drift_detected", key, int(gauges.drift_detected)
-            yield "captf_state_resources", key, gauges.state_resources
-            yield "captf_state_bytes", key, gauges.state_bytes
-            yield "captf_inputs_bytes", key, gauges.inputs_bytes
-            for op in gauges.last_success.keys() & LAST_SUCCESS_OPS:
-                yield "captf_last_success_timestamp_seconds", (*key, op), gauges.last_success[op].timestamp()
-            if key[0] == "TerraformMachine":
-                yield "captf_unhealthy_samples", key[1:], gauges.unhealthy_samples or None
+def _labels(**labels: str) -> str:
+    """Names and versions hold nothing that JSON would quote otherwise than Prometheus."""
+    return ",".join(f"{key}={json.dumps(value)}" for key, value in labels.items())
 
 
 def _step_label(step: str) -> str:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Final, Literal
+from typing import Final
 
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
@@ -24,9 +24,8 @@ from captf_controllers.observability.conditions import (
     clamp,
     next_attempt,
 )
+from captf_controllers.observability.events import EventType
 from captf_controllers.observability.observation import Observation, Observations
-
-EventType = Literal["Normal", "Warning"]
 
 #: Observations that others sum up, or that say what the object itself shows.
 _NEVER: Final = frozenset({types.READY, types.INPUTS_APPLIED, types.DELETING})
@@ -35,6 +34,17 @@ _PLAN_WAITS: Final = frozenset({reasons.PLAN_AWAITING_APPROVAL, reasons.PLAN_CHA
 _UNHEALTHY: Final = frozenset(
     {"InstanceUnhealthy", "InstanceDegraded", "InstanceStopped", "InstanceTerminated"}
 )
+_FALSE_EVENTS: Final = {
+    types.STATE_READABLE: reasons.EVENT_STATE_UNREADABLE,
+    types.OUTPUTS_VALID: "OutputsInvalid",
+    types.IDENTITY_ALLOWED: "IdentityNotAllowed",
+}
+_STATE_EVENTS: Final = {
+    "StateLost": "StateLost",
+    "ApplyOutcomeUnknown": "StateLost",
+    "StateLocked": "StateLocked",
+    "RetainedStateFound": "RetainedStateFound",
+}
 _BAD_WHILE_UNKNOWN: Final = frozenset({"IdentityCheckFailed", "HealthUnknown", "DurableInputsMissing"})
 _INFORMATIONAL: Final = reasons.WAITS | {
     "ReadyUnknown",
@@ -89,28 +99,19 @@ class JobReport:
     retry_note: str = ""
     next_attempt: str = ""
     approval_hash: str = ""
-    plan_note: str = ""
 
 
 def transition_events(
     before: Observations, after: Observations, jobs: Mapping[str, JobReport]
 ) -> list[EventSpec]:
     """The events of every type whose change speaks, in the order of the conditions."""
-    events = []
-    for condition in after.values():
-        if condition.type not in types.OWNED_TYPES or condition.type in _NEVER:
-            continue
-        event = _event(before.get(condition.type), condition, jobs)
-        if event is not None:
-            events.append(event)
-    return events
+    speaking = (one for one in after.values() if one.type in types.OWNED_TYPES and one.type not in _NEVER)
+    return [event for one in speaking if (event := _event(before.get(one.type), one, jobs))]
 
 
 def is_bad(condition: Condition | Observation | None) -> bool:
     """Whether a change to ``condition`` deserves a Warning."""
-    if condition is None:
-        return False
-    if condition.reason in _INFORMATIONAL:
+    if condition is None or condition.reason in _INFORMATIONAL:
         return False
     if condition.status == types.UNKNOWN:
         return condition.reason in _BAD_WHILE_UNKNOWN
@@ -146,29 +147,13 @@ def _event(before: Observation | None, now: Observation, jobs: Mapping[str, JobR
     if now.type == types.INFRASTRUCTURE_HEALTHY:
         return _health(before, now)
     if now.type in _FALSE_EVENTS and now.status == types.FALSE:
-        same = (
-            before is not None
-            and before.status == types.FALSE
-            and (before.reason, before.message) == (now.reason, now.message)
-        )
-        return None if same else EventSpec("Warning", _false_reason(now), condition_note(now))
+        reason = _STATE_EVENTS.get(now.reason) or _FALSE_EVENTS[now.type]
+        return EventSpec("Warning", reason, condition_note(now)) if _says_more(before, now) else None
     return _default(before, now)
 
 
-_FALSE_EVENTS: Final = frozenset({types.STATE_READABLE, types.OUTPUTS_VALID, types.IDENTITY_ALLOWED})
-
-
-def _false_reason(condition: Observation) -> str:
-    if condition.type == types.OUTPUTS_VALID:
-        return "OutputsInvalid"
-    if condition.type == types.IDENTITY_ALLOWED:
-        return "IdentityNotAllowed"
-    return {
-        "StateLost": "StateLost",
-        "ApplyOutcomeUnknown": "StateLost",
-        "StateLocked": "StateLocked",
-        "RetainedStateFound": "RetainedStateFound",
-    }.get(condition.reason, reasons.EVENT_STATE_UNREADABLE)
+def _says_more(before: Observation | None, now: Observation) -> bool:
+    return before is None or changed(before, now) or before.message != now.message
 
 
 def _default(before: Observation | None, now: Observation) -> EventSpec | None:
@@ -226,14 +211,13 @@ def _job_condition(
         if (job is None and now.status == types.TRUE) or (job is not None and not job.newly):
             # Told when it was read; now it is in a record alone, or the newest again because a newer one was deleted.
             return None
-        if changed(before, now) or (before is not None and before.message != now.message):
+        if _says_more(before, now):
             return _outcome(now, job or JobReport(name=name, op="", newly=False))
         return None
     if now.reason == "DestructivePlanBlocked":
         return None
     if failed_without_job:
-        same = before is not None and not changed(before, now) and before.message == now.message
-        return None if same else _without_job(now)
+        return _without_job(now) if _says_more(before, now) else None
     return _default(before, now)
 
 
@@ -256,8 +240,6 @@ def _outcome(now: Observation, job: JobReport) -> EventSpec:
         note = f"Job {job.name} stopped before a plan that needs approval; nothing was applied"
         if job.approval_hash:
             note += "; the apply was guarded for the cluster's exports"
-        if job.plan_note:
-            note += f"; {job.plan_note}"
         return EventSpec("Warning", "DestructivePlanBlocked", note, job.name)
     if now.reason in {"JobDeadlineExceeded", "DriftJobDeadlineExceeded"}:
         return EventSpec("Warning", "JobDeadlineExceeded", _with_retry(now, job), job.name)

@@ -24,7 +24,7 @@ from captf_controllers.api.kinds import (
     TERRAFORM_PLAN,
     Role,
 )
-from captf_controllers.identity.usage import find_users, users_in
+from captf_controllers.identity.usage import users_of
 from captf_controllers.webhooks import guard
 from captf_controllers.webhooks.identity import check_identity, read_check_due
 from captf_controllers.webhooks.paths import path_of
@@ -169,7 +169,7 @@ def _delete_identity(request: AdmissionRequest, client: Verbs) -> AdmissionRespo
     """An identity in use stays: objects that use it need it for their destroy."""
     identity = request.old_object or {}
     name = request.name or name_of(identity)
-    user = next(iter(users_in(find_users(client), name)), None)
+    user = next(users_of(client, name), None)
     if user is not None:
         kind = user.get("kind") or "object"
         message = f"{kind} {namespace_of(user)}/{name_of(user)} uses the identity"
