@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import base64
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from tests import state_secrets
 from tests.deletion_case import Case
@@ -163,11 +165,26 @@ def mirror_owners(world: World) -> list[str] | None:
     return sorted(reference.name for reference in owner_references(mirror))
 
 
-def runner_objects(world: World) -> set[str]:
-    """What lets Jobs run in the namespace."""
-    accounts = {f"ServiceAccount/{name}" for name in stored(world, SERVICE_ACCOUNT)}
-    bindings = {f"RoleBinding/{name}" for name in stored(world, ROLE_BINDING)}
-    return accounts | bindings
+def runner_objects(world: World) -> set[Kind]:
+    """What is there of that which lets Jobs run in the namespace."""
+    return {kind for kind in (SERVICE_ACCOUNT, ROLE_BINDING) if world.exists(kind, RUNNER)}
+
+
+def valuables(case: Case) -> dict[str, Object]:
+    """The state, its backups and the inputs records, found by name."""
+    return {
+        name_of(secret): secret
+        for secret in case.world.client.list(SECRET, TEAM)
+        if case.suffix in name_of(secret) or name_of(secret) in case.inputs_secrets
+    }
+
+
+@contextmanager
+def untouched(case: Case) -> Iterator[None]:
+    """Nothing writes the object's valuables meanwhile."""
+    before = valuables(case)
+    yield
+    assert valuables(case) == before != {}
 
 
 def requests(world: World, **wanted: object) -> list[LoggedRequest]:
@@ -179,11 +196,6 @@ def requests(world: World, **wanted: object) -> list[LoggedRequest]:
 def deleted(world: World, resource: str = "secrets") -> list[str]:
     """What the manager deleted of a resource, in order."""
     return [entry.name for entry in requests(world, verb="delete", resource=resource) if entry.code == 200]
-
-
-def force_gone(case: Case) -> None:
-    """Strip every finalizer by hand, as `clusterctl move` and impatient people do."""
-    case.patch({"metadata": {"finalizers": None}})
 
 
 def _ensure(world: World, kind: Kind, obj: Object) -> None:

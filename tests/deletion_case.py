@@ -284,6 +284,12 @@ class Case:
         return self.files_of(names.per_run_secret(name_of(job)))
 
 
+class Namesake(Case):
+    """An object called as the TerraformCluster that machines and pools belong to, or that one itself."""
+
+    name = "prod"
+
+
 def name_of_owner(obj: Object) -> str:
     return str(obj["metadata"]["ownerReferences"][0]["name"])
 
@@ -296,6 +302,12 @@ def arguments_of(job: Object) -> list[str]:
 
 def image_of(job: Object) -> str:
     return str(job["spec"]["template"]["spec"]["containers"][0]["image"])
+
+
+def credentials_of(job: Object) -> str:
+    """The Secret that a Job takes its credentials from."""
+    (source,) = job["spec"]["template"]["spec"]["containers"][0]["envFrom"]
+    return str(source["secretRef"]["name"])
 
 
 __all__ = ["FOREIGN_FINALIZER", "KINDS", "NAMES", "Case", "arguments_of", "image_of", "name_of_owner"]

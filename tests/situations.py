@@ -266,11 +266,15 @@ def left_behind(case: Case) -> None:
     case.world.keep(case.kind, case.name)
     case.world.client.patch(CLUSTER, case.cluster, {"spec": {"paused": True}}, TEAM)
     case.settle()
+    owners_go(case)
+    case.settle()
+
+
+def owners_go(case: Case) -> None:
     if case.kind != "TerraformCluster":
         case.remove_owner()
     case.world.client.delete(CLUSTER, case.cluster, TEAM, propagation_policy="Background")
     case.world.step()
-    case.settle()
 
 
 DELETIONS: dict[str, Situation] = {
@@ -425,12 +429,12 @@ def refuse_identity(world: World) -> None:
     world.client.patch(TERRAFORM_CLUSTER_IDENTITY, IDENTITY, patch)
 
 
-def lock(case: Case) -> None:
+def lock(case: Case, who: str = LOCK_HOLDER) -> None:
     """Somebody runs Terraform by hand and holds the lock."""
     info = {
         "ID": LOCK_ID,
         "Operation": "OperationTypeApply",
-        "Who": LOCK_HOLDER,
+        "Who": who,
         "Version": "1.11.4",
         "Created": format_time(case.world.clock.now()),
     }

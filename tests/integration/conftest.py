@@ -22,6 +22,12 @@ def mutable_case(world: World, request: pytest.FixtureRequest) -> Case:
     return Case(world, request.param)
 
 
+@pytest.fixture(params=["TerraformMachine", "TerraformMachinePool"])
+def member_case(world: World, request: pytest.FixtureRequest) -> Case:
+    """An object of each kind that inherits from a TerraformCluster."""
+    return Case(world, request.param)
+
+
 @pytest.fixture
 def cluster_case(world: World) -> Case:
     """A TerraformCluster."""

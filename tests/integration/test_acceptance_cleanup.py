@@ -9,29 +9,26 @@ import pytest
 from tests.belongings import (
     MIRROR,
     RUNNER,
-    complete,
     cut_state,
     deleted,
     end_pod,
-    force_gone,
     hold_lease,
     kept_for,
     linger,
-    lose_state,
     mirror_owners,
     requests,
     runner_objects,
     stored,
 )
-from tests.deletion_case import Case
-from tests.world import IDENTITY, KINDS, OPERATOR, TEAM, World, secret
+from tests.courses import RELEASES, courses, follow, remove
+from tests.deletion_case import Case, Namesake
+from tests.world import IDENTITY, KINDS, OPERATOR, TEAM, World
 
 from captf_controllers.api import labels, names
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER_IDENTITY, TERRAFORM_MACHINE_TEMPLATE
 from captf_controllers.cli.sweeper import Sweeper
 from captf_controllers.identity.sweep import sweep_all
 from captf_runtime.client import Client
-from captf_runtime.client.errors import ApiError
 from captf_runtime.election import ElectionTimes
 from captf_runtime.manager import LeaderElectionConfig, Manager
 from captf_runtime.objects import (
@@ -42,166 +39,103 @@ from captf_runtime.objects import (
     ROLE_BINDING,
     SECRET,
     SERVICE_ACCOUNT,
-    Kind,
     Object,
     name_of,
     owner_references,
 )
-from captf_runtime.testing.faults import Match, error, forbidden, internal_error
+from captf_runtime.testing.faults import Match, error, forbidden
 from captf_runtime.testing.waiting import eventually
 
-RELEASES = {
-    "Destroyed",
-    "FinalizerRemoved",
-    "InfrastructureAbandoned",
-    "InfrastructureRetained",
-    "MirrorRemoved",
+#: From an object whose first apply runs to the moment before the pass that releases it.
+ENDS = {
+    "destroyed": "succeeds, settle, delete -> destroy, succeeds",
+    "abandoned": "succeeds, settle, lose state, delete -> 60, abandon",
+    "retained": "succeeds, settle, retain, delete",
+    "let go": "fails early, settle, delete",
 }
+RUNNER_OBJECTS = {SERVICE_ACCOUNT, ROLE_BINDING}
 
 
-def end_by_destroy(case: Case) -> None:
-    """Delete the provisioned object and let its destroy succeed; cleanup is due."""
-    case.delete()
-    assert case.reconcile() == 60
-    complete(case)
-    case.end()
-
-
-def end_by_abandon(case: Case) -> None:
-    """Delete the provisioned object without its state and abandon it; cleanup is due."""
-    complete(case)
-    lose_state(case)
-    case.delete()
-    assert case.reconcile() == 60
-    case.abandon()
-
-
-def never_applied(case: Case) -> None:
-    """An object whose first apply stopped before it changed anything; it has inputs, a plan key, no state."""
-    case.add()
-    case.settle()
-    case.end("failed", steps=("init",))
-    case.settle()
-    complete(case)
-
-
-def releases(case: Case) -> list[str]:
-    """The release events of the object, in order."""
-    return [reason for reason in case.reasons() if reason in RELEASES]
-
-
-def records(case: Case) -> set[str]:
-    return {*case.inputs_secrets, names.plan_key_secret(case.kind, case.name)}
+def near(case: Case, end: str) -> None:
+    """The next pass releases the object, which has all that one can have."""
+    course = f"applying, add lock and plan key, {ENDS[end]}"
+    case.world.stage(f"{case.kind} {course}", lambda: follow(case, course))
 
 
 # Who removes what
 
 
-@pytest.mark.acceptance("CG1")
-def test_after_a_destroy_only_collected_things_are_left(case: Case) -> None:
-    case.provision()
-    complete(case)
-    end_by_destroy(case)
-    assert case.reconcile() == 0
-    left = kept_for(case)
-    assert {item.partition("/")[0] for item in left} == {"Secret", "Job", "Pod"}
-    secrets = {item for item in left if item.startswith("Secret/")}
-    assert secrets == {f"Secret/{name_of(backup)}" for backup in case.backups()} != set()
-    force_gone(case)
-    case.world.step()
+@pytest.mark.acceptance("CG1", "CG13", "HD32")
+@pytest.mark.parametrize("end", ["destroyed", "abandoned"])
+def test_only_backups_jobs_and_pods_are_left_to_the_collector(case: Case, end: str) -> None:
+    near(case, end)
+    (backup,) = case.backups()
+    assert [(one.uid, one.controller) for one in owner_references(backup)] == [(case.uid, False)]
+    follow(case, f"again -> {end}")
+    left = {item for item in kept_for(case) if not item.startswith(("Job/", "Pod/"))}
+    assert left == {f"Secret/{name_of(backup)}"} != kept_for(case)
+    assert name_of(backup) not in deleted(case.world)
+    follow(case, "collect")
+    assert case.backups()
+    follow(case, "strip, collect")
     assert kept_for(case) == set()
 
 
 @pytest.mark.acceptance("CG1", "CG16", "CG18")
 def test_a_stripped_finalizer_leaves_the_rest_to_the_collector(case: Case) -> None:
-    case.provision()
-    complete(case)
-    hold_lease(case, names.run_lease(case.suffix), "captf-x")
-    case.delete(keep=False)
-    force_gone(case)
+    follow(case, "applied, add lock and plan key, take lease, delete, strip")
     assert case.reconcile() == 0
-    assert releases(case) == case.jobs("destroy") == []
+    assert case.reasons() == case.jobs("destroy") == []
     case.world.step()
-    assert kept_for(case) == {
-        f"Lease/{names.run_lease(case.suffix)}",
-        f"Lease/{names.state_lock_lease(case.suffix)}",
-    }
-    assert {"ServiceAccount/captf-runner", "RoleBinding/captf-runner"} <= runner_objects(case.world)
+    leases = (names.run_lease(case.suffix), names.state_lock_lease(case.suffix))
+    assert kept_for(case) == {f"Lease/{name}" for name in leases}
+    assert runner_objects(case.world) == RUNNER_OBJECTS
     assert deleted(case.world) == deleted(case.world, "leases") == []
 
 
-@pytest.mark.acceptance("CG1")
+@pytest.mark.acceptance("CG1", "CG21")
 def test_the_last_object_of_a_namespace_takes_everything_with_it(cluster_case: Case) -> None:
     case = cluster_case
-    case.provision()
-    case.delete(keep=False)
-    case.reconcile()
-    complete(case)
-    case.end()
-    case.reconcile()
-    assert case.world.find(case.kind, case.name) is None
-    case.world.step()
-    sweep_all(case.world.manager_client)
-    assert kept_for(case) == set()
+    follow(case, "applied, add lock and plan key, delete for good -> destroy, succeeds -> destroyed, gone")
+    assert runner_objects(case.world) == set(), "a sweep follows the removal of the finalizer"
     assert mirror_owners(case.world) is None
-    assert {f"ServiceAccount/{RUNNER}", f"RoleBinding/{RUNNER}"}.isdisjoint(runner_objects(case.world))
+    case.world.step()
+    assert kept_for(case) == set()
 
 
-@pytest.mark.acceptance("CG2", "CG7", "DJ19", "HD31")
-@pytest.mark.parametrize("end", ["destroyed", "nothing to destroy", "abandoned"])
-def test_cleanup_runs_after_a_destroy_with_nothing_to_destroy_and_on_abandon(case: Case, end: str) -> None:
-    if end == "nothing to destroy":
-        never_applied(case)
-        case.delete()
-    else:
-        case.provision()
-        (end_by_destroy if end == "destroyed" else end_by_abandon)(case)
+@pytest.mark.acceptance("CG2", "CG7", "CG11", "DJ19", "HD31")
+@pytest.mark.parametrize("last_pass", ["again", "break patch -> error, mend"])
+@pytest.mark.parametrize("end", ["destroyed", "let go", "abandoned"])
+def test_each_end_cleans_up_and_reports_exactly_its_own_events(case: Case, end: str, last_pass: str) -> None:
+    near(case, end)
     assert case.name in (mirror_owners(case.world) or [])
     if end != "destroyed":
-        hold_lease(case, names.run_lease(case.suffix), "captf-dead")
-        case.advance(61)
-    case.reconcile()
-    assert case.released
+        follow(case, "take lease, 61 s")
+    follow(case, f"{last_pass} -> {end}, tidy")
     assert case.states() == []
-    assert not records(case) & stored(case.world, SECRET)
-    assert case.own_leases() == []
-    assert names.state_lock_lease(case.suffix) not in case.world.leases()
-    assert case.name not in (mirror_owners(case.world) or [])
+    assert stored(case.world, SECRET).isdisjoint(case.inputs_secrets)
+    follow(case, f"settle, {RELEASES[end][-1]} says {case.finalizer}")
+    if end == "destroyed":
+        assert case.notes("Destroyed") == ["Infrastructure destroyed; state and inputs removed"]
+    if end == "abandoned":
+        follow(case, "once Warning InfrastructureAbandoned")
 
 
 @pytest.mark.acceptance("CG3")
 def test_a_failed_destroy_leaves_every_chunk(case: Case) -> None:
-    case.provision()
-    chunks = cut_state(case)
-    case.delete()
-    assert case.reconcile() == 60
-    case.end("failed")
-    assert case.reconcile() == 60
-    assert [name_of(item) for item in case.states()] == chunks
-    assert not case.released
+    follow(case, "applied, cut state, delete -> destroy, fails -> 60")
+    assert len(case.states()) == 3
 
 
 @pytest.mark.acceptance("CG4")
 def test_cleanup_waits_for_a_live_run_lease(case: Case) -> None:
-    case.provision()
-    complete(case)
-    case.delete()
-    case.reconcile()
-    job = case.job()
+    job = case.destroying()
     linger(case, job)
-    case.world.write_state(case.kind, case.name, resources=0, cluster=case.cluster)
-    case.world.server.requests.clear()
-    for _ in range(3):
-        assert case.reconcile() == 5
-        assert name_of(job) in case.message("Deleting")
-        assert not case.released
-        case.advance(5)
+    follow(case, "add lock and plan key, empty state -> 5, 5 s -> 5, 5 s -> 5, Deleting says {job}")
     assert set(deleted(case.world)) <= {names.per_run_secret(name_of(job))}
-    assert names.state_lock_lease(case.suffix) not in deleted(case.world, "leases")
+    assert names.state_lock_lease(case.suffix) in case.world.leases()
     end_pod(case, job)
-    assert case.reconcile() == 0
-    assert case.released
-    assert "Lease" not in {item.partition("/")[0] for item in kept_for(case)}
+    follow(case, "again -> destroyed, tidy")
 
 
 # The steps
@@ -210,18 +144,11 @@ def test_cleanup_waits_for_a_live_run_lease(case: Case) -> None:
 @pytest.mark.acceptance("CG5", "CG6")
 def test_state_goes_chunk_by_chunk_and_then_the_lock(case: Case) -> None:
     case.provision()
-    chunks = cut_state(case)
-    end_by_destroy(case)
-    # The destroy emptied the base Secret; what it could not delete of the old chunks is still there.
-    assert [name_of(item) for item in case.states()] == chunks
-    case.world.server.requests.clear()
-    case.reconcile()
-    writes = [
-        entry.name
-        for entry in requests(case.world, verb="delete")
-        if entry.name in {*chunks, names.state_lock_lease(case.suffix)}
-    ]
-    assert writes == [*chunks, names.state_lock_lease(case.suffix)]
+    order = [*cut_state(case), names.state_lock_lease(case.suffix)]
+    follow(case, "add lock and plan key, delete -> destroy, succeeds")
+    assert len(case.states()) == 3, "a destroy only empties the state"
+    follow(case, "again -> destroyed")
+    assert [entry.name for entry in requests(case.world, verb="delete") if entry.name in order] == order
     assert requests(case.world, verb="deletecollection") == []
 
 
@@ -234,333 +161,162 @@ def restricted_world() -> Iterator[World]:
 
 @pytest.mark.acceptance("CG5")
 @pytest.mark.parametrize("kind", sorted(KINDS))
-@pytest.mark.parametrize("end", ["destroyed", "abandoned", "retained", "adopted and destroyed"])
-def test_the_shipped_role_suffices_for_every_end(restricted_world: World, kind: str, end: str) -> None:
+@courses(
+    "delete -> destroy, succeeds -> destroyed",
+    "lose state, delete -> 60, abandon -> abandoned",
+    "retain, delete for good -> retained, recreate, adopt, settle, settle, delete -> destroy, succeeds -> destroyed",
+)
+def test_the_shipped_role_suffices_for_every_end(restricted_world: World, kind: str, course: str) -> None:
     restricted_world.stage("the beginning", lambda: None)
-    case = Case(restricted_world, kind)
-    case.provision()
-    cut_state(case)
-    complete(case)
-    if end == "destroyed":
-        end_by_destroy(case)
-    elif end == "abandoned":
-        end_by_abandon(case)
-    else:
-        case.spec(deletionPolicy="Retain")
-        case.delete(keep=False)
-    case.reconcile()
-    if end == "adopted and destroyed":
-        case.world.add(case.kind, case.name, cluster=case.cluster, adoptRetainedState=True)
-        case.settle()
-        case.settle()
-        end_by_destroy(case)
-        case.reconcile()
-    assert case.released
-    refused = [entry for entry in case.world.server.requests if entry.code == 403]
-    assert refused == []
-    assert requests(case.world, verb="deletecollection") == []
+    follow(Case(restricted_world, kind), f"applied, cut state, add lock and plan key, {course}")
+    assert requests(restricted_world, code=403) == requests(restricted_world, verb="deletecollection") == []
 
 
 @pytest.mark.acceptance("CG8")
 def test_leases_of_a_dead_holder_go_with_the_cluster(cluster_case: Case) -> None:
-    case = cluster_case
-    case.provision()
-    end_by_destroy(case)
-    case.world.client.delete(LEASE, names.run_lease(case.suffix), TEAM, propagation_policy="Background")
-    case.world.client.delete(
-        LEASE, names.cluster_lease(TEAM, case.cluster), TEAM, propagation_policy="Background"
-    )
-    hold_lease(case, names.run_lease(case.suffix), "captf-c-c1-destroy-a9-dead00")
-    hold_lease(case, names.cluster_lease(TEAM, case.cluster), "captf-c-c1-apply-a9-dead00", which="cluster")
-    case.advance(61)
-    case.reconcile()
-    assert case.released
-    assert case.own_leases() == []
+    case, lease = cluster_case, names.cluster_lease(TEAM, "c1")
+    follow(case, "destroying, succeeds, lease goes, take lease")
+    remove(case, LEASE, lease)
+    hold_lease(case, lease, "captf-gone", which="cluster")
+    follow(case, "61 s -> destroyed, tidy")
 
 
-@pytest.mark.acceptance("CG10")
-@pytest.mark.parametrize("step", ["state", "lock", "inputs", "run lease"])
-def test_what_goes_meanwhile_stops_no_step(case: Case, step: str) -> None:
-    case.provision()
-    end_by_abandon(case)
-    case.world.write_state(case.kind, case.name, payload=b"broken", cluster=case.cluster)
-    hold_lease(case, names.run_lease(case.suffix), "captf-dead")
-    case.advance(61)
-    resource, name = {
-        "state": ("secrets", names.state_secret(case.suffix)),
-        "lock": ("leases", names.state_lock_lease(case.suffix)),
-        "inputs": ("secrets", case.inputs_secrets[0]),
-        "run lease": ("leases", names.run_lease(case.suffix)),
-    }[step]
-    case.world.server.faults.add(
-        Match(verb="delete", resource=resource, name=name), error(404, "NotFound"), times=1
-    )
-    assert case.reconcile() == 0
-    assert case.released
-    assert releases(case)[-1] == "InfrastructureAbandoned"
-
-
-class Namesake(Case):
-    """An object that is called as its TerraformCluster is."""
-
-    @property
-    def name(self) -> str:
-        return "prod"
-
-
-def everything_of_others(case: Case) -> dict[str, str]:
-    """What is in the namespace and not this object's, with its versions; the mirror is everybody's."""
+def everything_of_others(case: Case) -> dict[str, Object]:
+    """What is in the namespace and not this object's; the mirror is everybody's."""
     own = {*kept_for(case), f"Secret/{MIRROR}"}
-    found = {}
-    for kind in (SECRET, LEASE, JOB):
-        for item in case.world.client.list(kind, TEAM).items:
-            if f"{kind.kind}/{name_of(item)}" not in own:
-                found[f"{kind.kind}/{name_of(item)}"] = item["metadata"]["resourceVersion"]
-    return found
+    return {
+        key: item
+        for kind in (SECRET, LEASE, JOB)
+        for item in case.world.client.list(kind, TEAM)
+        if (key := f"{kind.kind}/{name_of(item)}") not in own
+    }
 
 
 @pytest.mark.acceptance("CG8")
 @pytest.mark.parametrize("end", ["destroyed", "abandoned", "retained"])
 @pytest.mark.parametrize("kind", ["TerraformMachine", "TerraformMachinePool"])
 def test_objects_of_its_name_and_of_another_kind_keep_everything(world: World, kind: str, end: str) -> None:
-    every = [Namesake(world, each) for each in sorted(KINDS)]
-    for each in every:
-        world.provisioned(each.kind, each.name)
-        complete(each)
-        hold_lease(each, names.run_lease(each.suffix), "captf-dead")
-    world.advance(61)
+    for other in sorted(set(KINDS) - {kind}):
+        world.provisioned(other, "prod")
+        follow(Namesake(world, other), "add lock and plan key, take lease, 61 s")
     case = Namesake(world, kind)
+    world.add(kind, "prod")
     before = everything_of_others(case)
     assert len({name for name in before if name.startswith("Lease/")}) == 4, "the others' locks and leases"
-    if end == "retained":
-        case.spec(deletionPolicy="Retain")
-        case.delete()
-    else:
-        (end_by_destroy if end == "destroyed" else end_by_abandon)(case)
-    assert case.reconcile() == 0
-    assert case.released
+    follow(case, f"settle, add lock and plan key, {ENDS[end]} -> {end}")
     assert case.own_leases() == []
     assert everything_of_others(case) == before
 
 
-@pytest.mark.acceptance("CG9")
-def test_the_last_user_of_the_mirror_takes_it_along(world: World) -> None:
-    for name in ("m1", "m2"):
-        world.provisioned("TerraformMachine", name)
-    world.delete("TerraformMachine", "m1")
-    _destroy(world, "TerraformMachine", "m1")
-    assert mirror_owners(world) == ["m2", "prod"]
-    world.delete("TerraformMachine", "m2")
-    _destroy(world, "TerraformMachine", "m2")
-    assert mirror_owners(world) == ["prod"]
-    assert world.events.of("MirrorRemoved") == []
-    world.delete("TerraformCluster", "prod")
-    _destroy(world, "TerraformCluster", "prod")
+@pytest.mark.acceptance("CG9", "CG20")
+def test_what_others_use_stays_and_the_last_user_of_the_mirror_takes_it_along(world: World) -> None:
+    machine, pool = Case(world, "TerraformMachine"), Case(world, "TerraformMachinePool")
+    machine.provision()
+    world.provisioned(pool.kind, pool.name)
+    for case, left in ((machine, ["p1", "prod"]), (pool, ["prod"])):
+        follow(case, "delete for good -> destroy, succeeds -> destroyed, gone, never MirrorRemoved")
+        sweep_all(world.manager_client)
+        assert (mirror_owners(world), runner_objects(world)) == (left, RUNNER_OBJECTS)
+    cluster = Namesake(world, "TerraformCluster")
+    follow(cluster, f"delete -> destroy, succeeds -> destroyed, MirrorRemoved says {MIRROR}")
     assert mirror_owners(world) is None
-    removed = world.events.of("MirrorRemoved")
-    assert [(event["name"], event["type"]) for event in removed] == [("prod", "Normal")]
-    assert MIRROR in removed[0]["note"]
-    assert world.events.reasons("prod")[-4:] == [
-        "MirrorRemoved",
-        "JobSucceeded",
-        "Destroyed",
-        "FinalizerRemoved",
-    ]
+    assert cluster.reasons()[-4:] == ["MirrorRemoved", "JobSucceeded", "Destroyed", "FinalizerRemoved"]
 
 
 @pytest.mark.acceptance("CG9")
 def test_the_end_of_the_mirror_is_told_though_the_finalizer_stays(cluster_case: Case) -> None:
-    case = cluster_case
-    case.provision()
-    end_by_destroy(case)
-    for verb in ("patch", "update"):
-        case.world.server.faults.add(
-            Match(verb=verb, resource="terraformclusters", name=case.name), internal_error(), times=2
-        )
-    for _ in range(2):
-        with pytest.raises((ApiError, ExceptionGroup)):
-            case.reconcile()
-    assert not case.released
-    assert mirror_owners(case.world) is None
-    case.world.server.faults.clear()
-    case.reconcile()
-    assert case.released
-    assert len(case.notes("MirrorRemoved")) == 1
-    assert releases(case)[-2:] == ["Destroyed", "FinalizerRemoved"]
+    follow(cluster_case, "destroying, succeeds, break status -> error, again -> error, tidy")
+    follow(cluster_case, "mend -> destroyed, once Normal MirrorRemoved")
 
 
 STEPS = ["chunk", "lock", "durable", "applied", "plan key", "run lease", "mirror", "finalizer"]
 
 
+def before_the_steps(case: Case) -> list[Match]:
+    """Cleanup is due and has something to do in each of `STEPS`; the request of each."""
+    follow(case, "applied, add lock and plan key, spoil state, delete -> 60, abandon, take lease, 61 s")
+    return [
+        Match(verb="delete", name=names.state_secret(case.suffix)),
+        Match(verb="delete", name=names.state_lock_lease(case.suffix)),
+        *(Match(verb="delete", name=name) for name in case.inputs_secrets),
+        Match(verb="delete", name=names.plan_key_secret(case.kind, case.name)),
+        Match(verb="delete", name=names.run_lease(case.suffix)),
+        Match(verb="patch,delete", name=MIRROR),
+        Match(verb="patch", name=case.name, subresource=""),
+    ]
+
+
+@pytest.mark.acceptance("CG10")
+@pytest.mark.parametrize("step", ["chunk", "lock", "durable", "run lease"])
+def test_what_goes_meanwhile_stops_no_step(case: Case, step: str) -> None:
+    request = before_the_steps(case)[STEPS.index(step)]
+    case.world.server.faults.add(request, error(404, "NotFound"), times=1)
+    follow(case, "again -> abandoned")
+
+
 @pytest.mark.acceptance("CG10")
 @pytest.mark.parametrize("step", STEPS)
 def test_a_refused_step_stops_the_later_ones_until_it_works(case: Case, step: str) -> None:
-    case.provision()
-    end_by_abandon(case)
-    case.world.write_state(case.kind, case.name, payload=b"broken", cluster=case.cluster)
-    hold_lease(case, names.run_lease(case.suffix), "captf-dead")
-    case.advance(61)
-    targets: dict[str, tuple[str, str, str]] = {
-        "chunk": ("delete", "secrets", names.state_secret(case.suffix)),
-        "lock": ("delete", "leases", names.state_lock_lease(case.suffix)),
-        "durable": ("delete", "secrets", case.inputs_secrets[0]),
-        "applied": ("delete", "secrets", case.inputs_secrets[1]),
-        "plan key": ("delete", "secrets", names.plan_key_secret(case.kind, case.name)),
-        "run lease": ("delete", "leases", names.run_lease(case.suffix)),
-        "mirror": ("patch,delete", "secrets", MIRROR),
-        "finalizer": ("patch", f"{case.kind.lower()}s", case.name),
-    }
-    verb, resource, name = targets[step]
-    case.world.server.faults.add(
-        Match(verb=verb, resource=resource, name=name, subresource=""), forbidden(), times=1
-    )
-    with pytest.raises(ApiError):
-        case.reconcile()
-    assert not case.released
-    done = {key: name not in _all_names(case) for key, (_, _, name) in targets.items() if key in STEPS[:6]}
-    for later in STEPS[: STEPS.index(step)]:
-        assert done.get(later, True), later
-    for later in STEPS[STEPS.index(step) : 6]:
-        assert not done[later], later
+    steps, index = before_the_steps(case), STEPS.index(step)
+    deletions = [request.name for request in steps[: STEPS.index("mirror")]]
+
+    def left() -> set[str]:
+        return (stored(case.world, SECRET) | stored(case.world, LEASE)) & set(deletions)
+
+    case.world.server.faults.add(steps[index], forbidden(), times=1)
+    follow(case, "again -> error")
+    assert left() == set(deletions[index:])
     assert (case.name in (mirror_owners(case.world) or [])) == (step != "finalizer")
-    assert set(releases(case)) <= {"MirrorRemoved"}, "which has happened, whatever becomes of the finalizer"
-    case.reconcile()
-    assert case.released
-    assert all(name not in _all_names(case) for key, (_, _, name) in targets.items() if key in STEPS[:6])
-    assert [reason for reason in releases(case) if reason != "MirrorRemoved"] == ["InfrastructureAbandoned"]
+    follow(case, "again -> abandoned")
+    assert left() == set()
 
 
-# What is said and measured
-
-
-@pytest.mark.acceptance("CG11")
-@pytest.mark.parametrize("lost_patch", [False, True])
-@pytest.mark.parametrize("end", ["destroyed", "nothing to destroy", "abandoned"])
-def test_each_end_reports_exactly_its_own_events(case: Case, end: str, lost_patch: bool) -> None:
-    if end == "nothing to destroy":
-        never_applied(case)
-        case.delete()
-    else:
-        case.provision()
-        (end_by_destroy if end == "destroyed" else end_by_abandon)(case)
-    if lost_patch:
-        resource = f"{case.kind.lower()}s"
-        case.world.server.faults.add(
-            Match(verb="patch", resource=resource, name=case.name, subresource=""), internal_error(), times=1
-        )
-        with pytest.raises(ApiError):
-            case.reconcile()
-        assert not case.released
-        assert set(releases(case)) <= {"MirrorRemoved"}
-    case.reconcile()
-    case.reconcile()
-    assert case.released
-    expected = {
-        "destroyed": ["Destroyed", "FinalizerRemoved"],
-        "nothing to destroy": ["FinalizerRemoved"],
-        "abandoned": ["InfrastructureAbandoned"],
-    }[end]
-    assert [reason for reason in releases(case) if reason != "MirrorRemoved"] == expected
-    if end == "destroyed":
-        assert case.notes("Destroyed") == ["Infrastructure destroyed; state and inputs removed"]
-    if end == "abandoned":
-        assert case.world.events.of("InfrastructureAbandoned", case.name)[0]["type"] == "Warning"
-    for reason in expected[-1:]:
-        assert case.finalizer in case.notes(reason)[0]
+# Metrics
 
 
 @pytest.mark.acceptance("CG12")
-@pytest.mark.parametrize("end", ["destroyed", "abandoned", "retained", "gone"])
-def test_the_objects_series_end_with_the_finalizer(case: Case, end: str) -> None:
-    case.provision()
-    case.settle()
-    mine = f'name="{case.name}"'
-    assert mine in case.world.scrape()
-    if end == "gone":
-        case.delete(keep=False)
-        force_gone(case)
-    elif end == "retained":
-        case.spec(deletionPolicy="Retain")
-        case.delete()
-    else:
-        (end_by_destroy if end == "destroyed" else end_by_abandon)(case)
-    case.reconcile()
-    assert mine not in case.world.scrape()
-    case.reconcile()
-    assert mine not in case.world.scrape()
+@courses(
+    "delete -> destroy, succeeds",
+    "lose state, delete -> 60, abandon",
+    "retain, delete",
+    "delete, strip",
+    "strip, delete",
+)
+def test_the_objects_series_end_with_the_finalizer(case: Case, course: str) -> None:
+    follow(case, f"applied, settle, {course}")
+    assert f'name="{case.name}"' in case.world.scrape()
+    for _ in range(2):
+        case.reconcile()
+        assert f'name="{case.name}"' not in case.world.scrape()
 
 
 # Garbage collection
-
-
-@pytest.mark.acceptance("CG13", "HD32")
-@pytest.mark.parametrize("end", ["destroyed", "abandoned"])
-def test_backups_are_left_to_the_collector(case: Case, end: str) -> None:
-    case.provision()
-    backups = [name_of(backup) for backup in case.backups()]
-    assert backups
-    for backup in case.backups():
-        (reference,) = owner_references(backup)
-        assert (reference.name, reference.uid, reference.controller) == (case.name, case.uid, False)
-    (end_by_destroy if end == "destroyed" else end_by_abandon)(case)
-    assert [name_of(backup) for backup in case.backups()] == backups, "a hold keeps them"
-    case.reconcile()
-    assert case.released
-    case.world.step()
-    assert [name_of(backup) for backup in case.backups()] == backups
-    assert not set(deleted(case.world)) & set(backups)
-    force_gone(case)
-    case.world.step()
-    assert case.backups() == []
 
 
 @pytest.mark.acceptance("CG13")
 def test_no_backup_is_taken_or_pruned_while_deleting(case: Case) -> None:
     """A destroy that stopped half-way wrote the state; what was there before it is the way back."""
     case.provision()
-    backups = {name_of(backup): backup["metadata"]["resourceVersion"] for backup in case.backups()}
-    case.delete()
-    assert case.reconcile() == 60
-    case.world.write_state(case.kind, case.name, resources=1, cluster=case.cluster)
-    case.end("failed")
-    assert case.reconcile() == 60
-    assert {name_of(item): item["metadata"]["resourceVersion"] for item in case.backups()} == backups
+    backups = case.backups()
+    follow(case, "delete -> destroy, write state, fails -> 60")
+    assert case.backups() == backups
 
 
 @pytest.mark.acceptance("CG14")
 def test_jobs_go_with_the_object_and_earlier_by_the_history_limits(cluster_case: Case) -> None:
     case = cluster_case
-    limits = {"successfulJobsHistoryLimit": 1, "failedJobsHistoryLimit": 1}
-    case.provision(jobs=limits)
-    for image in ("v2", "v3"):
-        case.spec(source={"image": f"example.com/modules/x:{image}"})
-        case.settle()
-        case.end("failed")
-        case.settle()
-        case.advance(601)
-        case.settle()
-        case.end()
-        case.settle()
-    finished = case.jobs("apply")
-    assert len(finished) == 2
-    for job in finished:
-        (reference,) = owner_references(job)
-        assert (reference.uid, reference.controller) == (case.uid, True)
-    case.spec(deletionPolicy="Retain")
-    case.delete(keep=False)
-    case.reconcile()
-    case.world.step()
-    assert case.world.find(case.kind, case.name) is None
-    assert case.jobs() == []
-    assert stored(case.world, POD) == set()
+    case.provision(jobs={"successfulJobsHistoryLimit": 1, "failedJobsHistoryLimit": 1})
+    for change in ("change image", "edit"):
+        follow(case, f"{change} -> apply, fails, settle, 601 s -> apply, succeeds, settle")
+    owners = [(one.uid, one.controller) for job in case.jobs("apply") for one in owner_references(job)]
+    assert owners == [(case.uid, True)] * 2
+    follow(case, "retain, delete for good -> retained, collect")
+    assert stored(case.world, JOB) == stored(case.world, POD) == set()
 
 
 @pytest.mark.acceptance("CG15")
 def test_a_per_run_secret_is_its_jobs_and_goes_when_that_is_counted(case: Case) -> None:
-    case.provision()
-    case.delete()
-    case.reconcile()
-    job = case.job()
+    job = case.destroying()
     name = names.per_run_secret(name_of(job))
     run = case.world.client.get(SECRET, name, TEAM)
     (reference,) = owner_references(run)
@@ -575,104 +331,39 @@ def test_a_per_run_secret_is_its_jobs_and_goes_when_that_is_counted(case: Case) 
 
 @pytest.mark.acceptance("CG17")
 def test_references_never_delay_the_owner(case: Case) -> None:
-    case.provision()
-    complete(case)
-    case.delete(keep=False)
-    case.reconcile()
+    follow(case, "applied, add lock and plan key, delete for good -> destroy")
     for kind in (SECRET, JOB, LEASE, POD):
         for item in case.world.client.list(kind, TEAM).items:
             for reference in owner_references(item):
                 if reference.kind.startswith("Terraform") or item["kind"] == "Secret":
                     assert reference.block_owner_deletion is not True, name_of(item)
-    case.end()
-    case.reconcile()
-    assert case.world.find(case.kind, case.name) is None
+    follow(case, "succeeds -> destroyed, gone")
     assert case.backups(), "the object is gone before what it owns"
 
 
 @pytest.mark.acceptance("CG19")
-@pytest.mark.parametrize("end", ["destroyed", "abandoned", "retained", "nothing to destroy", "stripped"])
-def test_what_is_not_captfs_is_never_touched(case: Case, end: str) -> None:
+@courses(*(f"{course} -> {end}" for end, course in ENDS.items()), "succeeds, settle, delete")
+def test_what_is_not_captfs_is_never_touched(case: Case, course: str) -> None:
     world = case.world
+    case.add(variablesFrom=[{"secretRef": {"name": "sizes"}}, {"configMapRef": {"name": "sizes"}}])
+    metadata = {"name": "sizes", "labels": {"captf.io/variables": "true"}}
+    world.create(SECRET, {"metadata": metadata, "data": {"size": "cw=="}}, TEAM)
+    world.create(CONFIG_MAP, {"metadata": metadata, "data": {"zone": "a"}}, TEAM)
     sources = [
         (SECRET, f"{IDENTITY}-credentials", OPERATOR),
         (TERRAFORM_CLUSTER_IDENTITY, IDENTITY, ""),
-        (SECRET, "tuning", TEAM),
+        (SECRET, "sizes", TEAM),
         (CONFIG_MAP, "sizes", TEAM),
         (CLUSTER, case.cluster, TEAM),
     ]
-    marked = {"captf.io/variables": "true"}
-    if case.kind != "TerraformCluster":
-        world.stage("a cluster", world.ensure_cluster)
-    tuning = secret("tuning", {"size": "s"})
-    tuning["metadata"]["labels"] = marked
-    world.create(SECRET, tuning, TEAM)
-    world.create(CONFIG_MAP, {"metadata": {"name": "sizes", "labels": marked}, "data": {"zone": "a"}}, TEAM)
-    variables = [{"secretRef": {"name": "tuning"}}, {"configMapRef": {"name": "sizes"}}]
-    world.add(case.kind, case.name, cluster=case.cluster, variablesFrom=variables)
-    versions = [_version(world, *source) for source in sources]
-    if end == "nothing to destroy":
-        case.settle()
-        case.end("failed", steps=("init",))
-        case.settle()
-        case.delete()
-    else:
-        world.provision(case.kind, case.name)
-        if end == "destroyed":
-            end_by_destroy(case)
-        elif end == "abandoned":
-            end_by_abandon(case)
-        elif end == "retained":
-            case.spec(deletionPolicy="Retain")
-            case.delete()
-        else:
-            case.delete(keep=False)
-    if end == "stripped":
-        force_gone(case)
+    before = [world.client.get(*source) for source in sources]
+    follow(case, f"settle, {course}, strip, gone, collect")
     case.reconcile()
-    assert case.released
-    if world.find(case.kind, case.name) is not None:
-        force_gone(case)
-    world.step()
     sweep_all(world.manager_client)
-    assert [_version(world, *source) for source in sources] == versions
+    assert [world.client.get(*source) for source in sources] == before
 
 
 # The sweep
-
-
-@pytest.mark.acceptance("CG20")
-def test_what_others_use_stays(world: World) -> None:
-    for name in ("m1", "m2"):
-        world.provisioned("TerraformMachine", name)
-    world.delete("TerraformMachine", "m1")
-    _destroy(world, "TerraformMachine", "m1")
-    assert world.find("TerraformMachine", "m1") is None
-    sweep_all(world.manager_client)
-    assert {f"ServiceAccount/{RUNNER}", f"RoleBinding/{RUNNER}"} <= runner_objects(world)
-    assert mirror_owners(world) == ["m2", "prod"]
-
-
-@pytest.mark.acceptance("CG21")
-def test_a_sweep_follows_the_removal_of_a_finalizer(cluster_case: Case) -> None:
-    case = cluster_case
-    case.provision()
-    case.delete(keep=False)
-    case.reconcile()
-    case.end()
-    case.world.server.requests.clear()
-    case.reconcile()
-    log = requests(case.world)
-    removal = next(
-        index
-        for index, entry in enumerate(log)
-        if (entry.verb, entry.resource, entry.subresource) == ("patch", "terraformclusters", "")
-    )
-    swept = [(entry.verb, entry.resource) for entry in log[removal + 1 :]]
-    for resource in ("terraformclusters", "terraformmachines", "terraformmachinepools"):
-        assert ("list", resource) in swept
-    assert ("list", "rolebindings") in swept
-    assert {f"ServiceAccount/{RUNNER}", f"RoleBinding/{RUNNER}"}.isdisjoint(runner_objects(case.world))
 
 
 @pytest.mark.acceptance("CG22")
@@ -737,37 +428,28 @@ def test_a_used_namespace_loses_only_the_accounts_that_nobody_runs_as(world: Wor
 
 @pytest.mark.acceptance("CG24")
 def test_a_going_object_counts_until_it_is_gone(cluster_case: Case) -> None:
-    case = cluster_case
-    case.provision()
-    end_by_destroy(case)
-    case.reconcile()
-    assert case.released
-    present = {f"ServiceAccount/{RUNNER}", f"RoleBinding/{RUNNER}"}
-    sweep_all(case.world.manager_client)
-    assert f"ServiceAccount/{RUNNER}" in runner_objects(case.world)
-    force_gone(case)
-    sweep_all(case.world.manager_client)
-    assert present.isdisjoint(runner_objects(case.world))
+    for course, kept in (("destroying, succeeds -> destroyed", True), ("strip", False)):
+        follow(cluster_case, course)
+        sweep_all(cluster_case.world.manager_client)
+        assert runner_objects(cluster_case.world) == (RUNNER_OBJECTS if kept else set())
 
 
-@pytest.mark.acceptance("CG25")
-def test_the_periodic_sweep_runs_at_once_and_then_every_period(world: World) -> None:
-    sweeper = Sweeper(world.manager_client, 20.0, "", world.clock)
-    assert sweeper.needs_leader
-    stop = threading.Event()
+@pytest.mark.acceptance("CG25", "CG27")
+def test_the_periodic_sweep_runs_at_once_and_every_period_also_after_a_failure(world: World) -> None:
     _orphan(world)
-    thread = threading.Thread(target=sweeper.run, args=(stop,), name="sweeper")
+    world.create(ROLE_BINDING, _binding(RUNNER, {labels.MANAGED: "true"}, []), TEAM)
+    world.server.faults.add(Match(verb="delete", resource="rolebindings"), forbidden(), times=1)
+    stop = threading.Event()
+    thread = threading.Thread(target=Sweeper(world.manager_client, 20.0, "", world.clock).run, args=(stop,))
     thread.start()
     try:
         world.clock.wait_for_waiters(1)
         assert "orphan" not in stored(world, LEASE), "swept when the manager starts"
-        _orphan(world)
         world.clock.advance(19.9)
         world.clock.wait_for_waiters(1)
-        assert "orphan" in stored(world, LEASE), "not before the period"
-        world.server.requests.clear()
+        assert RUNNER in stored(world, ROLE_BINDING), "not again before the period"
         world.clock.advance(2.2)
-        eventually(lambda: "orphan" not in stored(world, LEASE))
+        eventually(lambda: RUNNER not in stored(world, ROLE_BINDING))
     finally:
         stop.set()
         world.clock.advance(30)
@@ -865,78 +547,24 @@ def test_an_object_of_another_manager_keeps_the_namespace(world: World) -> None:
 
 @pytest.mark.acceptance("CG27")
 def test_a_failed_sweep_after_a_release_is_no_error(cluster_case: Case) -> None:
-    case = cluster_case
-    case.provision()
-    case.delete(keep=False)
-    case.reconcile()
-    case.end()
-    case.world.server.faults.add(Match(verb="delete", resource="rolebindings"), forbidden(), times=1)
-    assert case.reconcile() == 0
-    assert case.world.find(case.kind, case.name) is None
-    assert releases(case)[-1] == "FinalizerRemoved"
-    assert RUNNER in stored(case.world, ROLE_BINDING)
-    assert RUNNER not in stored(case.world, SERVICE_ACCOUNT), "the rest went on"
-    sweep_all(case.world.manager_client)
-    assert RUNNER not in stored(case.world, ROLE_BINDING)
-
-
-@pytest.mark.acceptance("CG27")
-def test_the_periodic_sweep_survives_a_failed_run(world: World) -> None:
-    stop = threading.Event()
-    world.create(ROLE_BINDING, _binding(RUNNER, {labels.MANAGED: "true"}, []), TEAM)
+    world = cluster_case.world
+    cluster_case.provision()
     world.server.faults.add(Match(verb="delete", resource="rolebindings"), forbidden(), times=1)
-    thread = threading.Thread(
-        target=Sweeper(world.manager_client, 20.0, "", world.clock).run, args=(stop,), name="sweeper"
-    )
-    thread.start()
-    try:
-        world.clock.wait_for_waiters(1)
-        assert RUNNER in stored(world, ROLE_BINDING)
-        world.clock.advance(22.1)
-        eventually(lambda: RUNNER not in stored(world, ROLE_BINDING))
-    finally:
-        stop.set()
-        world.clock.advance(30)
-        thread.join(60)
-    assert not thread.is_alive()
+    follow(cluster_case, "delete for good -> destroy, succeeds -> destroyed, gone")
+    assert runner_objects(world) == {ROLE_BINDING}, "the rest went on"
+    sweep_all(world.manager_client)
+    assert runner_objects(world) == set()
 
 
 @pytest.mark.acceptance("CG28")
-def test_a_finalizer_that_the_mover_stripped_stays_off(case: Case) -> None:
-    """A pass between the mover's two requests must not leave the source's object behind."""
-    case.provision()
-    case.world.client.patch(CLUSTER, case.cluster, {"spec": {"paused": True}}, TEAM)
-    case.settle()
+@pytest.mark.parametrize("paused", [True, False])
+def test_a_finalizer_that_the_mover_stripped_stays_off(case: Case, paused: bool) -> None:
+    """A pass may come between the mover's two requests. Anybody may announce a move: it counts only in a pause."""
+    follow(case, "applied, pause Cluster, settle" if paused else "applied")
     announced = {"clusterctl.cluster.x-k8s.io/delete-for-move": ""}
     case.patch({"metadata": {"finalizers": None, "annotations": announced}})
     case.reconcile()
-    case.world.delete(case.kind, case.name)
-    assert case.world.find(case.kind, case.name) is None
-
-
-def test_what_was_announced_for_a_move_is_taken_up_when_nothing_moves(case: Case) -> None:
-    """The announcement is anybody's to write: without a pause it takes no protection away."""
-    case.provision()
-    announced = {"clusterctl.cluster.x-k8s.io/delete-for-move": ""}
-    case.patch({"metadata": {"finalizers": None, "annotations": announced}})
-    case.reconcile()
-    assert case.object["metadata"]["finalizers"] == [case.finalizer]
-
-
-def _destroy(world: World, kind: str, name: str) -> None:
-    """One pass starts the destroy of a deleting object, which succeeds; the next cleans up."""
-    world.reconcile(kind, name)
-    world.finish_job(world.running_job(name))
-    world.reconcile(kind, name)
-
-
-def _all_names(case: Case) -> set[str]:
-    return stored(case.world, SECRET) | stored(case.world, LEASE)
-
-
-def _version(world: World, kind: Kind, name: str, namespace: str) -> str:
-    found: Object = world.client.get(kind, name, namespace)
-    return str(found["metadata"]["resourceVersion"])
+    assert case.released is paused
 
 
 def _binding(name: str, its_labels: dict[str, str], subjects: list[Object]) -> Object:

@@ -12,29 +12,21 @@ from collections.abc import Callable
 
 import pytest
 from tests import state_secrets
+from tests.belongings import lose_state, spoil_state
+from tests.courses import courses, follow
 from tests.deletion_case import KINDS, Case, arguments_of
-from tests.situations import destroyed_nothing
+from tests.situations import LOCK_HOLDER, destroyed_nothing
 from tests.world import OUTPUTS, TEAM, World
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import names
-from captf_runtime.client.errors import ApiError
-from captf_runtime.objects import JOB, LEASE, SECRET, Object, annotations_of, name_of
+from captf_runtime.objects import SECRET, Object, annotations_of, name_of
 from captf_runtime.testing.faults import Match, internal_error
 
 MIB = 1 << 20
-RETAIN = "spec.deletionPolicy: Retain"
 MOVED_UID = "0ddba11d-0000-4000-8000-000000000000"
 
 # Ways to break a state
-
-
-def lose(case: Case) -> None:
-    case.remove_secrets(case.states())
-
-
-def corrupt(case: Case) -> None:
-    case.world.write_state(case.kind, case.name, payload=b"no gzip at all", cluster=case.cluster)
 
 
 def encrypt(case: Case) -> None:
@@ -50,14 +42,11 @@ def scatter(case: Case) -> None:
 
 
 BREAKS: dict[str, Callable[[Case], None]] = {
-    "StateLost": lose,
-    "StateCorrupt": corrupt,
+    "StateLost": lose_state,
+    "StateCorrupt": spoil_state,
     "StateEncrypted": encrypt,
     "StateInconsistent": scatter,
 }
-WARNINGS = {"StateLost": "StateLost"} | dict.fromkeys(
-    ("StateCorrupt", "StateEncrypted", "StateInconsistent"), "StateUnreadable"
-)
 
 
 #: Every kind with the commonest reason, every other reason with one kind.
@@ -97,20 +86,14 @@ def hold(case: Case, reason: str) -> None:
     """An applied object whose state broke, deleted, and held by its first pass."""
     case.provision()
     BREAKS[reason](case)
-    case.delete()
-    assert case.reconcile() == 60
-    assert case.says("StateReadable") == f"False/{reason}"
+    follow(case, f"delete -> 60, StateReadable is False/{reason}")
 
 
 def assert_held(case: Case, reason: str, *, passes: int = 3) -> None:
     """Several passes a minute apart start nothing and let nothing go."""
     for _ in range(passes):
-        assert case.reconcile() == 60
-        case.advance(60)
-    assert case.says("StateReadable") == f"False/{reason}"
-    assert "Deletion is held" in case.message("StateReadable")
-    assert case.jobs("destroy") == []
-    assert not case.released
+        follow(case, "again -> 60, 60 s")
+    follow(case, f"StateReadable is False/{reason}, StateReadable says Deletion is held, no destroy Job")
 
 
 # What holds a deletion
@@ -120,43 +103,11 @@ def assert_held(case: Case, reason: str, *, passes: int = 3) -> None:
 @pytest.mark.parametrize("reason", sorted(BREAKS))
 def test_no_destroy_without_a_readable_state(case: Case, reason: str) -> None:
     hold(case, reason)
-    assert_held(case, reason)
-    assert case.backups()
-    warnings = case.world.events.of(WARNINGS[reason], case.name)
-    assert [event["type"] for event in warnings] == ["Warning"]
-
-
-@pytest.mark.acceptance("HD16")
-@pytest.mark.parametrize(("kind", "reason"), BROKEN)
-def test_an_unchanged_held_pass_writes_nothing(world: World, kind: str, reason: str) -> None:
-    case = Case(world, kind)
-    hold(case, reason)
-    case.advance(60)
     case.world.forget_requests()
-    assert case.reconcile() == 60
+    assert_held(case, reason)
     assert case.world.writes() == []
-
-
-def vanish(case: Case) -> str:
-    """The first apply starts, and its Job disappears without a trace of how it went; the Job's name."""
-    case.add()
-    case.settle()
-    return case.lose_apply()
-
-
-@pytest.mark.acceptance("HD2")
-def test_a_confirmation_ends_an_unknown_outcome(case: Case) -> None:
-    job = vanish(case)
-    case.delete()
-    assert case.reconcile() == 60
-    case.annotate(confirm_no_resources="another-job")
-    assert case.reconcile() == 60
-    assert case.annotations["captf.io/confirm-no-resources"] == "another-job"
-    case.annotate(confirm_no_resources=job)
-    assert case.reconcile() == 0
-    assert case.released
-    assert case.reasons()[-1] == "FinalizerRemoved"
-    assert "captf.io/confirm-no-resources" not in case.annotations
+    assert case.backups()
+    follow(case, "once Warning StateLost" if reason == "StateLost" else "once Warning StateUnreadable")
 
 
 # Ever applied
@@ -167,7 +118,7 @@ SIGNALS = ("provisioned", "marker", "durable digest", "applied digest", "backup"
 def leave_only(case: Case, signal: str) -> None:
     """Take away the state, and every sign that the object applied but one."""
     durable, applied = case.inputs_secrets
-    lose(case)
+    lose_state(case)
     if signal != "provisioned":
         case.patch({"status": {"initialization": None}}, subresource="status")
     if signal != "backup":
@@ -188,105 +139,52 @@ def leave_only(case: Case, signal: str) -> None:
         case.world.client.patch(SECRET, name, {"metadata": {"annotations": removed}}, TEAM)
 
 
-@pytest.mark.acceptance("HD2", "HD3", "HD4", "HD5", "HD6", "HD8")
+@pytest.mark.acceptance("HD2", "HD3", "HD4", "HD5", "HD6", "HD8", "HD9")
 @pytest.mark.parametrize("signal", SIGNALS)
-def test_each_signal_alone_holds(case: Case, signal: str) -> None:
+@courses("delete", "disown, delete")
+def test_each_signal_alone_holds(case: Case, signal: str, course: str) -> None:
     case.provision()
     leave_only(case, signal)
-    case.delete()
+    follow(case, course)
     assert_held(case, "StateLost")
-    names_annotation = "captf.io/applied-as" in case.message("StateReadable")
-    assert names_annotation == (signal == "applied-as")
+    assert ("captf.io/applied-as" in case.message("StateReadable")) == (signal == "applied-as")
 
 
 @pytest.mark.acceptance("HD2")
 def test_without_any_signal_it_never_applied(case: Case) -> None:
     case.provision()
     leave_only(case, "none")
-    case.delete()
-    assert case.reconcile() == 0
-    assert case.released
+    follow(case, "delete -> let go")
 
 
-def make_again(case: Case, *, annotations: bool) -> None:
-    """Recreate the object without status, as a move (with its annotations) or a manifest does."""
-    old = case.object
-    case.patch({"metadata": {"finalizers": None}})
-    case.world.delete(case.kind, case.name)
-    metadata = {key: old["metadata"][key] for key in ("name", "namespace", "labels", "ownerReferences")}
-    if annotations:
-        metadata["annotations"] = old["metadata"]["annotations"]
-    case.world.create(KINDS[case.kind], {"metadata": metadata, "spec": old["spec"]}, TEAM)
-
-
-def durable_annotations(case: Case) -> dict[str, str]:
+def marks_after(case: Case, course: str) -> dict[str, str]:
+    """The annotations of the durable inputs Secret at the end of a course."""
+    follow(case, course)
     return dict(annotations_of(case.world.client.get(SECRET, case.inputs_secrets[0], TEAM)))
 
 
 @pytest.mark.acceptance("HD4")
-def test_the_marker_comes_with_the_first_success_and_stays(mutable_case: Case) -> None:
-    case = mutable_case
-    case.add()
-    case.settle()
-    case.end("failed")
-    case.reconcile()
-    case.advance(60)
-    case.reconcile()
-    assert keys.APPLIED not in durable_annotations(case)
-    case.end()
-    case.settle()
-    assert durable_annotations(case)[keys.APPLIED] == "true"
-    case.spec(source={"image": "example.com/modules/x:v2"}, variables={"size": 2})
-    case.reconcile()
-    case.end("failed")
-    case.settle()
-    assert durable_annotations(case)[keys.APPLIED] == "true"
-    case.restore(1)
-    case.settle()
-    case.end()
-    case.reconcile()
-    assert durable_annotations(case)[keys.APPLIED] == "true"
-
-
-@pytest.mark.acceptance("HD4")
-def test_the_marker_of_a_machine(machine_case: Case) -> None:
-    case = machine_case
-    case.add()
-    case.settle()
-    assert keys.APPLIED not in durable_annotations(case)
-    case.end()
-    case.settle()
-    assert durable_annotations(case)[keys.APPLIED] == "true"
+def test_the_marker_comes_with_the_first_success_and_stays(case: Case) -> None:
+    assert keys.APPLIED not in marks_after(case, "applying, fails -> 60, 60 s -> apply")
+    assert marks_after(case, "succeeds, settle")[keys.APPLIED] == "true"
+    if case.kind != "TerraformMachine":
+        assert marks_after(case, "change image, edit -> apply, fails, settle")[keys.APPLIED] == "true"
+    assert marks_after(case, "restore -> restore, succeeds, settle")[keys.APPLIED] == "true"
 
 
 @pytest.mark.acceptance("HD5")
 def test_the_digest_comes_with_success_and_goes_with_the_image(mutable_case: Case) -> None:
-    case = mutable_case
-    case.add()
-    case.settle()
-    assert keys.IMAGE_DIGEST not in durable_annotations(case)
-    case.end()
-    case.settle()
-    assert "@sha256:" in durable_annotations(case)[keys.IMAGE_DIGEST]
-    case.spec(variables={"size": 2})
-    case.reconcile()
-    assert "@sha256:" in durable_annotations(case)[keys.IMAGE_DIGEST]
-    case.end()
-    case.settle()
-    case.spec(source={"image": "example.com/modules/x:v2"}, variables={"size": 3})
-    case.reconcile()
-    assert case.job("apply")
-    assert keys.IMAGE_DIGEST not in durable_annotations(case)
+    assert keys.IMAGE_DIGEST not in marks_after(mutable_case, "applying")
+    assert "@sha256:" in marks_after(mutable_case, "succeeds, settle")[keys.IMAGE_DIGEST]
+    assert "@sha256:" in marks_after(mutable_case, "edit -> apply")[keys.IMAGE_DIGEST]
+    assert keys.IMAGE_DIGEST not in marks_after(mutable_case, "succeeds, settle, change image -> apply")
 
 
 @pytest.mark.acceptance("HD6")
 def test_a_chunk_of_a_backup_is_enough(case: Case) -> None:
     case.provision()
     leave_only(case, "backup")
-    for backup in case.backups():
-        patch = {"metadata": {"annotations": {keys.STATE_BACKUP_CHUNKS: "2"}}}
-        case.world.client.patch(SECRET, name_of(backup), patch, TEAM)
-    case.delete()
+    follow(case, "halve backup, delete")
     assert_held(case, "StateLost")
 
 
@@ -297,9 +195,7 @@ def test_a_failed_listing_of_backups_alone(case: Case) -> None:
     leave_only(case, "none")
     case.delete()
     case.world.server.faults.add(Match(verb="list", resource="secrets"), internal_error(), after=1)
-    with pytest.raises((ApiError, ExceptionGroup)):
-        case.reconcile()
-    assert not case.released
+    follow(case, "again -> error")
 
 
 @pytest.mark.acceptance("HD7")
@@ -316,47 +212,14 @@ def test_without_backups_the_other_signals_decide(case: Case) -> None:
 
 
 @pytest.mark.acceptance("HD8")
-def test_a_moved_object_is_not_applied_again(case: Case) -> None:
-    case.provision()
-    make_again(case, annotations=True)
-    lose(case)
-    jobs = len(case.jobs())
-    case.reconcile()
-    case.settle()
-    assert case.says("StateReadable") == "False/StateLost"
-    assert len(case.jobs()) == jobs
-    case.delete()
-    assert_held(case, "StateLost")
-
-
-@pytest.mark.acceptance("HD8")
-@pytest.mark.parametrize("deleting", [False, True])
-def test_a_moved_object_lists_the_backups_that_its_hold_sends_the_reader_to(
-    case: Case, deleting: bool
-) -> None:
-    """A move brings the backups along and no status that names them."""
-    case.provision()
-    make_again(case, annotations=True)
-    lose(case)
-    if deleting:
-        case.reconcile()
-        case.delete()
-    case.settle()
-    assert "status.stateBackups" in case.message("StateReadable")
+@courses("settle", "settle, delete", "again -> 0, delete")
+def test_a_moved_object_is_not_applied_again_and_lists_its_backups(case: Case, course: str) -> None:
+    """A move brings annotations and backups along, and no status that names them."""
+    follow(case, "applied, strip, delete for good, recreate, lose state")
+    case.annotate(applied_as=case.suffix)
+    follow(case, f"{course} -> 60 StateLost, never JobCreated, StateReadable says status.stateBackups")
     (listed,) = case.status["stateBackups"]
-    case.restore(listed["serial"])
-    case.reconcile()
-    assert case.job("restore")
-
-
-@pytest.mark.acceptance("HD9")
-@pytest.mark.parametrize("signal", SIGNALS)
-def test_ownerless_but_applied(case: Case, signal: str) -> None:
-    case.provision()
-    leave_only(case, signal)
-    case.patch({"metadata": {"ownerReferences": None}})
-    case.delete()
-    assert_held(case, "StateLost")
+    follow(case, f"restore {listed['serial']} -> restore")
 
 
 # A destroy that succeeded on nothing
@@ -365,17 +228,8 @@ def test_ownerless_but_applied(case: Case, signal: str) -> None:
 @pytest.mark.acceptance("HD1")
 def test_a_destroy_of_another_state_destroyed_nothing(case: Case) -> None:
     destroyed_nothing(case)
-    (job,) = case.jobs("destroy")
-    assert case.reconcile() == 60
-    assert not case.released
-    assert case.says("StateReadable") == "False/StateLost"
-    assert f"destroy Job {name_of(job)} found nothing to destroy in it" in case.message("StateReadable")
-    assert case.says("ApplyJobSucceeded") == "False/DestroyFailed"
-    assert "Destroyed" not in case.reasons()
-    assert case.backups() != []
-    case.restore(1)
-    assert case.reconcile() == 60
-    assert case.job("restore")
+    follow(case, "again -> 60 StateLost DestroyFailed")
+    follow(case, "StateReadable says destroy Job {job} found nothing to destroy in it, restore -> restore")
 
 
 # Each reason
@@ -395,7 +249,7 @@ def old_version(case: Case) -> None:
 
 
 @pytest.mark.acceptance("HD11")
-@pytest.mark.parametrize("spoil", [corrupt, many_chunks, too_much, old_version])
+@pytest.mark.parametrize("spoil", [spoil_state, many_chunks, too_much, old_version])
 def test_a_corrupt_state(case: Case, spoil: Callable[[Case], None]) -> None:
     case.provision()
     spoil(case)
@@ -433,9 +287,7 @@ def test_a_large_state_is_destroyed(machine_case: Case) -> None:
     case = machine_case
     case.provision()
     big_state(case)
-    case.delete()
-    assert case.reconcile() == 60
-    assert case.job("destroy")
+    follow(case, "delete -> destroy")
 
 
 @pytest.mark.acceptance("HD13")
@@ -476,186 +328,74 @@ def test_the_message_says_how_to_leave(world: World, kind: str, reason: str) -> 
     assert "captf.io/restore-state" in message
     assert "status.stateBackups" in message
     assert f"captf.io/abandon-infrastructure={case.uid}" in message
-    assert RETAIN in message
+    follow(case, "StateReadable offers Retain")
     run(case, command_in(message, "captf.io/abandon-infrastructure"))
-    assert case.reconcile() == 0
-    assert case.released
-
-
-@pytest.mark.acceptance("HD14")
-def test_the_restore_command_works_as_printed(case: Case) -> None:
-    hold(case, "StateLost")
-    command = command_in(case.message("StateReadable"), "captf.io/restore-state")
-    serial = case.status["stateBackups"][0]["serial"]
-    run(case, [part.replace("<serial>", str(serial)) for part in command])
-    assert case.reconcile() == 60
-    assert case.job("restore")
+    follow(case, "again -> abandoned")
 
 
 # A foreign lock
 
 
-def lock(case: Case) -> None:
-    info = {"ID": "4711", "Operation": "OperationTypeApply", "Who": "ann@laptop", "Created": "2026-01-01"}
-    case.world.create(
-        LEASE,
-        {
-            "metadata": {
-                "name": names.state_lock_lease(case.suffix),
-                "annotations": {"app.terraform.io/lock-info": json.dumps(info)},
-            },
-            "spec": {"holderIdentity": "4711"},
-        },
-        TEAM,
-    )
-
-
 @pytest.mark.acceptance("HD15")
-@pytest.mark.parametrize("freed", [True, False])
-def test_a_foreign_lock_is_no_hold(case: Case, freed: bool) -> None:
+@courses("succeeds -> destroyed", "fails early -> 60 DestroyFailed StateLocked")
+def test_a_foreign_lock_is_no_hold(case: Case, course: str) -> None:
     case.provision(jobs={"lockTimeoutSeconds": 120})
-    lock(case)
-    case.delete()
-    assert case.reconcile() == 60
-    assert case.says("StateReadable") == "False/StateLocked"
-    assert "ann@laptop" in case.message("StateReadable")
-    assert len(case.notes("StateLocked")) == 1
-    job = case.job("destroy")
-    assert "--lock-timeout=120s" in arguments_of(job)
-    assert not any(argument.startswith("--force-unlock") for argument in arguments_of(job))
-    if freed:
-        case.world.client.delete(
-            LEASE, names.state_lock_lease(case.suffix), TEAM, propagation_policy="Background"
-        )
-        case.end()
-        assert case.reconcile() == 0
-        assert case.released
-    else:
-        case.end("failed", steps=("init",), tail="Error acquiring the state lock")
-        assert case.reconcile() == 60
-        assert case.says("ApplyJobSucceeded") == "False/DestroyFailed"
-        assert case.says("StateReadable") == "False/StateLocked"
-        assert not case.released
+    follow(case, "lock state, delete -> destroy, StateReadable is False/StateLocked, once StateLocked")
+    assert "--lock-timeout=120s" in arguments_of(case.job())
+    assert "--force-unlock" not in str(arguments_of(case.job()))
+    follow(case, f"StateReadable says {LOCK_HOLDER}, {course}")
 
 
 # Restore
 
 
-@pytest.mark.acceptance("HD18")
+@pytest.mark.acceptance("HD14", "HD18")
 @pytest.mark.parametrize(("kind", "reason"), BROKEN)
-def test_a_restore_starts_during_a_hold(world: World, kind: str, reason: str) -> None:
+def test_the_printed_command_starts_a_restore_during_a_hold(world: World, kind: str, reason: str) -> None:
     case = Case(world, kind)
     hold(case, reason)
     serial = case.status["stateBackups"][0]["serial"]
-    case.restore(f" {serial} ")
-    assert case.reconcile() == 60
-    job = case.job("restore")
-    assert annotations_of(job)["captf.io/restore-serial"] == str(serial)
-    arguments = arguments_of(job)
-    assert "--op=restore" in arguments
-    assert "--restore-chunks=1" in arguments
-    assert case.says("StateReadable") == f"False/{reason}"
+    command = command_in(case.message("StateReadable"), "captf.io/restore-state")
+    run(case, [part.replace("<serial>", f" {serial} ") for part in command])
+    follow(case, f"again -> restore, StateReadable is False/{reason}")
+    assert annotations_of(case.job())["captf.io/restore-serial"] == str(serial)
+    assert {"--op=restore", "--restore-chunks=1"} <= set(arguments_of(case.job()))
 
 
 @pytest.mark.acceptance("HD18")
 @pytest.mark.parametrize(("kind", "value"), one_of_each("77", "abc", "0", "-1", "1.5", "9" * 50))
 def test_a_restore_of_nothing(world: World, kind: str, value: str) -> None:
     case = Case(world, kind)
-    hold(case, "StateLost")
-    case.restore(value)
-    assert_held(case, "StateLost")
+    follow(case, f"held, restore {value} -> 60, 60 s -> 60 StateLost")
     assert case.says("RestoreJobSucceeded") == "False/RestoreBackupNotFound"
-    message = case.message("RestoreJobSucceeded")
-    assert f'"{value}"' in message
-    assert "status.stateBackups" in message
-    assert case.jobs("restore") == []
-    counted = re.search(
-        rf'captf_state_restores_total{{kind="{case.kind}",result="not_found"}} (\S+)', case.world.scrape()
-    )
-    assert counted is not None
-    assert float(counted[1]) == 1
-    case.annotate(restore_state=None)
-    assert case.reconcile() == 60
-    assert case.says("RestoreJobSucceeded") == ""
+    follow(case, f'RestoreJobSucceeded says "{value}", RestoreJobSucceeded says status.stateBackups')
+    assert f'captf_state_restores_total{{kind="{kind}",result="not_found"}} 1.0' in world.scrape()
+    follow(case, "withdraw -> 60, RestoreJobSucceeded is absent")
 
 
 @pytest.mark.acceptance("HD19")
 def test_the_destroy_follows_the_restore(case: Case) -> None:
-    hold(case, "StateLost")
-    case.restore(1)
-    case.reconcile()
-    case.end()
-    assert case.reconcile() == 60
-    assert case.says("RestoreJobSucceeded") == "True/StateRestored"
-    assert case.says("StateReadable") == "True/StateRead"
-    assert case.job("destroy")
-    assert "captf.io/restore-state" not in case.annotations
+    follow(case, "held, restore -> restore, succeeds -> destroy, not annotated restore-state")
+    follow(case, "RestoreJobSucceeded is True/StateRestored, StateReadable is True/StateRead")
     assert case.status["lastRestoredSerial"] == 1
-    assert len(case.notes("StateRestored")) == 1
-    case.end()
-    assert case.reconcile() == 0
-    assert case.released
+    follow(case, "once StateRestored, succeeds -> destroyed")
     assert case.states() == []
-    assert case.reasons()[-2:] == ["Destroyed", "FinalizerRemoved"]
-
-
-@pytest.mark.acceptance("HD20")
-@pytest.mark.parametrize("value", ["1", "abc"])
-def test_a_restore_is_ignored_while_the_state_reads(case: Case, value: str) -> None:
-    case.provision()
-    case.restore(value)
-    case.delete()
-    assert case.reconcile() == 60
-    assert case.job("destroy")
-    assert case.jobs("restore") == []
-    assert case.annotations["captf.io/restore-state"] == value
-    assert case.says("RestoreJobSucceeded") == ""
-
-
-@pytest.mark.acceptance("HD21")
-@pytest.mark.parametrize("kind", ["TerraformMachine", "TerraformMachinePool"])
-def test_a_restore_waits_for_a_cluster_operation(world: World, kind: str) -> None:
-    case = Case(world, kind)
-    hold(case, "StateLost")
-    world.add_job("captf-c-prod-apply-a2-abcdef")
-    world.hold_write_lease("prod", "captf-c-prod-apply-a2-abcdef")
-    case.restore(1)
-    for _ in range(2):
-        assert case.reconcile() == 30
-    assert case.says("RestoreJobSucceeded") == "Unknown/WaitingForClusterOperation"
-    assert RETAIN in case.message("RestoreJobSucceeded")
-    assert case.says("ApplyJobSucceeded") == "True/ApplySucceeded"
-    assert len(case.notes("WaitingForClusterOperation")) == 1
-    assert case.jobs("restore") == []
-    world.client.delete(JOB, "captf-c-prod-apply-a2-abcdef", TEAM, propagation_policy="Background")
-    case.advance(61)
-    assert case.reconcile() == 60
-    assert case.job("restore")
 
 
 @pytest.mark.acceptance("HD22")
-@pytest.mark.parametrize("way", ["set again", "another serial"])
-def test_a_failed_restore_is_requested_anew(case: Case, way: str) -> None:
-    case.provision()
-    case.world.write_state(case.kind, case.name, outputs=OUTPUTS[case.kind], cluster=case.cluster, serial=5)
-    case.reconcile()
-    lose(case)
-    case.delete()
-    case.restore(5)
-    case.reconcile()
-    case.end("failed", steps=("init", "restore"))
-    assert case.reconcile() == 60
-    if way == "set again":
-        case.annotate(restore_state=None)
-        assert case.reconcile() == 60
-        assert "lastRestoredSerial" not in case.status
-        case.restore(5)
-    else:
-        case.restore(1)
-    assert case.reconcile() == 60
-    assert annotations_of(case.job("restore"))["captf.io/restore-serial"] == (
-        "5" if way == "set again" else "1"
-    )
+@pytest.mark.parametrize(
+    ("course", "serial"),
+    [
+        ("fails -> 60, withdraw -> 60, restore 5", "5"),
+        ("fails -> 60, restore 1", "1"),
+        ("restore 1, succeeds, lose state", "1"),
+    ],
+)
+def test_a_serial_set_again_or_another_is_a_new_request(case: Case, course: str, serial: str) -> None:
+    follow(case, "applied, newer state, settle, lose state, delete, restore 5 -> restore")
+    follow(case, f"{course} -> restore")
+    assert annotations_of(case.job())[keys.RESTORE_SERIAL] == case.annotations[keys.RESTORE_STATE] == serial
+    assert case.status.get("lastRestoredSerial") == (None if "withdraw" in course else 5)
 
 
 # Abandon
@@ -674,8 +414,7 @@ def test_another_value_is_ignored_and_told(world: World, kind: str, value: str) 
     assert "is ignored" in message
     assert case.uid in message
     run(case, command_in(message, "captf.io/abandon-infrastructure"))
-    assert case.reconcile() == 0
-    assert case.released
+    follow(case, "again -> abandoned")
 
 
 @pytest.mark.acceptance("HD30")
@@ -683,43 +422,22 @@ def test_inputs_that_came_back_are_no_cause(machine_case: Case) -> None:
     case = machine_case
     case.provision()
     kept = [case.world.client.get(SECRET, name, TEAM) for name in case.inputs_secrets]
-    case.remove_inputs()
-    case.delete()
-    assert case.reconcile() == 600
+    follow(case, "lose records, delete -> 600")
     for secret in kept:
         for field in ("resourceVersion", "uid", "creationTimestamp", "managedFields"):
             secret["metadata"].pop(field, None)
         case.world.create(SECRET, secret, TEAM)
-    case.abandon()
-    assert case.reconcile() == 60
-    assert case.job("destroy")
+    follow(case, "abandon -> destroy")
 
 
 @pytest.mark.acceptance("HD33", "RA6")
-@pytest.mark.parametrize("release", ["abandon", "retain", "released"])
-def test_a_release_waits_for_a_live_run_lease(case: Case, release: str) -> None:
-    case.provision()
-    if release == "abandon":
-        lose(case)
-        case.abandon()
-    elif release == "retain":
-        case.spec(deletionPolicy="Retain")
-    else:
-        for secret in case.states():
-            patch = {"metadata": {"labels": {"captf.io/retained-from-uid": MOVED_UID}}}
-            case.world.client.patch(SECRET, name_of(secret), patch, TEAM)
-    case.world.add_job("somebody-elses")
-    case.world.hold_run_lease(case.kind, case.name, "somebody-elses")
-    case.delete()
-    before = {name_of(item): item["metadata"] for item in case.world.client.list(SECRET, TEAM).items}
-    for _ in range(3):
-        assert case.reconcile() == 5
-        case.advance(5)
-    assert not case.released
-    assert "somebody-elses" in case.message("Deleting")
-    after = {name_of(item): item["metadata"] for item in case.world.client.list(SECRET, TEAM).items}
-    assert after == before
-    case.world.client.delete(JOB, "somebody-elses", TEAM, propagation_policy="Background")
-    case.advance(61)
-    assert case.reconcile() == 0
-    assert case.released
+@pytest.mark.parametrize(
+    ("course", "end"),
+    [("lose state, abandon", "abandoned"), ("retain", "retained"), ("foreign state", "let go")],
+)
+def test_a_release_waits_for_a_live_run_lease(case: Case, course: str, end: str) -> None:
+    follow(case, f"applied, {course}, another Job")
+    before = case.world.client.list(SECRET, TEAM).items
+    follow(case, "delete -> 5, 5 s -> 5, 5 s -> 5, Deleting says somebody-elses")
+    assert case.world.client.list(SECRET, TEAM).items == before
+    follow(case, f"it goes, 61 s -> {end}")

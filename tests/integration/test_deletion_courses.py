@@ -48,6 +48,10 @@ def test_any_one_sign_keeps_an_object_without_owner(case: Case, course: str) -> 
     "applied, abandon, delete -> destroy, succeeds -> destroyed",
     "applied, abandon, delete -> destroy, is evicted -> destroy, again -> 60, fails -> abandoned",
     "applied, lock state, abandon, delete -> destroy",
+    "applied, no slot, abandon, delete -> 15+, 5 s -> 15+",
+    "applied, another Job, abandon, delete -> 30, 5 s -> 30",
+    "applied, pause, abandon, delete -> 0, 5 s -> 0",
+    "applied, pause Cluster, abandon, delete -> 0, 5 s -> 0",
     "applied, refuse, delete -> 30 IdentityNotAllowed, allow, abandon -> destroy",
     "applied, foreign state, abandon, delete -> let go",
     "destroying, lose state, abandon -> 60, fails -> abandoned",
@@ -100,6 +104,7 @@ def test_a_restore_leads_out_of_a_hold(case: Case, course: str) -> None:
     "applied, lose binding, delete namespace, delete -> 30 Mirrored RBACFailed",
     "applied, take lease, delete -> 30 WaitingForRunLease, 61 s -> destroy",
     "destroying, fails, 20 s -> 40, 61 s -> destroy, is evicted -> destroy, fails -> 120",
+    "applied, no slot, delete -> 15+, 16 s -> 15+, once WaitingForJobSlot, nothing taken, a slot -> destroy",
     "destroying, cache lags, status forgets -> 5",
     "destroying, hand over, status forgets, lease goes -> 30",
     "destroying, hand over, cache lags, lease goes -> 30",
@@ -115,6 +120,7 @@ def test_a_wait_lasts_as_long_as_its_reason(case: Case, course: str) -> None:
     "applied, lose state, add machine, abandon, delete -> 30 DependentsExist",
     "applied, add machine, unlabel, delete, delete Cluster -> 30 DependentsExist",
     "new, add machine, disown, delete -> 30 DependentsExist",
+    "applied, add machine, delete -> 30, abandon, retain -> 30 DependentsExist",
     "applied, add stranger, delete -> destroy",
     "applied, machine works, no gate, delete -> destroy",
     "held, machine works, restore -> 30 WaitingForMachineOperations",
@@ -127,15 +133,26 @@ def test_what_only_a_cluster_meets(cluster_case: Case, course: str) -> None:
     follow(cluster_case, course)
 
 
+@courses(
+    "applied, cluster works, abandon, delete -> 30 WaitingForClusterOperation, 5 s -> 30",
+    "applied, lose TerraformCluster, delete -> destroy, succeeds -> destroyed, tidy",
+    "applied, lose TerraformCluster, lose records, delete -> 30, ApplyJobSucceeded says names no identity",
+)
+def test_what_only_machines_and_pools_meet(member_case: Case, course: str) -> None:
+    follow(member_case, course)
+
+
 @pytest.mark.acceptance("HD2", "HD18", "HD20", "HD22")
 @courses(
     "applying, vanishes, delete -> 60, once StateLost, StateReadable says confirm-no-resources={job}",
     "applying, dies -> 60, delete, lose Secrets, Jobs go -> 60 ApplyOutcomeUnknown, confirm -> let go",
-    "applied, restore, delete -> destroy, annotated restore-state",
+    "applying, vanishes, delete -> 60, confirm wrongly -> 60, annotated confirm-no-resources",
+    "applying, vanishes, delete -> 60, confirm -> let go, not annotated confirm-no-resources",
+    "applied, restore, delete -> destroy, annotated restore-state, RestoreJobSucceeded is absent",
+    "applied, restore abc, delete -> destroy, annotated restore-state, RestoreJobSucceeded is absent",
     "held, restore -> restore, pause, succeeds -> 0 StateRestored, not annotated restore-state",
     "held, restore -> restore, succeeds, race -> 5, annotated restore-state, again -> destroy, once StateRestored",
     "held, restore -> restore, fails -> 60 RestoreFailed, Jobs go, 61 s -> 60, once StateRestoreFailed",
-    "held, restore -> restore, fails -> 60, withdraw -> 60, restore -> restore",
 )
 def test_a_request_counts_once(case: Case, course: str) -> None:
     follow(case, course)
@@ -155,6 +172,8 @@ def test_a_state_that_the_namespace_took_is_lost_and_held(case: Case, course: st
 @courses(
     "applied, delete, meanwhile retain -> 5, nothing taken, again -> retained",
     "held, restore, meanwhile retain -> 5, nothing taken, again -> retained",
+    "applied, delete, when marked pause -> 5, nothing taken, again -> 0, Deleting says is unpaused",
+    "applied, delete, when marked pause Cluster -> 5, nothing taken, again -> 0, Deleting says is unpaused",
     "new, meanwhile delete -> 5, nothing taken, again -> let go",
     "destroying, succeeds, meanwhile restore -> 1, again -> destroyed, annotated restore-state",
     "applying, fails early, meanwhile abandon -> 60, annotated abandon-infrastructure",
@@ -189,6 +208,7 @@ def test_a_pass_that_fails_takes_nothing_back_and_is_repeated(case: Case, course
     "applied, pause, retain, delete -> 0, Deleting says until the object is unpaused, unpause -> 0, again -> retained",
     "applied, pause Cluster, delete -> 0, again -> 0, once Paused, unpause Cluster -> 0, again -> destroy",
     "new, disown -> 30 WaitingForOwner ReadyUnknown, Ready says WaitingForOwner: ",
+    "applied, no slot, delete -> 15+, ApplyJobSucceeded is Unknown/WaitingForJobSlot, ApplyJobSucceeded offers Retain",
     "applied, disown -> 30 WaitingForOwner Ready",
     "applied, refuse, delete -> 30, again -> 30, once IdentityNotAllowed, once JobFailed",
     "applied, lose inputs, delete -> 600, again -> 600, once JobFailed",
@@ -232,6 +252,7 @@ STOPS = {
     "applied, delete, refuse": ("30 IdentityNotAllowed", APPLY, NO_KEY + "IdentityAllowed is False"),
     "applied, delete, lose identity": ("30 IdentityNotAllowed", APPLY, NO_KEY + "IdentityAllowed"),
     "applied, delete, lose key": ("30 SecretNotFound ApplySucceeded", "Deleting", NO_KEY + "Identity"),
+    "held, restore, lose key": ("30 SecretNotFound", "Deleting", "StateReadable StateLost"),
     "applied, delete, occupy mirror": ("30 MirrorFailed", "Deleting", NO_KEY + "CredentialsMirrored"),
     "applied, delete, lose mirror, deny Secrets": ("30 MirrorFailed", "Deleting", NO_KEY + "Credentials"),
     "applied, delete, occupy binding": ("30 RBACFailed", "Deleting", NO_KEY + "RunnerRBACReady"),
@@ -249,8 +270,8 @@ def test_a_stop_is_told_once_and_both_ways_out_that_it_names_work(case: Case, co
     told = case.object, case.reasons()
     follow(case, f"again -> {wait}")
     assert (case.object, case.reasons()) == told
-    assert "spec.deletionPolicy: Retain" in case.message(type_)
-    assert f"captf.io/abandon-infrastructure={case.uid}" in case.message(type_)
+    assert "t0p-s3cret" not in str((case.object, case.world.events.events))
+    follow(case, f"{type_} offers Retain, {type_} offers abandon")
     stopped = case.world.checkpoint()
     follow(case, "retain -> retained")
     for moment in (stopped, unseen):

@@ -8,18 +8,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from tests.courses import follow
 from tests.deletion_case import Case
 from tests.kubectl import Shell
 from tests.runbooks import PAGE, RUNBOOKS
-from tests.situations import (
-    DELETIONS,
-    LIVE,
-    Situation,
-    found_retained,
-    paused_deletion,
-    refuse_identity,
-)
-from tests.world import IDENTITY, TEAM, World
+from tests.situations import DELETIONS, LIVE, Situation, found_retained, paused_deletion
+from tests.world import IDENTITY, TEAM
 
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER_IDENTITY
 from captf_runtime.objects import LEASE, labels_of
@@ -35,7 +29,6 @@ class Runbook:
 
     situation: Situation
     check: Callable[[Case, str], None]
-    kind: str = "TerraformMachine"
 
 
 def released(case: Case, _: str) -> None:
@@ -86,13 +79,6 @@ def is_let_in_beside_the_others(case: Case, _: str) -> None:
     destroy_starts(case, _)
 
 
-def identity_refused(case: Case) -> None:
-    case.provision()
-    refuse_identity(case.world)
-    case.delete()
-    case.reconcile()
-
-
 WITH = {
     "save": Runbook(LIVE["healthy"], says()),
     "bring-back": Runbook(DELETIONS["state lost"], destroy_starts),
@@ -101,7 +87,7 @@ WITH = {
     "state-inconsistent": Runbook(DELETIONS["state inconsistent"], destroy_starts),
     "outcome-unknown": Runbook(DELETIONS["outcome unknown"], released),
     "destroy-fails": Runbook(DELETIONS["destroy failed"], says("boom", "x.r0")),
-    "identity-refused": Runbook(identity_refused, is_let_in_beside_the_others),
+    "identity-refused": Runbook(DELETIONS["identity refused"], is_let_in_beside_the_others),
     "locked": Runbook(DELETIONS["state locked"], is_unlocked),
     "paused": Runbook(paused_deletion, is_unpaused),
     "left-behind-follow": Runbook(DELETIONS["left behind"], follows),
@@ -138,16 +124,11 @@ def manage(case: Case) -> None:
 
 @pytest.mark.acceptance("HD35")
 @pytest.mark.parametrize("name", sorted(WITH))
-def test_runbook(name: str, case_of: Callable[[str], Case], tmp_path: Path) -> None:
+def test_runbook(name: str, machine_case: Case, tmp_path: Path) -> None:
     runbook = WITH[name]
-    case = case_of(runbook.kind)
+    case = machine_case
     shell = Shell(case.world, tmp_path)
-    shell.variables = {
-        "kind": case.kind.lower(),
-        "namespace": TEAM,
-        "name": case.name,
-        "suffix": case.suffix,
-    }
+    shell.variables = {"kind": case.kind.lower(), "namespace": TEAM, "name": case.name, "suffix": case.suffix}
     if name == "bring-back":
         case.provision()
         copy = case.states()
@@ -170,26 +151,18 @@ def test_runbook(name: str, case_of: Callable[[str], Case], tmp_path: Path) -> N
 
 
 def test_the_variables_are_set_by_the_commands_that_the_page_gives(
-    case_of: Callable[[str], Case], tmp_path: Path
+    machine_case: Case, tmp_path: Path
 ) -> None:
-    case = case_of("TerraformMachine")
+    case = machine_case
     case.provision()
     (setting,) = [block for block in BLOCK.findall(PAGE.read_text()) if block.startswith("kind=")]
     ran = Shell(case.world, tmp_path).run(setting + 'echo "$kind/$namespace/$name/$suffix"')
     assert ran.text.strip() == f"terraformmachine/{TEAM}/m1/{case.suffix}"
 
 
-def test_what_an_object_without_a_state_left_is_discarded_too(
-    case_of: Callable[[str], Case], tmp_path: Path
-) -> None:
-    case = case_of("TerraformMachine")
-    case.provision()
-    case.remove_secrets([*case.states(), *case.backups()])
-    case.spec(deletionPolicy="Retain")
-    case.delete(keep=False)
-    case.reconcile()
-    case.world.add(case.kind, case.name, cluster=case.cluster)
-    case.settle()
+def test_what_an_object_without_a_state_left_is_discarded_too(machine_case: Case, tmp_path: Path) -> None:
+    case = machine_case
+    follow(case, "applied, lose state, lose backups, retain, delete for good -> retained, recreate, settle")
     assert case.says("StateReadable") == "False/RetainedStateFound"
     shell = Shell(case.world, tmp_path, between=lambda: manage(case))
     shell.variables = {"kind": case.kind.lower(), "namespace": TEAM, "name": case.name, "suffix": case.suffix}
@@ -198,9 +171,3 @@ def test_what_an_object_without_a_state_left_is_discarded_too(
     for _ in range(4):
         manage(case)
     starts_afresh(case, ran.text)
-
-
-@pytest.fixture
-def case_of(world: World) -> Callable[[str], Case]:
-    """A case of a kind that the test chooses."""
-    return lambda kind: Case(world, kind)

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 import pytest
 from tests.belongings import complete
+from tests.courses import courses, follow
 from tests.deletion_case import Case
 from tests.world import TEAM, World
 
@@ -142,9 +143,7 @@ def mover() -> Iterator[Mover]:
 def test_the_target_takes_over_without_an_apply_and_destroys(mover: Mover) -> None:
     mover.run()
     source, target = mover.source, mover.target
-    assert [
-        entry.name for entry in source.server.requests if entry.verb == "create" and "destroy" in entry.name
-    ] == []
+    assert "-destroy-" not in str(source.events.of("JobCreated"))
     for kind, name in OBJECTS:
         target.settle(kind, name)
         assert target.jobs(name, op="apply") == []
@@ -165,6 +164,7 @@ def test_the_target_takes_over_without_an_apply_and_destroys(mover: Mover) -> No
         assert target.find(kind, name) is None
 
 
+@pytest.mark.acceptance("CG28")
 def test_the_sweep_clears_what_the_move_left_on_the_source(mover: Mover) -> None:
     mover.run()
     sweep_all(mover.source.client)
@@ -241,135 +241,41 @@ def test_a_state_that_did_not_move_is_lost_not_applied_again(mover: Mover) -> No
     assert target.jobs("m1") == []
 
 
-class Unlabelled:
-    """A move that does not know of CAPTF's kinds: their owners go by force and the collector takes them along."""
-
-    def __init__(self, world: World, kind: str) -> None:
-        self.case = Case(world, kind)
-        self.case.provision()
-        world.keep(kind, self.case.name)
-        self.cluster = self.case.cluster
-
-    def pause(self, paused: bool = True) -> None:
-        self.case.world.client.patch(CLUSTER, self.cluster, {"spec": {"paused": paused}}, TEAM)
-
-    def remove(self, *, cluster: bool = True) -> None:
-        """The mover deletes the Machine or MachinePool first, and the Cluster at the end."""
-        world = self.case.world
-        if self.case.kind != "TerraformCluster":
-            self.case.remove_owner()
-            world.step()
-        if cluster:
-            world.client.delete(CLUSTER, self.cluster, TEAM, propagation_policy="Background")
-            world.step()
+# A move that does not know of CAPTF's kinds: their owners go by force, and the collector takes them along
 
 
-@pytest.fixture(params=["TerraformCluster", "TerraformMachine", "TerraformMachinePool"])
-def unlabelled(world: World, request: pytest.FixtureRequest) -> Unlabelled:
-    return Unlabelled(world, request.param)
-
-
-def test_what_a_move_left_behind_is_held_and_names_every_way_out(unlabelled: Unlabelled) -> None:
-    case = unlabelled.case
-    unlabelled.pause()
-    case.settle()
-    unlabelled.remove()
-    assert case.settle() == 60
-    assert case.jobs("destroy") == []
-    assert case.says("Paused") == "True/LeftBehind"
+def test_what_a_move_left_behind_is_held_and_names_every_way_out(case: Case) -> None:
+    follow(case, "left behind -> 60, Paused is True/LeftBehind")
     assert "went during a pause" in case.message("Paused")
-    told = case.message("Deleting")
-    assert told.startswith("Deletion is held: ")
-    for way in (
-        "spec.deletionPolicy: Retain",
-        "captf.io/abandon-infrastructure",
-        "captf.io/destroy-infrastructure",
-    ):
-        assert way in told
-    assert [event["type"] for event in case.world.events.of("LeftBehind", case.name)] == ["Warning"]
-    case.world.restart()
-    assert case.reconcile() == 60, "another manager knows it too"
+    follow(case, "Deleting begins Deletion is held:, Deleting offers Retain, Deleting offers abandon")
+    follow(case, "Deleting says captf.io/destroy-infrastructure, once Warning LeftBehind, restart -> 60")
     case.annotate(destroy_infrastructure="yes")
-    assert case.settle() == 60, "only the UID tells that this very object is meant"
+    follow(case, "settle -> 60, no destroy Job")
     case.annotate(destroy_infrastructure=case.uid)
     case.settle()
     assert case.job("destroy")
 
 
-def test_a_pass_between_the_owner_and_the_garbage_collector_forgets_no_pause(world: World) -> None:
-    unlabelled = Unlabelled(world, "TerraformCluster")
-    case = unlabelled.case
-    unlabelled.pause()
-    case.settle()
-    world.client.delete(CLUSTER, unlabelled.cluster, TEAM, propagation_policy="Background")
-    assert "deletionTimestamp" not in case.object["metadata"]
-    case.settle()
-    assert case.says("Paused") == "True/Paused"
-    world.step()
-    assert case.settle() == 60
-    assert case.says("Paused") == "True/LeftBehind"
-    assert case.jobs("destroy") == []
+@courses(
+    "left behind, retain -> retained",
+    "left behind, abandon -> abandoned",
+    "applied, pause Cluster, owners go, 30 s, restart, settle -> 60 LeftBehind, no destroy Job",
+    "applied, settle, owners go -> destroy, 30 s, restart, fails -> 60, 60 s -> destroy",
+    "applied, pause Cluster, settle, delete, settle -> 0, unpause Cluster -> 0, again -> destroy",
+)
+def test_only_owners_that_may_have_gone_in_a_pause_stop_the_destroy(case: Case, course: str) -> None:
+    follow(case, course)
 
 
-@pytest.mark.parametrize("way", ["retain", "abandon"])
-def test_what_a_move_left_behind_is_let_go_without_a_destroy(unlabelled: Unlabelled, way: str) -> None:
-    case = unlabelled.case
-    unlabelled.pause()
-    case.settle()
-    unlabelled.remove()
-    case.settle()
-    case.spec(deletionPolicy="Retain") if way == "retain" else case.abandon()
-    assert case.reconcile() == 0
-    assert case.released
-    assert case.jobs("destroy") == []
+def test_a_pass_between_the_owner_and_the_garbage_collector_forgets_no_pause(cluster_case: Case) -> None:
+    follow(cluster_case, "applied, pause Cluster, settle, delete Cluster, settle, Paused is True/Paused")
+    follow(cluster_case, "collect, settle -> 60 LeftBehind, no destroy Job")
 
 
-def test_a_cluster_that_is_unpaused_after_half_a_move_does_not_destroy(world: World) -> None:
+def test_a_cluster_that_is_unpaused_after_half_a_move_does_not_destroy(machine_case: Case) -> None:
     """Whoever wants to move again has to unpause the source first, which still has the Cluster but not the Machine."""
-    unlabelled = Unlabelled(world, "TerraformMachine")
-    case = unlabelled.case
-    unlabelled.pause()
-    unlabelled.remove(cluster=False)
-    assert case.settle() == 0
-    assert "unpaused" in case.message("Deleting")
-    unlabelled.pause(False)
-    assert case.settle() == 60
-    assert case.jobs("destroy") == []
-
-
-def test_a_move_that_no_manager_saw_is_held(unlabelled: Unlabelled) -> None:
-    unlabelled.pause()
-    unlabelled.remove()
-    unlabelled.case.advance(30)
-    unlabelled.case.world.restart()
-    assert unlabelled.case.settle() == 60
-    assert unlabelled.case.jobs("destroy") == []
-
-
-def test_an_owner_that_went_by_force_takes_the_infrastructure_along(unlabelled: Unlabelled) -> None:
-    """Nothing was paused: a destroy is what was asked for, also of a manager that takes over half-way."""
-    case = unlabelled.case
-    case.settle()
-    unlabelled.remove()
-    assert case.reconcile() == 60
-    job = case.job("destroy")
-    case.advance(30)
-    case.world.restart()
-    case.world.finish_job(job, "failed")
-    case.advance(case.settle())
-    case.reconcile()
-    assert len(case.jobs("destroy")) == 2
-
-
-def test_a_deletion_that_waited_for_the_unpause_destroys(unlabelled: Unlabelled) -> None:
-    case = unlabelled.case
-    unlabelled.pause()
-    case.settle()
-    case.delete(keep=False)
-    assert case.settle() == 0
-    unlabelled.pause(False)
-    case.settle()
-    assert case.job("destroy")
+    follow(machine_case, "applied, pause Cluster, lose owner, collect, settle -> 0, Deleting says unpaused")
+    follow(machine_case, "unpause Cluster, settle -> 60, no destroy Job")
 
 
 def test_one_that_follows_its_cluster_waits_for_its_state(case: Case) -> None:

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 from tests import state_secrets
+from tests.belongings import valuables
 from tests.command_line import Answer, CommandLine
 from tests.deletion_case import KINDS, Case
 from tests.situations import DELETIONS
@@ -26,15 +27,6 @@ from captf_runtime.controller import Request
 from captf_runtime.objects import NAMESPACE, SECRET, Object, finalizers_of, labels_of, name_of
 
 LABELS = sorted({*names.backend_labels(""), *names.state_labels("", "", "")})
-
-
-def valuables(case: Case) -> dict[str, Object]:
-    """The state, its backups and the inputs records, found by name."""
-    return {
-        name_of(secret): secret
-        for secret in case.world.client.list(SECRET, TEAM)
-        if case.suffix in name_of(secret) or name_of(secret) in case.inputs_secrets
-    }
 
 
 def content(case: Case) -> dict[str, Object]:
@@ -105,14 +97,6 @@ def test_what_a_foreground_deletion_retains_is_adopted_under_another_cluster(mac
     case.settle()
     assert case.jobs("apply") == []
     assert labels_of(case.states()[0])["cluster.x-k8s.io/cluster-name"] == "next"
-
-
-def test_secrets_follow_an_object_whose_finalizer_was_taken_off(case: Case) -> None:
-    case.provision()
-    case.delete(keep=False)
-    case.patch({"metadata": {"finalizers": None}})
-    case.world.step()
-    assert valuables(case) == {}
 
 
 def test_what_an_earlier_release_stored_is_protected_by_the_first_pass(case: Case) -> None:

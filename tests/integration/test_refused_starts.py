@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
+from tests.courses import courses, follow
 from tests.deletion_case import Case
 from tests.world import IDENTITY, TEAM
 
 from captf_controllers.api import names
-from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import JOB, ROLE_BINDING, SECRET, SERVICE_ACCOUNT, Kind, Object, name_of
 from captf_runtime.testing.faults import Action, Match, error, forbidden
 
@@ -26,211 +26,91 @@ ANSWERS: dict[str, tuple[Action, str]] = {
 }
 
 
-def fails(case: Case) -> None:
-    with pytest.raises((ApiError, ExceptionGroup)):
-        case.reconcile()
-
-
 def refuse(case: Case, resource: str, answer: Action) -> None:
     case.world.server.faults.add(Match(verb="create", resource=resource), answer)
-
-
-def let_through(case: Case) -> None:
-    case.world.server.faults.clear()
-
-
-def on_its_way(case: Case) -> None:
-    """Created, looked at, and about to be applied for the first time."""
-    case.add()
-    case.reconcile()
 
 
 @pytest.mark.parametrize("answer", ANSWERS)
 def test_a_refused_apply_is_told_once_until_it_gets_through(machine_case: Case, answer: str) -> None:
     case = machine_case
     refusal, said = ANSWERS[answer]
-    on_its_way(case)
+    follow(case, "new")
     refuse(case, "jobs", refusal)
     for _ in range(3):
-        fails(case)
-        assert case.says("ApplyJobSucceeded") == "False/JobCannotStart"
+        follow(case, "again -> error, ApplyJobSucceeded is False/JobCannotStart, once JobFailed")
+        follow(case, f"ApplyJobSucceeded says {said}, Ready is False/NotReady, Ready says {said}")
         message = case.message("ApplyJobSucceeded")
         assert message.startswith("The apply Job cannot be started: ")
-        assert said in message
         assert "change what refuses it (a quota, a policy, an admission webhook" in message
-        assert case.says("Ready") == "False/NotReady"
-        assert said in case.message("Ready")
-    assert len(case.notes("JobFailed")) == 1
-    let_through(case)
-    assert case.reconcile() == 60
-    assert case.says("ApplyJobSucceeded") == "Unknown/NoApplyYet"
-    case.end()
-    case.settle()
-    assert case.says("ApplyJobSucceeded") == "True/ApplySucceeded"
+    follow(case, "mend -> apply, ApplyJobSucceeded is Unknown/NoApplyYet")
+    follow(case, "succeeds, settle, ApplyJobSucceeded is True/ApplySucceeded")
 
 
-def test_an_apply_of_each_kind_is_told(case: Case) -> None:
-    on_its_way(case)
-    refuse(case, "jobs", forbidden(QUOTA))
-    fails(case)
-    assert case.says("ApplyJobSucceeded") == "False/JobCannotStart"
+@courses("deny Leases", "deny Jobs")
+def test_every_step_of_the_start_of_each_kind_is_told(case: Case, course: str) -> None:
+    follow(case, f"new, {course} -> error JobCannotStart, ApplyJobSucceeded says exceeded quota")
 
 
 def test_what_came_of_the_apply_before_is_told_again(mutable_case: Case) -> None:
-    case = mutable_case
-    case.provision()
-    case.spec(variables={"size": 2})
-    refuse(case, "jobs", forbidden(QUOTA))
-    fails(case)
-    assert case.says("ApplyJobSucceeded") == "False/JobCannotStart"
-    let_through(case)
-    assert case.reconcile() == 60
-    assert case.says("ApplyJobSucceeded") == "True/ApplySucceeded"
-
-
-def test_a_change_that_cannot_be_applied_does_not_pass_for_applied(mutable_case: Case) -> None:
-    case = mutable_case
-    case.provision()
-    assert case.says("InputsApplied") == "True/InputsApplied"
-    case.spec(variables={"size": 2})
-    refuse(case, "jobs", forbidden(QUOTA))
-    fails(case)
-    assert case.says("InputsApplied") == "False/ApplyPending"
-
-
-@pytest.mark.parametrize("resource", ["leases", "jobs"])
-def test_every_step_of_a_start_is_told(machine_case: Case, resource: str) -> None:
-    case = machine_case
-    on_its_way(case)
-    refuse(case, resource, forbidden(f"{resource}: exceeded quota: team"))
-    fails(case)
-    assert f"{resource}: exceeded quota: team" in case.message("ApplyJobSucceeded")
+    follow(mutable_case, "applied, edit, deny Jobs -> error, ApplyJobSucceeded is False/JobCannotStart")
+    follow(mutable_case, "InputsApplied is False/ApplyPending")
+    follow(mutable_case, "mend -> apply, ApplyJobSucceeded is True/ApplySucceeded")
 
 
 def test_an_answer_that_is_no_refusal_says_nothing(machine_case: Case) -> None:
-    case = machine_case
-    on_its_way(case)
-    refuse(case, "jobs", error(500, "ServerTimeout", "try again"))
-    fails(case)
-    assert case.says("ApplyJobSucceeded") == "Unknown/NoApplyYet"
+    follow(machine_case, "new")
+    refuse(machine_case, "jobs", error(500, "ServerTimeout", "try again"))
+    follow(machine_case, "again -> error, ApplyJobSucceeded is Unknown/NoApplyYet")
 
 
-@pytest.mark.parametrize("earlier", [False, True])
-def test_a_refused_drift_check_is_told(cluster_case: Case, earlier: bool) -> None:
+@courses("applied", "applied, 2000 s -> 60, succeeds, settle")
+def test_a_refused_drift_check_is_told(cluster_case: Case, course: str) -> None:
     case = cluster_case
-    case.provision()
-    if earlier:
-        case.advance(2000)
-        assert case.reconcile() == 60
-        case.end()
-        case.settle()
+    follow(case, course)
     shown = case.says("DriftJobSucceeded")
-    case.advance(2000)
-    refuse(case, "jobs", forbidden(QUOTA))
-    fails(case)
-    fails(case)
-    assert case.says("DriftJobSucceeded") == "False/JobCannotStart"
-    assert "exceeded quota: team" in case.message("DriftJobSucceeded")
-    assert case.says("ApplyJobSucceeded") == "True/ApplySucceeded"
-    assert case.says("Ready") == "True/Ready"
-    assert len([note for note in case.notes("ConditionChanged") if "JobCannotStart" in note]) == 1
-    let_through(case)
-    assert case.reconcile() == 60
+    follow(case, "2000 s, deny Jobs -> error, again -> error ApplySucceeded Ready")
+    follow(case, "DriftJobSucceeded is False/JobCannotStart, DriftJobSucceeded says exceeded quota")
+    follow(case, "ConditionChanged says JobCannotStart, mend -> 60")
     assert case.says("DriftJobSucceeded") in (shown, "Unknown/DriftJobRunning")
 
 
 def test_a_refused_restore_is_told(machine_case: Case) -> None:
     case = machine_case
-    case.provision()
-    case.restore(1)
-    refuse(case, "jobs", forbidden(QUOTA))
-    fails(case)
-    fails(case)
+    follow(case, "applied, restore, deny Jobs -> error, again -> error, ConditionChanged says JobCannotStart")
     assert case.says("RestoreJobSucceeded") == "False/JobCannotStart"
     assert case.message("RestoreJobSucceeded").startswith("The restore Job cannot be started: ")
-    assert len([note for note in case.notes("ConditionChanged") if "JobCannotStart" in note]) == 1
-    let_through(case)
-    assert case.reconcile() == 60
-    assert case.says("RestoreJobSucceeded") == ""
-    assert case.job("restore")
+    follow(case, "mend -> restore, RestoreJobSucceeded is absent")
 
 
 # What a Job needs to run
 
 
-@pytest.mark.parametrize("record", ["per-run", "attempt"])
-def test_a_job_whose_inputs_are_refused_is_told_as_long_as_it_waits(machine_case: Case, record: str) -> None:
+def test_a_job_whose_inputs_are_refused_is_told_as_long_as_it_waits(machine_case: Case) -> None:
     """The Job is there by then, and shown as the active one; it is made anew until its Secret is let through."""
     case = machine_case
-    on_its_way(case)
-    secrets = f"captf-run-captf-{case.short}-*" if record == "per-run" else "captf-inputs-*"
-    refused = f'secrets "x" is forbidden: exceeded quota: {secrets}'
-    # The mirror is there from the first pass on: what is created now are the records of the start.
-    refuse(case, "jobs", forbidden("not yet"))
-    fails(case)
-    let_through(case)
-    refuse(case, "secrets", forbidden(refused))
-    fails(case)
-    job = name_of(case.job("apply"))
+    follow(case, "new, deny Secrets -> error, ApplyJobSucceeded says exceeded quota")
     told = case.message("ApplyJobSucceeded")
-    assert told.startswith(f"Job {job}: ")
-    assert "exceeded quota" in told
-    failures = len(case.notes("JobFailed"))
-    for _ in range(2):
-        assert case.reconcile() == 60
+    assert told.startswith(f"Job {name_of(case.job('apply'))}: ")
+    for course in ("again -> 60", "61 s -> 1 JobCannotStart, collect -> error") * 2:
+        follow(case, f"{course}, once JobFailed")
         assert case.message("ApplyJobSucceeded") == told
-        case.advance(61)
-        assert case.reconcile() == 1
-        assert case.says("ApplyJobSucceeded") == "False/JobCannotStart"
-        case.world.step()
-        fails(case)
-        assert case.message("ApplyJobSucceeded") == told
-    assert len(case.notes("JobFailed")) == failures
-    let_through(case)
-    case.advance(61)
-    assert case.reconcile() == 1
-    case.world.step()
-    assert case.reconcile() == 60
-    assert case.says("ApplyJobSucceeded") == "Unknown/NoApplyYet"
+    follow(case, "mend, 61 s -> 1, collect -> apply, ApplyJobSucceeded is Unknown/NoApplyYet")
 
 
-def test_a_destroy_whose_inputs_are_refused_is_no_failed_destroy(machine_case: Case) -> None:
-    case = machine_case
-    case.provision()
-    case.abandon()
-    case.delete()
-    refuse(case, "secrets", forbidden("exceeded quota: team"))
-    fails(case)
-    assert "exceeded quota: team" in case.message("Deleting")
+def test_a_destroy_whose_inputs_are_refused_is_no_cause_for_an_abandon(case: Case) -> None:
+    follow(case, "applied, abandon, delete, deny Secrets -> error, Deleting says exceeded quota")
     for _ in range(2):
-        assert case.reconcile() == 60
-        assert case.says("ApplyJobSucceeded") == "False/JobCannotStart"
-        assert "exceeded quota: team" in case.message("ApplyJobSucceeded")
-        assert "spec.deletionPolicy: Retain" in case.message("ApplyJobSucceeded")
-        case.advance(61)
-        assert case.reconcile() == 1
-        case.world.step()
-        fails(case)
-        assert not case.released
-    let_through(case)
-    case.advance(61)
-    assert case.reconcile() == 1
-    case.world.step()
-    assert case.reconcile() == 60
-    assert case.says("ApplyJobSucceeded") == "True/ApplySucceeded"
-    case.end()
-    case.reconcile()
-    assert case.released
+        follow(case, "again -> 60 JobCannotStart, ApplyJobSucceeded says exceeded quota")
+        follow(case, "ApplyJobSucceeded offers Retain, 61 s -> 1, collect -> error")
+    follow(case, "mend -> 60, 61 s -> 1, collect -> destroy, ApplyJobSucceeded is True/ApplySucceeded")
+    follow(case, "succeeds -> destroyed")
 
 
 def test_what_a_webhook_quotes_of_a_secret_is_not_shown(machine_case: Case) -> None:
     case = machine_case
-    on_its_way(case)
-    refuse(case, "jobs", forbidden("not yet"))
-    fails(case)
-    let_through(case)
+    follow(case, "new")
     refuse(case, "secrets", forbidden(f"{DENIED}tfvars hold {QUOTED}"))
-    fails(case)
+    follow(case, "again -> error")
     assert DENIED.rstrip(": ") in case.message("ApplyJobSucceeded")
     assert QUOTED not in str(case.object)
     assert QUOTED not in str(case.world.events.events)
@@ -252,14 +132,13 @@ def test_refused_credentials_are_told_and_taken_back(
     case.world.client.delete(kind, name, TEAM, propagation_policy="Background")
     refuse(case, resource, forbidden(f"{DENIED}it holds {QUOTED}"))
     for _ in range(2):
-        fails(case)
+        follow(case, "again -> error")
         assert case.says(condition) == f"False/{reason}"
         message = case.message(condition)
         assert DENIED.rstrip(": ") in message
         assert "change what refuses it" in message
         assert resource != "secrets" or QUOTED not in str(case.object)
-    let_through(case)
-    case.settle()
+    follow(case, "mend, settle")
     assert case.says(condition).startswith("True/")
 
 

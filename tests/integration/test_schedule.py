@@ -5,18 +5,15 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from tests.courses import follow
+from tests.deletion_case import Case
 from tests.world import HEALTHY, OUTPUTS, TEAM, World
 
-from captf_controllers.api import names
 from captf_controllers.api.kinds import MACHINE, MACHINE_POOL
-from captf_runtime.objects import LEASE, annotations_of, labels_of, name_of
+from captf_runtime.objects import annotations_of, name_of
 from captf_runtime.testing.faults import Match, conflict
 
 DRIFT: dict[str, Any] = {"create": 0, "update": 2, "replace": 0, "delete": 1, "resources": ["module.role.x"]}
-
-
-def op(job: dict[str, Any]) -> str:
-    return labels_of(job)["captf.infrastructure.cluster.x-k8s.io/op"]
 
 
 def until_job(world: World, kind: str, name: str, wanted: str) -> dict[str, Any]:
@@ -198,31 +195,7 @@ def test_a_count_is_written_over_no_other_that_came_meanwhile(world: World) -> N
     assert world.client.get(MACHINE_POOL, "p1", TEAM)["spec"]["replicas"] == 1
 
 
-def test_a_waiting_cluster_hands_its_leases_to_its_next_job_at_once(world: World) -> None:
+def test_a_waiting_cluster_hands_its_leases_to_its_next_job_at_once(cluster_case: Case) -> None:
     """The inputs change while a cluster waits for a machine: the lease of the Job that never was is no obstacle."""
-    world.provisioned("TerraformCluster", "prod")
-    world.provisioned("TerraformMachine", "m1")
-    world.hold_run_lease("TerraformMachine", "m2", "captf-m-m2-apply-a1-000000")
-    world.client.patch(
-        LEASE,
-        names.run_lease(names.state_suffix(TEAM, "TerraformMachine", "m2")),
-        {
-            "metadata": {
-                "labels": {"cluster.x-k8s.io/cluster-name": "prod"},
-                "annotations": {"captf.io/lease-op": "apply"},
-            }
-        },
-        TEAM,
-    )
-    for image in ("v2", "v3"):
-        world.patch(
-            "TerraformCluster", "prod", {"spec": {"source": {"image": f"example.com/modules/x:{image}"}}}
-        )
-        world.settle("TerraformCluster", "prod")
-        assert (
-            world.says("TerraformCluster", "prod", "ApplyJobSucceeded")
-            == "Unknown/WaitingForMachineOperations"
-        )
-    world.advance(61)
-    world.settle("TerraformCluster", "prod")
-    assert op(world.running_job("prod")) == "apply"
+    follow(cluster_case, "applied, machine works, change image -> 30 WaitingForMachineOperations")
+    follow(cluster_case, "edit -> 30 WaitingForMachineOperations, 61 s -> apply")
