@@ -51,8 +51,8 @@ from captf_controllers.kinds.controllers import ADAPTERS
 from captf_controllers.observability.metrics import Metrics
 from captf_controllers.reconcile.environment import Environment, Options
 from captf_controllers.reconcile.reconciler import WorkloadReconciler
-from captf_controllers.state.cache import StateCache
 from captf_controllers.state.protection import discard, is_held, release_if_orphaned
+from captf_controllers.state.reader import StateCache
 from captf_runtime import log
 from captf_runtime.client.errors import AlreadyExists, NotFound
 from captf_runtime.controller import Context, Request, Result

@@ -2,23 +2,22 @@
 
 A pass that found its object up to date and wrote nothing would find the same again, until its next check is due or
 something changes that it read. So the versions of all that it read are noted, and while the informers show exactly
-these, further passes are left out. Nothing is ever *done* on their word: a pass that runs reads the API server, and an
-informer that lags can only delay it. No content is kept.
+these, further passes are left out. That needs no content, so it holds for a fleet of any size; `looks` tells what a
+pass that does run may believe.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple, Protocol
+from functools import lru_cache
+from typing import NamedTuple, Protocol
 
 from captf_runtime.cache import Header, Informer
-from captf_runtime.client import Client, NotFound
-from captf_runtime.client.api import ContextClient
-from captf_runtime.client.lists import ObjectList
-from captf_runtime.controller import Context, Request
-from captf_runtime.objects import Kind, Object, ObjectKey, name_of, namespace_of, resource_version_of
+from captf_runtime.client import NotFound
+from captf_runtime.controller import Request
+from captf_runtime.objects import Kind, Object, ObjectKey, name_of, resource_version_of
 
 Versions = frozenset[tuple[str, str]]
 """Name and resourceVersion of each object of an answer."""
@@ -45,76 +44,51 @@ def versions_of(objects: Iterable[Object]) -> Versions:
 class Notes:
     """What one pass asked, and was told."""
 
-    def __init__(self, kind: Kind, obj: Object) -> None:
-        self.answers = {Read(False, kind, namespace_of(obj), name_of(obj)): versions_of((obj,))}
+    def __init__(self) -> None:
+        self.answers: dict[Read, Versions] = {}
         #: Requests that are not among the answers: writes, failures, reads that no informer could repeat.
         self.others = 0
 
-    def take(self, read: Read, found: Iterable[Object]) -> None:
-        versions = versions_of(found)
-        read = read._replace(namespace=sys.intern(read.namespace), name=sys.intern(read.name))
-        if self.answers.setdefault(read, versions) == versions:
-            self.others -= read.live
-        else:
-            self.others += 1
+    def take(self, read: Read, versions: Versions) -> None:
+        self.others += self.answers.setdefault(read, versions) != versions
 
-    def get(self, read: Read, ask: Callable[[], Object]) -> Object:
-        try:
-            found = ask()
-        except NotFound:
-            self.take(read, ())
-            raise
-        self.take(read, (found,))
-        return found
+
+@lru_cache(4096)
+def _shared(read: Read) -> Read:
+    """One copy of what the objects of a namespace all read."""
+    return read._replace(namespace=sys.intern(read.namespace))
 
 
 class Rests:
     """The objects of one kind that are at rest. No two passes of one object run at a time, so it needs no lock."""
 
-    def __init__(self, witness: Witness) -> None:
-        self._witness = witness
+    def __init__(self, witness: Witness, essence: Callable[[Versions | None], object]) -> None:
+        self._witness, self._essence = witness, essence
         #: What was read, a hash of the answers, and when the next check is due.
         self._rests: dict[Request, tuple[tuple[Read, ...], int, datetime | None]] = {}
+
+    def _hash(self, answers: Iterable[Versions | None]) -> int:
+        return hash(tuple(map(self._essence, answers)))
 
     def begin(self, request: Request, notes: Notes, now: datetime, seconds: float) -> None:
         """Let the object rest for `seconds` (0: without end), if its pass did nothing but read."""
         if not notes.others:
             until = now + timedelta(seconds=seconds) if seconds else None
-            self._rests[request] = tuple(notes.answers), hash(tuple(notes.answers.values())), until
+            self._rests[request] = (
+                tuple(map(_shared, notes.answers)),
+                self._hash(notes.answers.values()),
+                until,
+            )
 
     def left(self, request: Request, now: datetime) -> float | None:
         """The seconds for which the object goes on resting (0: without end); None when it needs a pass."""
         if request not in self._rests:
             return None
         reads, answers, until = self._rests[request]
-        if (until is None or now < until) and hash(tuple(map(self._witness, reads))) == answers:
+        if (until is None or now < until) and self._hash(map(self._witness, reads)) == answers:
             return (until - now).total_seconds() if until else 0.0
         del self._rests[request]
         return None
-
-
-class NotingClient(ContextClient):
-    """The client of a pass."""
-
-    def __init__(self, client: Client, ctx: Context, notes: Notes) -> None:
-        super().__init__(client, ctx)
-        self._notes = notes
-
-    def _call(self, *args: Any, **options: Any) -> Any:
-        self._notes.others += 1
-        return super()._call(*args, **options)
-
-    def get(self, kind: Kind, name: str, namespace: str = "", **options: Any) -> Object:
-        ask = super().get
-        read = Read(True, kind, namespace, name)
-        return self._notes.get(read, lambda: ask(kind, name, namespace, **options))
-
-    def pages(self, kind: Kind, namespace: str = "", **options: Any) -> Iterator[ObjectList]:
-        read = Read(True, kind, namespace, selector=options.get("label_selector", ""))
-        for page in super().pages(kind, namespace, **options):
-            if not page.continue_token and not options.get("field_selector"):
-                self._notes.take(read, page)
-            yield page
 
 
 class CacheReader(Protocol):
@@ -137,11 +111,17 @@ class NotingCache:
 
     def get(self, kind: Kind, name: str, namespace: str = "") -> Object:
         read = Read(False, kind, namespace, name)
-        return self._notes.get(read, lambda: self._cache.get(kind, name, namespace))
+        try:
+            found = self._cache.get(kind, name, namespace)
+        except NotFound:
+            self._notes.take(read, frozenset())
+            raise
+        self._notes.take(read, versions_of((found,)))
+        return found
 
     def list(self, kind: Kind, namespace: str = "", *, label_selector: str = "") -> list[Object]:
         found = self._cache.list(kind, namespace, label_selector=label_selector)
-        self._notes.take(Read(False, kind, namespace, selector=label_selector), found)
+        self._notes.take(Read(False, kind, namespace, selector=label_selector), versions_of(found))
         return found
 
 

@@ -18,7 +18,7 @@ from captf_controllers.jobs.slots import JobSlots
 from captf_controllers.kinds.controllers import Caches, workload_controllers
 from captf_controllers.observability.metrics import Metrics
 from captf_controllers.reconcile.environment import Environment, Options
-from captf_controllers.state.cache import StateCache
+from captf_controllers.state.reader import StateCache
 from captf_runtime.cache import Cache
 from captf_runtime.client import Client
 from captf_runtime.clock import SYSTEM_CLOCK

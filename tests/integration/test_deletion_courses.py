@@ -189,11 +189,11 @@ def test_what_somebody_does_during_a_pass_is_not_run_over(case: Case, course: st
     "destroying, succeeds, break patch -> error, mend, Jobs go, 61 s -> destroyed",
     "applied, retain, delete, break namespaces -> error, mend -> retained",
     "new, disown, delete, break lists -> error, mend -> let go",
-    "held, break lists -> error, StateReadable says Ways out",
+    "held, restart, break lists -> error, StateReadable says Ways out",
     "applied, delete, break identities -> 30 IdentityCheckFailed, mend -> destroy",
     "applied, delete, deny Jobs -> error ApplySucceeded, mend -> destroy, Deleting says waits for destroy Job {job}",
     "destroying, fails -> 60, 61 s, deny Jobs -> error, Deleting says ={uid}, abandon -> abandoned",
-    "destroying, break records -> error, Deleting says {job}, mend, succeeds -> destroyed",
+    "destroying, restart, break records -> error, Deleting says {job}, mend, succeeds -> destroyed",
 )
 def test_a_pass_that_fails_takes_nothing_back_and_is_repeated(case: Case, course: str) -> None:
     follow(case, course)

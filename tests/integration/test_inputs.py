@@ -37,8 +37,8 @@ from captf_controllers.inputs.records import (
     write_attempt,
 )
 from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES, Files
-from captf_controllers.state.cache import StateCache
 from captf_controllers.state.protection import discard
+from captf_controllers.state.reader import StateCache
 from captf_runtime.client import Client, Conflict
 from captf_runtime.objects import (
     CONFIG_MAP,

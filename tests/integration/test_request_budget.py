@@ -10,16 +10,16 @@ from functools import cache
 
 import pytest
 from tests.deletion_case import Case
-from tests.world import IDENTITY, KINDS, OPERATOR, TEAM
+from tests.world import IDENTITY, OPERATOR, TEAM
 
 from captf_controllers.api import names
-from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER_IDENTITY
+from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_runtime.objects import ROLE_BINDING, SECRET, SERVICE_ACCOUNT
 from captf_runtime.testing.front.request_log import LoggedRequest
 
 #: Requests for one object's whole life: created, applied, Ready, deleted, destroyed, gone. To be lowered when
 #: a change earns it, and raised only for a reason. (One of them reads the state after a destroy: was it that one?)
-LIFE_CEILING = {"TerraformCluster": 167, "TerraformMachine": 149, "TerraformMachinePool": 158}
+LIFE_CEILING = {"TerraformCluster": 108, "TerraformMachine": 91, "TerraformMachinePool": 94}
 
 
 def test_a_whole_life_stays_within_its_budget(case: Case) -> None:
@@ -55,7 +55,7 @@ def test_an_object_at_rest_costs_nothing_until_a_check_is_due(case: Case) -> Non
     assert ("create", "jobs") in {(entry.verb, entry.resource) for entry in requests_of_a_pass(case)}
 
 
-def test_a_change_of_anything_that_was_read_ends_the_rest(case: Case) -> None:
+def test_what_changes_is_read_again_and_nothing_else(case: Case) -> None:
     case.provision()
     case.settle()
     for kind, namespace, name in (
@@ -66,13 +66,30 @@ def test_a_change_of_anything_that_was_read_ends_the_rest(case: Case) -> None:
         (TERRAFORM_CLUSTER_IDENTITY, "", IDENTITY),
         (SERVICE_ACCOUNT, TEAM, "captf-runner"),
         (ROLE_BINDING, TEAM, "captf-runner"),
-        (CLUSTER, TEAM, case.cluster),
-        (KINDS[case.kind], TEAM, case.name),
     ):
         case.world.client.patch(kind, name, {"metadata": {"annotations": {"touched": "yes"}}}, namespace)
-        assert 9 <= len(requests_of_a_pass(case)) <= 12, name
+        asked = [entry.resource for entry in requests_of_a_pass(case)]
+        assert asked == [kind.plural] * len(asked), name
+        assert 1 <= len(asked) <= 2, name
         case.reconcile()
         assert requests_of_a_pass(case) == [], name
+
+
+def test_waiting_for_a_job_costs_nothing(case: Case) -> None:
+    case.add()
+    case.settle()
+    assert case.jobs("apply")
+    assert requests_of_a_pass(case) == []
+
+
+def test_a_new_machine_does_not_end_the_rest_of_its_neighbours(case: Case) -> None:
+    case.provision()
+    case.settle()
+    case.world.add("TerraformMachine", "new", cluster=case.cluster)
+    case.world.provision("TerraformMachine", "new")
+    for name in case.inputs_secrets:  # as in a fleet, for whose Secrets there is no room
+        case.world.env.contents.forget(SECRET, TEAM, name)
+    assert requests_of_a_pass(case) == []
 
 
 def test_informers_that_lag_cause_nothing(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:

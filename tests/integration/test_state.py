@@ -36,11 +36,10 @@ from captf_controllers.state.backups import (
     take_backup,
     verify_backup,
 )
-from captf_controllers.state.cache import StateCache
 from captf_controllers.state.lock import LockKind, lock_unchanged, lock_version, parse_lock_info, read_lock
 from captf_controllers.state.ownership import misowned, repair_owners
 from captf_controllers.state.protection import discard
-from captf_controllers.state.reader import read_state
+from captf_controllers.state.reader import StateCache, read_state
 from captf_controllers.state.reading import StateProblem, StateUnreadable, metadata_of
 from captf_controllers.state.restore import (
     RestoreFacts,
@@ -140,34 +139,26 @@ def secret_named(client: Client, owner: Owner, name: str) -> Object:
 # Reading -------------------------------------------------------------------------------------------
 
 
-def test_no_state(client: Client, owner: Owner) -> None:
-    cache = StateCache()
-    assert read_state(client, owner.namespace, owner.suffix, cache).no_state
-    assert len(cache) == 0
-
-
-def test_a_state_is_read_once_and_again_when_it_changed(
-    requests: Requests, client: Client, owner: Owner
+@pytest.mark.parametrize(("room", "asked_again"), [(2**20, 2), (2**17, 1)])
+def test_a_state_is_parsed_again_when_it_changed_and_kept_while_there_is_room(
+    requests: Requests, client: Client, owner: Owner, room: int, asked_again: int
 ) -> None:
-    cache = StateCache()
-    store(client, owner, payload(document(serial=1, outputs={"a": "x"})))
+    cache = StateCache(room)
 
-    def payload_reads() -> int:
+    def read() -> tuple[object, int]:
         before = requests.count
         reading = read_state(client, owner.namespace, owner.suffix, cache)
-        assert reading.state is not None
-        return requests.count - before - 1  # less the list of metadata
+        return reading.state.serial if reading.state else reading.problem, requests.count - before
 
-    assert payload_reads() == 1
-    assert payload_reads() == 0
-    assert cache.bytes == len("a") + len('"x"') + len('"dynamic"')
+    assert read() == (None, 1)
+    store(client, owner, payload(document(serial=1, outputs={"a": "x" * 2**17})))
+    assert read() == read() == (1, 1)
     replace_payload(client, owner, payload(document(serial=2)))
-    assert payload_reads() == 1
-    reading = read_state(client, owner.namespace, owner.suffix, cache)
-    assert reading.state.serial == 2
+    assert read() == (2, asked_again)
+    replace_payload(client, owner, b"damaged")
+    assert read() == (StateProblem.CORRUPT, 2)
     discard(client, owner.namespace, names.state_secret(owner.suffix))
-    assert read_state(client, owner.namespace, owner.suffix, cache).no_state
-    assert len(cache) == 0
+    assert read()[0] is None
 
 
 def test_a_kept_state_cannot_be_changed_by_its_reader(client: Client, owner: Owner) -> None:
@@ -177,15 +168,6 @@ def test_a_kept_state_cannot_be_changed_by_its_reader(client: Client, owner: Own
         state = read_state(client, owner.namespace, owner.suffix, cache).state
         assert "stolen" not in labels_of(state.secrets[0])
         state.secrets[0]["metadata"]["labels"]["stolen"] = "yes"
-
-
-def test_an_unreadable_state_is_not_kept(client: Client, owner: Owner) -> None:
-    cache = StateCache()
-    store(client, owner, payload(document()))
-    assert read_state(client, owner.namespace, owner.suffix, cache).readable
-    replace_payload(client, owner, b"damaged")
-    assert read_state(client, owner.namespace, owner.suffix, cache).problem is StateProblem.CORRUPT
-    assert len(cache) == 0
 
 
 def test_chunks_and_foreign_secrets(client: Client, owner: Owner) -> None:
@@ -199,7 +181,7 @@ def test_chunks_and_foreign_secrets(client: Client, owner: Owner) -> None:
     assert len(state.secrets) > 10
 
 
-def test_too_many_secrets_are_not_fetched(requests: Requests, client: Client, owner: Owner) -> None:
+def test_too_many_secrets_are_no_state(requests: Requests, client: Client, owner: Owner) -> None:
     base = names.state_secret(owner.suffix)
     for index in range(33):
         item = secret(f"{base}-part-x{index}", b"x", suffix=owner.suffix, namespace=owner.namespace)
@@ -220,26 +202,6 @@ def test_an_api_error_is_no_class_of_state(client: Client, owner: Owner) -> None
         lost.close()
         with pytest.raises(ApiError):
             read_state(lost, owner.namespace, owner.suffix, cache)
-    assert len(cache) == 0
-
-
-def test_the_cache_is_bounded(client: Client, namespace: str) -> None:
-    cache = StateCache(max_states=2, max_bytes=2000)
-    owners = [Owner("TerraformMachine", namespace, f"m{index}", "u") for index in range(3)]
-    for item in owners:
-        store(client, item, payload(document(outputs={"x": "y" * 300})))
-        assert read_state(client, namespace, item.suffix, cache).readable
-    assert len(cache) == 2
-    big = Owner("TerraformMachine", namespace, "big", "u")
-    store(client, big, payload(document(outputs={"x": "y" * 1500})))
-    assert read_state(client, namespace, big.suffix, cache).readable
-    assert cache.bytes <= 2000
-    huge = Owner("TerraformMachine", namespace, "huge", "u")
-    store(client, huge, payload(document(outputs={"x": "y" * 3000})))
-    assert read_state(client, namespace, huge.suffix, cache).readable
-    kept = len(cache)
-    assert read_state(client, namespace, huge.suffix, cache).readable
-    assert len(cache) == kept
 
 
 # Adoption ------------------------------------------------------------------------------------------

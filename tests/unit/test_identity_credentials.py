@@ -200,7 +200,6 @@ class TestIdentityConditions:
     def test_no_reference(self, api):
         credentials = prepare(api, reference=None)
         assert said(credentials) == [("False", "IdentityNotFound"), ("Unknown", "MirrorPending")]
-        assert credentials.refused
         assert not credentials.ready
         assert api.requests == []
 
@@ -208,14 +207,12 @@ class TestIdentityConditions:
         credentials = prepare(api)
         assert said(credentials)[0] == ("False", "IdentityNotFound")
         assert "aws" in credentials.observations[0].message
-        assert credentials.refused
 
     def test_namespace_not_allowed(self, api):
         put_identity(api, list=["team-b"])
         put_source(api)
         credentials = prepare(api)
         assert said(credentials) == [("False", "NamespaceNotAllowed"), ("Unknown", "MirrorPending")]
-        assert credentials.refused
         message = credentials.observations[0].message
         assert "aws" in message
         assert "team-a" in message
@@ -226,7 +223,6 @@ class TestIdentityConditions:
         credentials = prepare(api)
         assert said(credentials)[0] == ("False", "SecretNotFound")
         assert "captf-system/source" in credentials.observations[0].message
-        assert not credentials.refused
         assert credentials.error is None
 
     def test_missing_keys_are_named_and_an_empty_value_is_present(self, api):
@@ -252,7 +248,6 @@ class TestIdentityConditions:
         credentials = prepare(api)
         assert said(credentials) == [("Unknown", "IdentityCheckFailed"), ("Unknown", "MirrorPending")]
         assert isinstance(credentials.error, InternalError)
-        assert not credentials.refused
 
     def test_first_not_true(self, api):
         put_identity(api, list=["team-b"])
@@ -325,9 +320,8 @@ class TestMirror:
     def test_a_reference_to_an_earlier_object_is_replaced_in_place(self, ready_world):
         prepare(ready_world, owner=Owner("TerraformMachine", "team-a", "web", "uid-old"))
         prepare(ready_world, owner=Owner("TerraformMachine", "team-a", "db", "uid-db"))
-        credentials = prepare(ready_world)
+        prepare(ready_world)
         assert self.owners(ready_world) == ["uid-web", "uid-db"]
-        assert credentials.owner_repaired
 
     def test_a_missing_managed_label_is_set(self, ready_world):
         prepare(ready_world)

@@ -31,7 +31,7 @@ from captf_controllers.observability.events import CONTROLLER
 from captf_controllers.observability.metrics import Metrics
 from captf_controllers.reconcile.environment import Environment, Options
 from captf_controllers.rest import witness_of
-from captf_controllers.state.cache import StateCache
+from captf_controllers.state.reader import StateCache
 from captf_controllers.webhooks.validators import register_all
 from captf_runtime.cache import Cache
 from captf_runtime.client import ApiError, Client

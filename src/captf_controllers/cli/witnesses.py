@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Sequence
+from functools import partial
 
 from captf_controllers.api import labels
 from captf_controllers.api.kinds import WORKLOAD_KINDS
@@ -12,29 +13,40 @@ from captf_controllers.identity.sources import Source, SourceWatches
 from captf_controllers.kinds.controllers import Caches
 from captf_controllers.rest import Read
 from captf_runtime.cache import Cache, Informer
-from captf_runtime.objects import JOB, LEASE, ROLE_BINDING, SECRET, SERVICE_ACCOUNT, Kind, Object
+from captf_runtime.objects import (
+    CONFIG_MAP,
+    JOB,
+    LEASE,
+    ROLE_BINDING,
+    SECRET,
+    SERVICE_ACCOUNT,
+    Kind,
+    Object,
+    labels_of,
+)
 
 #: What a pass reads and no controller watches, by label and field selector. Secrets that another informer follows are
 #: left to it: when that one wakes a pass, a slower one must not say that all is as it was.
 _UNWATCHED = {
     SECRET: (f"{labels.MANAGED}!=true,{labels.VARIABLES}!=true", ""),
+    CONFIG_MAP: (f"{labels.VARIABLES}!=true", ""),
     LEASE: (f"{labels.TFSTATE}=true", ""),
     SERVICE_ACCOUNT: ("", ""),
     ROLE_BINDING: ("", f"metadata.name={BINDING}"),
 }
 #: The labels that passes select by; without an index each would go through its whole namespace.
 _INDEXED = {
-    SECRET: (labels.TFSTATE_SECRET_SUFFIX, labels.MIRRORED),
+    SECRET: (labels.TFSTATE_SECRET_SUFFIX, labels.STATE_BACKUP_SUFFIX, labels.MIRRORED),
     JOB: (labels.OWNER_NAME,),
     **dict.fromkeys(WORKLOAD_KINDS, (labels.CLUSTER_NAME,)),
 }
 
 
-def _bare(obj: Object) -> Object:
+def _bare(kind: Kind, obj: Object) -> Object:
     """Only what finds an object and tells its version: the annotation of `kubectl apply` holds a Secret's data."""
     metadata = obj["metadata"]
     kept = {key: metadata[key] for key in ("namespace", "name", "uid", "resourceVersion")}
-    of_state = labels.TFSTATE in (metadata.get("labels") or ()) and obj.get("kind") != LEASE.kind
+    of_state = kind == SECRET and labels_of(obj).keys() & _INDEXED[SECRET]
     return {"metadata": kept | {"labels": metadata["labels"]} if of_state else kept}
 
 
@@ -58,7 +70,7 @@ class Witnesses:
                 label_selector=by_label,
                 field_selector=by_field,
                 metadata_only=True,
-                transform=_bare,
+                transform=partial(_bare, kind),
             )
         for cache in (caches.main, caches.variables, self._own):
             for informer in cache.informers:

@@ -23,6 +23,7 @@ from captf_controllers.deletion.facts import record_names, retained_by
 from captf_controllers.jobs.leases import Leases, LiveLease
 from captf_controllers.state.ownership import repair_owners
 from captf_controllers.state.protection import discard, unprotect
+from captf_controllers.state.reader import list_state
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.patches import patch_object
 from captf_runtime.client.verbs import Verbs
@@ -53,8 +54,7 @@ class KeptSecrets:
 
 def state_chunks(client: Verbs, owner: Owner) -> list[Object]:
     """Every chunk of the state, in the order of the API server (by name)."""
-    selector = names.state_selector(owner.suffix)
-    return client.list(SECRET, owner.namespace, label_selector=selector, metadata_only=True).items
+    return list_state(client, owner.namespace, owner.suffix)
 
 
 def backup_chunks(client: Verbs, owner: Owner) -> list[Object]:

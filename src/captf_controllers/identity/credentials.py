@@ -39,8 +39,6 @@ from captf_runtime.log import get_logger
 from captf_runtime.objects import SECRET, Object, is_deleting, name_of, owner_references
 from captf_runtime.resources import spec_of
 
-__all__ = ["REFUSALS", "Credentials", "CredentialsRequest", "leave_mirror", "prepare_credentials"]
-
 logger = get_logger(__name__)
 
 REFUSALS = frozenset({reasons.NAMESPACE_NOT_ALLOWED, reasons.IDENTITY_NOT_FOUND})
@@ -77,15 +75,13 @@ class Credentials:
 
     `observations` holds IdentityAllowed and CredentialsMirrored, and RunnerRBACReady once that was reached.
     `secret_name` is the Secret that Jobs mount, "" unless ready. `error` is what the pass has to raise at its
-    end. `owner_repaired` says that a reference to an earlier object of the same name was replaced on the
-    mirror.
+    end.
     """
 
     observations: tuple[Observation, ...]
     secret_name: str = ""
     service_account: str = ""
     error: Exception | None = None
-    owner_repaired: bool = False
 
     @property
     def ready(self) -> bool:
@@ -97,22 +93,9 @@ class Credentials:
         """The first of the three conditions that is not True, None when all are."""
         return next((item for item in self.observations if item.status != TRUE), None)
 
-    @property
-    def refused(self) -> bool:
-        """Whether the identity is missing or does not allow the namespace."""
-        return any(
-            item.type == types.IDENTITY_ALLOWED and item.status == FALSE and item.reason in REFUSALS
-            for item in self.observations
-        )
-
 
 def prepare_credentials(
-    client: Verbs,
-    request: CredentialsRequest,
-    events: Events,
-    *,
-    identities: Reader | None = None,
-    clock: Clock = SYSTEM_CLOCK,
+    client: Verbs, request: CredentialsRequest, events: Events, *, clock: Clock = SYSTEM_CLOCK
 ) -> Credentials:
     """Check the identity, and make sure of the mirror and of the runner's access.
 
@@ -120,16 +103,11 @@ def prepare_credentials(
 
     Guarantees: never raises for what the API server answers; no write while the identity is refused but the
     removal of the mirror; no write to an identity's source Secret, ever.
-
-    Args:
-        client: for live reads and for writes.
-        events: of the object.
-        identities: where to read the TerraformClusterIdentity; the client itself when None.
     """
     if is_local_secret(request.reference):
         credentials = _local(client, request)
     else:
-        credentials = _mirrored(client, request, events, identities or client, clock)
+        credentials = _mirrored(client, request, events, clock)
     if request.mirrors and not request.job_running and credentials.error is None:
         _leave_other_mirrors(client, request, events)
     if credentials.first_not_true is not None:
@@ -166,15 +144,13 @@ def _local(client: Verbs, request: CredentialsRequest) -> Credentials:
     )
 
 
-def _mirrored(
-    client: Verbs, request: CredentialsRequest, events: Events, identities: Reader, clock: Clock
-) -> Credentials:
+def _mirrored(client: Verbs, request: CredentialsRequest, events: Events, clock: Clock) -> Credentials:
     reference, namespace = request.reference, request.owner.namespace
     if reference is None or not reference.name:
         return _refused(FALSE, reasons.IDENTITY_NOT_FOUND, "the object names no identity and inherits none")
     identity = reference.name
     try:
-        spec = _read_identity(identities, identity) if names.may_name_object(identity) else None
+        spec = _read_identity(client, identity) if names.may_name_object(identity) else None
         if spec is None:
             if request.allowed_while_deleting and (copy := _copy_left(client, request.owner, identity)):
                 return copy
@@ -208,7 +184,7 @@ def _mirrored(
         # A conflict of names is the namespace's to solve; trying again would change nothing.
         return Credentials((allowed, failed), error=None if isinstance(error, MirrorConflict) else error)
     mirrored = Observation(types.CREDENTIALS_MIRRORED, TRUE, reasons.MIRRORED)
-    return Credentials((allowed, mirrored), secret_name=mirror.name, owner_repaired=mirror.repaired)
+    return Credentials((allowed, mirrored), secret_name=mirror)
 
 
 def _copy_left(client: Verbs, owner: Owner, identity: str) -> Credentials | None:
@@ -253,7 +229,6 @@ def _with_runner_access(
         secret_name=credentials.secret_name if access.status == TRUE else "",
         service_account=request.service_account if access.status == TRUE else "",
         error=error,
-        owner_repaired=credentials.owner_repaired,
     )
 
 

@@ -14,7 +14,6 @@ import binascii
 import threading
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
 from enum import Enum
 from hashlib import sha256
 from typing import Any
@@ -31,25 +30,10 @@ from captf_runtime.objects import (
     Object,
     annotations_of,
     labels_of,
-    owner_references,
     resource_version_of,
     uid_of,
 )
 from captf_runtime.resources.owners import references_with
-
-__all__ = [
-    "EnsuredMirror",
-    "MirrorConflict",
-    "MirrorResult",
-    "drop_mirror_owner",
-    "ensure_mirror",
-    "is_mirror_of",
-    "mirror_change",
-    "mirrored_identity",
-    "remove_mirror",
-    "secret_bytes",
-    "source_hash",
-]
 
 
 class MirrorConflict(Exception):
@@ -63,14 +47,6 @@ class MirrorResult(Enum):
     DROPPED = "other objects still own it"
     DELETED = "the object was its last owner"
     CONFLICT = "somebody changed it meanwhile: look again"
-
-
-@dataclass(frozen=True, slots=True)
-class EnsuredMirror:
-    """The mirror is as it should be. `repaired`: an earlier object's reference was replaced."""
-
-    name: str
-    repaired: bool = False
 
 
 def source_hash(data: Mapping[str, bytes]) -> str:
@@ -112,33 +88,16 @@ def is_mirror_of(secret: Mapping[str, Any], identity: str) -> bool:
     return identity != "" and mirrored_identity(secret) == identity
 
 
-def mirror_change(mirror: Object, source: Object, owner: Owner) -> tuple[Object | None, bool]:
-    """The mirror as it should be, None when it is; and whether a stale owner reference was replaced. Pure.
-
-    Only what differs changes. References of other objects are never touched; one to the same group, kind and
-    name under another uid (a restored management cluster leaves those) is replaced in its place.
-    """
-    wanted: Object = {**mirror, "metadata": {**mirror["metadata"]}}
-    meta = wanted["metadata"]
-    changed = False
-    source_data, wanted_hash = source.get("data") or {}, source_hash(secret_bytes(source))
-    if (
-        annotations_of(mirror).get(keys.SOURCE_HASH) != wanted_hash
-        or source_hash(secret_bytes(mirror)) != wanted_hash
-    ):
-        wanted["data"] = dict(source_data)
-        meta["annotations"] = {**annotations_of(mirror), keys.SOURCE_HASH: wanted_hash}
-        changed = True
-    if labels_of(mirror).get(labels.MANAGED) != labels.TRUE:
-        meta["labels"] = {**labels_of(mirror), labels.MANAGED: labels.TRUE}
-        changed = True
-    references = owner_references(mirror)
-    repaired = False
-    if all(reference.uid != owner.uid for reference in references):
-        repaired = any(map(owner.is_named_by, references))
-        meta["ownerReferences"] = references_with(mirror, owner.reference())
-        changed = True
-    return (wanted if changed else None), repaired
+def _up_to_date(mirror: Object, source: Object, owner: Owner) -> Object:
+    """The mirror as it should be. A reference to an earlier object of the owner's name is replaced. Pure."""
+    metadata = mirror["metadata"] | {
+        "labels": labels_of(mirror) | {labels.MANAGED: labels.TRUE},
+        "annotations": annotations_of(mirror) | {keys.SOURCE_HASH: source_hash(secret_bytes(source))},
+    }
+    if all(reference.get("uid") != owner.uid for reference in metadata.get("ownerReferences") or ()):
+        metadata["ownerReferences"] = references_with(mirror, owner.reference())
+    data = source.get("data") or {}
+    return mirror | {"metadata": metadata} | ({"data": data} if data or mirror.get("data") else {})
 
 
 _TURNS = tuple(threading.RLock() for _ in range(64))
@@ -151,8 +110,8 @@ def _turn(namespace: str, identity: str) -> AbstractContextManager[object]:
 
 def ensure_mirror(
     client: Verbs, identity: str, source: Object, owner: Owner, clock: Clock = SYSTEM_CLOCK
-) -> EnsuredMirror:
-    """Make sure that the namespace has the mirror, up to date, with this object among its owners.
+) -> str:
+    """Make sure that the namespace has the mirror, up to date, with this object among its owners; its name.
 
     Raises:
         MirrorConflict: a Secret of that name is not the mirror of this identity.
@@ -160,7 +119,7 @@ def ensure_mirror(
     """
     name = names.credential_mirror(identity)
 
-    def ensure() -> EnsuredMirror:
+    def ensure() -> str:
         try:
             mirror = client.get(SECRET, name, owner.namespace)
         except NotFound:
@@ -169,19 +128,18 @@ def ensure_mirror(
             except AlreadyExists:
                 mirror = client.get(SECRET, name, owner.namespace)
             else:
-                return EnsuredMirror(name)
+                return name
         if not is_mirror_of(mirror, identity):
             raise MirrorConflict(
                 f"Secret {owner.namespace}/{name} exists and is not the mirror of this identity (label "
                 f"{labels.MIRRORED}=true and annotation {keys.IDENTITY}={identity} are what tells); it is "
                 "never overwritten: remove or rename it"
             )
-        wanted, repaired = mirror_change(mirror, source, owner)
-        if wanted is not None:
+        if (wanted := _up_to_date(mirror, source, owner)) != mirror:
             client.update(SECRET, wanted)
-        return EnsuredMirror(name, repaired=repaired)
+        return name
 
-    def in_turn() -> EnsuredMirror:
+    def in_turn() -> str:
         with _turn(owner.namespace, identity):
             return ensure()
 
@@ -231,7 +189,7 @@ def _drop_owner(client: Verbs, namespace: str, uid: str, identity: str) -> Mirro
         # An annotation that anybody may write named the identity.
         return MirrorResult.KEPT
     try:
-        mirror = client.get(SECRET, name, namespace, metadata_only=True)
+        mirror = client.get(SECRET, name, namespace)
     except NotFound:
         return MirrorResult.KEPT
     if not is_mirror_of(mirror, identity):
@@ -261,20 +219,7 @@ def _drop_owner(client: Verbs, namespace: str, uid: str, identity: str) -> Mirro
 
 
 def _new_mirror(name: str, identity: str, source: Object, owner: Owner) -> Object:
-    return {
-        "apiVersion": SECRET.api_version,
-        "kind": SECRET.kind,
-        "metadata": {
-            "name": name,
-            "namespace": owner.namespace,
-            "labels": {labels.MIRRORED: labels.TRUE, labels.MANAGED: labels.TRUE},
-            "annotations": {
-                keys.IDENTITY: identity,
-                keys.SOURCE_HASH: source_hash(secret_bytes(source)),
-            },
-            "ownerReferences": [owner.reference().to_dict()],
-        },
-        # Whatever the source's type: a typed Secret would be refused for keys that its type asks for.
-        "type": "Opaque",
-        "data": dict(source.get("data") or {}),
-    }
+    marks = {"labels": {labels.MIRRORED: labels.TRUE}, "annotations": {keys.IDENTITY: identity}}
+    # Whatever the source's type: a typed Secret would be refused for keys that its type asks for.
+    empty = {"metadata": {"name": name, "namespace": owner.namespace, **marks}, "type": "Opaque"}
+    return _up_to_date(empty, source, owner)

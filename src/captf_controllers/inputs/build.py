@@ -20,7 +20,7 @@ from captf_controllers.api.kinds import CLUSTER, OWNER_KINDS, Role
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import WorkspaceSpec
 from captf_controllers.observability.observation import Observation
-from captf_controllers.state.cache import StateCache
+from captf_controllers.state.reader import StateCache
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import CONFIG_MAP, SECRET, Object, labels_of, name_of, namespace_of

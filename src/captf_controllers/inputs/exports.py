@@ -16,9 +16,8 @@ from captf_controllers.api.canonical import Json, JsonError, compact, parse
 from captf_controllers.api.hashes import exports_hash
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.api.owner import Owner
-from captf_controllers.state.cache import StateCache
 from captf_controllers.state.outputs import read_domain_names, read_exports
-from captf_controllers.state.reader import read_state
+from captf_controllers.state.reader import StateCache, read_state
 from captf_controllers.state.shapes import ContractBroken
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import annotations_of, name_of, namespace_of

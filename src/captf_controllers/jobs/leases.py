@@ -173,13 +173,15 @@ class Leases:
             and not self.is_free(lease, now)
         )
 
-    def release(self, job: FinishedJob) -> None:
-        """Give back what a counted Job holds, unless a pod of it is still terminating: that may still write."""
-        held = self.own if job.op in MUTATING else (self.run,)
+    def release(self, job: FinishedJob) -> bool:
+        """Give back what a counted Job holds, unless a pod of it may still write. True for its run lease."""
+        held, released = self.own if job.op in MUTATING else (self.run,), ""
         for name in () if job.pods_running else held:
             with _or_frees_itself(self.owner, job.name):
                 if (lease := self.read(name)) and _holder(lease) == job.name:
                     delete_as_read(self.client, LEASE, lease)
+                    released = name
+        return released == self.run
 
     def delete_all(self) -> None:
         """Delete every lease of the object, whoever holds it. The state lock is not one of them."""

@@ -374,8 +374,8 @@ def _remediation(scope: Scope, finding: str) -> Said:
 
 
 def _running_apply(scope: Scope) -> str:
-    job = scope.running
-    return job.name if job is not None and job.op == "apply" and not scope.deleting else ""
+    job = scope.status.active_job if scope.running or scope.created_job else None
+    return job.name if job is not None and job.operation == "apply" and not scope.deleting else ""
 
 
 # State and outputs

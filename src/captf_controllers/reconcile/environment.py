@@ -9,9 +9,10 @@ from captf_controllers.inputs.registry import Registry
 from captf_controllers.jobs.history import Crowds
 from captf_controllers.jobs.leases import LeaseMemory
 from captf_controllers.jobs.slots import JobSlots
+from captf_controllers.looks import Contents
 from captf_controllers.observability.metrics import Metrics
 from captf_controllers.rest import CacheReader, Witness
-from captf_controllers.state.cache import StateCache
+from captf_controllers.state.reader import StateCache
 from captf_runtime.client import Client
 from captf_runtime.clock import Clock
 from captf_runtime.events import Recorder
@@ -48,6 +49,7 @@ class Environment:
     slots: JobSlots
     states: StateCache
     witness: Witness = lambda read: None
+    contents: Contents = field(default_factory=Contents)
     crowds: Crowds = field(default_factory=Crowds)
     lease_memory: LeaseMemory = field(default_factory=LeaseMemory)
     registries: Mapping[str, Registry] = field(default_factory=dict)

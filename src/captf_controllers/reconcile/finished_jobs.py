@@ -159,7 +159,8 @@ def _delete_run_secrets(scope: Scope) -> None:
         if not job.newly or not delete_run_secret(scope.client, job.job):
             continue
         scope.log_job("Job finished", job.op, job=job.name, succeeded=job.succeeded)
-        scope.leases.release(job)
+        if scope.leases.release(job):
+            scope.released = job.name
         scope.env.metrics.job_finished(scope.kind.kind, sample_of(job, scope.jobs.finished))
         if job.op == "destroy" and job.interrupted and not job.replaced:
             spec = interrupted_event(report.job_report(scope, job))

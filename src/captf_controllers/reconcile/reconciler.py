@@ -8,14 +8,17 @@ status once.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 
 from captf_controllers import delays
 from captf_controllers.api import finalizers
 from captf_controllers.api.kinds import API_VERSION
 from captf_controllers.api.labels import is_watched
 from captf_controllers.decide import UP_TO_DATE
+from captf_controllers.looks import Misled, PassClient
 from captf_controllers.reconcile import (
     delete,
     finished_jobs,
@@ -29,7 +32,7 @@ from captf_controllers.reconcile import (
 )
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.scope import Adapter, Outcome, Scope
-from captf_controllers.rest import Notes, NotingCache, NotingClient, Rests
+from captf_controllers.rest import NotingCache, Read, Rests, versions_of
 from captf_runtime.client.errors import ApiError, NotFound
 from captf_runtime.controller import Context, Request, Result
 from captf_runtime.objects import has_finalizer, is_deleting
@@ -59,6 +62,8 @@ def run(scope: Scope) -> Outcome:
         return writes.finish(scope, ended) if scope.stop else ended
     try:
         outcome = next(ended for phase in PHASES if (ended := phase(scope)))
+    except Misled:
+        raise
     except Exception as error:
         scope.error = error
         try:
@@ -85,23 +90,27 @@ class WorkloadReconciler:
         self._adapter = adapter
         self._own_writes = writes.OwnWrites(env.cache, adapter.kind)
         self._at_work_since: datetime | None = None
-        self._rests = Rests(env.witness)
+        self._rests = Rests(env.witness, env.contents.essence)
 
     def reconcile(self, ctx: Context, request: Request) -> Result | None:
         """Run one pass. Raises the pass's error after its status was written as far as it came."""
+        env, kind = self._env, self._adapter.kind.kind
+        if (left := self._rests.left(request, env.clock.now())) is not None:
+            env.metrics.decision(kind, "none", UP_TO_DATE)
+            return Result(requeue_after=left)
+        client = partial(PassClient, env.api, ctx, env.contents)
         try:
-            return self._pass(ctx, request)
+            with suppress(Misled):
+                return self._pass(ctx, request, client(env.witness))
+            return self._pass(ctx, request, client(lambda read: None))
         finally:
-            self._env.slots.pass_ended(self._adapter.kind.kind, request.namespace, request.name)
+            env.slots.pass_ended(kind, request.namespace, request.name)
 
-    def _pass(self, ctx: Context, request: Request) -> Result | None:
+    def _pass(self, ctx: Context, request: Request, client: PassClient) -> Result | None:
         adapter, env = self._adapter, self._env
         kind, now = adapter.kind, env.clock.now()
         # The first passes follow the election: a standby has caches, but tells nobody of what it sees.
         self._at_work_since = self._at_work_since or now
-        if (left := self._rests.left(request, now)) is not None:
-            env.metrics.decision(kind.kind, "none", UP_TO_DATE)
-            return Result(requeue_after=left)
         try:
             obj = self._own_writes.latest(request.namespace, request.name)
         except NotFound:
@@ -115,11 +124,12 @@ class WorkloadReconciler:
             env.metrics.remove_object(kind.kind, request.namespace, request.name)
             return None
         obj = {**obj, "apiVersion": API_VERSION, "kind": kind.kind}
-        notes = Notes(kind, obj)
+        notes = client.notes
+        notes.take(Read(False, kind, request.namespace, request.name), versions_of((obj,)))
         scope = Scope(
             env=replace(env, cache=NotingCache(env.cache, notes)),
             ctx=ctx,
-            client=NotingClient(env.api, ctx, notes),
+            client=client,
             adapter=adapter,
             obj=obj,
             now=now,

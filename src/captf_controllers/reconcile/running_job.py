@@ -25,7 +25,6 @@ from captf_controllers.jobs.views import SOURCE_CONTAINER, JobView, PodFacts, St
 from captf_controllers.observability.progress import with_progress
 from captf_controllers.reconcile import finished_jobs, job_inputs, start
 from captf_controllers.reconcile.scope import Outcome, Scope
-from captf_controllers.state.lock import read_lock
 from captf_runtime.objects import annotations_of
 
 
@@ -40,8 +39,6 @@ def wait(scope: Scope) -> Outcome | None:
     scope.unseen = unseen(scope, scope.jobs.views)
     if scope.unseen is not None:
         return Outcome(delays.LAG)
-    if not scope.paused:
-        scope.lock = read_lock(scope.client, scope.owner)
     _record_vanished(scope)
     scope.annotate(BLOCK_MOVE, None)
     scope.update(active_job=None)
@@ -141,6 +138,8 @@ def unseen(scope: Scope, views: Sequence[JobView]) -> JobView | None:
     active = scope.status.active_job.name if scope.status.active_job else ""
     if not (active or scope.deleting or BLOCK_MOVE in annotations_of(scope.obj)):
         return None
+    if active and active == scope.released:
+        return None  # it held the run lease until this pass, so no other can have started
     job = unseen_job(scope.leases, views, scope.created, active)
     if job and lost(job, scope.owner, scope.created) and take_back(scope.client, scope.owner, job.name):
         note = f"The object owns its Job {job.name} again"

@@ -28,6 +28,7 @@ from captf_controllers.jobs.leases import Leases, LiveLease
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.views import JobView, Stop
+from captf_controllers.looks import PassClient
 from captf_controllers.observability.events import RECONCILE, Action, Events, EventType
 from captf_controllers.observability.observation import Observation
 from captf_controllers.observability.transitions import EventSpec
@@ -35,7 +36,6 @@ from captf_controllers.reconcile.config import EffectiveConfig, recorded_identit
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.owners import Owners
 from captf_controllers.state.outputs import OutputFacts, OutputsResult, health_observation
-from captf_runtime.client import ContextClient
 from captf_runtime.client.errors import ApiError
 from captf_runtime.controller import Context
 from captf_runtime.objects import Kind, Object
@@ -74,7 +74,7 @@ class Scope(Evidence):
 
     env: Environment
     ctx: Context
-    client: ContextClient
+    client: PassClient
     adapter: Adapter
     #: Since when this manager reconciles the objects of the kind.
     at_work_since: datetime
@@ -91,6 +91,8 @@ class Scope(Evidence):
 
     # finished_jobs; jobs
     jobs_counted: bool = False
+    #: The Job whose run lease this pass has given back.
+    released: str = ""
     jobs_to_mark: Sequence[FinishedJob] = ()
     #: Whether the annotation of a restore that succeeded came off; None when there was none to take off.
     restore_consumed: bool | None = None
@@ -98,7 +100,7 @@ class Scope(Evidence):
     # plans
     plans: list[PlanView] = field(default_factory=list)
 
-    # running_job; lock
+    # running_job
     running: JobView | None = None
     #: A Job that the server has and the cache has not shown.
     unseen: JobView | None = None
@@ -108,7 +110,7 @@ class Scope(Evidence):
     #: An apply that disappeared while it ran.
     vanished: str = ""
 
-    # state; state, retained_by, hold, restore
+    # state; lock, state, retained_by, hold, restore
     #: Metadata of the state Secrets, readable or not, and of the backups, listed only when the state does not read.
     chunks: Sequence[Object] = ()
     backups: Sequence[Object] = ()

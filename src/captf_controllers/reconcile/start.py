@@ -65,8 +65,16 @@ def credentials(scope: Scope) -> Credentials:
     A live object does so on every pass, a deleting one only when a Job is about to start. Failures are in the
     result, never raised: they block starts and nothing else.
     """
+    found = scope.client.glance(lambda: _prepare_credentials(scope))
+    if found is None:
+        scope.client.confirm()
+    scope.credentials = found if found and (found.ready or found.error) else _prepare_credentials(scope)
+    return scope.credentials
+
+
+def _prepare_credentials(scope: Scope) -> Credentials:
     found = scope.conditions
-    scope.credentials = prepare_credentials(
+    return prepare_credentials(
         scope.client,
         CredentialsRequest(
             owner=scope.owner,
@@ -82,7 +90,6 @@ def credentials(scope: Scope) -> Credentials:
         Events(scope.env.recorder, scope.obj),
         clock=scope.env.clock,
     )
-    return scope.credentials
 
 
 def start_job(scope: Scope, starting: Starting) -> Outcome | Obstacle:
@@ -116,6 +123,10 @@ def _start(scope: Scope, starting: Starting, material: Material | None) -> Outco
             f"{MAX_INPUTS_BYTES} that fit a Secret: shrink bootstrap data, exports or variables",
             delays.RETRY.cap,
         )
+    scope.client.confirm()
+    scope.credentials = _prepare_credentials(scope)
+    if not scope.credentials.ready:
+        return Outcome(delays.LAG)
     job_request = _job_request(scope, starting, material)
     deadline, gate = scope.config.jobs.deadline_seconds, scope.env.options.cluster_operation_gate
     claim = Claim(scope.leases, starting.operation, job_request.name, deadline, gate=gate)

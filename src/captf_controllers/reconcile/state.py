@@ -21,6 +21,7 @@ from captf_controllers.reconcile import writes
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.adoption import AdoptionSource, adopt, adoption_due, adoption_source
 from captf_controllers.state.backups import list_backups, status_backups, take_backup
+from captf_controllers.state.lock import read_lock
 from captf_controllers.state.ownership import chunk_mendings, mending, relabel, repair_owners
 from captf_controllers.state.protection import is_held, unprotect
 from captf_controllers.state.reader import read_state
@@ -31,6 +32,7 @@ from captf_runtime.client.errors import ApiError
 
 def read(scope: Scope) -> None:
     """Read the state and judge it; adopt it, mark it as applied and back it up when nothing holds it."""
+    scope.lock = read_lock(scope.client, scope.owner)
     reading = _fetch(scope)
     if scope.retained_by:
         return
@@ -191,13 +193,12 @@ def repair_secrets(scope: Scope) -> None:
     under its hands cannot store what it made.
     """
     owner = scope.owner
-    chunks = scope.chunks if len(scope.chunks) <= MAX_SECRETS else ()
+    chunks = scope.chunks if len(scope.chunks) <= MAX_SECRETS and not scope.adopted_now else ()
     cluster = scope.cluster_name
     # What the backend deleted when the state shrank.
-    surplus = chunks[len(chunks) - scope.state.surplus :] if scope.state and not scope.adopted_now else ()
+    surplus = chunks[len(chunks) - scope.state.surplus :] if scope.state else ()
     dropped = list(takewhile(is_held, reversed(surplus)))
-    to_write = not scope.adopted_now and (dropped or chunk_mendings(chunks, owner, cluster))
-    if to_write and _run_lease_held(scope):
+    if (dropped or chunk_mendings(chunks, owner, cluster)) and _run_lease_held(scope):
         scope.repair_waits = True
         chunks, dropped = (), []
     try:
@@ -211,7 +212,6 @@ def repair_secrets(scope: Scope) -> None:
         states=chunks,
         others=scope.records.secrets,
         backups=scope.backups,
-        skip_states=scope.adopted_now,
         cluster=cluster,
     )
     for failure in repaired.failures:

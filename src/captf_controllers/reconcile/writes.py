@@ -49,6 +49,8 @@ def finish(scope: Scope, outcome: Outcome) -> Outcome:
     quietly and the next one repeats it. Raises the error of the patch; then nothing that follows it happens.
     """
     said, generation = conditions.of(scope), generation_of(scope.obj)
+    if scope.obj.get("spec") != scope.before.get("spec"):
+        generation += 1  # what this patch makes it; else one more pass would write nothing but that
     scope.conditions = conditions.with_ready(scope, said)
     scope.update(
         conditions=as_written(scope.conditions, generation),
@@ -87,7 +89,6 @@ def _release(scope: Scope, said: Observations, outcome: Outcome) -> Outcome:
         return Outcome(delays.SHORT)
     except NotFound:
         pass  # Somebody stripped the finalizer meanwhile; what the cleanup removed is removed all the same.
-    _mark_jobs(scope)
     after_release(scope, outcome.release)
     return outcome
 

@@ -9,10 +9,10 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import names
 from captf_controllers.api.owner import Owner
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.objects import SECRET, Object, annotations_of, metadata, name_of, resource_version_of
+from captf_runtime.objects import SECRET, Object, annotations_of, name_of, resource_version_of
 
-from .ownership import owned_references
-from .protection import protection
+from .ownership import mending
+from .reader import list_state
 from .reading import MAX_SECRETS, StateProblem, StateUnreadable, too_many
 
 
@@ -79,9 +79,7 @@ def adopt(client: Verbs, owner: Owner, inputs_hash: str) -> tuple[str, ...]:
         ApiError: reading or writing failed, a conflict included; the next pass adopts again.
     """
     base = names.state_secret(owner.suffix)
-    listed = client.list(
-        SECRET, owner.namespace, label_selector=names.state_selector(owner.suffix), metadata_only=True
-    ).items
+    listed = list_state(client, owner.namespace, owner.suffix)
     if not listed:
         raise StateVanished(f"there is no state Secret {base} to adopt")
     if len(listed) > MAX_SECRETS:
@@ -98,14 +96,9 @@ def adopt(client: Verbs, owner: Owner, inputs_hash: str) -> tuple[str, ...]:
 
 
 def _patch(secret: Object, owner: Owner, inputs_hash: str | None) -> Object | None:
-    changes = protection(secret)
-    references = owned_references(secret, owner)
-    if references != (metadata(secret).get("ownerReferences") or []):
-        changes["ownerReferences"] = references
-    if inputs_hash is not None:
-        present = annotations_of(secret).get(keys.INPUTS_HASH, "")
-        if present != inputs_hash or (keys.INPUTS_HASH in annotations_of(secret)) != bool(inputs_hash):
-            changes["annotations"] = {keys.INPUTS_HASH: inputs_hash or None}
+    changes = mending(secret, owner)
+    if inputs_hash is not None and annotations_of(secret).get(keys.INPUTS_HASH) != (inputs_hash or None):
+        changes["annotations"] = {keys.INPUTS_HASH: inputs_hash or None}
     if not changes:
         return None
     return {"metadata": {"resourceVersion": resource_version_of(secret), **changes}}

@@ -45,18 +45,13 @@ def unowned(secret: Mapping[str, Any], owner: Owner) -> bool:
     return not any(map(owner.is_named_by, owner_references(secret)))
 
 
-def owned_references(secret: Mapping[str, Any], owner: Owner) -> list[Object]:
-    """Return the Secret's owner references with exactly one to the object; those to others stay."""
-    return references_with(secret, owner.reference())
-
-
 def mending(
     secret: Object, owner: Owner, wanted: Mapping[str, str] | None = None, *, protect: bool = True
 ) -> Object:
     """Return the metadata that a Secret of the object lacks: its owner, the `wanted` labels, its protection."""
     changes = protection(secret) if protect else {}
     if misowned(secret, owner):
-        changes["ownerReferences"] = owned_references(secret, owner)
+        changes["ownerReferences"] = references_with(secret, owner.reference())
     if wanted and not wanted.items() <= labels_of(secret).items():
         changes["labels"] = dict(wanted)
     return changes

@@ -1,61 +1,75 @@
-"""Reading an object's state from the API server, with a cache that never changes a result.
+"""Reading an object's state, with a cache that never changes a result.
 
-Every machine of a cluster reads the cluster's state in every pass. So a read first lists the metadata of
-the chunks, which also bounds what is fetched, and takes the parse of earlier if no chunk has changed since.
-
-Invariants:
-- every read asks the API server, and a kept parse is used only when every chunk still has the uid and
-  resourceVersion that it was parsed from;
-- an error, or no state, drops what was kept;
-- at most `decodes` payloads are decompressed and parsed at the same time.
+Every machine of a cluster reads the cluster's state. So a state that was read before is listed as metadata first, and
+its parse is taken again if every chunk still has the version that it was parsed from.
 """
 
 from __future__ import annotations
 
+import copy
+import threading
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import NamedTuple
+
+from cachetools import LRUCache
+
 from captf_controllers.api import names
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.objects import SECRET, Object
+from captf_runtime.objects import SECRET, Object, resource_version_of, uid_of
 
 from .addresses import managed_addresses
-from .cache import StateCache, fingerprint
 from .reading import MAX_SECRETS, NO_STATE, StateProblem, StateReading, StateUnreadable, classify, too_many
 
 
+class _Parse(NamedTuple):
+    versions: frozenset[tuple[str, str]]
+    reading: StateReading
+
+
+def _versions(secrets: Sequence[Object]) -> frozenset[tuple[str, str]]:
+    return frozenset((uid_of(secret), resource_version_of(secret)) for secret in secrets)
+
+
+def _size(parse: _Parse) -> int:
+    """Each counts as 128 KiB at least, which bounds their number."""
+    outputs = parse.reading.state.outputs if parse.reading.state else {}
+    return max(2**17, sum(len(name) + len(one.value) + len(one.type) for name, one in outputs.items()))
+
+
+class StateCache:
+    """The parses of one manager, with so many bytes of outputs in all; four payloads are decoded at a time."""
+
+    def __init__(self, max_bytes: int = 64 * 2**20) -> None:
+        self.lock, self.decoding = threading.Lock(), threading.BoundedSemaphore(4)
+        self.parses: LRUCache[tuple[str, str], _Parse] = LRUCache(max_bytes, _size)
+
+
 def read_state(client: Verbs, namespace: str, suffix: str, cache: StateCache | None = None) -> StateReading:
-    """Read an object's state.
-
-    Args:
-        client: a live client; never a cached reader.
-        cache: parses of earlier reads, None to parse afresh.
-
-    Raises:
-        ApiError: the API server did not answer. This says nothing about the state.
-    """
-    cache, reading = StateCache() if cache is None else cache, NO_STATE
-    try:
-        reading = _read(client, namespace, suffix, cache)
-    finally:
-        if not reading.readable:
-            cache.drop(namespace, suffix)
-    return reading
-
-
-def _read(client: Verbs, namespace: str, suffix: str, cache: StateCache) -> StateReading:
-    selector = names.state_selector(suffix)
-    listed = client.list(SECRET, namespace, label_selector=selector, metadata_only=True).items
-    if not listed:
-        return NO_STATE
+    """Read an object's state. An ApiError is raised: it says nothing about the state."""
+    cache = cache or StateCache()
+    with cache.lock:
+        parse = cache.parses.get((namespace, suffix))
+    listed = list_state(client, namespace, suffix) if parse else []
+    if not parse or (parse.versions != _versions(listed) and len(listed) <= MAX_SECRETS):
+        with cache.decoding:
+            if not (secrets := fetch_state(client, namespace, suffix)):
+                return NO_STATE
+            parse = _Parse(_versions(secrets), classify(suffix, secrets))
+        with cache.lock, suppress(ValueError):  # too large to keep
+            cache.parses[namespace, suffix] = parse
     if len(listed) > MAX_SECRETS:
         return StateReading(problem=StateProblem.CORRUPT, message=too_many(len(listed)).message)
-    before = fingerprint(listed)
-    if kept := cache.find(namespace, suffix, before):
-        return StateReading(state=kept)
-    with cache.decoding:
-        secrets = fetch_state(client, namespace, suffix)
-        reading = classify(suffix, secrets)
-    if reading.state is not None and fingerprint(secrets) == before:
-        cache.keep(namespace, suffix, before, reading.state)
-    return reading
+    state = parse.reading.state  # of which only the metadata can be changed
+    return replace(parse.reading, state=state and replace(state, secrets=copy.deepcopy(state.secrets)))
+
+
+def list_state(client: Verbs, namespace: str, suffix: str) -> list[Object]:
+    """Return the metadata of the state Secrets, by name."""
+    return client.list(
+        SECRET, namespace, label_selector=names.state_selector(suffix), metadata_only=True
+    ).items
 
 
 def fetch_state(client: Verbs, namespace: str, suffix: str) -> list[Object]:
