@@ -77,6 +77,7 @@ class Caches:
             "label_selector": {JOB: JOB_SELECTOR, SECRET: MANAGED_SELECTOR}.get(kind, ""),
             "metadata_only": kind in (SECRET, CONFIG_MAP, NAMESPACE),
             "transform": _SLIMMED.get(kind),
+            "resync_period": None if kind in ADAPTERS else 0,
         }
 
     def watch(self, kind: Kind, handler: EventHandler, *passing: Predicate) -> Watch:
