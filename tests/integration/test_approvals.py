@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
+from tests.deletion_case import arguments_of
 from tests.world import IMAGE, TEAM, World
 
 from captf_controllers.api import names
@@ -15,14 +14,7 @@ from captf_runtime.objects import Object, annotations_of, labels_of, name_of
 from captf_runtime.testing.faults import Match, error
 
 KIND, NAME = "TerraformCluster", "prod"
-PLAN: dict[str, Any] = {
-    "hash": "p2:" + "1" * 64,
-    "create": 0,
-    "update": 0,
-    "replace": 1,
-    "delete": 0,
-    "resources": ["module.role.terraform_data.network (replace)"],
-}
+PLAN = {"hash": "p2:" + "1" * 64, "replace": 1, "resources": ["module.role.terraform_data.network (replace)"]}
 OTHER = {**PLAN, "hash": "p2:" + "2" * 64, "delete": 1}
 
 
@@ -61,11 +53,6 @@ def older(world: World, plan: Object) -> None:
     world.create(TERRAFORM_PLAN, {"metadata": metadata, "spec": spec}, TEAM)
 
 
-def arguments(job: Object) -> list[str]:
-    args: list[str] = job["spec"]["template"]["spec"]["containers"][0]["args"]
-    return args
-
-
 def asj(world: World) -> Object:
     return world.condition(KIND, NAME, "ApplyJobSucceeded")
 
@@ -85,7 +72,7 @@ class TestGuard:
 
     def blocked(self, world: World) -> Object:
         job = change(world)
-        assert any(argument == "--guard-deletes" for argument in arguments(job))
+        assert any(argument == "--guard-deletes" for argument in arguments_of(job))
         world.finish_job(job, "blocked", plan=PLAN, steps=("init", "validate", "plan"))
         world.settle(KIND, NAME)
         return only_plan(world, "Pending")
@@ -124,14 +111,14 @@ class TestGuard:
             world.settle(KIND, name)
             job = world.running_job(name, op="apply")
             allowed = f"--allow-deletes-hash={annotations_of(job)['captf.io/inputs-hash']}"
-            assert (allowed in arguments(job)) is bool(resources)
+            assert (allowed in arguments_of(job)) is bool(resources)
             world.write_state(KIND, name, resources=1, cluster=name)
             world.finish_job(job, "failed" if not resources else "succeeded")
             world.settle(KIND, name)
             world.advance(61)
         world.patch(KIND, name, {"spec": {"source": {"image": "example.com/modules/x:v2"}}})
         world.settle(KIND, name)
-        changed = arguments(world.running_job(name, op="apply"))
+        changed = arguments_of(world.running_job(name, op="apply"))
         assert "--guard-deletes" in changed
         assert not [argument for argument in changed if argument.startswith("--allow-deletes-hash")]
 
@@ -141,7 +128,7 @@ class TestGuard:
         world.write_state(KIND, name, resources=1, cluster=name)
         world.add(KIND, name, cluster=name)
         world.settle(KIND, name)
-        given = arguments(world.running_job(name, op="apply"))
+        given = arguments_of(world.running_job(name, op="apply"))
         assert "--guard-deletes" in given
         assert not [argument for argument in given if argument.startswith("--allow-deletes-hash")]
 
@@ -159,7 +146,7 @@ class TestGuard:
         approve(world, plan)
         world.settle(KIND, NAME)
         job = world.running_job(NAME, op="apply")
-        assert f"--expect-plan={PLAN['hash']}" in arguments(job)
+        assert f"--expect-plan={PLAN['hash']}" in arguments_of(job)
         assert annotations_of(job)["captf.io/plan"] == name_of(plan)
         assert [event["note"] for event in world.events.of("PlanApproved")] == [
             f"Plan {name_of(plan)} was approved by alice"
@@ -199,7 +186,7 @@ class TestGuard:
         world.settle(KIND, NAME)
         only_plan(world, "Failed")
         again = world.running_job(NAME, op="apply")
-        assert not any(argument.startswith("--expect-plan") for argument in arguments(again))
+        assert not any(argument.startswith("--expect-plan") for argument in arguments_of(again))
 
     def test_new_inputs_make_the_plan_moot(self, world: World) -> None:
         plan = self.blocked(world)
@@ -224,36 +211,7 @@ class TestGuard:
         only_plan(world, "Superseded")
         world.advance(600)
         world.settle(KIND, NAME)
-        assert "--guard-deletes" in arguments(world.running_job(NAME, op="apply"))
-
-    def test_a_forged_plan_approves_nothing(self, world: World) -> None:
-        plan = self.blocked(world)
-        forged = {
-            "metadata": {"name": "forged", "labels": {"captf.io/plan-phase": "Approved"}},
-            "spec": {**plan["spec"], "approved": True, "approvedBy": "mallory"},
-        }
-        world.create(TERRAFORM_PLAN, forged, TEAM)
-        assert world.reconcile(KIND, NAME) == 600.0
-        assert [job for job in world.jobs(NAME) if not job["status"].get("conditions")] == []
-
-    def test_a_plan_that_somebody_made_under_the_coming_name_approves_nothing(self, world: World) -> None:
-        job = change(world)
-        approved = {"approved": True, "approvedBy": "mallory"}
-        forged = {
-            "metadata": {"name": names.plan_name(NAME, name_of(job), PLAN["hash"])},
-            "spec": {
-                "targetRef": {"kind": KIND, "name": NAME},
-                "planHash": PLAN["hash"],
-                "inputsHash": annotations_of(job)["captf.io/inputs-hash"],
-                "reason": "Destructive",
-                "summary": {"create": 0, "update": 0, "replace": 1, "delete": 0},
-                **approved,
-            },
-        }
-        world.create(TERRAFORM_PLAN, forged, TEAM)
-        world.finish_job(job, "blocked", plan=PLAN, steps=("init", "validate", "plan"))
-        world.settle(KIND, NAME)
-        assert [job for job in world.jobs(NAME) if not job["status"].get("conditions")] == []
+        assert "--guard-deletes" in arguments_of(world.running_job(NAME, op="apply"))
 
     def test_a_deletion_leaves_the_plan_alone_and_needs_no_approval(self, world: World) -> None:
         plan = self.blocked(world)
@@ -261,7 +219,7 @@ class TestGuard:
         world.delete(KIND, NAME)
         world.settle(KIND, NAME)
         destroy = world.running_job(NAME, op="destroy")
-        assert not any(argument.startswith("--guard") for argument in arguments(destroy))
+        assert not any(argument.startswith("--guard") for argument in arguments_of(destroy))
         assert only_plan(world, "Pending")["metadata"]["resourceVersion"] == version
         asks_for_no_approval(world)
 
@@ -316,7 +274,7 @@ class TestManual:
         approve(manual, self.planned(manual))
         manual.settle(KIND, NAME)
         job = manual.running_job(NAME, op="apply")
-        assert f"--expect-plan={PLAN['hash']}" in arguments(job)
+        assert f"--expect-plan={PLAN['hash']}" in arguments_of(job)
         manual.finish_job(job)
         manual.settle(KIND, NAME)
         only_plan(manual, "Applied")
@@ -325,7 +283,7 @@ class TestManual:
         manual.finish_job(change(manual), plan={"hash": EMPTY_PLAN_HASH}, steps=("init", "plan"))
         manual.settle(KIND, NAME)
         job = manual.running_job(NAME, op="apply")
-        assert f"--expect-plan={EMPTY_PLAN_HASH}" in arguments(job)
+        assert f"--expect-plan={EMPTY_PLAN_HASH}" in arguments_of(job)
         assert plans(manual) == []
 
     def test_a_changed_plan_waits_as_a_new_one(self, manual: World) -> None:
@@ -353,3 +311,30 @@ class TestManual:
         manual.settle(KIND, NAME)
         only_plan(manual, "Superseded")
         assert manual.running_job(NAME, op="apply")
+
+
+@pytest.mark.parametrize("name", ["forged", None], ids=["any name", "the coming name"])
+@pytest.mark.parametrize("controller", [False, True], ids=["nobody's", "a namesake's"])
+@pytest.mark.parametrize("policy", ["Automatic", "Manual"])
+def test_a_forged_plan_approves_nothing(
+    world: World, policy: str, controller: bool, name: str | None
+) -> None:
+    world.patch(KIND, NAME, {"spec": {"applyPolicy": policy}})
+    job = change(world)
+    metadata = {
+        "name": name or names.plan_name(NAME, name_of(job), PLAN["hash"]),
+        "labels": {"captf.io/plan-phase": "Approved"},
+        "ownerReferences": [job["metadata"]["ownerReferences"][0] | {"uid": "another"}] if controller else [],
+    }
+    spec = {
+        "targetRef": {"kind": KIND, "name": NAME},
+        "planHash": PLAN["hash"],
+        "inputsHash": annotations_of(job)["captf.io/inputs-hash"],
+        "reason": "Manual" if policy == "Manual" else "Destructive",
+        "summary": {"replace": 1},
+    }
+    approve(world, world.create(TERRAFORM_PLAN, {"metadata": metadata, "spec": spec}, TEAM))
+    applies = len(world.jobs(NAME, op="apply"))
+    world.finish_job(job, "succeeded" if policy == "Manual" else "blocked", plan=PLAN, steps=("init", "plan"))
+    world.settle(KIND, NAME)
+    assert len(world.jobs(NAME, op="apply")) == applies

@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 from tests.captf_api import captf_api
+from tests.unit.test_webhook_rules import PLAN
 
 from captf_controllers.api.kinds import ALL_KINDS, TERRAFORM_CLUSTER
 from captf_runtime.client import Client, Invalid
-from captf_runtime.objects import Kind, Object, name_of
+from captf_runtime.objects import Kind, Object
 
 pytestmark = pytest.mark.real_apiserver
 
@@ -36,7 +37,7 @@ def problems(client: Client, name: str, spec: Any, old: Any = None, *, status: A
     try:
         made = client.update(kind, before | {"spec": spec}) if before else create(client, kind, spec)
         if status is not None:
-            client.update(kind, made | {"status": status}, subresource="status")
+            assert client.update(kind, made | {"status": status}, subresource="status")["status"] == status
     except Invalid as error:
         return [f"{cause.field}: {cause.message}" for cause in error.causes]
     assert made["spec"] == spec
@@ -167,20 +168,9 @@ def test_immutable_fields_of_a_machine(client: Client, name: str, value: Any) ->
         "providerID": "p",
     }
     new = {key: item for key, item in {**old, name: value}.items() if item is not None}
-    assert any(name in problem for problem in problems(client, "TerraformMachine", new, old))
+    for change in ((new, old), (old, new)):
+        assert any(name in problem for problem in problems(client, "TerraformMachine", *change))
     assert problems(client, "TerraformMachine", old, old) == []
-
-
-@pytest.mark.parametrize("name", ["identityRef", "variables", "variablesFrom"])
-def test_unset_fields_of_a_machine_stay_unset(client: Client, name: str) -> None:
-    value: Any = {
-        "identityRef": {"name": "a"},
-        "variables": {"a": 1},
-        "variablesFrom": [{"secretRef": {"name": "x"}}],
-    }[name]
-    assert any(
-        name in problem for problem in problems(client, "TerraformMachine", {**MACHINE, name: value}, MACHINE)
-    )
 
 
 def test_what_a_machine_may_change(client: Client) -> None:
@@ -196,13 +186,6 @@ def test_what_a_machine_may_change(client: Client) -> None:
     assert problems(client, "TerraformMachine", changed, MACHINE) == []
 
 
-PLAN = {
-    "targetRef": {"kind": "TerraformCluster", "name": "demo"},
-    "planHash": "p1:x",
-    "inputsHash": "h2:x",
-    "reason": "Manual",
-    "summary": {"create": 1, "import": 2},
-}
 APPROVED = {**PLAN, "approved": True, "approvedBy": "jane"}
 
 
@@ -255,7 +238,8 @@ def test_a_condition_without_a_message_is_taken(client: Client) -> None:
 
 @pytest.mark.parametrize("exports", [{}, {"a": [1, None]}, "x", 1, True, []])
 def test_exports_may_be_anything(client: Client, exports: Any) -> None:
-    assert problems(client, "TerraformCluster", CLUSTER, status={"exports": exports}) == []
+    status = {"exports": exports, "initialization": {"provisioned": True}, "failureDomains": [{"name": "a"}]}
+    assert problems(client, "TerraformCluster", CLUSTER, status=status) == []
 
 
 def test_a_cluster_is_stored_as_it_was_written(client: Client) -> None:
@@ -271,22 +255,3 @@ def test_a_cluster_is_stored_as_it_was_written(client: Client) -> None:
         "drift": {"intervalSeconds": 0},
     }
     assert create(client, TERRAFORM_CLUSTER, {**spec, "typo": 1})["spec"] == spec
-
-
-def test_a_status_is_written_beside_the_spec(client: Client) -> None:
-    name = name_of(create(client, TERRAFORM_CLUSTER, CLUSTER))
-    status = {
-        "conditions": [
-            {
-                "type": "Ready",
-                "status": "Unknown",
-                "reason": "ReadyUnknown",
-                "lastTransitionTime": "2026-01-01T00:00:00Z",
-            }
-        ],
-        "exports": {"a": [1, {"b": 2}], "c": {}},
-        "initialization": {"provisioned": True},
-        "failureDomains": [{"name": "a", "controlPlane": True}],
-    }
-    written = client.patch(TERRAFORM_CLUSTER, name, {"status": status}, "default", subresource="status")
-    assert written["status"] == status

@@ -16,8 +16,6 @@ from tests.world import TEAM
 from captf_controllers.api.annotations import PAUSED
 from captf_controllers.api.kinds import TERRAFORM_PLAN
 from captf_controllers.state.pushed import NotPushable, rewrite
-from captf_controllers.webhooks.templates import check_template
-from captf_controllers.webhooks.workload import check_workload
 from captf_runtime.client.errors import Invalid
 from captf_runtime.objects import JOB, name_of
 
@@ -110,16 +108,6 @@ def test_a_restore_that_fails_after_its_write_leaves_no_applied_state(cluster_ca
     case.world.write_state(case.kind, case.name, cluster=case.cluster, payload=chunk)
     case.world.client.delete(JOB, name_of(case.jobs("apply")[0]), TEAM, propagation_policy="Background")
     assert guards(case) == GUARDED
-
-
-def test_admission_refuses_imports_that_cannot_work() -> None:
-    spec = {"source": {"image": "example.com/m:v1"}, "imports": IMPORTS}
-    (found,), _ = check_template("machine", {"spec": {"template": {"spec": spec}}}, None, dry_run=False)
-    assert found.field == "spec.template.spec.imports"
-    for more, refused in (({}, []), ({"providerID": "x"}, ["spec.imports"])):
-        new, old = {"spec": spec | more}, {"spec": spec | more | {"imports": []}}
-        assert [item.field for item in check_workload("machine", new, old, by_manager=False)] == refused
-        assert check_workload("machine", old, new, by_manager=False) == []
 
 
 @pytest.mark.real_apiserver

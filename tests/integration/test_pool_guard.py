@@ -4,23 +4,17 @@ from __future__ import annotations
 
 import base64
 import json
-from typing import Any
 
 import pytest
-from tests.world import OUTPUTS, TEAM, World
+from tests.deletion_case import arguments_of
+from tests.world import OUTPUTS, TEAM, Outcome, World
 
+from captf_controllers.api.hashes import exports_hash
 from captf_controllers.api.kinds import TERRAFORM_PLAN
 from captf_runtime.objects import JOB, SECRET, Object, annotations_of, labels_of, name_of
 
 KIND, NAME = "TerraformMachinePool", "workers"
-PLAN: dict[str, Any] = {
-    "hash": "p2:" + "1" * 64,
-    "create": 0,
-    "update": 0,
-    "replace": 1,
-    "delete": 0,
-    "resources": ["module.role.terraform_data.group (replace)"],
-}
+PLAN = {"hash": "p2:" + "1" * 64, "replace": 1, "resources": ["module.role.terraform_data.group (replace)"]}
 
 
 @pytest.fixture
@@ -40,7 +34,7 @@ def guarded(world: World) -> Object:
     export(world, "net-2")
     world.settle(KIND, NAME)
     job = world.running_job(NAME, op="apply")
-    assert "--guard-deletes" in arguments(job)
+    assert "--guard-deletes" in arguments_of(job)
     return job
 
 
@@ -61,18 +55,13 @@ def phase(plan: Object) -> str:
     return labels_of(plan)["captf.io/plan-phase"]
 
 
-def arguments(job: Object) -> list[str]:
-    found: list[str] = job["spec"]["template"]["spec"]["containers"][0]["args"]
-    return found
-
-
 def test_an_approved_change_is_applied_and_its_plan_says_so(world: World) -> None:
     plan = blocked(world)
     approval = {"spec": {"approved": True, "approvedBy": "alice"}}
     world.client.patch(TERRAFORM_PLAN, name_of(plan), approval, TEAM)
     world.settle(KIND, NAME)
     job = world.running_job(NAME, op="apply")
-    assert f"--allow-deletes-hash={plan['spec']['inputsHash']}" in arguments(job)
+    assert f"--allow-deletes-hash={plan['spec']['inputsHash']}" in arguments_of(job)
     assert annotations_of(job)["captf.io/plan"] == name_of(plan)
     assert "captf.io/approved-plan" not in annotations_of(job)
     world.finish_job(job)
@@ -80,6 +69,8 @@ def test_an_approved_change_is_applied_and_its_plan_says_so(world: World) -> Non
     (plan,) = plans(world)
     assert phase(plan) == "Applied"
     assert "pendingPlanRef" not in world.get(KIND, NAME)["status"]
+    assert "captf.io/pending-cluster-outputs" not in record(world)
+    assert record(world)["captf.io/applied-cluster-outputs-hash"] == exports_hash({"network_id": "net-2"})
 
 
 def record(world: World) -> dict[str, str]:
@@ -156,7 +147,7 @@ def test_a_change_that_may_be_half_applied_stays_guarded(world: World, lost: boo
     world.advance(600)
     world.settle(KIND, NAME)
     job = world.running_job(NAME, op="apply")
-    assert "--guard-deletes" in arguments(job)
+    assert "--guard-deletes" in arguments_of(job)
     world.finish_job(job)
     world.settle(KIND, NAME)
     assert "captf.io/partial-cluster-outputs" not in record(world)
@@ -176,7 +167,7 @@ def test_a_guarded_apply_that_vanished_may_be_half_applied(world: World) -> None
     assert "guarded against deletions" in world.condition(KIND, NAME, "ApplyJobSucceeded")["message"]
     export(world, "net-1")
     world.settle(KIND, NAME)
-    assert "--guard-deletes" in arguments(world.running_job(NAME, op="apply"))
+    assert "--guard-deletes" in arguments_of(world.running_job(NAME, op="apply"))
 
 
 def test_an_apply_of_the_same_exports_that_vanished_is_not_guarded(world: World) -> None:
@@ -196,7 +187,7 @@ def test_a_spec_edit_needs_a_plan_of_its_own(world: World) -> None:
     world.patch(KIND, NAME, {"spec": {"source": {"image": "example.com/modules/x:v2"}}})
     world.settle(KIND, NAME)
     job = world.running_job(NAME, op="apply")
-    assert "--guard-deletes" in arguments(job)
+    assert "--guard-deletes" in arguments_of(job)
     world.finish_job(job, "blocked", plan=PLAN, steps=("init", "validate", "plan"))
     world.settle(KIND, NAME)
     assert sorted(map(phase, plans(world))) == ["Pending", "Superseded"]
@@ -218,7 +209,7 @@ def test_a_blocked_change_without_a_plan_is_tried_again(world: World, gone: str)
     world.finish_job(world.running_job(NAME), steps=("init", "plan"))
     world.advance(60)
     world.settle(KIND, NAME)
-    assert [item for item in world.jobs(NAME, op="apply") if "--guard-deletes" in arguments(item)][1:]
+    assert [item for item in world.jobs(NAME, op="apply") if "--guard-deletes" in arguments_of(item)][1:]
 
 
 def test_meanwhile_the_pool_goes_on_with_the_exports_of_before(world: World) -> None:
@@ -227,7 +218,7 @@ def test_meanwhile_the_pool_goes_on_with_the_exports_of_before(world: World) -> 
     world.client.patch(SECRET, f"{NAME}-bootstrap", {"data": {"value": rotated}}, TEAM)
     world.settle(KIND, NAME)
     job = world.running_job(NAME, op="apply")
-    assert "--guard-deletes" not in arguments(job)
+    assert "--guard-deletes" not in arguments_of(job)
     assert annotations_of(job)["captf.io/held-cluster-outputs"] == "true"
     world.finish_job(job)
     world.settle(KIND, NAME)
@@ -236,3 +227,19 @@ def test_meanwhile_the_pool_goes_on_with_the_exports_of_before(world: World) -> 
     export(world, "net-1")
     world.settle(KIND, NAME)
     assert world.says(KIND, NAME, "ApplyJobSucceeded") == "True/ApplySucceeded"
+
+
+def test_only_the_first_guarded_apply_that_got_to_its_step_counts_as_half_applied(world: World) -> None:
+    def ends(network: str, outcome: Outcome, step: str) -> list[str | None]:
+        export(world, network)
+        world.advance(1)
+        world.settle(KIND, NAME)
+        world.finish_job(world.running_job(NAME, op="apply"), outcome, steps=("init", step))
+        world.settle(KIND, NAME)
+        return [record(world).get(f"captf.io/{which}-cluster-outputs") for which in ("pending", "partial")]
+
+    world.patch(KIND, NAME, {"spec": {"variables": {"size": 2}}})
+    assert ends("net-1", "failed", "apply") == ends("net-2", "failed", "validate") == [None, None]
+    first = ends("net-3", "failed", "apply")
+    assert first[1]
+    assert ends("net-4", "failed", "apply") == ends("net-1", "blocked", "plan") == first

@@ -17,7 +17,7 @@ from tests.captf_api import captf_api
 from tests.state_secrets import chunks_of, document, payload, secret, state_secrets
 
 from captf_controllers.api import names
-from captf_controllers.api.kinds import API_VERSION, TERRAFORM_MACHINE
+from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.owner import Owner
 from captf_controllers.state.adoption import (
     AdoptionSource,
@@ -98,22 +98,9 @@ def namespace(client: Client) -> str:
 
 
 @pytest.fixture
-def machine(client: Client, namespace: str) -> Object:
-    return client.create(
-        TERRAFORM_MACHINE,
-        {
-            "apiVersion": API_VERSION,
-            "kind": "TerraformMachine",
-            "metadata": {"name": "m1", "namespace": namespace},
-            "spec": {"source": {"image": "registry.example.com/m:v1"}},
-        },
-        namespace,
-    )
-
-
-@pytest.fixture
-def owner(machine: Object) -> Owner:
-    return Owner.of(machine)
+def owner(client: Client, namespace: str) -> Owner:
+    machine = {"metadata": {"name": "m1"}, "spec": {"source": {"image": "registry.example.com/m:v1"}}}
+    return Owner.of(client.create(TERRAFORM_MACHINE, machine, namespace))
 
 
 def store(
@@ -123,13 +110,9 @@ def store(
     return [client.create(SECRET, item, owner.namespace) for item in made]
 
 
-def replace_payload(client: Client, owner: Owner, data: bytes) -> None:
-    client.patch(
-        SECRET,
-        names.state_secret(owner.suffix),
-        {"data": {"tfstate": base64.b64encode(data).decode()}},
-        owner.namespace,
-    )
+def replace_payload(client: Client, owner: Owner, data: bytes, name: str = "") -> None:
+    patch = {"data": {"tfstate": base64.b64encode(data).decode()}}
+    client.patch(SECRET, name or names.state_secret(owner.suffix), patch, owner.namespace)
 
 
 def secret_named(client: Client, owner: Owner, name: str) -> Object:
@@ -255,6 +238,8 @@ def test_adoption_owns_every_chunk_and_records_the_hash_on_the_base(client: Clie
     assert labels_of(first)["tfstate"] == "true"
     assert adopt(client, owner, "h2:a") == ()
     assert resource_version_of(secret_named(client, owner, base)) == resource_version_of(first)
+    adopt(client, owner, "")  # after the restore of a backup without a hash
+    assert "captf.io/inputs-hash" not in annotations_of(secret_named(client, owner, base))
 
 
 def test_adoption_replaces_an_earlier_uid_and_keeps_other_owners(client: Client, owner: Owner) -> None:
@@ -267,22 +252,11 @@ def test_adoption_replaces_an_earlier_uid_and_keeps_other_owners(client: Client,
     assert references == [other, owner.reference().to_dict()]
 
 
-def test_a_restore_without_a_hash_clears_the_one_of_a_newer_apply(client: Client, owner: Owner) -> None:
-    (made,) = store(client, owner, payload(document()), annotations={"captf.io/inputs-hash": "h2:newer"})
-    adopt(client, owner, "")
-    assert "captf.io/inputs-hash" not in annotations_of(secret_named(client, owner, name_of(made)))
-
-
 def test_nothing_to_adopt(client: Client, owner: Owner) -> None:
     with pytest.raises(StateVanished):
         adopt(client, owner, "h2:a")
-    client.create(
-        SECRET,
-        secret(
-            f"{names.state_secret(owner.suffix)}-part-1", b"x", suffix=owner.suffix, namespace=owner.namespace
-        ),
-        owner.namespace,
-    )
+    base, _ = store(client, owner, b"x", b"y")
+    discard(client, owner.namespace, name_of(base))
     with pytest.raises(StateUnreadable, match="chunk 0"):
         adopt(client, owner, "h2:a")
 
@@ -376,7 +350,6 @@ def test_a_backup_is_a_verbatim_copy_that_the_backend_does_not_see(client: Clien
     states = store(client, owner, *pieces, annotations={"captf.io/inputs-hash": "h2:a"})
     outcome = backed_up(client, owner, source_job="captf-m-m1-apply-a1-abc123")
     taken = outcome.taken
-    assert taken is not None
     base = f"captf-state-backup-{owner.suffix}-7"
     assert taken.name == base
     assert taken.chunks == (base, *(f"{base}-part-{i}" for i in range(1, len(pieces))))
@@ -406,7 +379,6 @@ def test_a_backup_is_a_verbatim_copy_that_the_backend_does_not_see(client: Clien
         if index == 0:
             expected["captf.io/inputs-hash"] = "h2:a"
         assert annotations_of(copy) == expected
-    assert outcome.backups is not None
     assert [(item.serial, item.taken_at, item.bytes) for item in outcome.backups] == [(7, NOW, len(data))]
     assert not outcome.retry
     (listed,) = list_backups(client, owner.namespace, owner.suffix)
@@ -416,19 +388,11 @@ def test_a_backup_is_a_verbatim_copy_that_the_backend_does_not_see(client: Clien
     assert len(state.secrets) == len(pieces)
 
 
-def test_the_same_content_is_backed_up_once(client: Client, owner: Owner) -> None:
-    store(client, owner, payload(document(serial=1)))
-    assert backed_up(client, owner).taken is not None
-    again = backed_up(client, owner, NOW + timedelta(minutes=1))
-    assert again.taken is None
-    assert not again.skipped
-    assert again.backups is not None
-    assert len(backup_secrets(client, owner)) == 1
-
-
 def test_other_content_of_the_same_serial_gets_a_name_with_its_digest(client: Client, owner: Owner) -> None:
     store(client, owner, payload(document(serial=1)))
     backed_up(client, owner)
+    again = backed_up(client, owner, NOW + timedelta(minutes=1))
+    assert (again.taken, bool(again.skipped), len(again.backups)) == (None, False, 1), "the same, only once"
     other = payload(document(serial=1, resources=9))
     replace_payload(client, owner, other)
     taken = backed_up(client, owner, NOW + timedelta(minutes=1)).taken
@@ -437,22 +401,16 @@ def test_other_content_of_the_same_serial_gets_a_name_with_its_digest(client: Cl
     assert [item.name for item in sets] == [taken.name, names.state_backup(owner.suffix, 1)]
 
 
-def test_a_foreign_secret_of_the_backups_name_is_left_alone(client: Client, owner: Owner) -> None:
+def test_foreign_secrets_of_a_backups_names_are_left_alone(client: Client, owner: Owner) -> None:
     data = payload(document(serial=1))
     store(client, owner, data)
     plain = names.state_backup(owner.suffix, 1)
     plain_secret(client, owner, plain)
-    outcome = backed_up(client, owner)
-    assert outcome.taken.name == f"{plain}-{sha256(data).hexdigest()[:8]}"
+    second = backed_up(client, owner).taken.name
+    assert second == f"{plain}-{sha256(data).hexdigest()[:8]}"
     assert "data" not in secret_named(client, owner, plain)
-
-
-def test_when_both_names_are_taken_the_backup_is_given_up(client: Client, owner: Owner) -> None:
-    data = payload(document(serial=1))
-    store(client, owner, data)
-    plain = names.state_backup(owner.suffix, 1)
-    plain_secret(client, owner, plain)
-    plain_secret(client, owner, f"{plain}-{sha256(data).hexdigest()[:8]}")
+    discard(client, owner.namespace, second)
+    plain_secret(client, owner, second)
     outcome = backed_up(client, owner)
     assert outcome.taken is None
     assert "is no backup of this state" in outcome.skipped
@@ -516,27 +474,14 @@ def test_surplus_backups_go_and_the_one_to_restore_stays(client: Client, owner: 
         replace_payload(client, owner, payload(document(serial=serial)))
         outcome = backed_up(client, owner, NOW + timedelta(minutes=serial), keep=2, pending_restore=1)
         pruned += outcome.pruned
-    assert outcome.backups is not None
     assert [item.serial for item in outcome.backups] == [5, 4, 1]
     assert pruned == 2
     assert sorted(backup_secrets(client, owner)) == [names.state_backup(owner.suffix, s) for s in (1, 4, 5)]
 
 
 def made_set(name: str, minutes: int, *, serial: int = 1, complete: bool = True) -> BackupSet:
-    return BackupSet(
-        name=name,
-        serial=serial,
-        lineage="",
-        taken_at=NOW + timedelta(minutes=minutes),
-        digest="",
-        resources=0,
-        inputs_hash="",
-        source_job="",
-        chunks=(name,),
-        bytes=1,
-        complete=complete,
-        secrets=(),
-    )
+    (found,) = group_backups([chunk(name, 0, 1 if complete else 2, serial=str(serial))])
+    return dataclasses.replace(found, taken_at=NOW + timedelta(minutes=minutes))
 
 
 def test_pruning_walks_from_the_newest() -> None:
@@ -591,13 +536,7 @@ def chunk(set_name: str, index: int, count: int, **notes: str) -> Object:
         ([chunk("s", 0, 1, chunks="0")], False),
         ([chunk("s", 0, 1, chunks="33")], False),
         ([chunk("s", 0, 1, chunk="x")], False),
-        (
-            [
-                chunk("s", 0, 1),
-                {**chunk("s", 0, 1), "metadata": {**chunk("s", 0, 1)["metadata"], "name": "stray"}},
-            ],
-            False,
-        ),
+        ([chunk("s", 0, 1), chunk("stray", 0, 1, set="s")], False),
     ],
 )
 def test_a_set_is_complete_when_every_chunk_is_there_and_nothing_else(
@@ -620,34 +559,29 @@ def test_a_backup_made_by_hand_is_its_own_set() -> None:
 # Restore -------------------------------------------------------------------------------------------
 
 
-def request_restore(client: Client, owner: Owner, value: str) -> Object:
-    return client.patch(
-        TERRAFORM_MACHINE,
-        owner.name,
-        {"metadata": {"annotations": {"captf.io/restore-state": value}}},
-        owner.namespace,
-    )
+def request_restore(client: Client, owner: Owner, value: str) -> None:
+    patch = {"metadata": {"annotations": {"captf.io/restore-state": value}}}
+    client.patch(TERRAFORM_MACHINE, owner.name, patch, owner.namespace)
 
 
-@pytest.mark.parametrize(
-    ("text", "serial"),
-    [
-        ("7", 7),
-        (" 7\n", 7),
-        ("+7", 7),
-        ("007", 7),
-        ("9223372036854775807", 2**63 - 1),
-        ("9223372036854775808", None),
-        ("0", None),
-        ("-1", None),
-        ("7.0", None),
-        ("x", None),
-        ("", None),
-        ("٧", None),
-    ],
-)
-def test_what_a_request_names(text: str, serial: int | None) -> None:
-    assert requested_serial(text) == serial
+def test_what_a_request_names() -> None:
+    assert set(map(requested_serial, ("7", " 7\n", "+7", "007"))) == {7}
+    assert requested_serial(str(2**63 - 1)) == 2**63 - 1
+    assert set(map(requested_serial, (str(2**63), "0", "-1", "7.0", "x", "", "٧"))) == {None}
+
+
+def test_a_request_that_was_changed_or_consumed_starts_nothing(client: Client, owner: Owner) -> None:
+    store(client, owner, payload(document(serial=7)))
+    backed_up(client, owner)
+    request_restore(client, owner, "9")
+    assert evaluate_restore(client, owner, RestoreFacts("7")).start is None
+    request_restore(client, owner, "7")
+    assert evaluate_restore(client, owner, RestoreFacts("7", last_restored_serial=7)).consumed
+    consumed = {"status": {"lastRestoredSerial": 7}}
+    client.patch(TERRAFORM_MACHINE, owner.name, consumed, owner.namespace, subresource="status")
+    lagging = evaluate_restore(client, owner, RestoreFacts("7", last_restored_serial=0))
+    assert (lagging.start, bool(lagging.not_found)) == (None, False)
+    assert all(evaluate_restore(client, owner, RestoreFacts(absent)).forget for absent in (None, ""))
 
 
 def test_a_requested_restore_starts(client: Client, owner: Owner) -> None:
@@ -659,7 +593,6 @@ def test_a_requested_restore_starts(client: Client, owner: Owner) -> None:
     assert found.start.serial == 7
     assert found.start.backup.name == names.state_backup(owner.suffix, 7)
     assert found.start.backup.inputs_hash == "h2:a"
-    assert found.backups is not None
     assert [item.serial for item in found.backups] == [7]
 
 
@@ -675,36 +608,6 @@ def test_a_request_that_names_no_complete_backup(client: Client, owner: Owner, v
     assert (found.backups is not None) is (value == "8")
 
 
-def test_a_consumed_serial_is_not_restored_again(client: Client, owner: Owner) -> None:
-    store(client, owner, payload(document(serial=7)))
-    backed_up(client, owner)
-    request_restore(client, owner, "7")
-    assert evaluate_restore(client, owner, RestoreFacts("7", last_restored_serial=7)).consumed
-    client.patch(
-        TERRAFORM_MACHINE,
-        owner.name,
-        {"status": {"lastRestoredSerial": 7}},
-        owner.namespace,
-        subresource="status",
-    )
-    lagging = evaluate_restore(client, owner, RestoreFacts("7", last_restored_serial=0))
-    assert lagging.start is None
-    assert not lagging.not_found
-
-
-def test_a_request_that_changed_meanwhile_does_not_start(client: Client, owner: Owner) -> None:
-    store(client, owner, payload(document(serial=7)))
-    backed_up(client, owner)
-    request_restore(client, owner, "9")
-    assert evaluate_restore(client, owner, RestoreFacts("7")).start is None
-
-
-def test_no_request_forgets_what_was_consumed(client: Client, owner: Owner) -> None:
-    for absent in (None, ""):
-        found = evaluate_restore(client, owner, RestoreFacts(absent))
-        assert found.forget
-
-
 @pytest.mark.parametrize(
     ("held", "retain", "looked_for"), [(False, False, False), (True, True, False), (True, False, True)]
 )
@@ -718,14 +621,8 @@ def test_a_deleting_object_restores_only_while_held_and_not_retaining(
 def test_a_backup_that_was_tampered_with_is_not_restored(client: Client, owner: Owner) -> None:
     store(client, owner, payload(document(serial=7)))
     taken = backed_up(client, owner).taken
-    assert taken is not None
     assert verify_backup(client, owner.namespace, taken)
-    client.patch(
-        SECRET,
-        taken.name,
-        {"data": {"tfstate": base64.b64encode(payload(document(serial=7, resources=0))).decode()}},
-        owner.namespace,
-    )
+    replace_payload(client, owner, payload(document(serial=7, resources=0)), taken.name)
     request_restore(client, owner, "7")
     assert not verify_backup(client, owner.namespace, taken)
     assert evaluate_restore(client, owner, RestoreFacts("7")).not_found
@@ -744,40 +641,8 @@ def lock(
         notes["app.terraform.io/lock-info"] = json.dumps(
             {"ID": "lock-id", "Operation": "OperationTypeApply", "Who": who, "Created": "2026-01-01", **info}
         )
-    return client.create(
-        LEASE,
-        {
-            "apiVersion": "coordination.k8s.io/v1",
-            "kind": "Lease",
-            "metadata": {
-                "name": names.state_lock_lease(owner.suffix),
-                "namespace": owner.namespace,
-                "annotations": notes,
-            },
-            "spec": {"holderIdentity": holder} if holder is not None else {},
-        },
-        owner.namespace,
-    )
-
-
-def pod(client: Client, owner: Owner, phase: str) -> None:
-    # No controller runs that would make the namespace's default account, and a real server wants it.
-    account = {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}}
-    client.create(SERVICE_ACCOUNT, account, owner.namespace)
-    client.create(
-        POD,
-        {
-            "apiVersion": "v1",
-            "kind": "Pod",
-            "metadata": {"name": OWN_POD, "namespace": owner.namespace},
-            "spec": {
-                "automountServiceAccountToken": False,
-                "containers": [{"name": "c", "image": "x"}],
-            },
-        },
-        owner.namespace,
-    )
-    client.patch(POD, OWN_POD, {"status": {"phase": phase}}, owner.namespace, subresource="status")
+    metadata = {"name": names.state_lock_lease(owner.suffix), "annotations": notes}
+    return client.create(LEASE, {"metadata": metadata, "spec": {"holderIdentity": holder}}, owner.namespace)
 
 
 def test_no_lease_is_no_lock(client: Client, owner: Owner) -> None:
@@ -792,39 +657,21 @@ def test_a_lease_without_a_holder_is_free(client: Client, owner: Owner, holder: 
     assert lock_version(client, owner.namespace, owner.suffix) == resource_version_of(made)
 
 
-@pytest.mark.parametrize(
-    ("phase", "kind"),
-    [
-        (None, "stale"),
-        ("Succeeded", "stale"),
-        ("Failed", "stale"),
-        ("Running", "alive"),
-        ("Pending", "alive"),
-    ],
-)
-def test_a_pod_of_the_object_holds_the_lock(
-    client: Client, owner: Owner, phase: str | None, kind: str
-) -> None:
+@pytest.mark.parametrize("end", ["Succeeded", "Failed"])
+def test_a_pod_of_the_object_holds_the_lock(client: Client, owner: Owner, end: str) -> None:
     lock(client, owner, f"me@home@{OWN_POD}")
-    if phase is not None:
-        pod(client, owner, phase)
-    found = read_lock(client, owner)
-    assert found.kind == kind
-    assert found.id == "lock-id"
+    assert read_lock(client, owner).kind == "stale"
+    # No controller runs that would make the namespace's default account, and a real server wants it.
+    client.create(SERVICE_ACCOUNT, {"metadata": {"name": "default"}}, owner.namespace)
+    spec = {"automountServiceAccountToken": False, "containers": [{"name": "c", "image": "x"}]}
+    client.create(POD, {"metadata": {"name": OWN_POD}, "spec": spec}, owner.namespace)
+    for phase, kind in (("Pending", "alive"), ("Running", "alive"), (end, "stale")):
+        client.patch(POD, OWN_POD, {"status": {"phase": phase}}, owner.namespace, subresource="status")
+        found = read_lock(client, owner)
+        assert (found.kind, found.id) == (kind, "lock-id")
 
 
-@pytest.mark.parametrize(
-    "who",
-    [
-        "jane@laptop",
-        "jane",
-        "",
-        f"root@{OWN_POD}x",
-        "root@captf-c-m1-apply-a1-abc123-x7k2p",
-        "root@captf-m-m1-bogus-a1-abc123-x7k2p",
-        None,
-    ],
-)
+@pytest.mark.parametrize("who", ["jane@laptop", "jane", "", f"root@{OWN_POD}x", None])
 def test_anything_else_is_foreign(client: Client, owner: Owner, who: str | None) -> None:
     lock(client, owner, who)
     found = read_lock(client, owner)

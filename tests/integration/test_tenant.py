@@ -9,37 +9,18 @@ from __future__ import annotations
 import base64
 import gzip
 import json
-from types import SimpleNamespace
+import re
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from tests.belongings import MIRROR, requests
-from tests.world import (
-    FOREIGN_FINALIZER,
-    IDENTITY,
-    IMAGE,
-    KINDS,
-    OPERATOR,
-    OUTPUTS,
-    TEAM,
-    World,
-    secret,
-)
+from tests.deletion_case import Case, arguments_of, image_of
+from tests.world import FOREIGN_FINALIZER, IDENTITY, IMAGE, KINDS, OPERATOR, OUTPUTS, TEAM, World, secret
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names
-from captf_controllers.api.kinds import (
-    API_VERSION,
-    CLUSTER,
-    MACHINE,
-    TERRAFORM_CLUSTER,
-    TERRAFORM_CLUSTER_IDENTITY,
-    TERRAFORM_MACHINE,
-    TERRAFORM_PLAN,
-    WORKLOAD_KINDS,
-)
-from captf_controllers.identity.usage import users_of
-from captf_controllers.state.protection import discard
+from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER_IDENTITY, WORKLOAD_KINDS
+from captf_controllers.identity.usage import Users, users_in
 from captf_runtime.client.errors import Invalid
 from captf_runtime.objects import (
     JOB,
@@ -51,7 +32,6 @@ from captf_runtime.objects import (
     SERVICE_ACCOUNT,
     Object,
     annotations_of,
-    format_time,
     labels_of,
     name_of,
     owner_references,
@@ -63,16 +43,23 @@ FORBIDDEN = "for-others"
 SECRET_VALUE = "hunter2-hunter2"
 ESCAPE = "\x1b[2J\x9b31m\x07"
 CREDENTIALS = base64.b64encode(b"t0p-s3cret").decode()
+KIND = "TerraformMachine"
+MIRROR = names.credential_mirror(IDENTITY)
+SUFFIX = names.state_suffix(TEAM, KIND, "m1")
+STATE = names.state_secret(SUFFIX)
 
 
 @pytest.fixture
-def shared(world: World) -> World:
-    """Two tenants: team-b has a machine that was applied, and an identity that only it may use."""
+def world(world: World) -> Iterator[World]:
+    """Two tenants. team-b has a cluster prod, a machine m1 and an identity of its own, and no test reaches them."""
 
     def build() -> None:
         world.create(NAMESPACE, {"metadata": {"name": VICTIM}})
+        world.create(CLUSTER, {"metadata": {"name": "only-b"}, "spec": {}}, VICTIM)
         world.add_identity(FORBIDDEN, allowedNamespaces={"list": [VICTIM]})
-        for kind, name in (("TerraformCluster", "prod"), ("TerraformMachine", "m1")):
+        theirs = secret(f"{FORBIDDEN}-credentials", {"TOKEN": SECRET_VALUE})
+        world.client.patch(SECRET, name_of(theirs), theirs, OPERATOR)
+        for kind, name in (("TerraformCluster", "prod"), (KIND, "m1")):
             world.add(kind, name, namespace=VICTIM)
             world.settle(kind, name, VICTIM)
             (job,) = world.jobs(name, op="apply", namespace=VICTIM)
@@ -81,158 +68,106 @@ def shared(world: World) -> World:
         world.ensure_cluster()
 
     world.stage("two tenants", build)
-    return world
+    before = content(world, VICTIM, OPERATOR)
+    yield world
+    assert content(world, VICTIM, OPERATOR) == before
+    outside = {
+        (it.verb, it.resource, it.name, it.namespace) for it in world.requests() if it.namespace != TEAM
+    }
+    assert {it for it in outside if it[:2] != ("get", "terraformclusteridentities")} <= {
+        ("get", "secrets", f"{IDENTITY}-credentials", OPERATOR),
+        *(("get", "namespaces", name, place) for name in (TEAM, OPERATOR) for place in ("", name)),
+    }
 
 
-def content(world: World, *namespaces: str) -> dict[str, Object]:
-    """Everything that the tenant must not reach, with its version."""
+@pytest.fixture
+def case(world: World) -> Case:
+    """The tenant's machine, a namesake of the other's; not made yet."""
+    return Case(world, KIND)
+
+
+@pytest.fixture
+def applied(world: World, case: Case) -> Case:
+    world.stage(f"two tenants and a {KIND}", lambda: world.provisioned(KIND, "m1"))
+    return case
+
+
+def content(world: World, *namespaces: str) -> list[str]:
+    """All that is there, but for its versions, which a stage renews."""
     kinds = (SECRET, JOB, LEASE, POD, SERVICE_ACCOUNT, ROLE_BINDING, CLUSTER, MACHINE, *WORKLOAD_KINDS)
-    return {
-        f"{namespace}/{kind.kind}/{name_of(item)}": item
-        for namespace in namespaces or (VICTIM, OPERATOR)
-        for kind in kinds
-        for item in world.server.objects.items(kind, namespace)
-    }
+    found = [json.dumps(world.cache.list(kind, namespace)) for namespace in namespaces for kind in kinds]
+    return [re.sub(r'"resourceVersion": "\d+"', "", text) for text in found]
 
 
-def outside(world: World) -> set[str]:
-    """What the manager asked for outside of the tenant's namespace, but for what every pass must read."""
-    return {
-        f"{entry.verb} {entry.namespace}/{entry.resource}/{entry.name}"
-        for entry in requests(world)
-        if entry.namespace != TEAM
-        and not (entry.verb == "get" and entry.resource == "terraformclusteridentities")
-        and not (entry.verb == "get" and entry.resource == "namespaces" and entry.name in (TEAM, OPERATOR))
-        and not (
-            entry.verb == "get"
-            and entry.resource == "secrets"
-            and (entry.namespace, entry.name) == (OPERATOR, f"{IDENTITY}-credentials")
-        )
-    }
-
-
-def said(world: World, kind: str, name: str) -> str:
-    """Everything that the manager told about an object: its status and every event."""
-    obj = world.find(kind, name) or {}
-    return json.dumps(
-        [obj.get("status"), obj.get("metadata", {}).get("annotations"), world.events.events],
-        ensure_ascii=False,
-        default=str,
-    )
-
-
-def raw_said(world: World, kind: str, name: str) -> str:
-    """The same with every text as it is, so that a control character is one."""
-    texts: list[str] = []
-
-    def gather(value: Any) -> None:
-        if isinstance(value, str):
-            texts.append(value)
-        elif isinstance(value, dict):
-            for item in value.values():
-                gather(item)
-        elif isinstance(value, list):
-            for item in value:
-                gather(item)
-
-    gather((world.find(kind, name) or {}).get("status"))
-    gather(world.events.events)
-    return "\n".join(texts)
-
-
-def run(world: World, kind: str, name: str, *, passes: int = 2) -> None:
-    """Passes over time; none may raise."""
+def run(case: Case, passes: int = 2, most: int = 50_000) -> str:
+    """Passes over time: none raises, and what they tell can be shown. Returns that."""
     for _ in range(passes):
-        world.settle(kind, name)
-        world.advance(61)
+        case.settle()
+        obj = case.world.find(case.kind, case.name) or {}
+        told = json.dumps([obj.get("status"), case.world.events.events])
+        assert not re.search(r"(?<!\\)\\u00(1b|9b|07)", told)
+        assert SECRET_VALUE not in told + str(annotations_of(obj))
+        assert len(told) < most
+        case.advance(61)
+    return told
 
 
-def applied(shared: World) -> Object:
-    """The tenant's machine m9, applied and Ready."""
-    shared.stage("two tenants and m9", lambda: shared.provisioned("TerraformMachine", "m9"))
-    return shared.get("TerraformMachine", "m9")
-
-
-def edit(world: World, kind: Any, name: str, patch: Object) -> None:
-    world.client.patch(kind, name, patch, TEAM)
+def reference(obj: Object, **more: Any) -> Object:
+    return {
+        "apiVersion": obj["apiVersion"],
+        "kind": obj["kind"],
+        "name": name_of(obj),
+        "uid": uid_of(obj),
+        **more,
+    }
 
 
 # Owners ----------------------------------------------------------------------------------------------
 
 
-def victim_of(world: World, kind: Any, name: str) -> str:
-    return uid_of(world.client.get(kind, name, VICTIM))
+def add_with_owner(case: Case, owner: Object) -> None:
+    metadata = {"name": case.name, "labels": {labels.CLUSTER_NAME: "prod"}, "ownerReferences": [owner]}
+    spec = {"source": {"image": IMAGE}, "identityRef": {"name": IDENTITY}}
+    case.world.create(KINDS[case.kind], {"metadata": metadata, "spec": spec}, TEAM)
 
 
 OWNERS = {
-    "a machine of another namespace": lambda world: ("cluster.x-k8s.io/v1beta2", MACHINE, "m1", True),
-    "a cluster of another namespace": lambda world: ("cluster.x-k8s.io/v1beta2", CLUSTER, "prod", None),
-    "another version": lambda world: ("cluster.x-k8s.io/v9", MACHINE, "m1", True),
-    "another group": lambda world: ("example.com/v1", MACHINE, "m1", True),
-    "an infrastructure object": lambda world: (API_VERSION, TERRAFORM_MACHINE, "m1", True),
-    "a name with its namespace": lambda world: ("cluster.x-k8s.io/v1beta2", MACHINE, f"{VICTIM}.m1", None),
+    "a machine of another namespace": (MACHINE, "m1", {"controller": True}),
+    "a cluster of another namespace": (CLUSTER, "prod", {}),
+    "another version": (MACHINE, "m1", {"controller": True, "apiVersion": "cluster.x-k8s.io/v9"}),
+    "another group": (MACHINE, "m1", {"controller": True, "apiVersion": "example.com/v1"}),
+    "an infrastructure object": (KINDS[KIND], "m1", {"controller": True}),
+    "a name with its namespace": (MACHINE, "m1", {"name": f"{VICTIM}.m1"}),
 }
 
 
 @pytest.mark.parametrize("forged", OWNERS)
-def test_a_forged_owner_reaches_no_other_namespace(shared: World, forged: str) -> None:
-    version, kind, name, controller = OWNERS[forged](shared)
-    before = content(shared)
-    uid = victim_of(shared, kind, name) if kind != MACHINE or name == "m1" else "x"
-    reference = {"apiVersion": version, "kind": kind.kind, "name": name, "uid": uid, "controller": controller}
-    if controller is None:
-        del reference["controller"]
-    shared.create(
-        TERRAFORM_MACHINE,
-        {
-            "metadata": {
-                "name": "m1",
-                "labels": {labels.CLUSTER_NAME: "prod"},
-                "ownerReferences": [reference],
-            },
-            "spec": {"source": {"image": IMAGE}},
-        },
-        TEAM,
-    )
-    shared.forget_requests()
-    run(shared, "TerraformMachine", "m1")
-    assert shared.jobs("m1") == []
-    shared.delete("TerraformMachine", "m1")
-    shared.settle("TerraformMachine", "m1")
-    assert shared.find("TerraformMachine", "m1") is None, "what never ran goes at once"
-    assert outside(shared) == set()
-    assert content(shared) == before
+def test_a_forged_owner_reaches_no_other_namespace(world: World, case: Case, forged: str) -> None:
+    kind, name, changes = OWNERS[forged]
+    add_with_owner(case, reference(world.client.get(kind, name, VICTIM), **changes))
+    run(case)
+    assert case.jobs() == []
+    case.delete()
+    case.settle()
+    assert case.released, "what never ran goes at once"
 
 
 @pytest.mark.parametrize("kind", sorted(KINDS))
-def test_an_owner_that_does_not_point_back_gives_nothing(shared: World, kind: str) -> None:
-    obj = shared.add("TerraformMachine", "real")
-    other = shared.add(kind, "other", cluster="other" if kind == "TerraformCluster" else "prod")
-    reference = owner_references(obj if kind == "TerraformMachine" else other)[0].to_dict()
-    shared.delete(kind, "other")
-    made = {
-        "metadata": {
-            "name": "other",
-            "labels": {labels.CLUSTER_NAME: "prod"},
-            "ownerReferences": [{**reference, "uid": "forged"}],
-        },
-        "spec": {"source": {"image": IMAGE}}
-        | ({"identityRef": {"name": IDENTITY}} if kind == "TerraformCluster" else {}),
-    }
-    shared.create(KINDS[kind], made, TEAM)
-    run(shared, kind, "other")
-    assert shared.jobs("other") == []
-    assert "Owner" in shared.says(kind, "other", "DependenciesReady")
+def test_an_owner_that_does_not_point_back_gives_nothing(world: World, kind: str) -> None:
+    case = Case(world, kind)
+    real = world.add(kind, "real" if kind == KIND else case.name, cluster=case.cluster)
+    world.delete(kind, name_of(real))
+    add_with_owner(case, real["metadata"]["ownerReferences"][0] | {"uid": "forged"})
+    run(case)
+    assert case.jobs() == []
+    assert "Owner" in case.says("DependenciesReady")
 
 
-def test_a_label_with_another_namespaces_cluster_finds_none(shared: World) -> None:
-    shared.create(CLUSTER, {"metadata": {"name": "only-b"}, "spec": {}}, VICTIM)
-    shared.add("TerraformMachine", "m9")
-    edit(shared, TERRAFORM_MACHINE, "m9", {"metadata": {"labels": {labels.CLUSTER_NAME: "only-b"}}})
-    shared.forget_requests()
-    run(shared, "TerraformMachine", "m9")
-    assert shared.jobs("m9") == []
-    assert outside(shared) == set()
+def test_a_label_with_another_namespaces_cluster_finds_none(world: World, case: Case) -> None:
+    world.add(KIND, "m1")
+    case.patch({"metadata": {"labels": {labels.CLUSTER_NAME: "only-b"}}})
+    run(case)
+    assert case.jobs() == []
 
 
 # Identities ------------------------------------------------------------------------------------------
@@ -247,41 +182,27 @@ def forge_mirror(world: World, identity: str, **metadata: Any) -> Object:
     return world.create(SECRET, made, TEAM)
 
 
-def readable(world: World) -> str:
-    """All that the tenant can read in its namespace."""
-    return json.dumps([world.client.list(kind, TEAM).items for kind in (SECRET, JOB, POD, *WORKLOAD_KINDS)])
-
-
 @pytest.mark.parametrize("prepared", ["nothing", "a mirror", "a mirror that stays"])
 @pytest.mark.parametrize("by", ["own reference", "defaults of the cluster"])
-def test_an_identity_that_excludes_the_namespace_gives_nothing(shared: World, prepared: str, by: str) -> None:
-    source = shared.client.get(SECRET, f"{FORBIDDEN}-credentials", OPERATOR)
-    shared.client.patch(
-        SECRET,
-        name_of(source),
-        {"data": {"TOKEN": base64.b64encode(SECRET_VALUE.encode()).decode()}},
-        OPERATOR,
-    )
+def test_an_identity_that_excludes_the_namespace_gives_nothing(
+    world: World, case: Case, prepared: str, by: str
+) -> None:
     if prepared != "nothing":
         kept = {"finalizers": [FOREIGN_FINALIZER]} if prepared.endswith("stays") else {}
-        forge_mirror(shared, FORBIDDEN, **kept)
-    before = content(shared)
+        forge_mirror(world, FORBIDDEN, **kept)
     if by == "own reference":
-        shared.add("TerraformMachine", "thief", identityRef={"name": FORBIDDEN})
+        world.add(KIND, "m1", identityRef={"name": FORBIDDEN})
     else:
         patch = {"spec": {"defaults": {"identityRef": {"name": FORBIDDEN}}}}
-        edit(shared, TERRAFORM_CLUSTER, "prod", patch)
-        shared.add("TerraformMachine", "thief")
-    shared.forget_requests()
-    run(shared, "TerraformMachine", "thief")
-    assert shared.says("TerraformMachine", "thief", "IdentityAllowed") == "False/NamespaceNotAllowed"
-    assert shared.jobs("thief") == []
-    assert outside(shared) == set(), "the source is not even read"
-    assert SECRET_VALUE not in readable(shared)
-    assert base64.b64encode(SECRET_VALUE.encode()).decode() not in readable(shared)
-    assert content(shared) == before
+        world.patch("TerraformCluster", "prod", patch)
+        world.add(KIND, "m1")
+    run(case)
+    assert case.says("IdentityAllowed") == "False/NamespaceNotAllowed"
+    assert case.jobs() == []
+    for shown in (SECRET_VALUE, base64.b64encode(SECRET_VALUE.encode()).decode()):
+        assert shown not in str(content(world, TEAM))
     if prepared == "a mirror":
-        assert not shared.exists(SECRET, names.credential_mirror(FORBIDDEN))
+        assert not world.exists(SECRET, names.credential_mirror(FORBIDDEN))
 
 
 @pytest.mark.parametrize(
@@ -297,18 +218,18 @@ def test_an_identity_that_excludes_the_namespace_gives_nothing(shared: World, pr
     ],
 )
 def test_a_secret_prepared_under_the_mirrors_name(
-    shared: World, prepared: dict[str, Any], status: str
+    world: World, case: Case, prepared: dict[str, Any], status: str
 ) -> None:
-    shared.client.delete(SECRET, MIRROR, TEAM, propagation_policy="Background")
+    world.client.delete(SECRET, MIRROR, TEAM, propagation_policy="Background")
     stranger = {"apiVersion": "v1", "kind": "ConfigMap", "name": "mine", "uid": "0-1", "controller": True}
-    made = forge_mirror(shared, IDENTITY, **{"ownerReferences": [stranger], **prepared})
-    obj = shared.add("TerraformMachine", "m9")
-    run(shared, "TerraformMachine", "m9")
-    assert shared.says("TerraformMachine", "m9", "CredentialsMirrored") == status
-    found = shared.client.get(SECRET, MIRROR, TEAM)
+    made = forge_mirror(world, IDENTITY, **{"ownerReferences": [stranger], **prepared})
+    obj = world.add(KIND, "m1")
+    run(case)
+    assert case.says("CredentialsMirrored") == status
+    found = world.client.get(SECRET, MIRROR, TEAM)
     if status.startswith("False"):
         assert found == made, "never overwritten, never owned"
-        assert shared.jobs("m9") == []
+        assert case.jobs() == []
         assert CREDENTIALS not in json.dumps(found)
     else:
         assert found["data"] == {"TOKEN": CREDENTIALS}
@@ -319,41 +240,31 @@ def test_a_secret_prepared_under_the_mirrors_name(
 @pytest.mark.parametrize(
     "identity", ["../../team-b/secrets/x", "..", "a/b", f"x{ESCAPE}", "x" * 5000, FORBIDDEN, "cloud,x=y"]
 )
-def test_a_forged_mirror_of_an_odd_identity_stops_no_pass(shared: World, identity: str) -> None:
-    obj = shared.add("TerraformMachine", "m9")
-    reference = {
-        "apiVersion": API_VERSION,
-        "kind": "TerraformMachine",
-        "name": "m9",
-        "uid": uid_of(obj),
-    }
-    forge_mirror(shared, "odd", annotations={keys.IDENTITY: identity}, ownerReferences=[reference])
-    before = content(shared)
-    shared.forget_requests()
-    run(shared, "TerraformMachine", "m9")
-    assert len(shared.jobs("m9", op="apply")) == 1
-    assert shared.exists(SECRET, names.credential_mirror("odd"))
-    assert outside(shared) == set()
-    assert content(shared) == before
+def test_a_forged_mirror_of_an_odd_identity_stops_no_pass(world: World, case: Case, identity: str) -> None:
+    obj = world.add(KIND, "m1")
+    forge_mirror(world, "odd", annotations={keys.IDENTITY: identity}, ownerReferences=[reference(obj)])
+    run(case)
+    assert len(case.jobs("apply")) == 1
+    assert world.exists(SECRET, names.credential_mirror("odd"))
 
 
 @pytest.mark.parametrize("name", ["../../team-b/secrets/m1", "..", "a/b", "x,y", "%2e%2e%2fx", "x y"])
 @pytest.mark.parametrize("field", ["local secret", "identity", "account", "variables"])
-def test_names_that_lead_elsewhere_are_refused_or_not_found(shared: World, field: str, name: str) -> None:
+def test_names_that_lead_elsewhere_are_refused_or_not_found(
+    world: World, case: Case, field: str, name: str
+) -> None:
     spec: dict[str, Any] = {
         "local secret": {"identityRef": {"kind": "Secret", "name": name}},
         "identity": {"identityRef": {"name": name}},
         "account": {"jobs": {"serviceAccountName": name}},
         "variables": {"variablesFrom": [{"secretRef": {"name": name}}]},
     }[field]
-    shared.forget_requests()
     try:
-        shared.add("TerraformMachine", "m9", **spec)
+        world.add(KIND, "m1", **spec)
     except Invalid:
         return
-    run(shared, "TerraformMachine", "m9")
-    assert shared.jobs("m9") == []
-    assert outside(shared) == set()
+    run(case)
+    assert case.jobs() == []
 
 
 def test_who_uses_an_identity_is_found_in_linear_time() -> None:
@@ -371,7 +282,7 @@ def test_who_uses_an_identity_is_found_in_linear_time() -> None:
 
         Counted.reads = 0
         own = [made(f"x{index}") for index in range(count)]
-        assert list(users_of(SimpleNamespace(list=lambda *_: own), IDENTITY)) == []
+        assert list(users_in(Users(own, own, own, own), IDENTITY)) == []
         return Counted.reads
 
     assert reads(400) <= 4 * reads(100) + 100
@@ -390,46 +301,29 @@ HOLDERS = {
 }
 
 
-def forge_lease(world: World, holder: str, acquired: str = "") -> None:
-    world.hold_run_lease("TerraformMachine", "m9", holder, op="apply")
-    lease = names.run_lease(names.state_suffix(TEAM, "TerraformMachine", "m9"))
-    if acquired:
-        world.client.patch(
-            LEASE, lease, {"metadata": {"annotations": {keys.LEASE_ACQUIRED_AT: acquired}}}, TEAM
-        )
-
-
 @pytest.mark.parametrize("holder", HOLDERS)
-def test_a_forged_holder_waits_out_its_grace_and_no_more(shared: World, holder: str) -> None:
-    forge_lease(shared, HOLDERS[holder])
-    shared.add("TerraformMachine", "m9")
-    shared.forget_requests()
-    shared.settle("TerraformMachine", "m9")
-    assert shared.jobs("m9") == []
-    assert ESCAPE[0] not in raw_said(shared, "TerraformMachine", "m9")
-    shared.advance(61)
-    shared.settle("TerraformMachine", "m9")
-    assert len(shared.jobs("m9", op="apply")) == 1
-    assert outside(shared) == set()
+def test_a_forged_holder_waits_out_its_grace_and_no_more(world: World, case: Case, holder: str) -> None:
+    world.hold_run_lease(KIND, "m1", HOLDERS[holder], op="apply")
+    world.add(KIND, "m1")
+    run(case, passes=1, most=100_000)
+    assert case.jobs() == []
+    case.settle()
+    assert len(case.jobs("apply")) == 1
 
 
-@pytest.mark.parametrize(
-    "acquired",
-    [
-        "0001-01-01T00:00:00+23:59",
-        "9999-12-31T23:59:59-23:59",
-        "yesterday",
-        "2026-02-31T00:00:00Z",
-        "9" * 5000,
-    ],
-)
-def test_a_forged_time_of_a_lease_stops_no_pass(shared: World, acquired: str) -> None:
-    forge_lease(shared, "captf-tfm-m9-apply-a1-000000", acquired)
-    shared.add("TerraformMachine", "m9")
-    shared.settle("TerraformMachine", "m9")
-    shared.advance(2 * 86_400)
-    shared.settle("TerraformMachine", "m9")
-    assert len(shared.jobs("m9", op="apply")) == 1
+ODD_TIMES = ["0001-01-01T00:00:00+23:59", "9999-12-31T23:59:59-23:59", "9" * 5000]
+
+
+@pytest.mark.parametrize("acquired", [*ODD_TIMES, "yesterday", "2026-02-31T00:00:00Z"])
+def test_a_forged_time_of_a_lease_stops_no_pass(world: World, case: Case, acquired: str) -> None:
+    world.hold_run_lease(KIND, "m1", "captf-tfm-m1-apply-a1-000000", op="apply")
+    patch = {"metadata": {"annotations": {keys.LEASE_ACQUIRED_AT: acquired}}}
+    world.client.patch(LEASE, names.run_lease(SUFFIX), patch, TEAM)
+    world.add(KIND, "m1")
+    case.settle()
+    world.advance(2 * 86_400)
+    case.settle()
+    assert len(case.jobs("apply")) == 1
 
 
 # Jobs and their results ------------------------------------------------------------------------------
@@ -465,179 +359,108 @@ RESULTS = {
 
 @pytest.mark.parametrize("succeeded", [True, False])
 @pytest.mark.parametrize("result", RESULTS)
-def test_whatever_a_module_leaves_as_its_result(shared: World, result: str, succeeded: bool) -> None:
+def test_whatever_a_module_leaves_as_its_result(
+    world: World, case: Case, result: str, succeeded: bool
+) -> None:
     def build() -> None:
-        shared.add("TerraformMachine", "m9")
-        shared.settle("TerraformMachine", "m9")
-        shared.start_pod(shared.running_job("m9", op="apply"))
+        world.add(KIND, "m1")
+        case.settle()
+        world.start_pod(case.job("apply"))
 
-    shared.stage("two tenants and a first apply of m9", build)
-    job = shared.running_job("m9", op="apply")
-    pod = shared.client.get(POD, f"{name_of(job)}-x7k2p", TEAM)
+    world.stage("two tenants and a first apply of m1", build)
+    job = case.job("apply")
+    pod = world.client.get(POD, f"{name_of(job)}-x7k2p", TEAM)
     status = pod["status"]["containerStatuses"][0]
     status["imageID"] = "docker-pullable://evil.example.com/y@sha256:" + "e" * 64
-    now = format_time(shared.clock.now())
-    status["state"] = {
-        "terminated": {
-            "exitCode": 0 if succeeded else 1,
-            "message": RESULTS[result],
-            "startedAt": now,
-            "finishedAt": now,
-        }
-    }
-    phase = "Succeeded" if succeeded else "Failed"
-    shared.client.patch(
-        POD,
-        name_of(pod),
-        {"status": {"phase": phase, "containerStatuses": [status]}},
-        TEAM,
-        subresource="status",
-    )
-    shared.end_job(job, succeeded=succeeded)
-    before = content(shared)
-    shared.forget_requests()
-    shared.settle("TerraformMachine", "m9")
-    assert annotations_of(shared.client.get(JOB, name_of(job), TEAM))[keys.BOOKKEPT] == "true"
-    told = raw_said(shared, "TerraformMachine", "m9")
-    assert not set(ESCAPE) & set(told) - set("[2J31m")
-    assert len(told) < 50_000
-    assert "evil.example.com" not in told
-    assert outside(shared) == set()
-    assert content(shared) == before
-    shared.delete("TerraformMachine", "m9")
-    run(shared, "TerraformMachine", "m9")
+    status["state"] = {"terminated": {"exitCode": 0 if succeeded else 1, "message": RESULTS[result]}}
+    ended = {"phase": "Succeeded" if succeeded else "Failed", "containerStatuses": [status]}
+    world.client.patch(POD, name_of(pod), {"status": ended}, TEAM, subresource="status")
+    world.end_job(job, succeeded=succeeded)
+    assert "evil.example.com" not in run(case, passes=1)
+    assert annotations_of(world.client.get(JOB, name_of(job), TEAM))[keys.BOOKKEPT] == "true"
+    case.delete()
+    run(case)
 
 
-def forge_job(world: World, name: str, owner: Object, op: str, *, controller: Object | None = None) -> None:
-    by = controller or owner
-    world.add_job(
-        name,
-        **{
-            labels.OWNER_KIND: owner["kind"],
-            labels.OWNER_NAME: name_of(owner),
-            labels.OP: op,
-            labels.ATTEMPT: "9" * 40,
-            labels.MANAGED: "true",
-        },
-    )
-    reference = {
-        "apiVersion": API_VERSION,
-        "kind": by["kind"],
-        "name": name_of(by),
-        "uid": uid_of(by),
-        "controller": True,
-    }
-    patch = {"metadata": {"ownerReferences": [reference], "annotations": {keys.RESTORE_SERIAL: "9" * 6000}}}
-    world.client.patch(JOB, name, patch, TEAM)
-    world.end_job(world.client.get(JOB, name, TEAM), succeeded=True)
+def forge_job(world: World, name: str, op: str, controller: Object) -> None:
+    given = {labels.OP: op, labels.ATTEMPT: "9" * 40, labels.MANAGED: "true"}
+    job = world.add_job(name, **names.owner_labels(KIND, "m1"), **given)
+    owners, notes = [reference(controller, controller=True)], {keys.RESTORE_SERIAL: "9" * 6000}
+    world.client.patch(JOB, name, {"metadata": {"ownerReferences": owners, "annotations": notes}}, TEAM)
+    world.end_job(job, succeeded=True)
 
 
 @pytest.mark.parametrize("op", ["apply", "destroy", "refresh", "drift", "plan", "restore", "nonsense"])
 @pytest.mark.parametrize("deleting", [False, True])
-def test_a_job_of_another_object_says_nothing(shared: World, op: str, deleting: bool) -> None:
-    """Its labels name m9; what controls it is the tenant's own machine, or one of another namespace."""
-    obj = applied(shared)
-    own = shared.add("TerraformMachine", "decoy")
-    forge_job(shared, "forged-1", obj, op, controller=own)
-    forge_job(shared, "forged-2", obj, op, controller=shared.get("TerraformMachine", "m1", VICTIM))
-    state = names.state_secret(names.state_suffix(TEAM, "TerraformMachine", "m9"))
+def test_a_job_of_another_object_says_nothing(world: World, applied: Case, op: str, deleting: bool) -> None:
+    """Its labels name m1; what controls it is the tenant's own machine, or one of another namespace."""
+    own = world.add(KIND, "decoy")
+    forge_job(world, "forged-1", op, own)
+    forge_job(world, "forged-2", op, world.get(KIND, "m1", VICTIM))
     if deleting:
-        shared.delete("TerraformMachine", "m9")
-    before = content(shared)
-    shared.forget_requests()
-    shared.settle("TerraformMachine", "m9")
-    assert shared.exists(SECRET, state), "what was applied is still tracked"
-    assert not shared.released("TerraformMachine", "m9")
-    assert len(shared.jobs("m9", op="destroy")) == (2 if op == "destroy" else 0) + (1 if deleting else 0)
-    assert outside(shared) == set()
-    assert content(shared) == before
+        applied.delete()
+    applied.settle()
+    assert world.exists(SECRET, STATE), "what was applied is still tracked"
+    assert not applied.released
+    assert len(applied.jobs("destroy")) == (2 if op == "destroy" else 0) + (1 if deleting else 0)
 
 
 @pytest.mark.parametrize("op", ["apply", "refresh", "drift", "plan", "restore", "nonsense"])
-def test_a_forged_job_of_the_object_itself_stops_no_pass(shared: World, op: str) -> None:
-    obj = applied(shared)
-    forge_job(shared, "x" * 63, obj, op)
-    forge_job(shared, "captf-tfm-m9-apply-a2147483647-ffffff", obj, op)
-    before = content(shared)
-    shared.forget_requests()
-    run(shared, "TerraformMachine", "m9")
-    shared.delete("TerraformMachine", "m9")
-    shared.settle("TerraformMachine", "m9")
-    shared.finish_job(shared.running_job("m9", op="destroy"))
-    shared.settle("TerraformMachine", "m9")
-    assert shared.find("TerraformMachine", "m9") is None
-    assert outside(shared) == set()
-    assert content(shared) == before
+def test_a_forged_job_of_the_object_itself_stops_no_pass(world: World, applied: Case, op: str) -> None:
+    forge_job(world, "x" * 63, op, applied.object)
+    forge_job(world, "captf-tfm-m1-apply-a2147483647-ffffff", op, applied.object)
+    run(applied)
+    applied.delete()
+    applied.settle()
+    world.finish_job(applied.job("destroy"))
+    applied.settle()
+    assert applied.released
 
 
 STATUSES = {
-    "a path as the active Job": {"activeJob": {"name": "../../team-b/jobs/x", "op": "apply"}},
-    "dots as the active Job": {"activeJob": {"name": "..", "op": "apply"}},
-    "a selector as the active Job": {"activeJob": {"name": "x,y", "op": "destroy"}},
-    "the victim's active Job": {"activeJob": {"name": "captf-tfm-m1-apply-a1-000000", "op": "apply"}},
+    "a path": {"activeJob": {"name": "../../team-b/jobs/x", "operation": "apply", "attempt": 1}},
+    "dots": {"activeJob": {"name": "..", "operation": "apply", "attempt": 1}},
+    "a selector": {"activeJob": {"name": "x,y", "operation": "destroy", "attempt": 1}},
+    "an unknown Job": {
+        "activeJob": {"name": "captf-tfm-m1-apply-a1-000000", "operation": "apply", "attempt": 1}
+    },
     "a serial": {"observedStateSerial": 2**62, "lastRestoredSerial": 2**62},
     "provisioned": {"initialization": {"provisioned": True}},
 }
 
 
 @pytest.mark.parametrize("status", STATUSES)
-@pytest.mark.parametrize("deleting", [False, True])
-def test_a_forged_status_stops_no_pass(shared: World, status: str, deleting: bool) -> None:
-    applied(shared)
-    try:
-        shared.patch("TerraformMachine", "m9", {"status": STATUSES[status]}, subresource="status")
-    except Invalid:
-        return
-    before = content(shared)
-    shared.forget_requests()
-    run(shared, "TerraformMachine", "m9")
-    if deleting:
-        shared.delete("TerraformMachine", "m9")
-        run(shared, "TerraformMachine", "m9")
-        assert len(shared.jobs("m9", op="destroy")) == 1
-    assert outside(shared) == set()
-    assert content(shared) == before
+def test_a_forged_status_stops_no_pass(applied: Case, status: str) -> None:
+    applied.patch({"status": STATUSES[status]}, subresource="status")
+    run(applied)
+    applied.delete()
+    run(applied)
+    assert len(applied.jobs("destroy")) == 1
 
 
 RECORDED = {keys.IDENTITY: "../../team-b/secrets/x", keys.UNCONFIRMED_APPLY: "../../team-b/jobs/x"}
 
 
 @pytest.mark.parametrize("note", RECORDED)
-@pytest.mark.parametrize("deleting", [False, True])
-def test_a_forged_note_on_the_records_stops_no_pass(shared: World, note: str, deleting: bool) -> None:
-    applied(shared)
-    for named in (names.durable_inputs_secret, names.applied_inputs_secret):
-        patch = {"metadata": {"annotations": {note: RECORDED[note]}}}
-        edit(shared, SECRET, named("TerraformMachine", "m9"), patch)
-    before = content(shared)
-    shared.forget_requests()
-    run(shared, "TerraformMachine", "m9")
-    if deleting:
-        shared.delete("TerraformMachine", "m9")
-        run(shared, "TerraformMachine", "m9")
-        shared.annotate(
-            "TerraformMachine", "m9", abandon_infrastructure=uid_of(shared.get("TerraformMachine", "m9"))
-        )
-        for job in shared.jobs("m9", op="destroy"):
-            shared.finish_job(job)
-        run(shared, "TerraformMachine", "m9")
-        assert shared.find("TerraformMachine", "m9") is None
-    assert outside(shared) == set()
-    assert content(shared) == before
+def test_a_forged_note_on_the_records_stops_no_pass(world: World, applied: Case, note: str) -> None:
+    for name in applied.inputs_secrets:
+        world.client.patch(SECRET, name, {"metadata": {"annotations": {note: RECORDED[note]}}}, TEAM)
+    run(applied)
+    applied.delete()
+    run(applied)
+    applied.abandon()
+    for job in applied.jobs("destroy"):
+        world.finish_job(job)
+    run(applied)
+    assert applied.released
 
 
 # Secrets that look like CAPTF's ----------------------------------------------------------------------
 
 
-def disguised(world: World, name: str, given: dict[str, str], payload: bytes, **notes: str) -> None:
-    world.create(
-        SECRET,
-        {
-            "metadata": {"name": name, "labels": given, "annotations": notes},
-            "data": {"tfstate": base64.b64encode(payload).decode()},
-        },
-        TEAM,
-    )
+def disguised(world: World, name: str, given: Object, notes: Object, data: str = "eA==") -> None:
+    metadata = {"name": name, "labels": given, "annotations": notes}
+    world.create(SECRET, {"metadata": metadata, "data": {"tfstate": data}}, TEAM)
 
 
 STATES = {
@@ -650,62 +473,50 @@ STATES = {
 
 
 @pytest.mark.parametrize("state", STATES)
-def test_a_state_that_was_tampered_with_holds_its_object_and_no_other(shared: World, state: str) -> None:
-    applied(shared)
-    base = names.state_secret(names.state_suffix(TEAM, "TerraformMachine", "m9"))
-    edit(shared, SECRET, base, {"data": {"tfstate": base64.b64encode(STATES[state]).decode()}})
-    before = content(shared)
-    shared.forget_requests()
-    run(shared, "TerraformMachine", "m9")
-    shared.delete("TerraformMachine", "m9")
-    run(shared, "TerraformMachine", "m9")
-    assert shared.says("TerraformMachine", "m9", "StateReadable") == "False/StateCorrupt"
-    assert not shared.released("TerraformMachine", "m9")
-    assert SECRET_VALUE not in said(shared, "TerraformMachine", "m9")
-    assert outside(shared) == set()
-    assert content(shared) == before
+def test_a_state_that_was_tampered_with_holds_its_object_and_no_other(
+    world: World, applied: Case, state: str
+) -> None:
+    world.write_state(KIND, "m1", payload=STATES[state])
+    run(applied)
+    applied.delete()
+    run(applied)
+    assert applied.says("StateReadable") == "False/StateCorrupt"
+    assert not applied.released
 
 
 @pytest.mark.parametrize("deleting", [False, True])
-def test_a_state_with_a_serial_that_no_runtime_writes_stops_no_pass(shared: World, deleting: bool) -> None:
-    obj = applied(shared)
-    shared.write_state("TerraformMachine", "m9", outputs=OUTPUTS["TerraformMachine"], serial=-5)
+def test_a_state_with_a_serial_that_no_runtime_writes_stops_no_pass(
+    world: World, applied: Case, deleting: bool
+) -> None:
+    world.write_state(KIND, "m1", outputs=OUTPUTS[KIND], serial=-5)
     if deleting:
-        shared.delete("TerraformMachine", "m9")
-    run(shared, "TerraformMachine", "m9")
-    assert "observedStateSerial" not in shared.get("TerraformMachine", "m9")["status"]
-    assert shared.says("TerraformMachine", "m9", "StateReadable") == "True/StateRead"
-    assert shared.exists(SECRET, names.state_backup(shared_suffix(obj), 1)), "the backup of before stays"
-
-
-def shared_suffix(obj: Object) -> str:
-    return names.state_suffix(TEAM, obj["kind"], name_of(obj))
+        applied.delete()
+    run(applied)
+    assert "observedStateSerial" not in applied.status
+    assert applied.says("StateReadable") == "True/StateRead"
+    assert world.exists(SECRET, names.state_backup(SUFFIX, 1)), "the backup of before stays"
 
 
 @pytest.mark.parametrize("stray", ["state of another name", "a chunk too many", "forty chunks"])
-def test_a_stray_chunk_holds_and_is_kept(shared: World, stray: str) -> None:
-    applied(shared)
-    suffix = names.state_suffix(TEAM, "TerraformMachine", "m9")
-    base = shared.client.get(SECRET, names.state_secret(suffix), TEAM)
+def test_a_stray_chunk_holds_and_is_kept(world: World, applied: Case, stray: str) -> None:
+    base = world.client.get(SECRET, STATE, TEAM)
     strays = {
         "state of another name": ["my-own-secret"],
-        "a chunk too many": [names.state_chunk(suffix, 7)],
-        "forty chunks": [names.state_chunk(suffix, index) for index in range(1, 41)],
+        "a chunk too many": [names.state_chunk(SUFFIX, 7)],
+        "forty chunks": [names.state_chunk(SUFFIX, index) for index in range(1, 41)],
     }[stray]
     for name in strays:
-        disguised(shared, name, labels_of(base), b"x")
-    shared.delete("TerraformMachine", "m9")
-    run(shared, "TerraformMachine", "m9")
-    assert shared.says("TerraformMachine", "m9", "StateReadable").startswith("False/State")
-    assert shared.exists(SECRET, name_of(base))
-    assert all(shared.exists(SECRET, name) for name in strays)
+        disguised(world, name, labels_of(base), {})
+    applied.delete()
+    run(applied)
+    assert applied.says("StateReadable").startswith("False/State")
+    assert world.exists(SECRET, name_of(base))
+    assert all(world.exists(SECRET, name) for name in strays)
 
 
 @pytest.mark.parametrize("serial", ["9223372036854775807", "9223372036854775808", "9999999999999999999"])
-def test_a_forged_backup_that_looks_whole_stops_no_pass(shared: World, serial: str) -> None:
-    obj = applied(shared)
-    suffix = shared_suffix(obj)
-    made = shared.client.get(SECRET, names.state_backup(suffix, 1), TEAM)
+def test_a_forged_backup_that_looks_whole_stops_no_pass(world: World, applied: Case, serial: str) -> None:
+    made = world.client.get(SECRET, names.state_backup(SUFFIX, 1), TEAM)
     name = f"forged-{serial}"
     notes = {
         **annotations_of(made),
@@ -713,156 +524,126 @@ def test_a_forged_backup_that_looks_whole_stops_no_pass(shared: World, serial: s
         keys.STATE_BACKUP_SET: name,
         keys.STATE_BACKUP_RESOURCES: "9" * 15,
     }
-    forged = {
-        "metadata": {"name": name, "labels": labels_of(made), "annotations": notes},
-        "data": made["data"],
-    }
-    shared.create(SECRET, forged, TEAM)
-    shared.annotate("TerraformMachine", "m9", restore_state=serial)
-    shared.settle("TerraformMachine", "m9")
-    listed = [item["serial"] for item in shared.get("TerraformMachine", "m9")["status"]["stateBackups"]]
+    disguised(world, name, labels_of(made), notes, made["data"]["tfstate"])
+    applied.annotate(restore_state=serial)
+    applied.settle()
+    listed = [item["serial"] for item in applied.status["stateBackups"]]
     known = int(serial) < 2**63
     assert listed == ([int(serial), 1] if known else [1])
-    started = shared.jobs("m9", op="restore")
+    started = applied.jobs("restore")
     assert len(started) == known
     for job in started:
-        arguments = job["spec"]["template"]["spec"]["containers"][0]["args"]
-        assert "--restore-resources=0" in arguments, "the runner takes nine digits"
+        assert "--restore-resources=0" in arguments_of(job), "the runner takes nine digits"
 
 
-@pytest.mark.parametrize("taken", ["0001-01-01T00:00:00+23:59", "9999-12-31T23:59:59-23:59", "", "9" * 5000])
-def test_forged_backups_stop_no_backup_and_take_nothing_along(shared: World, taken: str) -> None:
-    obj = applied(shared)
-    suffix = names.state_suffix(TEAM, "TerraformMachine", "m9")
-    given = {labels.STATE_BACKUP: "true", labels.STATE_BACKUP_SUFFIX: suffix}
+@pytest.mark.parametrize("taken", [*ODD_TIMES, ""])
+def test_forged_backups_stop_no_backup_and_take_nothing_along(
+    world: World, applied: Case, taken: str
+) -> None:
+    given = {labels.STATE_BACKUP: "true", labels.STATE_BACKUP_SUFFIX: SUFFIX}
     target = names.state_secret(names.state_suffix(TEAM, "TerraformCluster", "prod"))
     for index in range(8):
-        disguised(
-            shared,
-            f"forged-{index}",
-            given,
-            b"x",
-            **{
-                keys.STATE_BACKUP_SET: target,
-                keys.STATE_BACKUP_CHUNK: str(index) * 12,
-                keys.STATE_BACKUP_CHUNKS: "9" * 5000,
-                keys.STATE_BACKUP_SERIAL: "9" * 5000,
-                keys.STATE_BACKUP_TAKEN_AT: taken,
-            },
-        )
-    shared.write_state("TerraformMachine", "m9", outputs=obj.get("status", {}).get("outputs", {}), serial=50)
-    before = content(shared)
-    shared.forget_requests()
-    run(shared, "TerraformMachine", "m9")
-    assert shared.exists(SECRET, names.state_backup(suffix, 50))
-    assert shared.exists(SECRET, target), "the set that the forged ones name is not theirs to prune"
-    assert outside(shared) == set()
-    assert content(shared) == before
+        notes = {
+            keys.STATE_BACKUP_SET: target,
+            keys.STATE_BACKUP_CHUNK: str(index) * 12,
+            keys.STATE_BACKUP_CHUNKS: "9" * 5000,
+            keys.STATE_BACKUP_SERIAL: "9" * 5000,
+            keys.STATE_BACKUP_TAKEN_AT: taken,
+        }
+        disguised(world, f"forged-{index}", given, notes)
+    world.write_state(KIND, "m1", serial=50)
+    run(applied)
+    assert world.exists(SECRET, names.state_backup(SUFFIX, 50))
+    assert world.exists(SECRET, target), "the set that the forged ones name is not theirs to prune"
 
 
 @pytest.mark.parametrize(
     "value", ["9" * 5000, "٣", "²", "-1", "+1", "1e3", "", " ", "../1", f"1{ESCAPE}", "4" * 19]
 )
 @pytest.mark.parametrize("deleting", [False, True])
-def test_an_odd_request_to_restore_stops_no_pass(shared: World, value: str, deleting: bool) -> None:
-    applied(shared)
-    shared.annotate("TerraformMachine", "m9", restore_state=value)
-    shared.write_state("TerraformMachine", "m9", outputs={"provider_id": "noop:///m1"}, serial=50)
+def test_an_odd_request_to_restore_stops_no_pass(
+    world: World, applied: Case, value: str, deleting: bool
+) -> None:
+    applied.annotate(restore_state=value)
+    world.write_state(KIND, "m1", outputs={"provider_id": "noop:///m1"}, serial=50)
     if deleting:
-        state = names.state_secret(names.state_suffix(TEAM, "TerraformMachine", "m9"))
-        discard(shared.client, TEAM, state)
-        shared.keep("TerraformMachine", "m9")
-        shared.delete("TerraformMachine", "m9")
-    run(shared, "TerraformMachine", "m9")
-    assert ESCAPE[0] not in raw_said(shared, "TerraformMachine", "m9")
-    assert len(shared.jobs("m9", op="restore")) == (1 if value == "+1" else 0)
+        applied.remove_secret(STATE)
+        applied.delete()
+    run(applied)
+    assert len(applied.jobs("restore")) == (1 if value == "+1" else 0)
 
 
-def test_a_backup_of_another_object_is_not_restored(shared: World) -> None:
-    shared.provisioned("TerraformMachine", "m8")
-    shared.write_state("TerraformMachine", "m8", outputs={"provider_id": "noop:///m1"}, serial=77)
-    shared.settle("TerraformMachine", "m8")
-    assert shared.backups("TerraformMachine", "m8")
-    shared.provisioned("TerraformMachine", "m9")
-    shared.annotate("TerraformMachine", "m9", restore_state="77")
-    run(shared, "TerraformMachine", "m9")
-    assert shared.jobs("m9", op="restore") == []
-    assert shared.says("TerraformMachine", "m9", "RestoreJobSucceeded") == "False/RestoreBackupNotFound"
+def test_a_backup_of_another_object_is_not_restored(world: World, case: Case) -> None:
+    world.provisioned(KIND, "m8")
+    world.write_state(KIND, "m8", outputs={"provider_id": "noop:///m1"}, serial=77)
+    world.settle(KIND, "m8")
+    assert world.backups(KIND, "m8")
+    world.provisioned(KIND, "m1")
+    case.annotate(restore_state="77")
+    run(case)
+    assert case.jobs("restore") == []
+    assert case.says("RestoreJobSucceeded") == "False/RestoreBackupNotFound"
 
 
 @pytest.mark.parametrize(
     "annotation", ["abandon-infrastructure", "confirm-no-resources", "applied-as", "restore-state"]
 )
-def test_an_annotation_of_another_object_releases_nothing(shared: World, annotation: str) -> None:
-    applied(shared)
-    other = shared.get("TerraformMachine", "m1", VICTIM)
-    state = names.state_secret(names.state_suffix(TEAM, "TerraformMachine", "m9"))
-    discard(shared.client, TEAM, state)
-    value = (
-        names.state_suffix(VICTIM, "TerraformMachine", "m1") if annotation == "applied-as" else uid_of(other)
-    )
-    shared.annotate("TerraformMachine", "m9", **{annotation.replace("-", "_"): value})
-    shared.delete("TerraformMachine", "m9")
-    before = content(shared)
-    run(shared, "TerraformMachine", "m9")
-    assert not shared.released("TerraformMachine", "m9")
-    assert shared.says("TerraformMachine", "m9", "StateReadable") == "False/StateLost"
-    assert content(shared) == before
+def test_an_annotation_of_another_object_releases_nothing(
+    world: World, applied: Case, annotation: str
+) -> None:
+    other = world.get(KIND, "m1", VICTIM)
+    applied.remove_secret(STATE)
+    value = names.state_suffix(VICTIM, KIND, "m1") if annotation == "applied-as" else uid_of(other)
+    applied.annotate(**{annotation.replace("-", "_"): value})
+    applied.delete()
+    run(applied)
+    assert not applied.released
+    assert applied.says("StateReadable") == "False/StateLost"
 
 
 @pytest.mark.parametrize("data", [b'{"a":' * 3000, SECRET_VALUE.encode(), b"\xff", b'{"a": NaN}', b"1e999"])
-def test_a_variable_that_cannot_be_used_is_never_shown(shared: World, data: bytes) -> None:
+def test_a_variable_that_cannot_be_used_is_never_shown(world: World, case: Case, data: bytes) -> None:
     made = secret("vars", {})
     made["metadata"]["labels"] = {labels.VARIABLES: "true"}
     made["data"] = {"size": base64.b64encode(data).decode()}
-    shared.create(SECRET, made, TEAM)
-    shared.add("TerraformMachine", "m9", variablesFrom=[{"secretRef": {"name": "vars"}, "format": "JSON"}])
-    run(shared, "TerraformMachine", "m9")
-    told = said(shared, "TerraformMachine", "m9")
-    assert SECRET_VALUE not in told
-    assert len(told) < 50_000
+    world.create(SECRET, made, TEAM)
+    world.add(KIND, "m1", variablesFrom=[{"secretRef": {"name": "vars"}, "format": "JSON"}])
+    run(case)
+    assert (case.says("DependenciesReady") == "False/VariablesInvalid") is (data != b"1e999")
 
 
-def test_a_credential_mirror_is_no_source_of_variables(shared: World) -> None:
-    shared.add("TerraformMachine", "m9", variablesFrom=[{"secretRef": {"name": MIRROR}}])
-    run(shared, "TerraformMachine", "m9")
-    says = shared.says("TerraformMachine", "m9", "DependenciesReady")
+def test_a_credential_mirror_is_no_source_of_variables(world: World, case: Case) -> None:
+    world.add(KIND, "m1", variablesFrom=[{"secretRef": {"name": MIRROR}}])
+    run(case)
+    says = case.says("DependenciesReady")
     assert says == "False/VariablesSourceNotFound"
-    assert shared.jobs("m9") == []
+    assert case.jobs() == []
 
 
 @pytest.mark.parametrize("record", ["durable", "applied", "plan key", "run secret"])
-def test_records_prepared_under_the_objects_names(shared: World, record: str) -> None:
-    stranger = uid_of(shared.get("TerraformMachine", "m1", VICTIM))
+def test_records_prepared_under_the_objects_names(world: World, case: Case, record: str) -> None:
     name = {
-        "durable": names.durable_inputs_secret("TerraformMachine", "m9"),
-        "applied": names.applied_inputs_secret("TerraformMachine", "m9"),
-        "plan key": names.plan_key_secret("TerraformMachine", "m9"),
-        "run secret": names.per_run_secret("captf-tfm-m9-apply-a1-000000"),
+        "durable": names.durable_inputs_secret(KIND, "m1"),
+        "applied": names.applied_inputs_secret(KIND, "m1"),
+        "plan key": names.plan_key_secret(KIND, "m1"),
+        "run secret": names.per_run_secret("captf-tfm-m1-apply-a1-000000"),
     }[record]
     junk = {"main.tf.json": "[" * 5000, "x" * 200: "y"}
     made = secret(name, junk)
     made["metadata"] |= {
-        "labels": {labels.MANAGED: "true", labels.OWNER_KIND: "TerraformMachine", labels.OWNER_NAME: "m1"},
+        "labels": {labels.MANAGED: "true", labels.OWNER_KIND: KIND, labels.OWNER_NAME: "other"},
         "annotations": {
             keys.INPUTS_HASH: ESCAPE,
             keys.PENDING_CLUSTER_OUTPUTS: "[" * 9000,
             keys.PARTIAL_CLUSTER_OUTPUTS: "{" * 9000,
         },
-        "ownerReferences": [
-            {"apiVersion": API_VERSION, "kind": "TerraformMachine", "name": "m1", "uid": stranger}
-        ],
+        "ownerReferences": [reference(world.get(KIND, "m1", VICTIM), name="other")],
     }
-    shared.create(SECRET, made, TEAM)
-    before = content(shared)
-    shared.add("TerraformMachine", "m9")
-    shared.forget_requests()
-    run(shared, "TerraformMachine", "m9")
-    shared.delete("TerraformMachine", "m9")
-    run(shared, "TerraformMachine", "m9")
-    assert ESCAPE[0] not in raw_said(shared, "TerraformMachine", "m9")
-    assert outside(shared) == set()
-    assert content(shared) == before
+    world.create(SECRET, made, TEAM)
+    world.add(KIND, "m1")
+    run(case)
+    case.delete()
+    run(case)
 
 
 # Outputs of a module ---------------------------------------------------------------------------------
@@ -890,151 +671,79 @@ VALUES: dict[str, Any] = {
 
 @pytest.mark.parametrize("value", VALUES)
 @pytest.mark.parametrize("kind", sorted(KINDS))
-def test_whatever_a_module_puts_into_its_outputs(shared: World, kind: str, value: str) -> None:
+def test_whatever_a_module_puts_into_its_outputs(world: World, kind: str, value: str) -> None:
     """All outputs at once, and one among sound ones: the passes end, and what they tell can be shown."""
-    name = "c9" if kind == "TerraformCluster" else "m9"
-    shared.stage(f"two tenants and a {kind}", lambda: shared.provisioned(kind, name))
-    before = content(shared)
+    name, cluster = Case(world, kind).name, Case(world, kind).cluster
+    world.stage(f"two tenants and a {kind}", lambda: world.provisioned(kind, name))
     for changed in (
         dict.fromkeys(OUTPUTS[kind], VALUES[value]),
         {"health": VALUES[value], "new": VALUES[value]},
     ):
-        cluster = name if kind == "TerraformCluster" else "prod"
-        shared.write_state(kind, name, outputs=OUTPUTS[kind] | changed, cluster=cluster)
-        shared.settle(kind, name)
-    obj = shared.get(kind, name)
-    told = json.dumps([obj["status"].get("conditions"), shared.events.events], default=str)
+        world.write_state(kind, name, outputs=OUTPUTS[kind] | changed, cluster=cluster)
+        world.settle(kind, name)
+    obj = world.get(kind, name)
+    told = json.dumps([obj["status"].get("conditions"), world.events.events], default=str)
     assert "\\u001b" not in told
     assert len(told) < 100_000
-    assert outside(shared) == set()
-    assert content(shared) == before
 
 
-# Names, images, plans --------------------------------------------------------------------------------
+# Names and images ------------------------------------------------------------------------------------
 
 
-def test_two_long_names_that_begin_alike_share_nothing(shared: World) -> None:
+def test_two_long_names_that_begin_alike_share_nothing(world: World) -> None:
     """243 characters with dots: every name that is cut keeps a hash of the whole."""
     first, second = "a." * 121 + "b", "a." * 121 + "c"
     for name in (first, second):
-        shared.add("TerraformMachine", name)
-        shared.settle("TerraformMachine", name)
-    durable = [names.durable_inputs_secret("TerraformMachine", name) for name in (first, second)]
+        world.add(KIND, name)
+        world.settle(KIND, name)
+    durable = [names.durable_inputs_secret(KIND, name) for name in (first, second)]
     runs = {
-        name: {name_of(job) for job in shared.jobs(names.label_value(name), op="apply")}
+        name: {name_of(job) for job in world.jobs(names.label_value(name), op="apply")}
         for name in (first, second)
     }
     assert [len(runs[name]) for name in runs] == [1, 1]
     assert runs[first] & runs[second] == set()
     assert len(set(durable)) == 2
-    shared.delete("TerraformMachine", second)
-    (job,) = shared.jobs(names.label_value(second))
-    shared.end_job(job, succeeded=False)
-    run(shared, "TerraformMachine", second)
-    assert shared.exists(SECRET, durable[0])
-    assert {name_of(job) for job in shared.jobs(names.label_value(first))} == runs[first]
+    world.delete(KIND, second)
+    (job,) = world.jobs(names.label_value(second))
+    world.end_job(job, succeeded=False)
+    world.settle(KIND, second)
+    world.advance(61)
+    world.settle(KIND, second)
+    assert world.exists(SECRET, durable[0])
+    assert {name_of(job) for job in world.jobs(names.label_value(first))} == runs[first]
 
 
-@pytest.mark.parametrize(
-    "image",
-    [
-        "x y",
-        "-v",
-        "x\n--privileged",
-        "$(id)",
-        "../x",
-        "x@sha256:1",
-        "http://169.254.169.254/x:y",
-        ESCAPE,
-        "x" * 2000,
-    ],
-)
-def test_an_odd_image_is_refused_or_only_named(shared: World, image: str) -> None:
-    try:
-        shared.add("TerraformMachine", "m9", source={"image": image})
-    except Invalid:
-        return
-    shared.forget_requests()
-    run(shared, "TerraformMachine", "m9")
-    assert ESCAPE[0] not in raw_said(shared, "TerraformMachine", "m9")
-    for job in shared.jobs("m9"):
-        (container,) = job["spec"]["template"]["spec"]["containers"]
-        assert container["image"] == image
-        assert image not in container.get("args", [])
-    assert outside(shared) == set()
+IMAGES = ["x y", "-v", "x\n--privileged", "$(id)", "../x", "x@sha256:1", "http://example.invalid/x:y", ESCAPE]
 
 
-def test_a_plan_that_another_object_controls_approves_nothing(shared: World) -> None:
-    edit(shared, TERRAFORM_CLUSTER, "prod", {"spec": {"applyPolicy": "Manual", "variables": {"size": 2}}})
-    shared.settle("TerraformCluster", "prod")
-    job = shared.running_job("prod", op="plan")
-    hashed = annotations_of(job)[keys.INPUTS_HASH]
-    plan_hash = "p2:" + "0" * 64
-    for index, by in enumerate(
-        (shared.get("TerraformCluster", "prod", VICTIM), shared.get("TerraformMachine", "m1", VICTIM))
-    ):
-        shared.create(
-            TERRAFORM_PLAN,
-            {
-                "metadata": {
-                    "name": f"forged-{index}",
-                    "ownerReferences": [
-                        {
-                            "apiVersion": API_VERSION,
-                            "kind": by["kind"],
-                            "name": "prod",
-                            "uid": uid_of(by),
-                            "controller": True,
-                        }
-                    ],
-                },
-                "spec": {
-                    "targetRef": {"kind": "TerraformCluster", "name": "prod"},
-                    "planHash": plan_hash,
-                    "inputsHash": hashed,
-                    "reason": "Manual",
-                    "summary": {"create": 0, "update": 1, "replace": 0, "delete": 0},
-                    "approved": True,
-                    "approvedBy": "nobody",
-                },
-            },
-            TEAM,
-        )
-    plan = {"hash": plan_hash, "create": 0, "update": 1, "replace": 0, "delete": 0, "resources": []}
-    shared.finish_job(job, plan=plan)
-    before = content(shared)
-    applied = len(shared.jobs("prod", op="apply"))
-    run(shared, "TerraformCluster", "prod")
-    assert len(shared.jobs("prod", op="apply")) == applied, "nothing was approved"
-    assert content(shared) == before
+@pytest.mark.parametrize("image", IMAGES)
+def test_an_odd_image_is_only_named(world: World, case: Case, image: str) -> None:
+    world.add(KIND, "m1", source={"image": image})
+    run(case)
+    for job in case.jobs():
+        assert image_of(job) == image
+        assert image not in arguments_of(job)
 
 
 # The end ---------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("kind", ["TerraformMachine", "TerraformCluster"])
-def test_the_whole_life_of_a_namesake_touches_no_other_namespace(shared: World, kind: str) -> None:
+@pytest.mark.parametrize("kind", [KIND, "TerraformCluster"])
+def test_the_whole_life_of_a_namesake_touches_no_other_namespace(world: World, kind: str) -> None:
     """The same names in two namespaces: the end of one leaves the other's every byte as it was."""
-    name = "m1" if kind == "TerraformMachine" else "prod"
-    if kind == "TerraformMachine":
-        shared.provisioned(kind, name)
-    before = content(shared)
-    shared.forget_requests()
-    shared.delete(kind, name)
-    shared.settle(kind, name)
-    shared.finish_job(shared.running_job(name, op="destroy"))
-    shared.settle(kind, name)
-    assert shared.find(kind, name) is None
-    assert outside(shared) == set()
-    assert content(shared) == before
+    name = "m1" if kind == KIND else "prod"
+    if kind == KIND:
+        world.provisioned(kind, name)
+    world.delete(kind, name)
+    world.settle(kind, name)
+    world.finish_job(world.running_job(name, op="destroy"))
+    world.settle(kind, name)
+    assert world.find(kind, name) is None
 
 
-def test_a_revoked_identity_goes_from_the_namespace_of_the_pass_alone(shared: World) -> None:
+def test_a_revoked_identity_goes_from_the_namespace_of_the_pass_alone(world: World) -> None:
     """The other tenant keeps its mirror until a pass of its own."""
-    shared.client.delete(TERRAFORM_CLUSTER_IDENTITY, IDENTITY, propagation_policy="Background")
-    before = content(shared)
-    shared.forget_requests()
-    run(shared, "TerraformCluster", "prod")
-    assert not shared.exists(SECRET, MIRROR)
-    assert outside(shared) == set()
-    assert content(shared) == before
+    world.client.delete(TERRAFORM_CLUSTER_IDENTITY, IDENTITY, propagation_policy="Background")
+    world.settle("TerraformCluster", "prod")
+    assert not world.exists(SECRET, MIRROR)

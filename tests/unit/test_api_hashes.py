@@ -11,15 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from captf_controllers.api.canonical import (
-    JsonError,
-    Number,
-    canonical,
-    compact,
-    indented,
-    parse,
-)
-from captf_controllers.api.hashes import EMPTY_EXPORTS_HASH, approval_hash, exports_hash, inputs_hash
+from captf_controllers.api.canonical import JsonError, canonical, compact, indented, parse
+from captf_controllers.api.hashes import approval_hash, exports_hash, inputs_hash
 
 IMAGE = "registry.example.com/m:v1"
 BOOTSTRAP = base64.b64encode(b"#cloud-config\n").decode()
@@ -73,54 +66,29 @@ POOL = {
 }
 
 
-def test_cluster_vector() -> None:
-    assert (
-        inputs_hash("cluster", IMAGE, CLUSTER)
-        == "h2:edf6d2514ec23974b4e2830389756264cf1a5acd5cf1dd52cb10e0811f912d56"
-    )
-
-
-def test_cluster_with_variables_vector() -> None:
+def test_hashes_stay_what_they_were() -> None:
+    """Another hash applies every cluster and pool once more."""
     variables = {"ratio": parse("1.50"), "db_password": "s3cret"}
-    assert (
-        inputs_hash("cluster", IMAGE, CLUSTER, variables, ["db_password"])
-        == "h2:b2a2b1d37c2563cc39bcc00aec854a837813ef8ecb3bde4b90d0630db4fbf4d1"
-    )
-
-
-def test_machine_vector() -> None:
-    assert (
-        inputs_hash("machine", IMAGE, MACHINE)
-        == "h2:0b1a80d7d52378704e385cb5ee1cf7b3603ccf6981e646343482d433cc34b0a3"
-    )
-
-
-def test_pool_vectors() -> None:
-    assert (
-        inputs_hash("machinepool", IMAGE, POOL)
-        == "h2:ece0ee4eca276c270fd7ccb0bcce1e5ac8ef3478cef5e2f7b4ee2b6a869d0fb5"
-    )
-    assert (
-        approval_hash("machinepool", IMAGE, POOL)
-        == "h2:8a58204a37c35dd96092fa83538c759e61926a070e8bf8cb584f1dc80614e779"
-    )
-
-
-@pytest.mark.parametrize("replicas", [0, 1, 5, 100])
-def test_autoscaled_pool_hashes_alike_whatever_its_replicas(replicas: int) -> None:
-    scaled = {**POOL, "replicas": replicas, "autoscaling": {"enabled": True, "min": 1, "max": 5}}
-    assert (
-        inputs_hash("machinepool", IMAGE, scaled)
-        == "h2:75a6ed27e7ec5882c7a38b239907c2efa55a26b2fa1b0fbdf2d35576fb039ef8"
-    )
-
-
-def test_exports_vectors() -> None:
-    assert exports_hash(None) == exports_hash({}) == EMPTY_EXPORTS_HASH
-    assert (
-        exports_hash(parse('{"b":[true,null],"a":1.50}'))
-        == "h2:4d7a743dab21b6516ed5f3e681f637fbe15cb0d638131f8803eaa9b04fec167e"
-    )
+    scaled = {**POOL, "autoscaling": {"enabled": True, "min": 1, "max": 5}}
+    assert [
+        inputs_hash("cluster", IMAGE, CLUSTER),
+        inputs_hash("cluster", IMAGE, CLUSTER, variables, ["db_password"]),
+        inputs_hash("machine", IMAGE, MACHINE),
+        inputs_hash("machinepool", IMAGE, POOL),
+        approval_hash("machinepool", IMAGE, POOL),
+        *{inputs_hash("machinepool", IMAGE, scaled | {"replicas": any_}) for any_ in (0, 1, 5, 100)},
+        exports_hash(parse('{"b":[true,null],"a":1.50}')),
+        *{exports_hash(None), exports_hash({})},
+    ] == [
+        "h2:edf6d2514ec23974b4e2830389756264cf1a5acd5cf1dd52cb10e0811f912d56",
+        "h2:b2a2b1d37c2563cc39bcc00aec854a837813ef8ecb3bde4b90d0630db4fbf4d1",
+        "h2:0b1a80d7d52378704e385cb5ee1cf7b3603ccf6981e646343482d433cc34b0a3",
+        "h2:ece0ee4eca276c270fd7ccb0bcce1e5ac8ef3478cef5e2f7b4ee2b6a869d0fb5",
+        "h2:8a58204a37c35dd96092fa83538c759e61926a070e8bf8cb584f1dc80614e779",
+        "h2:75a6ed27e7ec5882c7a38b239907c2efa55a26b2fa1b0fbdf2d35576fb039ef8",
+        "h2:4d7a743dab21b6516ed5f3e681f637fbe15cb0d638131f8803eaa9b04fec167e",
+        "h2:44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a",
+    ]
 
 
 def test_only_a_pools_bootstrap_data_is_left_out_of_an_approval() -> None:
@@ -252,9 +220,3 @@ def test_order_of_keys_does_not_matter(value: dict[str, int], random: Any) -> No
     keys = list(value)
     random.shuffle(keys)
     assert canonical({key: value[key] for key in keys}) == canonical(value)
-
-
-def test_numbers_compare_by_literal() -> None:
-    assert Number("1.5") == Number("1.5")
-    assert Number("1.5") != Number("1.50")
-    assert len({Number("1"), Number("1")}) == 1

@@ -1,39 +1,58 @@
-"""Every admission rule: one object that passes and one that is refused, with the field's path."""
+"""Every admission rule: what passes, and what is refused, as `<type of the cause> <path of the field>`."""
 
 from __future__ import annotations
 
-import copy
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from captf_controllers.api import kinds
 from captf_controllers.webhooks.identity import check_identity
-from captf_controllers.webhooks.plan import check_plan
-from captf_controllers.webhooks.templates import check_template
-from captf_controllers.webhooks.workload import check_workload
-from captf_runtime.objects import Object
-from captf_runtime.webhook import Violation
+from captf_controllers.webhooks.paths import path_of
+from captf_controllers.webhooks.validators import register_all
+from captf_runtime.objects import Kind, Object
+from captf_runtime.webhook import AdmissionRequest, AdmissionResponse, UserInfo
 
-IMAGE = "example.com/modules/x:v1"
-
-
-def workload(**spec: Any) -> Object:
-    return {
-        "metadata": {"name": "x"},
-        "spec": {"source": {"image": IMAGE}, "identityRef": {"name": "i"}, **spec},
-    }
+ALICE, MANAGER = "alice", "system:serviceaccount:captf-system:captf-controller-manager"
+CLUSTER, MACHINE, POOL, CLUSTER_TEMPLATE, MACHINE_TEMPLATE, POOL_TEMPLATE = KINDS = kinds.ALL_KINDS[:6]
+DELETING = {"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}
+each_kind = pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.kind)
 
 
-def found(violations: list[Violation]) -> list[tuple[str, str]]:
-    return [(item.field, item.type.removeprefix("FieldValue")) for item in violations]
+def review(
+    kind: Kind, new: Object | None, old: Object | None = None, user: str = ALICE, client: Any = None
+) -> AdmissionResponse:
+    served: dict[str, Any] = {}
+    register_all(SimpleNamespace(register=served.__setitem__), client, MANAGER)
+    operation = "DELETE" if new is None else "CREATE" if old is None else "UPDATE"
+    what = (kind.group, kind.version, kind.kind, kind.plural, "", "default", "x")
+    return served[path_of(kind)](AdmissionRequest("1", operation, *what, new, old, UserInfo(user), False))
 
 
-def create(role: str, obj: Object) -> list[tuple[str, str]]:
-    return found(check_workload(role, obj, None, by_manager=False))  # type: ignore[arg-type]
+def told(violations: Any) -> str:
+    return ", ".join(f"{item.type.removeprefix('FieldValue')} {item.field}" for item in violations)
 
 
-def update(role: str, old: Object, new: Object, *, by_manager: bool = False) -> list[tuple[str, str]]:
-    return found(check_workload(role, new, old, by_manager=by_manager))  # type: ignore[arg-type]
+def refusals(kind: Kind, new: Object, old: Object | None = None, user: str = ALICE) -> str:
+    answer = review(kind, new, old, user)
+    assert answer.allowed == (not answer.violations)
+    assert "s3cret" not in str(answer)
+    return told(answer.violations)
+
+
+def spec(**more: Any) -> Object:
+    return {"source": {"image": "example.com/modules/x:v1"}, "identityRef": {"name": "i"}, **more}
+
+
+def workload(kind: Kind = CLUSTER, **more: Any) -> Object:
+    return {"spec": spec(**more) if kind in kinds.WORKLOAD_KINDS else {"template": {"spec": spec(**more)}}}
+
+
+def created(kind: Kind, **more: Any) -> str:
+    """With paths from the spec on, wherever the kind has it."""
+    place = " spec." if kind in kinds.WORKLOAD_KINDS else " spec.template.spec."
+    return refusals(kind, workload(kind, **more)).replace(place, " ")
 
 
 CONTAINER = [
@@ -53,19 +72,27 @@ BOTH = [
     ({"seLinuxOptions": {"role": "system_r"}}, "seLinuxOptions.role"),
     ({"windowsOptions": {"hostProcess": True}}, "windowsOptions.hostProcess"),
 ]
-CONTEXTS = [
-    *((("securityContext", context), path) for context, path in (*CONTAINER, *BOTH)),
-    *((("podSecurityContext", context), path) for context, path in BOTH),
-    (("podSecurityContext", {"sysctls": [{"name": "kernel.msgmax", "value": "1"}]}), "sysctls[0].name"),
+POD = [({"sysctls": [{"name": "kernel.msgmax", "value": "1"}]}, "sysctls[0].name")]
+RESERVED = ["TF_LOG", "KUBE_TOKEN", "KUBERNETES_X", "HOME", "TMPDIR", "CHECKPOINT_DISABLE"]
+POLICIES = [
+    *(({"securityContext": bad}, f"Forbidden jobs.securityContext.{path}") for bad, path in CONTAINER + BOTH),
+    *(({"podSecurityContext": bad}, f"Forbidden jobs.podSecurityContext.{path}") for bad, path in POD + BOTH),
+    *(({"env": [{"name": "HOMEPAGE"}, {"name": name}]}, "Forbidden jobs.env[1].name") for name in RESERVED),
+    ({"lockTimeoutSeconds": 60, "activeDeadlineSeconds": 60}, "Invalid jobs.lockTimeoutSeconds"),
+    ({"activeDeadlineSeconds": 300}, "Invalid jobs.activeDeadlineSeconds"),
+    ({"lockTimeoutSeconds": 3600}, "Invalid jobs.lockTimeoutSeconds"),
+    ({"lockTimeoutSeconds": 0, "activeDeadlineSeconds": 1}, ""),
+    ({"activeDeadlineSeconds": 301}, ""),
+    ({"lockTimeoutSeconds": 3599}, ""),
+    ({}, ""),
 ]
 
 
-@pytest.mark.parametrize(("context", "path"), CONTEXTS)
-@pytest.mark.parametrize("where", ["spec.jobs", "spec.defaults.jobs"])
-def test_security_contexts(context: tuple[str, Object], path: str, where: str) -> None:
-    policy = {context[0]: context[1]}
-    obj = workload(jobs=policy) if where == "spec.jobs" else workload(defaults={"jobs": policy})
-    assert create("cluster", obj) == [(f"{where}.{context[0]}.{path}", "Forbidden")]
+@pytest.mark.parametrize(("jobs", "expected"), POLICIES)
+def test_a_job_policy_wherever_it_stands(jobs: Object, expected: str) -> None:
+    assert {created(kind, jobs=jobs) for kind in KINDS} == {expected}
+    for kind in (CLUSTER, CLUSTER_TEMPLATE):
+        assert created(kind, defaults={"jobs": jobs}) == expected.replace(" ", " defaults.")
 
 
 def test_a_strict_context_passes() -> None:
@@ -75,253 +102,190 @@ def test_a_strict_context_passes() -> None:
     pod = {**context, "sysctls": [{"name": "net.ipv4.tcp_rmem", "value": "1"}]}
     context |= {"privileged": False, "allowPrivilegeEscalation": False, "capabilities": {"add": []}}
     context |= {"readOnlyRootFilesystem": True, "procMount": "Default"}
-    assert create("cluster", workload(jobs={"securityContext": context, "podSecurityContext": pod})) == []
+    assert not refusals(CLUSTER, workload(jobs={"securityContext": context, "podSecurityContext": pod}))
+
+
+ONE, OTHER = {"configMapRef": {"name": "a"}}, {"secretRef": {"name": "b"}}
+BAD_NAMES = ("9x", "a.b", "captf_x", "count")
+SPECS = [
+    ({"source": {"image": ""}}, "Required source.image"),
+    *(({"source": {"image": bad}}, "Invalid source.image") for bad in ("a.com/UPPER", "x:", " x", "a" * 64)),
+    *(({"source": {"image": good}}, "") for good in ("x@sha256:" + "0" * 64, "localhost:5000/a/b:v1")),
+    *(({"variables": {name: "s3cret", "ok": [1, None]}}, f"Invalid variables[{name}]") for name in BAD_NAMES),
+    ({"variables": {"count": 1, "9x": 1}}, "Invalid variables[9x], Invalid variables[count]"),
+    ({"variables": ["s3cret"]}, "Invalid variables"),
+    ({"variables": {f"v{index}": 1 for index in range(257)}}, "TooMany variables"),
+    ({"variablesFrom": [ONE, OTHER, ONE | OTHER, {}]}, "Invalid variablesFrom[2], Invalid variablesFrom[3]"),
+]
+
+
+@pytest.mark.parametrize(("given", "expected"), SPECS)
+def test_what_every_spec_must_keep(given: Object, expected: str) -> None:
+    assert {created(kind, **given) for kind in KINDS} == {expected}
 
 
 @pytest.mark.parametrize(
-    "name", ["TF_LOG", "KUBE_TOKEN", "KUBERNETES_X", "HOME", "TMPDIR", "CHECKPOINT_DISABLE"]
-)
-def test_reserved_environment(name: str) -> None:
-    obj = workload(jobs={"env": [{"name": "HOMEPAGE", "value": "1"}, {"name": name, "value": "1"}]})
-    assert create("cluster", obj) == [("spec.jobs.env[1].name", "Forbidden")]
-
-
-TIMES = [
-    ({"lockTimeoutSeconds": 60, "activeDeadlineSeconds": 60}, "lockTimeoutSeconds"),
-    ({"activeDeadlineSeconds": 300}, "activeDeadlineSeconds"),
-    ({"lockTimeoutSeconds": 3600}, "lockTimeoutSeconds"),
-    ({"lockTimeoutSeconds": 0, "activeDeadlineSeconds": 1}, None),
-    ({"activeDeadlineSeconds": 301}, None),
-    ({"lockTimeoutSeconds": 3599}, None),
-    ({}, None),
-]
-
-
-@pytest.mark.parametrize(("jobs", "path"), TIMES)
-def test_lock_timeout_below_the_deadline(jobs: Object, path: str | None) -> None:
-    expected = [(f"spec.jobs.{path}", "Invalid")] if path else []
-    assert create("cluster", workload(jobs=jobs or None)) == expected
-
-
-SOURCES = [
-    ("", "Required"),
-    ("example.com/UPPER", "Invalid"),
-    ("x:", "Invalid"),
-    (" x", "Invalid"),
-    ("a" * 64, "Invalid"),
-    ("x@sha256:" + "0" * 64, None),
-    ("localhost:5000/a/b:v1", None),
-]
-
-
-@pytest.mark.parametrize(("image", "type_"), SOURCES)
-def test_images(image: str, type_: str | None) -> None:
-    expected = [("spec.source.image", type_)] if type_ else []
-    assert create("cluster", workload(source={"image": image})) == expected
-
-
-def test_variables_name_every_bad_one_and_no_value() -> None:
-    secret = "do-not-show"
-    obj = workload(
-        variables={"9x": secret, "captf_x": secret, "count": secret, "replicas": secret, "ok": secret}
-    )
-    violations = check_workload("machinepool", obj, None, by_manager=False)
-    assert [item.field for item in violations] == [
-        f"spec.variables[{name}]" for name in ("9x", "captf_x", "count", "replicas")
-    ]
-    assert all(secret not in item.message for item in violations)
-    assert create("cluster", workload(variables={"replicas": 1})) == []
-
-
-def test_variables_must_be_a_bounded_object() -> None:
-    assert create("cluster", workload(variables=[1])) == [("spec.variables", "Invalid")]
-    many = {f"v{index}": 1 for index in range(257)}
-    assert create("cluster", workload(variables=many)) == [("spec.variables", "TooMany")]
-
-
-def test_a_source_names_exactly_one_object() -> None:
-    both = {"configMapRef": {"name": "a"}, "secretRef": {"name": "b"}}
-    assert create("cluster", workload(variablesFrom=[{"secretRef": {"name": "b"}}, both, {}])) == [
-        ("spec.variablesFrom[1]", "Invalid"),
-        ("spec.variablesFrom[2]", "Invalid"),
-    ]
-
-
-def test_a_cluster_needs_its_own_identity() -> None:
-    assert create("cluster", workload(identityRef=None)) == [("spec.identityRef", "Required")]
-    assert create("machine", workload(identityRef=None)) == []
-
-
-ENDPOINTS = [
-    ({"host": "a", "port": 1}, {"host": "a", "port": 1}, None),
-    ({"host": "a", "port": 1}, {"host": "b", "port": 1}, "Forbidden"),
-    ({"host": "a", "port": 1}, {"host": "a"}, "Forbidden"),
-    ({"host": "a", "port": 1}, None, "Forbidden"),
-    ({"host": "a"}, {"host": "a"}, None),
-    ({"host": "a"}, {"host": "a", "port": 1}, None),
-    (None, {"host": "a", "port": 1}, None),
-    (None, {"port": 1}, "Invalid"),
-]
-
-
-@pytest.mark.parametrize(("before", "now", "type_"), ENDPOINTS)
-def test_the_endpoint_is_set_once(before: Object | None, now: Object | None, type_: str | None) -> None:
-    old, new = workload(controlPlaneEndpoint=before), workload(controlPlaneEndpoint=now)
-    assert update("cluster", old, new) == ([("spec.controlPlaneEndpoint", type_)] if type_ else [])
-
-
-@pytest.mark.parametrize(
-    "change",
+    ("given", "expected", "of"),
     [
-        {"source": {"image": "example.com/other:v1"}},
-        {"identityRef": None},
-        {"variables": {"a": 1}},
-        {"variablesFrom": [{"secretRef": {"name": "s"}}]},
-        {"outputs": {"secret": ["key"]}},
+        ({"identityRef": None}, "Required identityRef", [CLUSTER]),
+        ({"controlPlaneEndpoint": {"host": "a"}}, "Invalid controlPlaneEndpoint", [CLUSTER]),
+        ({"providerID": "p"}, "Forbidden providerID", [MACHINE_TEMPLATE]),
+        (
+            {"imports": [{"id": "i"}]},
+            "Forbidden imports",
+            [CLUSTER_TEMPLATE, MACHINE_TEMPLATE, POOL_TEMPLATE],
+        ),
+        (
+            {"variables": {"cluster_network": 1}},
+            "Invalid variables[cluster_network]",
+            [CLUSTER, CLUSTER_TEMPLATE],
+        ),
+        ({"variables": {"machine_name": 1}}, "Invalid variables[machine_name]", [MACHINE, MACHINE_TEMPLATE]),
+        ({"variables": {"replicas": 1}}, "Invalid variables[replicas]", [POOL, POOL_TEMPLATE]),
     ],
 )
-def test_a_machine_is_immutable(change: Object) -> None:
-    path = f"spec.{next(iter(change))}"
-    assert update("machine", workload(), workload(**change)) == [(path, "Forbidden")]
-    allowed = workload(deletionPolicy="Retain", adoptRetainedState=True, jobs={"failedJobsHistoryLimit": 1})
-    assert update("machine", workload(), allowed) == []
+def test_what_only_some_kinds_refuse(given: Object, expected: str, of: list[Kind]) -> None:
+    for kind in KINDS:
+        assert created(kind, **given) == (expected if kind in of else ""), kind
 
 
-def test_only_the_manager_sets_the_provider_id_and_only_once() -> None:
-    empty, set_ = workload(), workload(providerID="noop:///1")
-    assert update("machine", empty, set_) == [("spec.providerID", "Forbidden")]
-    assert update("machine", empty, set_, by_manager=True) == []
-    other = workload(providerID="noop:///2")
-    assert update("machine", set_, other, by_manager=True) == [("spec.providerID", "Forbidden")]
-    assert update("machine", set_, empty) == [], "the manager writes it again after kubectl replace"
-    assert create("machine", set_) == []
-
-
-def template(**spec: Any) -> Object:
-    return {"metadata": {"name": "t"}, "spec": {"template": {"spec": workload(**spec)["spec"]}}}
-
-
-def test_templates() -> None:
-    old = template()
-    assert check_template("machine", old, None, dry_run=False) == ([], [])
-    assert found(check_template("machine", template(providerID="x"), None, dry_run=False)[0]) == [
-        ("spec.template.spec.providerID", "Forbidden")
-    ]
-    changed = template(deletionPolicy="Retain")
-    assert found(check_template("machine", changed, old, dry_run=False)[0]) == [
-        ("spec.template.spec", "Forbidden")
-    ]
-    changed["metadata"]["annotations"] = {"topology.cluster.x-k8s.io/dry-run": ""}
-    assert found(check_template("machine", changed, old, dry_run=False)[0]) == [
-        ("spec.template.spec", "Forbidden")
-    ]
-    assert check_template("machine", changed, old, dry_run=True)[0] == []
-    _, warnings = check_template("cluster", template(identityRef=None), None, dry_run=False)
-    assert len(warnings) == 1
-    labelled = copy.deepcopy(old)
-    labelled["spec"]["template"]["metadata"] = {
-        "labels": {"ok/x": "y", "bad key": "z"},
-        "annotations": {"/x": ""},
-    }
-    assert [item.field for item in check_template("machine", labelled, old, dry_run=False)[0]] == [
-        "spec.template.metadata.labels[bad key]",
-        "spec.template.metadata.annotations[/x]",
-    ]
-
-
-def identity(**spec: Any) -> Object:
-    return {"metadata": {"name": "i"}, "spec": {"secretRef": {"name": "s", "namespace": "n"}, **spec}}
-
-
-def test_identities() -> None:
-    assert check_identity(identity()) == []
-    assert found(check_identity({"spec": {}})) == [
-        ("spec.secretRef.name", "Required"),
-        ("spec.secretRef.namespace", "Required"),
-    ]
-    assert found(check_identity(identity(allowedNamespaces={}))) == [("spec.allowedNamespaces", "Invalid")]
-    assert found(check_identity(identity(allowedNamespaces={"list": ["ok", "Bad_Name"]}))) == [
-        ("spec.allowedNamespaces.list[1]", "Invalid")
-    ]
-    bad = {"matchExpressions": [{"key": "a", "operator": "In"}]}
-    assert found(check_identity(identity(allowedNamespaces={"selector": bad}))) == [
-        ("spec.allowedNamespaces.selector", "Invalid")
-    ]
-    assert check_identity(identity(allowedNamespaces={"selector": {}})) == []
-
-
-PHASE = "captf.io/plan-phase"
-
-
-def plan(phase: str = "", **spec: Any) -> Object:
-    base = {"planHash": "p2:x", "inputsHash": "h2:x", "reason": "Manual", "targetRef": {}, "summary": {}}
-    return {"metadata": {"labels": {PHASE: phase} if phase else {}}, "spec": {**base, **spec}}
-
-
-CREATES = [
-    (plan("Applied", approved=True, approvedBy="bob"), False, []),
-    (plan("Approved", approved=True, approvedBy="alice"), False, []),
-    (plan(approved=True, approvedBy="bob"), False, [("spec.approvedBy", "Forbidden")]),
-    (plan("Pending"), False, []),
-    (plan("Approved"), False, [(f"metadata.labels[{PHASE}]", "Forbidden")]),
-    (plan("Strange"), False, [(f"metadata.labels[{PHASE}]", "Forbidden")]),
-    (plan("Strange"), True, []),
-    (plan(approved=True), False, [("spec.approvedBy", "Required"), ("spec.approvedBy", "Forbidden")]),
-    (plan(approvedBy="alice"), False, [("spec.approvedBy", "Forbidden")]),
-]
-
-
-@pytest.mark.parametrize(("obj", "by_manager", "expected"), CREATES)
-def test_creating_plans(obj: Object, by_manager: bool, expected: list[tuple[str, str]]) -> None:
-    assert found(check_plan(obj, None, requester="alice", by_manager=by_manager)) == expected
-
-
-UPDATES = [
-    (plan("Pending"), plan("Pending", approved=True, approvedBy="alice"), False, []),
-    (
-        plan("Pending"),
-        plan("Pending", approved=True, approvedBy="bob"),
-        False,
-        [("spec.approvedBy", "Forbidden")],
-    ),
-    (
-        plan("Superseded"),
-        plan("Superseded", approved=True, approvedBy="alice"),
-        False,
-        [("spec.approved", "Forbidden")],
-    ),
-    (plan("Pending"), plan("Pending", planHash="p2:y"), False, [("spec.planHash", "Forbidden")]),
-    (plan("Pending"), plan("Approved"), False, [(f"metadata.labels[{PHASE}]", "Forbidden")]),
-    (plan("Pending"), plan("Superseded"), True, []),
-    (
-        plan("Approved", approved=True, approvedBy="alice"),
-        plan("Approved"),
-        True,
-        [("spec.approved", "Forbidden")],
-    ),
-]
-
-
-@pytest.mark.parametrize(("old", "new", "by_manager", "expected"), UPDATES)
-def test_updating_plans(old: Object, new: Object, by_manager: bool, expected: list[tuple[str, str]]) -> None:
-    assert found(check_plan(new, old, requester="alice", by_manager=by_manager)) == expected
-
-
-def test_the_image_of_a_destroy_is_a_reference() -> None:
-    def machine(image: str) -> Object:
-        return {"metadata": {"annotations": {"captf.io/destroy-image": image}}}
-
-    assert not check_workload("machine", machine("example.com/m:v2"), machine(""), by_manager=False)
-    assert "captf.io/destroy-image" in str(
-        check_workload("machine", machine("m v2"), machine(""), by_manager=False)
-    )
+@each_kind
+def test_what_was_stored_before_a_rule_is_judged_only_once_it_changes(kind: Kind) -> None:
+    bad = {"source": {"image": "NOT VALID"}, "jobs": {"securityContext": {"privileged": True}}}
+    old, same = workload(kind, **bad), workload(kind, **bad) | {"metadata": {"labels": {"a": "b"}}}
+    if kind in kinds.WORKLOAD_KINDS:
+        changed = workload(deletionPolicy="Retain", **bad)
+        assert refusals(kind, changed, old) == "Invalid spec.source.image"
+        assert not refusals(kind, changed | DELETING, old)
+    else:
+        same["spec"]["template"]["metadata"] = {"labels": {"a": "b"}}
+    assert not refusals(kind, same, old)
 
 
 def test_a_deleting_object_keeps_its_job_policy_and_gains_no_privileges() -> None:
     def machine(**context: object) -> Object:
-        jobs = {"securityContext": {"runAsUser": 0, **context}}
-        return {"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": {"jobs": jobs}}
+        return workload(jobs={"securityContext": {"runAsUser": 0, **context}}) | DELETING
 
-    assert not check_workload("machine", machine(runAsGroup=7), machine(), by_manager=False)
-    (refused,) = check_workload("machine", machine(privileged=True), machine(), by_manager=False)
-    assert refused.field == "spec.jobs.securityContext.privileged"
+    assert not refusals(MACHINE, machine(runAsGroup=7), machine())
+    gained = refusals(MACHINE, machine(privileged=True), machine())
+    assert gained == "Forbidden spec.jobs.securityContext.privileged"
+
+
+def test_the_image_of_a_destroy_is_a_reference() -> None:
+    good, bad = ({"metadata": {"annotations": {"captf.io/destroy-image": text}}} for text in ("m:v2", "m v2"))
+    assert not refusals(MACHINE, good, {})
+    assert refusals(MACHINE, bad, good) == "Invalid metadata.annotations[captf.io/destroy-image]"
+
+
+FULL, HALF = {"host": "a", "port": 1}, {"host": "a"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "before", "now", "cause"),
+    [
+        *((CLUSTER, "controlPlaneEndpoint", before, FULL, "") for before in (None, HALF, FULL)),
+        *(
+            (CLUSTER, "controlPlaneEndpoint", FULL, now, "Forbidden")
+            for now in (None, HALF, FULL | {"port": 2})
+        ),
+        (CLUSTER, "controlPlaneEndpoint", HALF, HALF, ""),
+        (CLUSTER, "controlPlaneEndpoint", None, {"port": 1}, "Invalid"),
+        (MACHINE, "source", {"image": "a"}, {"image": "b"}, "Forbidden"),
+        (MACHINE, "identityRef", {"name": "a"}, None, "Forbidden"),
+        (MACHINE, "variablesFrom", [ONE], [OTHER], "Forbidden"),
+        (MACHINE, "outputs", None, {"secret": ["key"]}, "Forbidden"),
+        *((MACHINE, "variables", {"a": 1}, now, "Forbidden") for now in (None, {"a": 2}, {"a": True})),
+        (MACHINE, "variables", {"b": [{"c": 0}]}, {"b": [{"c": False}]}, "Forbidden"),
+        (MACHINE, "variables", {"a": 1, "b": [0]}, {"b": [0], "a": 1}, ""),
+        (MACHINE, "providerID", "a", "b", "Forbidden"),
+        (MACHINE, "adoptRetainedState", None, True, ""),
+        (MACHINE, "jobs", None, {"failedJobsHistoryLimit": 1}, ""),
+        (MACHINE, "imports", [], [{"id": "i"}], ""),
+    ],
+)
+def test_what_may_change(kind: Kind, name: str, before: Any, now: Any, cause: str) -> None:
+    for user in (ALICE, MANAGER):
+        found = refusals(kind, workload(**{name: now}), workload(**{name: before}), user)
+        assert found == (cause and f"{cause} spec.{name}")
+
+
+def test_a_machine_that_was_applied_can_only_lose_its_imports() -> None:
+    plain, importing = workload(providerID="p"), workload(providerID="p", imports=[{"id": "i"}])
+    assert refusals(MACHINE, importing, plain) == "Forbidden spec.imports"
+    assert not refusals(MACHINE, plain, importing)
+
+
+def test_a_template_has_valid_metadata_and_is_warned_of_a_missing_identity() -> None:
+    old, new = workload(POOL_TEMPLATE), workload(POOL_TEMPLATE)
+    new["spec"]["template"]["metadata"] = {"labels": {"a": "b c", "d e": "f"}, "annotations": {"/x": ""}}
+    paths = [f"Invalid spec.template.metadata.{at}" for at in ("labels[a]", "labels[d e]", "annotations[/x]")]
+    assert refusals(POOL_TEMPLATE, new) == refusals(POOL_TEMPLATE, new, old) == ", ".join(paths)
+    warned = [kind for kind in KINDS if review(kind, workload(kind, identityRef=None)).warnings]
+    assert warned == [CLUSTER_TEMPLATE]
+
+
+SHARED = {"secretRef": {"name": "keys", "namespace": "captf-system"}}
+BAD_SELECTORS = [
+    {"matchExpressions": [{"key": "a", "operator": "In"}]},
+    {"matchExpressions": [{"key": "a", "operator": "Exists", "values": ["b"]}]},
+    {"matchLabels": {"bad key": "b"}},
+    {"matchLabels": {"a": "bad value"}},
+]
+
+
+def test_identities() -> None:
+    def allowing(allowed: Object | None) -> str:
+        return told(check_identity({"spec": SHARED | {"allowedNamespaces": allowed}}))
+
+    bare = refusals(kinds.TERRAFORM_CLUSTER_IDENTITY, {"spec": {}})
+    assert bare == "Required spec.secretRef.name, Required spec.secretRef.namespace"
+    assert not any(map(allowing, (None, {"selector": {}}, {"selector": {"matchLabels": {"a": "b"}}})))
+    assert allowing({}) == "Invalid spec.allowedNamespaces"
+    assert allowing({"list": ["ok", "Bad_Name"]}) == "Invalid spec.allowedNamespaces.list[1]"
+    for selector in BAD_SELECTORS:
+        assert allowing({"selector": selector}) == "Invalid spec.allowedNamespaces.selector"
+
+
+PHASE = "captf.io/plan-phase"
+NOT_HER_PHASE, NOT_HER_NAME = f"Forbidden metadata.labels[{PHASE}]", "Forbidden spec.approvedBy"
+PLAN = {
+    "targetRef": {"kind": "TerraformCluster", "name": "prod"},
+    "planHash": "p2:x",
+    "inputsHash": "h2:x",
+    "reason": "Manual",
+    "summary": {"create": 1, "import": 2},
+}
+
+
+def by(user: str) -> Object:
+    return {"approved": True, "approvedBy": user} if user else {}
+
+
+def plan(phase: str = "", approver: str = "", **more: Any) -> Object:
+    return {"metadata": {"labels": {PHASE: phase} if phase else {}}, "spec": PLAN | by(approver) | more}
+
+
+@pytest.mark.parametrize(
+    ("user", "old", "new", "expected"),
+    [
+        *((ALICE, None, plan(phase), "") for phase in ("", "Pending", "Superseded", "Failed")),
+        *((ALICE, None, plan(phase, ALICE), "") for phase in ("Pending", "Approved")),
+        (ALICE, None, plan("Applied", "bob"), ""),
+        (ALICE, None, plan("Pending", "bob"), NOT_HER_NAME),
+        (ALICE, None, plan("Approved"), NOT_HER_PHASE),
+        *((ALICE, None, plan("Strange", approver), NOT_HER_PHASE) for approver in ("", ALICE)),
+        (ALICE, None, plan(approved=True), f"Required spec.approvedBy, {NOT_HER_NAME}"),
+        *((user, None, plan(approvedBy=ALICE), NOT_HER_NAME) for user in (ALICE, MANAGER)),
+        (MANAGER, None, plan("Approved"), ""),
+        (MANAGER, None, plan("Strange", "bob"), ""),
+        (ALICE, plan("Pending"), plan("Pending", ALICE), ""),
+        (ALICE, plan("Pending"), plan("Pending", "bob"), NOT_HER_NAME),
+        (ALICE, plan("Superseded"), plan("Superseded", ALICE), "Forbidden spec.approved"),
+        *((ALICE, plan("Pending"), plan(phase), NOT_HER_PHASE) for phase in ("", "Approved")),
+        (MANAGER, plan("Pending"), plan("Superseded"), ""),
+        *((MANAGER, plan("", ALICE), plan("", other), "Forbidden spec.approved") for other in ("", "bob")),
+        *((MANAGER, plan(), plan(**{name: "other"}), f"Forbidden spec.{name}") for name in PLAN),
+    ],
+)
+def test_who_may_do_what_with_a_plan(user: str, old: Object | None, new: Object, expected: str) -> None:
+    assert refusals(kinds.TERRAFORM_PLAN, new, old, user) == expected
