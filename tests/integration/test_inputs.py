@@ -78,6 +78,18 @@ def test_owner_gates_come_first(world: World, machine_case: Case) -> None:
     assert gate(machine_case) == "False/OwnerNotFound"
 
 
+def test_without_records_and_owner_a_destroy_has_nothing_to_render(mutable_case: Case) -> None:
+    mutable_case.provision()
+    mutable_case.remove_inputs()
+    mutable_case.remove_owner()
+    mutable_case.delete()
+    mutable_case.settle()
+    assert (mutable_case.says("ApplyJobSucceeded"), mutable_case.jobs("destroy")) == (
+        "False/DestroyFailed",
+        [],
+    )
+
+
 def test_an_externally_managed_cluster_has_no_state(world: World) -> None:
     cluster, pool = Case(world, "TerraformCluster"), Case(world, "TerraformMachinePool")
     cluster.add()
@@ -228,6 +240,8 @@ def test_an_attempt_overwrites_neither_its_progress_nor_an_unseen_change(
     assert machine.records.cut_off_apply == "j1"
     machine.start("j2")
     assert machine.records.cut_off_apply == ""
+    records.clear_unconfirmed(world.client, OWNER)
+    assert machine.records.progress is None
 
 
 def test_recorded_exports_are_dropped_when_the_secret_would_be_too_large(machine: Machine) -> None:

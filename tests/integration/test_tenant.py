@@ -11,6 +11,7 @@ import gzip
 import json
 import re
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,7 +21,7 @@ from tests.world import FOREIGN_FINALIZER, IDENTITY, IMAGE, KINDS, OPERATOR, OUT
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER_IDENTITY, WORKLOAD_KINDS
-from captf_controllers.identity.usage import Users, users_in
+from captf_controllers.identity.usage import users_of
 from captf_runtime.client.errors import Invalid
 from captf_runtime.objects import (
     JOB,
@@ -282,7 +283,7 @@ def test_who_uses_an_identity_is_found_in_linear_time() -> None:
 
         Counted.reads = 0
         own = [made(f"x{index}") for index in range(count)]
-        assert list(users_in(Users(own, own, own, own), IDENTITY)) == []
+        assert list(users_of(SimpleNamespace(list=lambda *_: own), IDENTITY)) == []
         return Counted.reads
 
     assert reads(400) <= 4 * reads(100) + 100
@@ -309,6 +310,13 @@ def test_a_forged_holder_waits_out_its_grace_and_no_more(world: World, case: Cas
     assert case.jobs() == []
     case.settle()
     assert len(case.jobs("apply")) == 1
+
+
+def test_a_forged_holder_stops_no_deletion(world: World, applied: Case) -> None:
+    world.hold_run_lease(KIND, "m1", HOLDERS["a path"])
+    applied.delete()
+    run(applied)
+    assert applied.job("destroy")
 
 
 ODD_TIMES = ["0001-01-01T00:00:00+23:59", "9999-12-31T23:59:59-23:59", "9" * 5000]

@@ -241,7 +241,9 @@ def list_jobs(reader: Reader, namespace: str, kind: str, name: str, *, uid: str)
 
 
 def find_job(reader: Reader, namespace: str, name: str) -> JobView | None:
-    """The Job of that name, if there is one."""
+    """The Job of that name, if there is one. A status or a lease may name what cannot even be asked for."""
+    if not names.may_name_job(name):
+        return None
     with suppress(NotFound):
         return view_job(reader.get(JOB, name, namespace))
     return None
