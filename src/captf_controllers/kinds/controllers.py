@@ -77,6 +77,7 @@ class Caches:
             "label_selector": {JOB: JOB_SELECTOR, SECRET: MANAGED_SELECTOR}.get(kind, ""),
             "metadata_only": kind in (SECRET, CONFIG_MAP, NAMESPACE),
             "transform": _SLIMMED.get(kind),
+            "compact": kind in (JOB, SECRET, MACHINE, TERRAFORM_MACHINE),
             "resync_period": None if kind in ADAPTERS else 0,
         }
 

@@ -40,6 +40,7 @@ import msgspec
 
 from captf_runtime.backoff import Backoff, spread
 from captf_runtime.cache.scope import Scope
+from captf_runtime.cache.shorthand import Shorthand
 from captf_runtime.cache.store import unchanged
 from captf_runtime.cache.stored import StoredObject, store_header, store_object, store_raw
 from captf_runtime.client import (
@@ -171,6 +172,7 @@ class Reflector:
         self._client = client
         self._scope = scope
         self._form = scope.form
+        self._shorthand = Shorthand() if scope.compact else None
         self._sink = sink
         self._transform = transform
         self._streaming = streaming or StreamingLists()
@@ -288,7 +290,7 @@ class Reflector:
     def _convert(self, raw: msgspec.Raw | bytes) -> StoredObject | None:
         """Return what is to be stored of an item of a list, None for nothing."""
         try:
-            obj = self._transformed(store_raw(raw, self._form))
+            obj = self._to_keep(store_raw(raw, self._form))
         except _UNREADABLE as error:
             self._left_out(error)
             return None
@@ -301,6 +303,10 @@ class Reflector:
     def _left_out(self, error: Exception) -> None:
         self._decode_errors.inc()
         self._logger.warning("an object cannot be read and is left out", err=error)
+
+    def _to_keep(self, seen: StoredObject) -> StoredObject | None:
+        obj, short = self._transformed(seen), self._shorthand
+        return StoredObject(obj.header, short.shorten(obj.data), obj.form, short) if obj and short else obj
 
     def _transformed(self, seen: StoredObject) -> StoredObject | None:
         if self._transform is None:
@@ -402,7 +408,7 @@ class Reflector:
         try:
             try:
                 seen = store_raw(event.raw, self._form)
-                obj = self._transformed(seen)
+                obj = self._to_keep(seen)
             except TooDeep as error:
                 # One object that nobody can read must not keep the others from being seen.
                 seen, obj = store_header(event.raw, self._form), None

@@ -101,6 +101,7 @@ class Cache:
         transform: Transform | None = None,
         indexes: Mapping[str, IndexFunction] | None = None,
         resync_period: float | None = None,
+        compact: bool = False,
     ) -> Informer:
         """Return the informer of a kind, made on the first call and then shared.
 
@@ -112,6 +113,7 @@ class Cache:
             transform: changes each object before it is stored.
             indexes: added before the informer starts, by name.
             resync_period: in place of the cache's, if this call makes the informer.
+            compact: likewise; see `Scope`.
 
         Raises:
             ValueError: the kind is followed already with another namespace, selector, form or transform; or
@@ -123,7 +125,7 @@ class Cache:
             raise ValueError(f"namespace: {kind.resource} are in no namespace, got {namespace!r}")
         collection_path(kind, namespace)  # refuses what is no name
         parse_label_selector(label_selector)
-        scope = Scope(kind, namespace, label_selector, field_selector, metadata_only)
+        scope = Scope(kind, namespace, label_selector, field_selector, metadata_only, compact)
         with self._lock:
             if self._stopped:
                 raise CacheError(f"the cache was stopped: no informer for {scope}")

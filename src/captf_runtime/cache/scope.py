@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from captf_runtime.cache.stored import Form
 from captf_runtime.objects import Kind
@@ -16,6 +16,7 @@ class Scope:
         namespace: "" for all namespaces.
         label_selector, field_selector: as in the API; "" for everything.
         metadata_only: fetch and keep nothing but metadata.
+        compact: keep objects in about half the memory; storing and reading one takes longer.
     """
 
     kind: Kind
@@ -23,6 +24,7 @@ class Scope:
     label_selector: str = ""
     field_selector: str = ""
     metadata_only: bool = False
+    compact: bool = field(default=False, compare=False)
 
     @property
     def form(self) -> Form:

@@ -16,6 +16,7 @@ from typing import cast
 
 import msgspec
 
+from captf_runtime.cache.shorthand import Shorthand
 from captf_runtime.client.lists import fill_kind
 from captf_runtime.client.nesting import TooDeep, cut, is_deep
 from captf_runtime.objects import Kind, Object, ObjectKey, OwnerReference
@@ -74,11 +75,13 @@ class StoredObject(msgspec.Struct, frozen=True, gc=False, eq=False):
         header: the decoded metadata.
         data: the object's JSON without `managedFields`; may lack `kind` and `apiVersion`.
         form: the real kind.
+        shorthand: in which `data` is written, if its informer is `compact`.
     """
 
     header: Header
     data: bytes
     form: Form
+    shorthand: Shorthand | None = None
 
     def __repr__(self) -> str:
         # Without the content, which may be a Secret's.
@@ -97,7 +100,8 @@ class StoredObject(msgspec.Struct, frozen=True, gc=False, eq=False):
 
     def decode(self) -> Object:
         """Return a fresh copy, which the caller may change."""
-        return fill_kind(_decode_object(self.data), self.form.kind, metadata_only=self.form.metadata_only)
+        data = self.shorthand.expand(self.data) if self.shorthand else self.data
+        return fill_kind(_decode_object(data), self.form.kind, metadata_only=self.form.metadata_only)
 
 
 class _Owner(msgspec.Struct, frozen=True, rename="camel"):

@@ -1,0 +1,16 @@
+import json
+
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from captf_runtime.cache.shorthand import Shorthand
+
+
+@given(st.lists(st.dictionaries(st.text(), st.text())))
+@example([{f"more words than signs {chr(300 + n)}": '"\x0e#"' for n in range(5000)}])
+def test_what_repeats_is_shorter_and_all_reads_as_it_was(objects):
+    texts = [json.dumps({"metadata": obj}, ensure_ascii=False).encode() for obj in objects for _ in range(2)]
+    shorthand = Shorthand()
+    kept = list(map(shorthand.shorten, texts))
+    assert list(map(shorthand.expand, kept)) == texts
+    assert not any(b'{"metadata"' in short for short in kept[1:])
