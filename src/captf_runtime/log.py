@@ -20,8 +20,8 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Mapping
-from contextvars import ContextVar, Token
+from collections.abc import Callable, Mapping
+from contextvars import ContextVar
 from datetime import datetime
 from typing import Any, Final, Literal, TextIO
 
@@ -90,10 +90,6 @@ class Logger(structlog.BoundLoggerBase):
     An exception to report is passed as `err=exception`; `exception(...)` also logs the current stack.
     """
 
-    def bind(self, **pairs: Any) -> Logger:
-        """A logger that adds these pairs to every line."""
-        return Logger(self._logger, self._processors, type(self._context)(self._context, **pairs))
-
     def debug(self, message: str, **pairs: Any) -> None:
         """Log at debug: decisions, reads, single requests."""
         if _threshold.number <= logging.DEBUG:
@@ -111,8 +107,7 @@ class Logger(structlog.BoundLoggerBase):
 
     def error(self, message: str, **pairs: Any) -> None:
         """Log at error: something asked for did not happen."""
-        if _threshold.number <= logging.ERROR:
-            self._proxy_to_logger("error", message, **pairs)
+        self._proxy_to_logger("error", message, **pairs)
 
     def exception(self, message: str, **pairs: Any) -> None:
         """Log at error, with the stack of `err`, by default the exception that is being handled."""
@@ -122,29 +117,19 @@ class Logger(structlog.BoundLoggerBase):
         self.error(message, **pairs)
 
 
-# One variable for all pairs: a reconcile sets eight, and setting each on its own costs more than the log line.
-_context: ContextVar[Mapping[str, Any]] = ContextVar("captf_runtime_log", default={})  # noqa: B039 - never changed
+bound_pairs: ContextVar[Callable[[], Mapping[str, Any]]] = ContextVar("captf_runtime_log", default=dict)
+"""Makes the pairs of `bound`. A function, so that a reconcile that logs nothing pays for none."""
 
 
-def _add_context(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
-    return {**_context.get(), **event}
-
-
-def _add_level(_logger: WrappedLogger, method: str, event: EventDict) -> EventDict:
-    event["level"] = method
-    return event
-
-
-def _add_caller(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
-    if "caller" not in event:
-        frame = sys._getframe(1)
-        while frame.f_back is not None and (
-            frame.f_globals.get("__name__") == __name__
-            or str(frame.f_globals.get("__name__", "")).startswith("structlog")
-        ):
-            frame = frame.f_back
-        event["caller"] = f"{frame.f_code.co_filename.rpartition('/')[2]}:{frame.f_lineno}"
-    return event
+def _complete(_logger: WrappedLogger, level: str, pairs: EventDict) -> EventDict:
+    event = {**bound_pairs.get()(), **pairs, "level": level}
+    frame = sys._getframe(1)
+    while frame.f_back and str(frame.f_globals.get("__name__")).startswith((__name__, "structlog")):
+        frame = frame.f_back
+    event.setdefault("caller", f"{frame.f_code.co_filename.rpartition('/')[2]}:{frame.f_lineno}")
+    if isinstance(event.get("err"), BaseException):
+        event["err"] = _told(event["err"])
+    return {key: _REDACTED if key.lower() in _SECRET_KEYS else value for key, value in event.items()}
 
 
 def _told(error: BaseException) -> str:
@@ -154,24 +139,8 @@ def _told(error: BaseException) -> str:
     return f"{type(error).__name__}: {text}" if text else type(error).__name__
 
 
-def _render_error(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
-    error = event.get("err")
-    if isinstance(error, BaseException):
-        event["err"] = _told(error)
-    return event
-
-
-def _redact(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
-    for key in event:
-        if key.lower() in _SECRET_KEYS:
-            event[key] = _REDACTED
-    return event
-
-
 def _plain(value: Any) -> Any:
-    if isinstance(value, datetime):
-        return value.isoformat()
-    return str(value)
+    return value.isoformat() if isinstance(value, datetime) else str(value)
 
 
 def _render_json(_logger: WrappedLogger, _method: str, event: EventDict) -> str:
@@ -212,20 +181,14 @@ def _render_text(_logger: WrappedLogger, _method: str, event: EventDict) -> str:
     return _CONTROL.sub(lambda match: f"\\x{ord(match.group()):02x}", text)
 
 
-def _chain(render: Processor) -> list[Processor]:
-    return [_add_context, _add_level, _add_caller, _render_error, _redact, render]
-
-
 _sink = _Sink(None)
 # Every logger holds this very list, so changing its content reconfigures them all.
-_processors: list[Processor] = _chain(_render_text)
+_processors: list[Processor] = [_complete, _render_text]
 
 
 def get_logger(name: str = "", **pairs: Any) -> Logger:
     """A logger; `name` shows as `logger` in JSON lines."""
-    context: dict[str, Any] = {"logger": name} if name else {}
-    context.update(pairs)
-    return Logger(_sink, _processors, context)
+    return Logger(_sink, _processors, {"logger": name, **pairs} if name else pairs)
 
 
 def configure(level: str = "info", format: Format = "json", stream: TextIO | None = None) -> None:
@@ -243,7 +206,7 @@ def configure(level: str = "info", format: Format = "json", stream: TextIO | Non
         raise ValueError(f"format: must be text or json, got {format!r}")
     set_level(level)
     _sink.redirect(stream if stream is not None else (sys.stdout if format == "json" else None))
-    _processors[:] = _chain(_render_json if format == "json" else _render_text)
+    _processors[-1] = _render_json if format == "json" else _render_text
     root = logging.getLogger()
     if not any(isinstance(handler, _Bridge) for handler in root.handlers):
         root.addHandler(_Bridge(logging.INFO))
@@ -268,18 +231,15 @@ def get_level() -> str:
 class bound:
     """Add pairs to every line logged by this thread (or task) inside the `with` block."""
 
-    __slots__ = ("_pairs", "_token")
-
     def __init__(self, **pairs: Any) -> None:
         self._pairs = pairs
-        self._token: Token[Mapping[str, Any]] | None = None
 
     def __enter__(self) -> None:
-        self._token = _context.set({**_context.get(), **self._pairs})
+        outer = bound_pairs.get()
+        self._token = bound_pairs.set(lambda: {**outer(), **self._pairs})
 
     def __exit__(self, *_: object) -> None:
-        if self._token is not None:
-            _context.reset(self._token)
+        bound_pairs.reset(self._token)
 
 
 class _Bridge(logging.Handler):

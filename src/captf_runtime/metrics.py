@@ -9,9 +9,10 @@ counted up and down beside the queue drifts as soon as one path forgets it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Final, Literal, Protocol
+from itertools import accumulate
+from typing import Final, Literal
 
 from prometheus_client import (
     CollectorRegistry,
@@ -53,7 +54,6 @@ QUEUE_DURATION_BUCKETS: Final = (1e-8, 1e-7, 1e-6, 1e-5, 1e-4, 1e-3, 1e-2, 1e-1,
 """Upper bounds, in seconds, of waiting in a queue and of working on an item."""
 
 REQUEST_DURATION_BUCKETS: Final = (0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0)
-WEBHOOK_LATENCY_BUCKETS: Final = RECONCILE_TIME_BUCKETS
 
 RESULTS: Final = ("error", "requeue", "requeue_after", "success")
 """Values of the label `result` of `controller_runtime_reconcile_total`."""
@@ -70,174 +70,47 @@ class Series:
     buckets: tuple[float, ...] = ()
 
 
+_FAMILIES = {"counter": CounterMetricFamily, "gauge": GaugeMetricFamily, "histogram": HistogramMetricFamily}
 _QUEUE: Final = ("controller", "name")
 
-SERIES: Final = (
-    Series(
-        "controller_runtime_reconcile_total",
-        "counter",
-        ("controller", "result"),
-        "Reconciles that ended, by result.",
-    ),
-    Series(
-        "controller_runtime_reconcile_errors_total", "counter", ("controller",), "Reconciles that failed."
-    ),
-    Series(
-        "controller_runtime_terminal_reconcile_errors_total",
-        "counter",
-        ("controller",),
-        "Reconciles that failed in a way that a retry cannot mend.",
-    ),
-    Series(
-        "controller_runtime_reconcile_panics_total",
-        "counter",
-        ("controller",),
-        "Reconciles that ended in an exception nobody expected.",
-    ),
-    Series(
-        "controller_runtime_reconcile_timeouts_total",
-        "counter",
-        ("controller",),
-        "Reconciles that ran past their time limit.",
-    ),
-    Series(
-        "controller_runtime_reconcile_time_seconds",
-        "histogram",
-        ("controller",),
-        "Duration of a reconcile.",
-        RECONCILE_TIME_BUCKETS,
-    ),
-    Series(
-        "controller_runtime_max_concurrent_reconciles",
-        "gauge",
-        ("controller",),
-        "Number of workers of a controller.",
-    ),
-    Series(
-        "controller_runtime_active_workers", "gauge", ("controller",), "Workers that are reconciling now."
-    ),
-    Series("workqueue_depth", "gauge", _QUEUE, "Items ready to be worked on."),
-    Series("workqueue_adds_total", "counter", _QUEUE, "Items that became ready."),
-    Series("workqueue_retries_total", "counter", _QUEUE, "Adds delayed by the rate limiter."),
-    Series(
+_OF_QUEUES: Final = {
+    "depth": Series("workqueue_depth", "gauge", _QUEUE, "Items ready to be worked on."),
+    "adds": Series("workqueue_adds_total", "counter", _QUEUE, "Items that became ready."),
+    "retries": Series("workqueue_retries_total", "counter", _QUEUE, "Adds delayed by the rate limiter."),
+    "queue_duration": Series(
         "workqueue_queue_duration_seconds",
         "histogram",
         _QUEUE,
         "Time an item was ready before a worker took it.",
         QUEUE_DURATION_BUCKETS,
     ),
-    Series(
+    "work_duration": Series(
         "workqueue_work_duration_seconds",
         "histogram",
         _QUEUE,
         "Time from taking an item to giving it back.",
         QUEUE_DURATION_BUCKETS,
     ),
-    Series(
+    "unfinished": Series(
         "workqueue_unfinished_work_seconds",
         "gauge",
         _QUEUE,
         "Sum of the time that items now being worked on have taken so far.",
     ),
-    Series(
+    "longest_running": Series(
         "workqueue_longest_running_processor_seconds",
         "gauge",
         _QUEUE,
         "Time that the longest item now being worked on has taken so far.",
     ),
-    Series(
-        "controller_runtime_webhook_requests_total",
-        "counter",
-        ("webhook", "code"),
-        "Admission requests, by path and HTTP code.",
-    ),
-    Series(
-        "controller_runtime_webhook_latency_seconds",
-        "histogram",
-        ("webhook",),
-        "Duration of an admission request.",
-        WEBHOOK_LATENCY_BUCKETS,
-    ),
-    Series(
-        "controller_runtime_webhook_requests_in_flight",
-        "gauge",
-        ("webhook",),
-        "Admission requests being answered now.",
-    ),
-    Series(
-        "rest_client_requests_total",
-        "counter",
-        ("code", "method", "host"),
-        "Requests to the API server; the code is <error> when there was no answer.",
-    ),
-    Series(
-        "rest_client_request_duration_seconds",
-        "histogram",
-        ("verb", "host"),
-        "Duration of a request to the API server.",
-        REQUEST_DURATION_BUCKETS,
-    ),
-    Series(
-        "rest_client_request_retries_total",
-        "counter",
-        ("code", "verb", "host"),
-        "Requests to the API server that were repeated.",
-    ),
-    Series(
-        "leader_election_master_status", "gauge", ("name",), "1 while this process is the leader, else 0."
-    ),
-    Series(
-        "captf_runtime_thread_failures_total",
-        "counter",
-        ("component",),
-        "Exceptions that left the main function of a thread.",
-    ),
-    Series(
-        "captf_runtime_watch_idle_total",
-        "counter",
-        ("kind",),
-        "Watches closed because nothing came through them.",
-    ),
-    Series(
-        "captf_runtime_handler_failures_total",
-        "counter",
-        ("kind",),
-        "Exceptions raised by event handlers, predicates, indexers and transforms.",
-    ),
-    Series(
-        "captf_runtime_events_dropped_total",
-        "counter",
-        ("reason",),
-        "Events that were not written, by reason.",
-    ),
-    Series(
+    "depth_by_priority": Series(
         "captf_runtime_workqueue_depth",
         "gauge",
         ("controller", "priority"),
         "Items ready to be worked on, by priority.",
     ),
-    Series("captf_runtime_informer_objects", "gauge", ("kind",), "Objects in the store."),
-    Series("captf_runtime_informer_synced", "gauge", ("kind",), "1 once the first list has been handled."),
-    Series(
-        "captf_runtime_informer_last_event_seconds",
-        "gauge",
-        ("kind",),
-        "Unix time of the last event that came through the watch.",
-    ),
-    Series("captf_runtime_informer_relists_total", "counter", ("kind",), "Lists after the first."),
-    Series(
-        "captf_runtime_informer_reconnects_total", "counter", ("kind",), "Watches opened after the first."
-    ),
-    Series(
-        "captf_runtime_informer_decode_errors_total", "counter", ("kind",), "Watch lines that were no event."
-    ),
-)
-"""Every series of the library."""
-
-_BY_NAME: Final[Mapping[str, Series]] = {series.name: series for series in SERIES}
-_AT_SCRAPE: Final = frozenset(
-    name for name in _BY_NAME if name.startswith("workqueue_") or name == "captf_runtime_workqueue_depth"
-)
+}
+"""The series of a queue, by the field of `QueueStats` that each shows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -262,12 +135,6 @@ class QueueStats:
     work_duration: DurationCounts
 
 
-class Gatherable(Protocol):
-    """What has series to give: a registry, or a view of one."""
-
-    def collect(self) -> Iterable[Metric]: ...
-
-
 class Metrics:
     """The series of one manager, ready to be counted on; thread-safe.
 
@@ -280,31 +147,114 @@ class Metrics:
     def __init__(self, registry: CollectorRegistry | None = None, *, process: bool = False) -> None:
         # auto_describe is off in a fresh registry; collectors computed at scrape describe themselves.
         self.registry: Final = registry if registry is not None else CollectorRegistry()
-        self.reconciles: Final = self._counter("controller_runtime_reconcile_total")
-        self.reconcile_errors: Final = self._counter("controller_runtime_reconcile_errors_total")
-        self.terminal_errors: Final = self._counter("controller_runtime_terminal_reconcile_errors_total")
-        self.panics: Final = self._counter("controller_runtime_reconcile_panics_total")
-        self.reconcile_timeouts: Final = self._counter("controller_runtime_reconcile_timeouts_total")
-        self.reconcile_time: Final = self._histogram("controller_runtime_reconcile_time_seconds")
-        self.max_concurrent: Final = self._gauge("controller_runtime_max_concurrent_reconciles")
-        self.active_workers: Final = self._gauge("controller_runtime_active_workers")
-        self.webhook_requests: Final = self._counter("controller_runtime_webhook_requests_total")
-        self.webhook_latency: Final = self._histogram("controller_runtime_webhook_latency_seconds")
-        self.webhook_in_flight: Final = self._gauge("controller_runtime_webhook_requests_in_flight")
-        self.rest_requests: Final = self._counter("rest_client_requests_total")
-        self.rest_duration: Final = self._histogram("rest_client_request_duration_seconds")
-        self.rest_retries: Final = self._counter("rest_client_request_retries_total")
-        self.leader: Final = self._gauge("leader_election_master_status")
-        self.thread_failures: Final = self._counter("captf_runtime_thread_failures_total")
-        self.watch_idle: Final = self._counter("captf_runtime_watch_idle_total")
-        self.handler_failures: Final = self._counter("captf_runtime_handler_failures_total")
-        self.events_dropped: Final = self._counter("captf_runtime_events_dropped_total")
-        self.informer_objects: Final = self._gauge("captf_runtime_informer_objects")
-        self.informer_synced: Final = self._gauge("captf_runtime_informer_synced")
-        self.informer_last_event: Final = self._gauge("captf_runtime_informer_last_event_seconds")
-        self.informer_relists: Final = self._counter("captf_runtime_informer_relists_total")
-        self.informer_reconnects: Final = self._counter("captf_runtime_informer_reconnects_total")
-        self.informer_decode_errors: Final = self._counter("captf_runtime_informer_decode_errors_total")
+        self._series: list[Series] = []
+        counter, gauge, histogram = self._counter, self._gauge, self._histogram
+        self.reconciles = counter(
+            "controller_runtime_reconcile_total",
+            ["controller", "result"],
+            "Reconciles that ended, by result.",
+        )
+        self.reconcile_errors = counter(
+            "controller_runtime_reconcile_errors_total", ["controller"], "Reconciles that failed."
+        )
+        self.terminal_errors = counter(
+            "controller_runtime_terminal_reconcile_errors_total",
+            ["controller"],
+            "Reconciles that failed in a way that a retry cannot mend.",
+        )
+        self.panics = counter(
+            "controller_runtime_reconcile_panics_total",
+            ["controller"],
+            "Reconciles that ended in an exception nobody expected.",
+        )
+        self.reconcile_timeouts = counter(
+            "controller_runtime_reconcile_timeouts_total",
+            ["controller"],
+            "Reconciles that ran past their time limit.",
+        )
+        self.reconcile_time = histogram(
+            "controller_runtime_reconcile_time_seconds",
+            ["controller"],
+            "Duration of a reconcile.",
+            RECONCILE_TIME_BUCKETS,
+        )
+        self.max_concurrent = gauge(
+            "controller_runtime_max_concurrent_reconciles",
+            ["controller"],
+            "Number of workers of a controller.",
+        )
+        self.active_workers = gauge(
+            "controller_runtime_active_workers", ["controller"], "Workers that are reconciling now."
+        )
+        self.webhook_requests = counter(
+            "controller_runtime_webhook_requests_total",
+            ["webhook", "code"],
+            "Admission requests, by path and HTTP code.",
+        )
+        self.webhook_latency = histogram(
+            "controller_runtime_webhook_latency_seconds",
+            ["webhook"],
+            "Duration of an admission request.",
+            RECONCILE_TIME_BUCKETS,
+        )
+        self.webhook_in_flight = gauge(
+            "controller_runtime_webhook_requests_in_flight",
+            ["webhook"],
+            "Admission requests being answered now.",
+        )
+        self.rest_requests = counter(
+            "rest_client_requests_total",
+            ["code", "method", "host"],
+            "Requests to the API server; the code is <error> when there was no answer.",
+        )
+        self.rest_duration = histogram(
+            "rest_client_request_duration_seconds",
+            ["verb", "host"],
+            "Duration of a request to the API server.",
+            REQUEST_DURATION_BUCKETS,
+        )
+        self.rest_retries = counter(
+            "rest_client_request_retries_total",
+            ["code", "verb", "host"],
+            "Requests to the API server that were repeated.",
+        )
+        self.leader = gauge(
+            "leader_election_master_status", ["name"], "1 while this process is the leader, else 0."
+        )
+        self.thread_failures = counter(
+            "captf_runtime_thread_failures_total",
+            ["component"],
+            "Exceptions that left the main function of a thread.",
+        )
+        self.watch_idle = counter(
+            "captf_runtime_watch_idle_total", ["kind"], "Watches closed because nothing came through them."
+        )
+        self.handler_failures = counter(
+            "captf_runtime_handler_failures_total",
+            ["kind"],
+            "Exceptions raised by event handlers, predicates, indexers and transforms.",
+        )
+        self.events_dropped = counter(
+            "captf_runtime_events_dropped_total", ["reason"], "Events that were not written, by reason."
+        )
+        self.informer_objects = gauge("captf_runtime_informer_objects", ["kind"], "Objects in the store.")
+        self.informer_synced = gauge(
+            "captf_runtime_informer_synced", ["kind"], "1 once the first list has been handled."
+        )
+        self.informer_last_event = gauge(
+            "captf_runtime_informer_last_event_seconds",
+            ["kind"],
+            "Unix time of the last event that came through the watch.",
+        )
+        self.informer_relists = counter(
+            "captf_runtime_informer_relists_total", ["kind"], "Lists after the first."
+        )
+        self.informer_reconnects = counter(
+            "captf_runtime_informer_reconnects_total", ["kind"], "Watches opened after the first."
+        )
+        self.informer_decode_errors = counter(
+            "captf_runtime_informer_decode_errors_total", ["kind"], "Watch lines that were no event."
+        )
         self._queues = _QueueCollector()
         self.registry.register(self._queues)
         if process:
@@ -318,29 +268,29 @@ class Metrics:
         Raises:
             ValueError: the name is taken.
         """
-        self._queues.add(name, read)
+        if name in self._queues.readers:
+            raise ValueError(f"name: a queue named {name!r} is already exposed")
+        self._queues.readers[name] = read
 
     def remove_queue(self, name: str) -> None:
         """Stop exposing a queue; unknown names are fine."""
-        self._queues.remove(name)
+        self._queues.readers.pop(name, None)
 
     def exposition(self) -> bytes:
         """All series of the registry in the text format, see `CONTENT_TYPE`."""
         return generate_latest(_WithoutCreated(self.registry))
 
-    def _counter(self, name: str) -> Counter:
-        series = _BY_NAME[name]
-        return Counter(series.name, series.help, series.labels, registry=self.registry)
+    def _counter(self, name: str, labels: list[str], help: str) -> Counter:
+        self._series.append(Series(name, "counter", tuple(labels), help))
+        return Counter(name, help, labels, registry=self.registry)
 
-    def _gauge(self, name: str) -> Gauge:
-        series = _BY_NAME[name]
-        return Gauge(series.name, series.help, series.labels, registry=self.registry)
+    def _gauge(self, name: str, labels: list[str], help: str) -> Gauge:
+        self._series.append(Series(name, "gauge", tuple(labels), help))
+        return Gauge(name, help, labels, registry=self.registry)
 
-    def _histogram(self, name: str) -> Histogram:
-        series = _BY_NAME[name]
-        return Histogram(
-            series.name, series.help, series.labels, registry=self.registry, buckets=series.buckets
-        )
+    def _histogram(self, name: str, labels: list[str], help: str, buckets: tuple[float, ...]) -> Histogram:
+        self._series.append(Series(name, "histogram", tuple(labels), help, buckets))
+        return Histogram(name, help, labels, registry=self.registry, buckets=buckets)
 
 
 class _WithoutCreated(CollectorRegistry):
@@ -365,64 +315,26 @@ class _QueueCollector(Collector):
     """Computes the series of all queues at the moment of the scrape."""
 
     def __init__(self) -> None:
-        self._readers: dict[str, Callable[[], QueueStats]] = {}
-
-    def add(self, name: str, read: Callable[[], QueueStats]) -> None:
-        if name in self._readers:
-            raise ValueError(f"name: a queue named {name!r} is already exposed")
-        self._readers[name] = read
-
-    def remove(self, name: str) -> None:
-        self._readers.pop(name, None)
-
-    def describe(self) -> Iterator[Metric]:
-        for name in sorted(_AT_SCRAPE):
-            yield _family(name)
+        self.readers: dict[str, Callable[[], QueueStats]] = {}
 
     def collect(self) -> Iterator[Metric]:
-        families = {name: _family(name) for name in sorted(_AT_SCRAPE)}
-        for name, read in list(self._readers.items()):
-            stats = read()
-            labels = [name, name]
-            for family, value in (
-                ("workqueue_depth", stats.depth),
-                ("workqueue_adds_total", stats.adds),
-                ("workqueue_retries_total", stats.retries),
-                ("workqueue_unfinished_work_seconds", stats.unfinished),
-                ("workqueue_longest_running_processor_seconds", stats.longest_running),
-            ):
-                metric = families[family]
-                assert isinstance(metric, (GaugeMetricFamily, CounterMetricFamily))
-                metric.add_metric(labels, value)
-            for family, durations in (
-                ("workqueue_queue_duration_seconds", stats.queue_duration),
-                ("workqueue_work_duration_seconds", stats.work_duration),
-            ):
-                histogram = families[family]
-                assert isinstance(histogram, HistogramMetricFamily)
-                histogram.add_metric(
-                    labels, _cumulative(_BY_NAME[family].buckets, durations.counts), durations.total
-                )
-            by_priority = families["captf_runtime_workqueue_depth"]
-            assert isinstance(by_priority, GaugeMetricFamily)
-            for priority, depth in sorted(stats.depth_by_priority.items()):
-                by_priority.add_metric([name, str(priority)], depth)
-        yield from families.values()
+        queues = {name: read() for name, read in self.readers.copy().items()}
+        for field, series in _OF_QUEUES.items():
+            family = _FAMILIES[series.type](series.name, series.help, labels=series.labels)
+            for name, stats in queues.items():
+                value = getattr(stats, field)
+                if isinstance(value, DurationCounts):
+                    buckets = zip([*map(repr, series.buckets), "+Inf"], accumulate(value.counts), strict=True)
+                    family.add_metric([name, name], list(buckets), value.total)
+                elif isinstance(value, Mapping):
+                    for priority, depth in sorted(value.items()):
+                        family.add_metric([name, str(priority)], depth)
+                else:
+                    family.add_metric([name, name], value)
+            yield family
+
+    describe = collect
 
 
-def _family(name: str) -> Metric:
-    series = _BY_NAME[name]
-    if series.type == "counter":
-        return CounterMetricFamily(series.name, series.help, labels=series.labels)
-    if series.type == "gauge":
-        return GaugeMetricFamily(series.name, series.help, labels=series.labels)
-    return HistogramMetricFamily(series.name, series.help, labels=series.labels)
-
-
-def _cumulative(bounds: Sequence[float], counts: Sequence[int]) -> list[tuple[str, float]]:
-    buckets: list[tuple[str, float]] = []
-    total = 0
-    for bound, count in zip([*(repr(bound) for bound in bounds), "+Inf"], counts, strict=True):
-        total += count
-        buckets.append((bound, total))
-    return buckets
+SERIES: Final = (*Metrics()._series, *_OF_QUEUES.values())
+"""Every series of the library."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import uuid
 
 from ..clock import Clock
 from ..election.fence import Fence
@@ -30,11 +31,10 @@ class Context:
 
     Attributes:
         logger: carries controller, object and reconcile id (as does every other logger during the run).
-        reconcile_id: identity of this run.
         deadline: monotonic second at which the time is used up; None without limit.
     """
 
-    __slots__ = ("_clock", "_fence", "_stop", "deadline", "logger", "reconcile_id", "timed_out")
+    __slots__ = ("_clock", "_fence", "_id", "_stop", "deadline", "logger", "timed_out")
 
     def __init__(
         self,
@@ -43,16 +43,25 @@ class Context:
         fence: Fence,
         clock: Clock,
         logger: Logger,
-        reconcile_id: str = "",
+        reconcile_id: str | int = "",
         timeout: float | None = None,
     ) -> None:
         self._stop = stop
         self._fence = fence
         self._clock = clock
         self.logger = logger
-        self.reconcile_id = reconcile_id
+        self._id = reconcile_id
         self.deadline: float | None = None if timeout is None else clock.monotonic() + timeout
         self.timed_out = False
+
+    @property
+    def reconcile_id(self) -> str:
+        """Identity of this run. Given as 128 random bits it is written as a UUID only when somebody asks."""
+        return self._id if isinstance(self._id, str) else str(uuid.UUID(int=self._id, version=4))
+
+    @reconcile_id.setter
+    def reconcile_id(self, text: str) -> None:
+        self._id = text
 
     @property
     def stopping(self) -> bool:

@@ -10,15 +10,20 @@ from __future__ import annotations
 import random
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, field
+from functools import partial
+from types import SimpleNamespace
 from typing import Any, Final
+
+import msgspec
 
 from ..cache import Added, Cache, Event, HandlerRegistration, Informer, Updated
 from ..client.errors import NamespaceTerminating
 from ..clock import SYSTEM_CLOCK, Clock
 from ..election.fence import Fence
 from ..locks import YieldingLock
-from ..log import bound, get_logger
+from ..log import bound_pairs, get_level, get_logger
 from ..metrics import RESULTS, Metrics
 from ..objects import Kind, check_kind
 from ..queue import DEFAULT, LOW, Item, RateLimits, WorkQueue
@@ -28,15 +33,7 @@ from .context import Context
 from .handlers import EventHandler, enqueue_own, enqueue_owner
 from .outcome import Outcome, outcome_of
 from .predicates import Predicate
-from .reconciler import (
-    FunctionReconciler,
-    Reconciler,
-    Request,
-    Result,
-    check_reconciler,
-    check_request,
-    check_result,
-)
+from .reconciler import Reconciler, Request, Result, check_reconciler, check_request, check_result
 
 __all__ = ["SYNC_TIMEOUT", "Controller", "SyncTimeout", "Watch"]
 
@@ -86,15 +83,27 @@ class Watch:
             )
 
 
-@dataclass(slots=True)
-class _Run:
-    """A reconcile that is going on, for the watch over those that take too long."""
+class _Run(msgspec.Struct):
+    """A reconcile that is going on."""
 
+    controller: Controller
     request: Request
-    reconcile_id: str
+    ctx: Context
     since: float
-    thread: threading.Thread
-    reported: float | None = None
+    reported: float = float("-inf")
+
+    def pairs(self) -> dict[str, Any]:
+        """What each line that is logged about it says."""
+        kind, named = self.controller.kind, self.request._asdict()
+        return {
+            "controller": self.controller.name,
+            "controllerGroup": kind.group,
+            "controllerKind": kind.kind,
+            "kind": kind.kind,
+            **named,
+            "reconcileID": self.ctx.reconcile_id,
+            kind.kind: named,
+        }
 
 
 class _Series:
@@ -183,8 +192,8 @@ class Controller:
         self.concurrency: Final = concurrency
         self.needs_leader: Final = needs_leader
         self.queue: Final[WorkQueue[Request]] = WorkQueue(limits=limits, clock=clock)
-        self._reconciler: Reconciler = (
-            reconciler if hasattr(reconciler, "reconcile") else FunctionReconciler(reconciler)
+        self._reconciler: Any = (
+            reconciler if hasattr(reconciler, "reconcile") else SimpleNamespace(reconcile=reconciler)
         )
         self._cache = cache
         self._watches = [
@@ -202,10 +211,8 @@ class Controller:
         self._logger = get_logger(name)
         self._started = False
         self._workers: list[ManagedThread] = []
-        self._unlisten: list[Callable[[], None]] = []
-        self._registrations: list[tuple[Watch, Informer, HandlerRegistration]] = []
         self._conflicts: dict[Request, int] = {}
-        self._running: dict[int, _Run] = {}
+        self._running: dict[threading.Thread, _Run] = {}
         # Informers are asked for now, so that the caches fill before leadership is won.
         self._informers = [(watch, _informer_for(watch, watch.cache or cache)) for watch in self._watches]
 
@@ -237,20 +244,15 @@ class Controller:
             raise RuntimeError(f"controller {self.name} has been started before")
         self._started = True
         if self._series is None:
-            self._metrics = self._metrics if self._metrics is not None else Metrics()
-            self._expose()
+            self.attach(metrics=self._metrics or Metrics(), fence=Fence.open())
+        sources = ExitStack()
         try:
-            self._connect()
-            if not self._wait_for_sync(stop):
-                return
-            self._start_workers(stop)
-            self._watch_over(stop)
+            if self._wait_for_sync(self._connect(sources), stop):
+                self._start_workers(stop)
+                self._watch_over(stop)
         finally:
             self.queue.shutdown()
-            for unlisten in self._unlisten:
-                unlisten()
-            for _, _, registration in self._registrations:
-                registration.remove()
+            sources.close()
             for worker in self._workers:
                 worker.join()
 
@@ -260,55 +262,38 @@ class Controller:
 
     # Sources
 
-    def _connect(self) -> None:
-        self._unlisten = [
-            channel.listen(lambda request, priority: self.queue.add(request, priority=priority))
-            for channel in self._channels
-        ]
-        self._registrations = [
-            (watch, informer, self._subscribe(watch, informer)) for watch, informer in self._informers
-        ]
+    def _connect(self, sources: ExitStack) -> list[HandlerRegistration]:
+        for channel in self._channels:
+            sources.callback(channel.listen(lambda key, priority: self.queue.add(key, priority=priority)))
+        registrations = []
+        for watch, informer in self._informers:
+            registrations.append(informer.add_handler(partial(self._on_event, watch), name=self.name))
+            sources.callback(registrations[-1].remove)
+        return registrations
 
-    def _subscribe(self, watch: Watch, informer: Informer) -> HandlerRegistration:
-        def on_event(event: Event) -> None:
-            if not self._passes(watch, event):
-                return
-            priority = LOW if _can_wait(event) else DEFAULT
-            for request in self._requests(watch, event):
-                self.queue.add(request, priority=priority)
-
-        return informer.add_handler(on_event, name=self.name)
-
-    def _passes(self, watch: Watch, event: Event) -> bool:
+    def _on_event(self, watch: Watch, event: Event) -> None:
         for predicate in watch.predicates:
             try:
                 if not predicate(event):
-                    return False
+                    return
             except BaseException:  # noqa: BLE001 - logged with its stack by what follows
                 self._count_failure(watch, "predicate failed, the event passes")
-        return True
-
-    def _requests(self, watch: Watch, event: Event) -> Iterable[Request]:
         try:
-            return [check_request(request) for request in watch.handler(event)]
+            requests = [check_request(request) for request in watch.handler(event)]
         except BaseException:  # noqa: BLE001 - logged with its stack by what follows
             self._count_failure(watch, "event handler failed, the event leads to nothing")
-            return ()
+            return
+        for request in requests:
+            self.queue.add(request, priority=LOW if _can_wait(event) else DEFAULT)
 
     def _count_failure(self, watch: Watch, message: str) -> None:
         _logger.exception(message, controller=self.name, kind=watch.kind.kind)
         self._known_metrics.handler_failures.labels(watch.kind.kind).inc()
 
-    def _wait_for_sync(self, stop: threading.Event) -> bool:
-        began = self._clock.monotonic()
-        while True:
-            waiting = [
-                (watch, informer)
-                for watch, informer, registration in self._registrations
-                if not registration.has_synced
-            ]
-            if not waiting:
-                return True
+    def _wait_for_sync(self, registrations: list[HandlerRegistration], stop: threading.Event) -> bool:
+        began, pause = self._clock.monotonic(), _SYNC_POLL / 20
+        sources = list(zip(self._informers, registrations, strict=True))
+        while waiting := [source for source, registration in sources if not registration.has_synced]:
             waited = self._clock.monotonic() - began
             for watch, _ in waiting:
                 cache = watch.cache or self._cache
@@ -322,8 +307,10 @@ class Controller:
                     f"controller {self.name}: waited {self._sync_timeout:g} s for the cache of "
                     + "; ".join(_describe(watch.kind, informer) for watch, informer in waiting)
                 )
-            if stop.wait(_SYNC_POLL):
+            if stop.wait(pause):
                 return False
+            pause = min(pause * 1.1, _SYNC_POLL)  # a cache that was full already takes milliseconds
+        return True
 
     # Workers
 
@@ -365,56 +352,48 @@ class Controller:
     def _work(self, stop: threading.Event) -> None:
         # Nothing here blocks while requests are ready: one worker goes through quick ones in a row, and the
         # others have the interpreter as soon as a reconcile waits for something.
+        me = threading.current_thread()
         while (item := self.queue.get()) is not None:
             try:
                 # The stop signal may be a moment ahead of the queue's shutdown.
                 if stop.is_set():
                     return
-                self._handle(item, stop)
+                self._handle(item, stop, me)
             finally:
                 self.queue.done(item.key)
 
-    def _handle(self, item: Item[Request], stop: threading.Event) -> None:
+    def _handle(self, item: Item[Request], stop: threading.Event, me: threading.Thread) -> None:
         request = item.key
-        series = self._series
-        assert series is not None
-        reconcile_id = _random_id()
-        with bound(
-            controller=self.name,
-            controllerGroup=self.kind.group,
-            controllerKind=self.kind.kind,
-            kind=self.kind.kind,
-            namespace=request.namespace,
-            name=request.name,
-            reconcileID=reconcile_id,
-            **{self.kind.kind: {"namespace": request.namespace, "name": request.name}},
-        ):
-            ctx = Context(
-                stop=stop,
-                fence=self._fence if self._fence is not None else Fence.open(),
-                clock=self._clock,
-                logger=self._logger,
-                reconcile_id=reconcile_id,
-                timeout=self._timeout,
-            )
-            start = self._clock.monotonic()
-            me = threading.current_thread()
-            self._running[id(me)] = _Run(request, reconcile_id, start, me)
-            end: Result | BaseException | None
-            try:
-                end = self._reconciler.reconcile(ctx, request)
-                check_result(end)
-            except BaseException as error:  # noqa: BLE001 - whatever a reconciler raises, its worker goes on
-                end = error
-            finally:
-                del self._running[id(me)]
-            seconds = self._clock.monotonic() - start
-            if ctx.timed_out or ctx.remaining() == 0:
-                series.timeouts.inc()
-            outcome = outcome_of(end, stopping=stop.is_set(), conflicts=self._conflicts.get(request, 0))
-            self._log(outcome, end, ctx)
-            series.count(outcome, seconds)
-            self._requeue(outcome, item, end)
+        assert self._series is not None
+        assert self._fence is not None
+        ctx = Context(
+            stop=stop,
+            fence=self._fence,
+            clock=self._clock,
+            logger=self._logger,
+            reconcile_id=random.getrandbits(128),
+            timeout=self._timeout,
+        )
+        run = self._running[me] = _Run(self, request, ctx, self._clock.monotonic())
+        token = bound_pairs.set(run.pairs)
+        end: Result | BaseException | None
+        try:
+            end = self._reconciler.reconcile(ctx, request)
+            check_result(end)
+        except BaseException as error:  # noqa: BLE001 - whatever a reconciler raises, its worker goes on
+            end = error
+        del self._running[me]
+        seconds = self._clock.monotonic() - run.since
+        if ctx.timed_out or ctx.remaining() == 0:
+            self._series.timeouts.inc()
+        outcome = outcome_of(end, stopping=stop.is_set(), conflicts=self._conflicts.get(request, 0))
+        if isinstance(end, BaseException):
+            self._log_failure(outcome, end, ctx)
+        elif get_level() == "debug":
+            ctx.logger.debug("reconciled", result=outcome.label, requeue_after=outcome.delay or None)
+        bound_pairs.reset(token)
+        self._series.count(outcome, seconds)
+        self._requeue(outcome, item, end)
 
     def _requeue(self, outcome: Outcome, item: Item[Request], end: Result | BaseException | None) -> None:
         request = item.key
@@ -433,10 +412,8 @@ class Controller:
             self.queue.forget(request)
             self.queue.add_after(request, outcome.delay, priority=priority)
 
-    def _log(self, outcome: Outcome, end: Result | BaseException | None, ctx: Context) -> None:
-        if not isinstance(end, BaseException):
-            ctx.logger.debug("reconciled", result=outcome.label, requeue_after=outcome.delay or None)
-        elif outcome.panic:
+    def _log_failure(self, outcome: Outcome, end: BaseException, ctx: Context) -> None:
+        if outcome.panic:
             ctx.logger.exception("reconcile failed unexpectedly", err=end)
         elif isinstance(end, NamespaceTerminating):
             # Nobody has a fault to find here: what the namespace holds goes with it.
@@ -450,34 +427,17 @@ class Controller:
 
     def _watch_over(self, stop: threading.Event) -> None:
         limit = self._timeout
+        message = "reconcile runs far past its time limit" if limit else "reconcile has not ended for minutes"
         patience = 2 * (limit or _STACK_PERIOD)
         # Without a limit nobody expects a sleeper on the clock, whose sleepers tests count.
         while not (self._clock.sleep(min(limit, _STACK_PERIOD), stop) if limit else stop.wait(_STACK_PERIOD)):
             now = self._clock.monotonic()
-            for run in list(self._running.values()):
-                if now - run.since <= patience:
-                    continue
-                if run.reported is not None and now - run.reported < _STACK_PERIOD:
-                    continue
-                run.reported = now
-                _logger.error(
-                    "reconcile runs far past its time limit"
-                    if limit
-                    else "reconcile has not ended for minutes",
-                    controller=self.name,
-                    namespace=run.request.namespace,
-                    name=run.request.name,
-                    reconcileID=run.reconcile_id,
-                    seconds=round(now - run.since, 3),
-                    stack=stack_of(run.thread),
-                )
-
-
-def _random_id() -> str:
-    """A random UUID (version 4) as text. Half the price of `uuid.uuid4`: this runs for every reconcile."""
-    bits = random.getrandbits(128) & ~(0xF << 76 | 0x3 << 62) | 0x4 << 76 | 0x2 << 62
-    digits = f"{bits:032x}"
-    return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
+            for thread, run in self._running.copy().items():
+                if now - run.since > patience and now - run.reported >= _STACK_PERIOD:
+                    run.reported = now
+                    _logger.error(
+                        message, **run.pairs(), seconds=round(now - run.since, 3), stack=stack_of(thread)
+                    )
 
 
 def _can_wait(event: Event) -> bool:

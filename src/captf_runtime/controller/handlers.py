@@ -21,19 +21,12 @@ EventHandler: TypeAlias = Callable[[Event], Iterable[Request]]
 
 def objects_in(event: Event) -> tuple[StoredObject, ...]:
     """The objects that an event tells of: old and new on an update, else the one."""
-    if isinstance(event, Updated):
-        return (event.old, event.new)
-    return (event.obj,)
+    return (event.old, event.new) if isinstance(event, Updated) else (event.obj,)
 
 
 def enqueue_own() -> EventHandler:
     """The object itself."""
-
-    def handle(event: Event) -> Iterable[Request]:
-        header = objects_in(event)[-1].header
-        return (Request(header.namespace, header.name),)
-
-    return handle
+    return lambda event: (Request(event.obj.header.namespace, event.obj.header.name),)
 
 
 def enqueue_owner(kind: Kind, *, controller_only: bool = True) -> EventHandler:
@@ -43,29 +36,14 @@ def enqueue_owner(kind: Kind, *, controller_only: bool = True) -> EventHandler:
         kind: compared by group and kind; the version in the owner reference may be any.
         controller_only: only the owner that is marked as the controller.
     """
-
-    def handle(event: Event) -> Iterable[Request]:
-        requests: dict[Request, None] = {}
-        for stored in objects_in(event):
-            header = stored.header
-            for owner in header.owner_references:
-                if owner.kind != kind.kind or owner.group != kind.group:
-                    continue
-                if controller_only and not owner.controller:
-                    continue
-                requests[Request(header.namespace if kind.namespaced else "", owner.name)] = None
-        return requests
-
-    return handle
+    return lambda event: dict.fromkeys(
+        Request(stored.header.namespace if kind.namespaced else "", owner.name)
+        for stored in objects_in(event)
+        for owner in stored.header.owner_references
+        if owner.kind == kind.kind and owner.group == kind.group and (owner.controller or not controller_only)
+    )
 
 
 def enqueue_mapped(mapping: Callable[[Object], Iterable[Request]]) -> EventHandler:
     """Whatever a function says; requests that it gives for both old and new object count once."""
-
-    def handle(event: Event) -> Iterable[Request]:
-        requests: dict[Request, None] = {}
-        for stored in objects_in(event):
-            requests.update(dict.fromkeys(mapping(stored.decode())))
-        return requests
-
-    return handle
+    return lambda event: dict.fromkeys(one for obj in objects_in(event) for one in mapping(obj.decode()))

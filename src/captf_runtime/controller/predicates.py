@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeAlias
 
-from ..cache import Event, Updated
+from ..cache import Event, StoredObject, Updated
 from ..objects import annotations_of, parse_label_selector
 from .handlers import objects_in
 
@@ -48,15 +48,7 @@ def negate(predicate: Predicate) -> Predicate:
 
 def resource_version_changed(*, resyncs: bool = False) -> Predicate:
     """Passes updates that changed the object; with `resyncs` also resyncs."""
-
-    def passes(event: Event) -> bool:
-        if not isinstance(event, Updated):
-            return True
-        if event.resync:
-            return resyncs
-        return event.old.header.resource_version != event.new.header.resource_version
-
-    return passes
+    return _changed(lambda obj: obj.header.resource_version, resyncs)
 
 
 def generation_changed(*, resyncs: bool = False) -> Predicate:
@@ -80,35 +72,17 @@ def generation_changed(*, resyncs: bool = False) -> Predicate:
 
 def deleting_changed() -> Predicate:
     """Passes updates that mark the object as being deleted."""
-
-    def passes(event: Event) -> bool:
-        if not isinstance(event, Updated):
-            return True
-        return event.old.header.is_deleting != event.new.header.is_deleting
-
-    return passes
+    return _changed(lambda obj: obj.header.is_deleting)
 
 
 def labels_changed() -> Predicate:
     """Passes updates that changed labels."""
-
-    def passes(event: Event) -> bool:
-        return not isinstance(event, Updated) or event.old.header.labels != event.new.header.labels
-
-    return passes
+    return _changed(lambda obj: obj.header.labels)
 
 
 def annotations_changed() -> Predicate:
     """Passes updates that changed annotations."""
-
-    def passes(event: Event) -> bool:
-        if not isinstance(event, Updated):
-            return True
-        if event.resync or event.old.header.resource_version == event.new.header.resource_version:
-            return False
-        return annotations_of(event.old.decode()) != annotations_of(event.new.decode())
-
-    return passes
+    return all_of(resource_version_changed(), _changed(lambda obj: annotations_of(obj.decode())))
 
 
 def label_selector(selector: str) -> Predicate:
@@ -122,3 +96,12 @@ def label_selector(selector: str) -> Predicate:
     """
     parsed = parse_label_selector(selector)
     return lambda event: any(parsed.matches(stored.header.labels) for stored in objects_in(event))
+
+
+def _changed(part: Callable[[StoredObject], object], resyncs: bool = False) -> Predicate:
+    def passes(event: Event) -> bool:
+        if not isinstance(event, Updated):
+            return True
+        return resyncs if event.resync else part(event.old) != part(event.new)
+
+    return passes

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import math
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
@@ -119,16 +118,3 @@ def check_result(end: object) -> None:
             f"reconcile must return a Result or None, got {type(end).__name__}: return "
             "Result(requeue_after=seconds) to come back, None when all is done"
         )
-
-
-class FunctionReconciler:
-    """A reconciler made of a function."""
-
-    __slots__ = ("_function",)
-
-    def __init__(self, function: Callable[[Context, Request], Result | None]) -> None:
-        self._function = function
-
-    def reconcile(self, ctx: Context, request: Request) -> Result | None:
-        """Call the function."""
-        return self._function(ctx, request)

@@ -53,6 +53,9 @@ class RateLimiter(Generic[K]):
         self._tokens = float(limits.burst)
         self._refilled: float | None = None
 
+    def __contains__(self, key: K) -> bool:
+        return key in self._failures
+
     def when(self, key: K, now: float) -> float:
         """Count a failure of `key`; seconds until it may be tried again."""
         self._expire(now)

@@ -17,12 +17,14 @@ from __future__ import annotations
 import heapq
 import itertools
 import threading
-from bisect import bisect_left, insort
-from collections import OrderedDict, deque
+from bisect import bisect_left
+from collections import OrderedDict, defaultdict, deque
 from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 from math import isnan
 from typing import Final, Generic, NamedTuple, TypeVar
+
+import msgspec
 
 from ..clock import SYSTEM_CLOCK, Clock
 from ..locks import YieldingLock
@@ -50,26 +52,13 @@ class Item(NamedTuple, Generic[K]):
     priority: int
 
 
-class _Ready(Generic[K]):
-    """A ready key: its priority, the level it is served from, since when it is ready, whether it is gone."""
+class _Ready(msgspec.Struct, Generic[K], gc=False):
+    """A ready key, which is served from the level of its priority unless it has aged."""
 
-    __slots__ = ("gone", "key", "level", "priority", "since")
-
-    level: int
-
-    def __init__(self, key: K, priority: int, since: float) -> None:
-        self.key = key
-        self.priority = priority
-        self.since = since
-        self.gone = False
-
-
-class _Running(NamedTuple):
-    """A key in process: since when, in which thread, with which priority."""
-
-    since: float
-    thread: int
+    key: K
     priority: int
+    level: int
+    since: float
 
 
 class _Durations:
@@ -115,14 +104,12 @@ class WorkQueue(Generic[K]):
 
     def __init__(self, *, limits: RateLimits | None = None, clock: Clock = SYSTEM_CLOCK) -> None:
         self._clock = clock
-        self._now = clock.monotonic
         self._lock = YieldingLock()
         self._limiter: RateLimiter[K] = RateLimiter(limits if limits is not None else RateLimits())
         self._ready: dict[K, _Ready[K]] = {}
-        self._levels: dict[int, OrderedDict[K, _Ready[K]]] = {}
-        self._order: list[int] = []  # the levels that hold something, ascending
-        self._aging: list[tuple[float, int, _Ready[K]]] = []  # heap of what is below DEFAULT, oldest first
-        self._running: dict[K, _Running] = {}
+        self._levels: defaultdict[int, OrderedDict[K, _Ready[K]]] = defaultdict(OrderedDict)  # none is empty
+        self._aging: deque[_Ready[K]] = deque()  # what became ready below DEFAULT, oldest first
+        self._running: dict[K, tuple[float, int]] = {}  # since when, in which thread
         self._marked: dict[K, int] = {}
         self._delayed: dict[K, tuple[float, int, int]] = {}  # due time, priority, ticket of the heap entry
         self._due: list[tuple[float, int, K]] = []  # heap; entries whose ticket is not current are void
@@ -144,7 +131,7 @@ class WorkQueue(Generic[K]):
         """Make `key` ready (see the class for what happens when it waits or is in process)."""
         with self._lock:
             if self._accepting:
-                self._add(key, priority, self._now())
+                self._add(key, priority, self._catch_up())
 
     def add_after(self, key: K, seconds: float, *, priority: int = DEFAULT) -> None:
         """Make `key` ready in `seconds`; at once when that is 0 or less.
@@ -157,7 +144,7 @@ class WorkQueue(Generic[K]):
         with self._lock:
             if not self._accepting:
                 return
-            now = self._now()
+            now = self._catch_up()
             if seconds <= 0:
                 self._add(key, priority, now)
             else:
@@ -166,7 +153,7 @@ class WorkQueue(Generic[K]):
     def add_rate_limited(self, key: K, *, priority: int = DEFAULT) -> float:
         """Count a failure of `key` and make it ready after the delay that follows; returns the delay."""
         with self._lock:
-            now = self._now()
+            now = self._catch_up()
             delay = self._limiter.when(key, now)
             if self._accepting:
                 self._retries += 1
@@ -175,13 +162,14 @@ class WorkQueue(Generic[K]):
 
     def forget(self, key: K) -> None:
         """Forget the failures of `key`; what waits is not touched."""
-        with self._lock:
-            self._limiter.forget(key)
+        if key in self._limiter:  # seldom, so the lock is spared
+            with self._lock:
+                self._limiter.forget(key)
 
     def failures(self, key: K) -> int:
         """How often `add_rate_limited` has been called for `key` since it was last forgotten."""
         with self._lock:
-            return self._limiter.failures(key, self._now())
+            return self._limiter.failures(key, self._catch_up())
 
     # Working
 
@@ -189,10 +177,8 @@ class WorkQueue(Generic[K]):
         """Block until a key is ready and take it; None when the queue is shut down."""
         with self._lock:
             while True:
-                now = self._now()
-                if self._due:
-                    self._promote(now)
-                if self._ready and self._serving:
+                now = self._catch_up()
+                if self._ready:
                     return self._take(now)
                 if not self._accepting:
                     return None
@@ -205,15 +191,12 @@ class WorkQueue(Generic[K]):
             ValueError: the key is not in process.
         """
         with self._lock:
-            running = self._running.pop(key, None)
-            if running is None:
+            if key not in self._running:
                 raise ValueError(f"key: {key!r} is not in process")
-            now = self._now()
-            self._work_durations.observe(now - running.since)
+            now = self._catch_up()
+            self._work_durations.observe(now - self._running.pop(key)[0])
             if key in self._marked:
-                priority = self._marked.pop(key)
-                if self._serving:
-                    self._make_ready(key, priority, now)
+                self._make_ready(key, self._marked.pop(key), now)
             if not self._accepting:
                 self._drained.notify_all()
 
@@ -252,41 +235,35 @@ class WorkQueue(Generic[K]):
             self._due.clear()
             if not self._ready:
                 self._wake_all()
-            deadline = self._now() + timeout
-            while self._serving and (
-                self._ready or any(running.thread != me for running in self._running.values())
-            ):
-                left = deadline - self._now()
-                if left <= 0:
-                    break
+            deadline = self._catch_up() + timeout
+            while True:
+                finished = not self._ready and all(thread == me for _, thread in self._running.values())
+                if finished or not self._serving or (left := deadline - self._catch_up()) <= 0:
+                    self._close()
+                    return finished
                 self._clock.wait_condition(self._drained, left)
-            finished = not self._ready and all(running.thread == me for running in self._running.values())
-            self._close()
-            return finished
 
     @property
     def shutting_down(self) -> bool:
         """Whether the queue takes no more adds."""
-        with self._lock:
-            return not self._accepting
+        return not self._accepting
 
     # Looking
 
     def __len__(self) -> int:
         """How many keys are ready."""
         with self._lock:
-            self._promote(self._now())
+            self._catch_up()
             return len(self._ready)
 
     def stats(self) -> QueueStats:
         """Everything there is to measure, at this moment."""
         with self._lock:
-            now = self._now()
-            self._promote(now)
+            now = self._catch_up()
             by_priority = dict.fromkeys(self._seen_priorities, 0)
             for entry in self._ready.values():
                 by_priority[entry.priority] += 1
-            ages = [now - running.since for running in self._running.values()]
+            ages = [now - since for since, _ in self._running.values()]
             return QueueStats(
                 depth=len(self._ready),
                 depth_by_priority=by_priority,
@@ -300,88 +277,74 @@ class WorkQueue(Generic[K]):
 
     # Everything below runs under the lock.
 
+    def _catch_up(self) -> float:
+        """Make ready what is due and return the time. So keys become ready in the order of their `since`."""
+        now = self._clock.monotonic()
+        while self._due:
+            due, ticket, key = self._due[0]
+            delayed = self._delayed.get(key)
+            if delayed is not None and delayed[2] == ticket:
+                if due > now:
+                    break
+                self._add(key, delayed[1], due)
+            heapq.heappop(self._due)
+        return now
+
     def _add(self, key: K, priority: int, since: float) -> None:
-        delayed = self._delayed.pop(key, None)
-        if delayed is not None:
+        if delayed := self._delayed.pop(key, None):
             priority = max(priority, delayed[1])
-        entry = self._ready.get(key)
-        if entry is not None:
-            if priority > entry.priority:
-                self._raise(entry, priority)
-        elif key in self._running:
-            marked = self._marked.get(key)
-            if marked is None:
-                self._adds += 1
-                self._marked[key] = priority
-            elif priority > marked:
-                self._marked[key] = priority
+        elif self._merged(key, priority):
+            return
+        self._adds += 1
+        if key in self._running:
+            self._marked[key] = priority
         else:
-            self._adds += 1
             self._make_ready(key, priority, since)
 
+    def _merged(self, key: K, priority: int) -> bool:
+        """Whether the key is ready or marked already; it then has the higher of both priorities."""
+        if key in self._marked:
+            self._marked[key] = max(priority, self._marked[key])
+            return True
+        entry = self._ready.get(key)
+        if entry is not None and priority > entry.priority:
+            entry.priority = priority
+            self._seen_priorities.add(priority)
+            self._lift(entry, priority)
+        return entry is not None
+
     def _make_ready(self, key: K, priority: int, since: float) -> None:
-        entry = _Ready(key, priority, since)
-        self._ready[key] = entry
+        self._ready[key] = self._levels[priority][key] = entry = _Ready(key, priority, priority, since)
         self._seen_priorities.add(priority)
-        self._enter(entry, priority)
         if priority < DEFAULT:
-            heapq.heappush(self._aging, (since, next(self._ticket), entry))
+            self._aging.append(entry)
         self._wake_one()
 
-    def _enter(self, entry: _Ready[K], level: int) -> None:
-        keys = self._levels.get(level)
-        if keys is None:
-            keys = self._levels[level] = OrderedDict()
-        if not keys:
-            insort(self._order, level)
-        keys[entry.key] = entry
-        entry.level = level
-
-    def _leave(self, entry: _Ready[K]) -> None:
-        keys = self._levels[entry.level]
-        del keys[entry.key]
-        if not keys:
-            self._order.remove(entry.level)
-
-    def _raise(self, entry: _Ready[K], priority: int) -> None:
-        entry.priority = priority
-        self._seen_priorities.add(priority)
-        # One that has aged is served from a level above its priority already.
-        if priority > entry.level:
-            self._leave(entry)
-            self._enter(entry, priority)
+    def _lift(self, entry: _Ready[K], level: int) -> None:
+        if level > entry.level:
+            self._levels[level][entry.key] = self._levels[entry.level].pop(entry.key)
+            if not self._levels[entry.level]:
+                del self._levels[entry.level]
+            entry.level = level
 
     def _take(self, now: float) -> Item[K]:
-        while self._aging:
-            since, _, entry = self._aging[0]
-            if not (entry.gone or entry.level >= DEFAULT):
-                if now - since <= AGING_SECONDS:
-                    break
-                self._leave(entry)
-                self._enter(entry, DEFAULT)
-            heapq.heappop(self._aging)
-        level = self._order[-1]
-        keys = self._levels[level]
-        key, entry = keys.popitem(last=False)
+        aging = self._aging
+        while aging and (aging[0].level >= DEFAULT or now - aging[0].since > AGING_SECONDS):
+            self._lift(aging.popleft(), DEFAULT)
+        keys = self._levels[max(self._levels)]
+        key, entry = keys.popitem(False)
         if not keys:
-            self._order.pop()
+            del self._levels[entry.level]
         del self._ready[key]
-        entry.gone = True
-        self._running[key] = _Running(now, threading.get_ident(), entry.priority)
+        entry.level = DEFAULT  # it ages no more
+        self._running[key] = (now, threading.get_ident())
         self._queue_durations.observe(now - entry.since)
-        if self._watch is None and self._delayed and self._sleepers:
-            # Someone has to keep the time while this thread works.
-            self._sleepers.popleft().notify()
+        if self._watch is None and self._delayed:
+            self._wake_one()  # someone has to keep the time while this thread works
         return Item(key, entry.priority)
 
     def _delay(self, key: K, due: float, priority: int) -> None:
-        entry = self._ready.get(key)
-        if entry is not None:
-            if priority > entry.priority:
-                self._raise(entry, priority)
-            return
-        if key in self._marked:
-            self._marked[key] = max(priority, self._marked[key])
+        if self._merged(key, priority):
             return
         delayed = self._delayed.get(key)
         if delayed is not None:
@@ -397,24 +360,7 @@ class WorkQueue(Generic[K]):
             self._due = [(at, number, held) for held, (at, _, number) in self._delayed.items()]
             heapq.heapify(self._due)
         if self._due[0][1] == ticket:
-            # The next moment to watch for has come nearer.
-            if self._watch is not None:
-                watch, self._watch = self._watch, None
-                watch.notify()
-            elif self._sleepers:
-                self._sleepers.popleft().notify()
-
-    def _promote(self, now: float) -> None:
-        while self._due:
-            due, ticket, key = self._due[0]
-            delayed = self._delayed.get(key)
-            current = delayed is not None and delayed[2] == ticket
-            if current and due > now:
-                return
-            heapq.heappop(self._due)
-            if delayed is not None and current:
-                del self._delayed[key]
-                self._add(key, delayed[1], due)
+            self._wake_one(watch_first=True)  # the next moment to watch for has come nearer
 
     def _sleep(self, now: float) -> None:
         condition = self._lock.condition()
@@ -430,12 +376,12 @@ class WorkQueue(Generic[K]):
             if condition in self._sleepers:
                 self._sleepers.remove(condition)
 
-    def _wake_one(self) -> None:
-        if self._sleepers:
-            self._sleepers.popleft().notify()
-        elif self._watch is not None:
+    def _wake_one(self, watch_first: bool = False) -> None:
+        if self._watch is not None and (watch_first or not self._sleepers):
             watch, self._watch = self._watch, None
             watch.notify()
+        elif self._sleepers:
+            self._sleepers.popleft().notify()
 
     def _wake_all(self) -> None:
         while self._sleepers or self._watch is not None:
@@ -444,12 +390,7 @@ class WorkQueue(Generic[K]):
     def _close(self) -> None:
         self._accepting = False
         self._serving = False
-        self._ready.clear()
-        self._levels.clear()
-        self._order.clear()
-        self._aging.clear()
-        self._delayed.clear()
-        self._due.clear()
-        self._marked.clear()
+        for waiting in (self._ready, self._levels, self._aging, self._delayed, self._due, self._marked):
+            waiting.clear()
         self._wake_all()
         self._drained.notify_all()

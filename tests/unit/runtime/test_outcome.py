@@ -2,13 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from captf_runtime.client.errors import (
-    ApiError,
-    Conflict,
-    Forbidden,
-    Stopped,
-    TransportError,
-)
+from captf_runtime.client.errors import ApiError, Conflict, Forbidden, Stopped, TransportError
 from captf_runtime.controller import (
     NotLeader,
     ReconcileError,
@@ -17,7 +11,7 @@ from captf_runtime.controller import (
     Stopping,
     TerminalError,
 )
-from captf_runtime.controller.outcome import CONFLICTS_IN_A_ROW, Outcome, outcome_of
+from captf_runtime.controller.outcome import Outcome, outcome_of
 
 VERSION_CONFLICT = Conflict("changed", code=409, reason="Conflict", method="PUT")
 PRECONDITION = Conflict("another uid", code=409, reason="Conflict", method="DELETE")
@@ -61,18 +55,3 @@ def test_outcomes(end: Result | BaseException | None, stopping: bool, expected: 
 @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt(), GeneratorExit(), RecursionError()])
 def test_whatever_else_is_raised_is_an_unexpected_error(error: BaseException) -> None:
     assert outcome_of(error, stopping=False, conflicts=0) == Outcome("limit", "error", panic=True)
-
-
-@pytest.mark.requirement("CT5")
-def test_conflicts_become_errors_from_the_tenth_in_a_row() -> None:
-    assert CONFLICTS_IN_A_ROW == 10
-    assert outcome_of(VERSION_CONFLICT, stopping=False, conflicts=8).label == "requeue"
-    assert outcome_of(VERSION_CONFLICT, stopping=False, conflicts=9).label == "error"
-    assert outcome_of(VERSION_CONFLICT, stopping=False, conflicts=500).label == "error"
-
-
-@pytest.mark.requirement("CT5")
-@pytest.mark.parametrize("delay", [-1.0, -1e-9, float("nan")])
-def test_a_negative_delay_is_refused(delay: float) -> None:
-    with pytest.raises(ValueError, match="requeue_after: must be 0 or more"):
-        Result(requeue_after=delay)

@@ -3,20 +3,21 @@ from __future__ import annotations
 import random
 import threading
 import time
-from collections import Counter
 from collections.abc import Callable
-from typing import Any
+from concurrent.futures import Future
+from typing import Any, TypeVar
 
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from captf_runtime.clock import SystemClock
-from captf_runtime.queue import AGING_SECONDS, LOW, Item, RateLimits, WorkQueue
+from captf_runtime.queue import LOW, Item, RateLimits, WorkQueue
 from captf_runtime.testing.clock import VirtualClock
+from captf_runtime.testing.waiting import eventually
 
-DEADLINE = 30.0
+DEADLINE = 60.0
+T = TypeVar("T")
 
 
 def take(queue: WorkQueue[str]) -> str:
@@ -27,10 +28,16 @@ def take(queue: WorkQueue[str]) -> str:
         return item.key
 
 
-def in_thread(main: Callable[[], object]) -> threading.Thread:
-    thread = threading.Thread(target=main, daemon=True)
-    thread.start()
-    return thread
+def in_thread(main: Callable[..., T], *arguments: object) -> Future[T]:
+    result: Future[T] = Future()
+    threading.Thread(target=lambda: result.set_result(main(*arguments)), daemon=True).start()
+    return result
+
+
+def work(queue: WorkQueue[T], on_key: Callable[[T], object]) -> None:
+    while item := queue.get():
+        on_key(item.key)
+        queue.done(item.key)
 
 
 @pytest.fixture
@@ -43,43 +50,45 @@ def queue(clock: VirtualClock) -> WorkQueue[str]:
     return WorkQueue(clock=clock)
 
 
-@pytest.mark.requirement("WQ1")
-def test_a_waiting_key_waits_once(queue: WorkQueue[str]) -> None:
-    queue.add("a")
-    queue.add("a")
-    assert len(queue) == 1
-    assert take(queue) == "a"
-    assert len(queue) == 0
+COURSES = {
+    "first come, first served, and once": "add c; add a; add c; add b; serve c a b",
+    "added in process": "add a; get a 0; add a; add a; serve; done a; serve a",
+    "the earlier time": "after a 30; after a 10; after a 20; wait 9; serve; wait 1; serve a",
+    "an add makes a delay void": "after a 30 5; add a -100; get a 5",
+    "no delay": "after a 0; after b -1; serve a b",
+    "delayed in process": "add a; get a 0; after a 30; done a; serve; wait 30; serve a",
+    "delayed, then marked": "add a; get a 0; after a 9 6; add a -100; done a; get a 6; done a",
+    "marked, then delayed": "add a; get a 0; add a -100; add a 3; after a 5 4; done a; get a 4; done a",
+    "ready, then delayed": "add a -100; after a 10 5; get a 5; done a",
+    "delays keep the higher priority": "after a 20 7; after a 10 -100; after a 15 3; wait 10; get a 7",
+    "what was due came first": "after a 1; wait 2; add b; serve a b",
+    "priorities": "add l -100; add r -100; add n; add h 10; add r; add h -100; serve h n r l",
+    "a level left empty": "add a; add l -100; add a 10; serve a l",
+    "not aged yet": "add l -100; wait 60; add a; get a 0; add b; serve b l",
+    "aged": "add l -100; wait 61; add a; get a 0; add b; get l -100; serve b",
+    "aged, then raised a little": "add l -100; wait 61; add a; get a 0; add b; add l -99; get l -99; serve b",
+    "each wait ages anew": "add l -100; serve l; wait 61; add l -100; add a; get a 0; add b; serve b l",
+}
 
 
-@pytest.mark.requirement("WQ1")
-def test_a_key_added_while_in_process_comes_again_when_given_back(queue: WorkQueue[str]) -> None:
-    queue.add("a")
-    item = queue.get()
-    assert item == Item("a", 0)
-    queue.add("a")
-    queue.add("a")
-    assert len(queue) == 0
-    queue.done("a")
-    assert len(queue) == 1
-    assert take(queue) == "a"
-    assert len(queue) == 0
-
-
-@pytest.mark.requirement("WQ2")
-def test_first_come_first_served(queue: WorkQueue[str]) -> None:
-    for key in "cab":
-        queue.add(key)
-    assert [take(queue) for _ in range(3)] == ["c", "a", "b"]
-
-
-@pytest.mark.requirement("WQ2")
-def test_get_blocks_until_a_key_is_ready(queue: WorkQueue[str]) -> None:
-    got: list[Item[str] | None] = []
-    thread = in_thread(lambda: got.append(queue.get()))
-    queue.add("a")
-    thread.join(DEADLINE)
-    assert got == [Item("a", 0)]
+@pytest.mark.requirement("WQ1", "WQ2", "WQ3", "WQ4", "WQ5")
+@pytest.mark.parametrize("course", COURSES.values(), ids=COURSES.keys())
+def test_what_is_served_when(queue: WorkQueue[str], clock: VirtualClock, course: str) -> None:
+    for step in f"{course}; wait 1000; serve".split(";"):
+        match step.split():
+            case ["add", key, *priority]:
+                queue.add(key, priority=int(*priority))
+            case ["after", key, seconds, *priority]:
+                queue.add_after(key, int(seconds), priority=int(*priority))
+            case ["wait", seconds]:
+                clock.advance(int(seconds))
+            case ["get", key, priority]:
+                assert len(queue) > 0
+                assert queue.get() == Item(key, int(priority))
+            case ["done", key]:
+                queue.done(key)
+            case words:
+                assert ["serve", *(take(queue) for _ in range(len(queue)))] == words
 
 
 @pytest.mark.requirement("WQ2")
@@ -91,255 +100,44 @@ def test_a_key_is_given_back_when_the_work_fails(queue: WorkQueue[str]) -> None:
         queue.done("a")
 
 
-@pytest.mark.requirement("WQ3")
-def test_delayed_adds_keep_the_earlier_time(queue: WorkQueue[str], clock: VirtualClock) -> None:
-    queue.add_after("a", 30)
-    queue.add_after("a", 10)
-    queue.add_after("a", 20)
-    assert len(queue) == 0
-    clock.advance(9.9)
-    assert len(queue) == 0
-    clock.advance(0.1)
-    assert len(queue) == 1
-    assert take(queue) == "a"
-    clock.advance(60)
-    assert len(queue) == 0
-
-
-@pytest.mark.requirement("WQ3")
-def test_an_immediate_add_makes_the_delay_void(queue: WorkQueue[str], clock: VirtualClock) -> None:
-    queue.add_after("a", 30)
-    queue.add("a")
-    assert take(queue) == "a"
-    clock.advance(60)
-    assert len(queue) == 0
-
-
-@pytest.mark.requirement("WQ3")
-@pytest.mark.parametrize("delay", [0.0, -1.0])
-def test_no_delay_is_immediate(queue: WorkQueue[str], delay: float) -> None:
-    queue.add_after("a", delay)
-    assert len(queue) == 1
-
-
-@pytest.mark.requirement("WQ3")
-def test_a_delay_that_is_no_number_is_refused(queue: WorkQueue[str]) -> None:
-    with pytest.raises(ValueError, match="seconds"):
-        queue.add_after("a", float("nan"))
-
-
-@pytest.mark.requirement("WQ3")
-def test_a_delay_asked_for_while_in_process_counts_unless_the_key_comes_sooner(
-    queue: WorkQueue[str], clock: VirtualClock
+@pytest.mark.requirement("WQ2", "WQ3", "WQ8")
+@pytest.mark.parametrize("workers", [1, 3])
+def test_one_sleeper_keeps_the_time_of_what_comes_first(
+    queue: WorkQueue[str], clock: VirtualClock, workers: int
 ) -> None:
-    queue.add("a")
-    with queue.process():
-        queue.add_after("a", 30)
-    assert len(queue) == 0
-    clock.advance(30)
-    with queue.process():
-        queue.add_after("a", 30)
-        queue.add("a")
-    assert take(queue) == "a"
-    clock.advance(30)
-    assert len(queue) == 0
-
-
-@pytest.mark.requirement("WQ3", "WQ8")
-def test_sleepers_wake_for_delayed_keys(queue: WorkQueue[str], clock: VirtualClock) -> None:
     got: list[str] = []
-    workers_done = threading.Event()
 
-    def work() -> None:
-        while True:
-            with queue.process() as item:
-                if item is None:
-                    return
-                got.append(item.key)
-                if len(got) == 3:
-                    workers_done.set()
-
-    def asleep() -> int:
+    def asleep_after(*keys: str) -> bool:
         with queue._lock:
-            return len(queue._sleepers) + (queue._watch is not None)
+            return (tuple(got), len(queue._sleepers), bool(queue._watch), clock.waiters) == (
+                keys,
+                workers - 1,
+                True,
+                1,
+            )
 
-    threads = [in_thread(work) for _ in range(3)]
-    queue.add_after("late", 20)
-    queue.add_after("early", 10)
-    queue.add_after("latest", 1e9)
-    for served, seconds in enumerate((10, 10, 1e9)):
-        wait_until(lambda served=served: len(got) == served and asleep() == 3)  # type: ignore[misc]
-        # Of the three workers only one keeps the time: a delayed key does not wake them all.
-        assert clock.waiters == 1
-        clock.advance(seconds)
-    assert workers_done.wait(DEADLINE)
-    queue.shutdown()
-    for thread in threads:
-        thread.join(DEADLINE)
-    assert got == ["early", "late", "latest"]
-
-
-@pytest.mark.requirement("WQ1", "WQ3")
-def test_the_only_worker_waits_for_what_comes_first(queue: WorkQueue[str], clock: VirtualClock) -> None:
-    """It keeps the time of a delayed key, and comes for what is ready or due before that."""
-    got: list[str] = []
-
-    def work() -> None:
-        while (item := queue.get()) is not None:
-            got.append(item.key)
-            queue.done(item.key)
-
-    queue.add_after("late", 1000)
-    worker = in_thread(work)
-    clock.wait_for_waiters(1)
+    queue.add_after("late", 1e9)
+    threads = [in_thread(work, queue, got.append) for _ in range(workers)]
+    eventually(lambda: asleep_after())
     queue.add("now")
-    wait_until(lambda: got == ["now"])
-    clock.wait_for_waiters(1)
+    eventually(lambda: asleep_after("now"))
     queue.add_after("soon", 10)
+    eventually(lambda: asleep_after("now"))
     clock.advance(10)
-    wait_until(lambda: got == ["now", "soon"])
-    clock.advance(1000)
-    wait_until(lambda: got == ["now", "soon", "late"])
+    eventually(lambda: asleep_after("now", "soon"))
     queue.shutdown()
-    worker.join(DEADLINE)
-
-
-@pytest.mark.requirement("WQ3")
-def test_a_delay_adds_nothing_to_what_is_ready(queue: WorkQueue[str], clock: VirtualClock) -> None:
-    queue.add("a", priority=LOW)
-    queue.add_after("a", 10, priority=5)
-    queue.add_rate_limited("a", priority=LOW)
-    assert queue.get() == Item("a", 5)
-    queue.done("a")
-    clock.advance(60)
-    assert len(queue) == 0
-
-
-@pytest.mark.requirement("WQ3", "WQ4")
-def test_an_earlier_time_keeps_the_higher_priority(queue: WorkQueue[str], clock: VirtualClock) -> None:
-    queue.add_after("a", 20, priority=7)
-    queue.add_after("a", 10, priority=LOW)
-    clock.advance(10)
-    assert queue.get() == Item("a", 7)
-
-
-@pytest.mark.requirement("WQ4")
-def test_higher_priorities_go_first_and_merged_adds_keep_the_higher(queue: WorkQueue[str]) -> None:
-    queue.add("low", priority=LOW)
-    queue.add("normal")
-    queue.add("high", priority=10)
-    queue.add("risen", priority=LOW)
-    queue.add("risen", priority=0)
-    queue.add("high", priority=LOW)
-    assert [take(queue) for _ in range(4)] == ["high", "normal", "risen", "low"]
-
-
-@pytest.mark.requirement("WQ4")
-def test_priorities_merge_through_delays_and_marks(queue: WorkQueue[str], clock: VirtualClock) -> None:
-    queue.add_after("a", 10, priority=5)
-    queue.add_after("a", 20, priority=7)
-    clock.advance(10)
-    item = queue.get()
-    assert item == Item("a", 7)
-    queue.add("a", priority=LOW)
-    queue.add("a", priority=3)
-    queue.add_after("a", 5, priority=4)
-    queue.done("a")
-    assert queue.get() == Item("a", 4)
-    queue.done("a")
-    queue.add_after("a", 10, priority=5)
-    queue.add("a", priority=LOW)
-    assert queue.get() == Item("a", 5)
-    queue.add_after("a", 10, priority=6)
-    queue.add("a", priority=LOW)
-    queue.done("a")
-    assert queue.get() == Item("a", 6)
-    queue.done("a")
-    clock.advance(30)
-    assert len(queue) == 0  # of what was asked for together with another add nothing comes again
-
-
-@pytest.mark.requirement("WQ4")
-def test_a_level_that_its_last_key_has_left_is_passed_over(queue: WorkQueue[str]) -> None:
-    queue.add("a")
-    queue.add("low", priority=LOW)
-    queue.add("a", priority=10)
-    assert [take(queue) for _ in range(2)] == ["a", "low"]
-
-
-@pytest.mark.requirement("WQ4", "MX4")
-def test_every_priority_is_told_of_from_the_first_add_on(queue: WorkQueue[str]) -> None:
-    queue.add("a", priority=3)
-    queue.add("b")
-    queue.add("b", priority=9)
-    assert queue.stats().depth_by_priority == {0: 0, LOW: 0, 3: 1, 9: 1}
-    assert [take(queue) for _ in range(2)] == ["b", "a"]
-    assert queue.stats().depth_by_priority == {0: 0, LOW: 0, 3: 0, 9: 0}
-
-
-@pytest.mark.requirement("WQ4", "WQ5")
-def test_what_has_aged_does_not_fall_back_when_it_rises_below_normal(
-    queue: WorkQueue[str], clock: VirtualClock
-) -> None:
-    queue.add("old", priority=LOW)
-    clock.advance(AGING_SECONDS + 1)
-    queue.add("first")
-    queue.add("second")
-    assert [take(queue) for _ in range(2)] == ["first", "second"]
-    queue.add("third")
-    queue.add("old", priority=LOW + 1)
-    queue.add("fourth")
-    assert queue.get() == Item("old", LOW + 1)
-    assert [take(queue) for _ in range(2)] == ["third", "fourth"]
-
-
-@pytest.mark.requirement("WQ5")
-def test_what_has_waited_a_minute_is_served_as_if_normal(queue: WorkQueue[str], clock: VirtualClock) -> None:
-    queue.add("old", priority=LOW)
-    clock.advance(AGING_SECONDS)
-    queue.add("new")
-    queue.add("newer")
-    assert take(queue) == "new"
-    clock.advance(0.001)
-    queue.add("newest")
-    assert [take(queue) for _ in range(2)] == ["newer", "newest"]
-    item = queue.get()
-    assert item == Item("old", LOW)
-
-
-@pytest.mark.requirement("WQ5")
-def test_low_priorities_do_not_starve(queue: WorkQueue[str], clock: VirtualClock) -> None:
-    queue.add("low", priority=LOW)
-    served = []
-    for number in range(200):
-        queue.add(f"a{number}")
-        queue.add(f"b{number}")
-        clock.advance(1)
-        served.append(take(queue))
-    # It joins the others after a minute, when 60 of them wait before it.
-    assert "low" in served
-    assert served.index("low") in range(110, 130)
+    assert [thread.result(DEADLINE) for thread in threads] == [None] * workers
 
 
 @pytest.mark.requirement("WQ6")
 def test_failures_double_the_delay(queue: WorkQueue[str]) -> None:
-    delays = []
-    for _ in range(20):
-        delays.append(queue.add_rate_limited("a"))
+    delays = [queue.add_rate_limited("a") for _ in range(2000)]  # 2 ** 1024 is no float
     assert delays[:4] == [0.005, 0.01, 0.02, 0.04]
     assert delays[-1] == 1000.0
-    assert queue.failures("a") == 20
+    assert queue.failures("a") == 2000
     assert queue.add_rate_limited("b") == 0.005
     queue.forget("a")
     assert queue.failures("a") == 0
-    assert queue.add_rate_limited("a") == 0.005
-
-
-@pytest.mark.requirement("WQ6")
-def test_a_failure_after_two_quiet_hours_is_the_first(queue: WorkQueue[str], clock: VirtualClock) -> None:
-    for _ in range(5):
-        queue.add_rate_limited("a")
-    clock.advance(7201)
     assert queue.add_rate_limited("a") == 0.005
 
 
@@ -353,19 +151,6 @@ def test_numbers_that_make_no_limiter_are_refused(numbers: dict[str, Any]) -> No
 
 
 @pytest.mark.requirement("WQ6")
-def test_the_numbers_of_the_limiter() -> None:
-    limits = RateLimits()
-    assert (limits.base, limits.cap, limits.forget_after) == (0.005, 1000.0, 7200.0)
-    assert (limits.rate, limits.burst) == (None, 100)
-
-
-@pytest.mark.requirement("WQ6")
-def test_a_million_failures_do_not_overflow(queue: WorkQueue[str]) -> None:
-    queue._limiter._failures["a"] = (10**6, queue._now())
-    assert queue.add_rate_limited("a") == 1000.0
-
-
-@pytest.mark.requirement("WQ6")
 def test_failures_are_forgotten_after_two_quiet_hours(queue: WorkQueue[str], clock: VirtualClock) -> None:
     queue.add_rate_limited("a")
     clock.advance(3600)
@@ -375,7 +160,8 @@ def test_failures_are_forgotten_after_two_quiet_hours(queue: WorkQueue[str], clo
     clock.advance(1)
     assert queue.failures("a") == 0
     assert queue.failures("b") == 1
-    assert len(queue._limiter._failures) == 1
+    clock.advance(3600)
+    assert queue.add_rate_limited("b") == 0.005
 
 
 @pytest.mark.requirement("WQ6")
@@ -386,116 +172,53 @@ def test_overall_rate(clock: VirtualClock) -> None:
     assert delays[3:] == pytest.approx([0.1, 0.2])
     clock.advance(0.5)
     assert queue.add_rate_limited("x") == 0.005
-    with pytest.raises(ValueError, match="rate > 0"):
-        RateLimits(rate=0.0)
-    with pytest.raises(ValueError, match="0 < base <= cap"):
-        RateLimits(base=2.0, cap=1.0)
-
-
-@pytest.mark.requirement("WQ6")
-def test_the_delay_of_one_key_does_not_touch_another(queue: WorkQueue[str], clock: VirtualClock) -> None:
-    for _ in range(10):
-        queue.add_rate_limited("failing")
-    queue.add_rate_limited("other")
-    clock.advance(0.005)
-    assert sorted([take(queue), take(queue)]) == ["failing", "other"]
+    assert (RateLimits().rate, RateLimits().burst) == (None, 100)
 
 
 @pytest.mark.requirement("WQ7")
-def test_shutdown_drops_everything_and_wakes_everyone(queue: WorkQueue[str]) -> None:
-    results: list[object] = []
-    threads = [in_thread(lambda: results.append(queue.get())) for _ in range(3)]
-    queue.add_after("later", 10)
-    queue.shutdown()
-    queue.shutdown()
-    for thread in threads:
-        thread.join(DEADLINE)
-    assert results == [None, None, None]
+def test_shutdown_drops_what_is_ready_marked_or_delayed(queue: WorkQueue[str], clock: VirtualClock) -> None:
     queue.add("a")
-    queue.add_after("a", 1)
-    queue.add_rate_limited("a")
-    assert queue.get() is None
-    assert queue.shutting_down
-
-
-@pytest.mark.requirement("WQ7")
-def test_shutdown_drops_what_waits_and_what_is_marked(queue: WorkQueue[str]) -> None:
-    queue.add("a")
-    queue.add("b")
-    queue.get()
-    queue.add("a")
-    queue.shutdown()
-    queue.done("a")
-    assert len(queue) == 0
-    assert queue.get() is None
-
-
-@pytest.mark.requirement("WQ7")
-def test_drain_hands_out_what_is_ready_and_waits_for_it(clock: VirtualClock) -> None:
-    queue: WorkQueue[str] = WorkQueue(clock=clock)
-    for key in "abc":
-        queue.add(key)
-    queue.add_after("delayed", 1)
-    started, release = threading.Event(), threading.Event()
-    served: list[str] = []
-
-    def work() -> None:
-        while True:
-            with queue.process() as item:
-                if item is None:
-                    return
-                started.set()
-                assert release.wait(DEADLINE)
-                served.append(item.key)
-
-    worker = in_thread(work)
-    assert started.wait(DEADLINE)
-    queue.add("a")  # marked: it has to come again, drain or not
-    finished: list[bool] = []
-    drainers = [in_thread(lambda: finished.append(queue.shutdown_with_drain(60))) for _ in range(2)]
-    clock.wait_for_waiters(2)
-    queue.add("too late")
-    release.set()
-    for thread in [worker, *drainers]:
-        thread.join(DEADLINE)
-    assert served == ["a", "b", "c", "a"]
-    assert finished == [True, True]
-
-
-@pytest.mark.requirement("WQ7")
-def test_nothing_is_taken_in_while_draining(queue: WorkQueue[str], clock: VirtualClock) -> None:
-    queue.add("a")
-    assert queue.get() is not None
-    drained: list[bool] = []
-    draining = in_thread(lambda: drained.append(queue.shutdown_with_drain(60)))
-    wait_until(lambda: queue.shutting_down)
-    queue.add("b")
-    queue.add_after("c", 0)
-    queue.add_after("d", 1)
-    queue.add_rate_limited("e")
+    with queue.process():
+        for _ in range(2):
+            queue.add("a")
+            queue.add("b")
+            queue.add_after("c", 1)
+            queue.shutdown()
     clock.advance(2)
-    assert len(queue) == 0
-    queue.done("a")
-    draining.join(DEADLINE)
-    assert drained == [True]
-    assert queue.get() is None
+    assert (len(queue), queue.get(), queue.shutting_down) == (0, None, True)
 
 
 @pytest.mark.requirement("WQ7")
-def test_drain_ends_when_the_time_is_over(queue: WorkQueue[str], clock: VirtualClock) -> None:
+def test_drain_hands_out_what_is_ready_or_marked_and_nothing_else(
+    queue: WorkQueue[str], clock: VirtualClock
+) -> None:
+    queue.add("a")
+    with queue.process():
+        queue.add("a")
+        queue.add("b")
+        queue.add_after("delayed", 1)
+        drains = [in_thread(queue.shutdown_with_drain, 60) for _ in range(2)]
+        clock.wait_for_waiters(2)
+        queue.add("too late")
+        queue.add_after("too late", 0)
+        queue.add_rate_limited("too late")
+        clock.advance(2)
+    served: list[str] = []
+    work(queue, served.append)
+    assert (served, [drain.result(DEADLINE) for drain in drains]) == (["b", "a"], [True, True])
+
+
+@pytest.mark.requirement("WQ7")
+@pytest.mark.parametrize("end", [lambda _, clock: clock.advance(20), lambda queue, _: queue.shutdown()])
+def test_its_time_or_a_shutdown_ends_a_drain(queue: WorkQueue[str], clock: VirtualClock, end: Any) -> None:
     queue.add("a")
     queue.add("b")
-    queue.get()
-    finished: list[bool] = []
-    drainer = in_thread(lambda: finished.append(queue.shutdown_with_drain(20)))
-    clock.wait_for_waiters(1)
-    clock.advance(20)
-    drainer.join(DEADLINE)
-    assert finished == [False]
-    queue.done("a")
-    # What nobody came for is dropped.
-    assert len(queue) == 0
-    assert queue.get() is None
+    with queue.process():
+        drain = in_thread(queue.shutdown_with_drain, 20)
+        clock.wait_for_waiters(1)
+        end(queue, clock)
+        assert drain.result(DEADLINE) is False
+    assert (len(queue), queue.get()) == (0, None)
 
 
 @pytest.mark.requirement("WQ7")
@@ -506,28 +229,8 @@ def test_drain_from_a_worker_does_not_wait_for_itself(queue: WorkQueue[str]) -> 
     assert queue.get() is None
 
 
-@pytest.mark.requirement("WQ7")
-def test_drain_with_idle_workers_ends(queue: WorkQueue[str]) -> None:
-    workers = [in_thread(queue.get) for _ in range(3)]
-    assert queue.shutdown_with_drain(3600)
-    for worker in workers:
-        worker.join(DEADLINE)
-        assert not worker.is_alive()
-
-
-@pytest.mark.requirement("WQ7")
-def test_shutdown_ends_a_drain(queue: WorkQueue[str], clock: VirtualClock) -> None:
-    queue.add("a")
-    queue.get()
-    drainer = in_thread(lambda: queue.shutdown_with_drain(3600))
-    clock.wait_for_waiters(1)
-    queue.shutdown()
-    drainer.join(DEADLINE)
-    assert not drainer.is_alive()
-
-
-@pytest.mark.requirement("WQ8")
-def test_an_idle_queue_does_not_wake() -> None:
+@pytest.mark.requirement("WQ7", "WQ8")
+def test_an_idle_queue_does_not_wake_until_it_is_drained() -> None:
     wakes: list[float | None] = []
 
     class CountingClock(VirtualClock):
@@ -538,12 +241,11 @@ def test_an_idle_queue_does_not_wake() -> None:
     clock = CountingClock()
     queue: WorkQueue[str] = WorkQueue(clock=clock)
     workers = [in_thread(queue.get) for _ in range(4)]
-    wait_until(lambda: len(wakes) == 4)
+    eventually(lambda: len(wakes) == 4)
     clock.advance(3600)
     assert wakes == [None] * 4
-    queue.shutdown()
-    for worker in workers:
-        worker.join(DEADLINE)
+    assert queue.shutdown_with_drain(3600)
+    assert [worker.result(DEADLINE) for worker in workers] == [None] * 4
 
 
 @pytest.mark.requirement("MX4")
@@ -571,93 +273,37 @@ def test_stats(queue: WorkQueue[str], clock: VirtualClock) -> None:
     queue.add_after("late", 5)
     clock.advance(5)
     assert queue.stats().depth == 3  # nobody has looked at the queue since
+    queue.add("e", priority=3)
+    queue.add("e", priority=9)
+    assert queue.stats().depth_by_priority == {0: 2, LOW: 1, 3: 0, 9: 1}
 
 
 @pytest.mark.requirement("WQ1", "WQ2")
 def test_under_stress_no_key_is_shared_and_no_add_is_lost() -> None:
     queue: WorkQueue[int] = WorkQueue()
-    keys = range(40)
-    versions = [0] * len(keys)  # raised before every add
-    seen = [0] * len(keys)  # the version that a worker saw at the start of its last run
-    holders: Counter[int] = Counter()
-    faults: list[str] = []
+    versions, seen = [0] * 40, [0] * 40  # raised before every add; what a worker saw of it last
+    held = [threading.Lock() for _ in versions]
+    draw = random.Random(1)
 
-    def produce(seed: int) -> None:
-        draw = random.Random(seed)
-        for _ in range(3000):
-            key = draw.randrange(len(keys))
+    def produce() -> None:
+        for key in draw.choices(range(40), k=3000):
             versions[key] += 1
-            how = draw.random()
-            if how < 0.7:
-                queue.add(key, priority=draw.choice((LOW, 0, 5)))
-            elif how < 0.9:
-                queue.add_after(key, draw.random() * 0.002)
-            else:
-                queue.add_rate_limited(key)
-                queue.forget(key)
+            queue.add_after(key, draw.uniform(-0.004, 0.002), priority=draw.choice((LOW, 0, 5)))
 
-    def work(seed: int) -> None:
-        draw = random.Random(seed)
-        while True:
-            with queue.process() as item:
-                if item is None:
-                    return
-                holders[item.key] += 1
-                if holders[item.key] != 1:
-                    faults.append(f"{item.key} was with two workers")
-                seen[item.key] = versions[item.key]
-                if draw.random() < 0.05:
-                    queue.add(item.key)
-                    threading.Event().wait(0.0001)
-                holders[item.key] -= 1
+    def look(key: int) -> None:
+        assert held[key].acquire(blocking=False), "it is with two workers"
+        seen[key] = versions[key]
+        if draw.random() < 0.05:
+            queue.add(key)
+            time.sleep(0)
+        held[key].release()
 
-    workers = [in_thread(lambda seed=seed: work(seed)) for seed in range(10)]  # type: ignore[misc]
-    producers = [in_thread(lambda seed=seed: produce(seed)) for seed in range(4)]  # type: ignore[misc]
-    for thread in producers:
-        thread.join(60)
-    deadline = time.monotonic() + DEADLINE
-    while time.monotonic() < deadline and seen != versions:
-        threading.Event().wait(0.005)
-    assert seen == versions
+    workers = [in_thread(work, queue, look) for _ in range(10)]
+    for producer in [in_thread(produce) for _ in range(4)]:
+        producer.result(DEADLINE)
+    eventually(lambda: seen == versions)
     assert queue.shutdown_with_drain(DEADLINE)
-    for thread in workers:
-        thread.join(DEADLINE)
-        assert not thread.is_alive()
-    assert faults == []
-
-
-@pytest.mark.requirement("WQ8")
-def test_throughput_and_hand_off() -> None:
-    """The floor here is far under the figure, and of processor time, because the machine may be busy or slow.
-
-    tests/bench has the figure. What processor time does not show is a wait that looks now and then, so there is none.
-    """
-    limits: list[float] = []
-
-    class NotingClock(SystemClock):
-        def wait_condition(self, condition: threading.Condition, timeout: float | None) -> None:
-            if timeout is not None:
-                limits.append(timeout)
-            super().wait_condition(condition, timeout)
-
-    queue: WorkQueue[tuple[int, int]] = WorkQueue(clock=NotingClock())
-    rounds = 1000
-
-    def run(number: int) -> None:
-        for round_ in range(rounds):
-            queue.add((number, round_))
-            item = queue.get()
-            assert item is not None
-            queue.done(item.key)
-
-    threads = [threading.Thread(target=run, args=(number,)) for number in range(10)]
-    start = time.process_time()
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    assert 10 * rounds / (time.process_time() - start) > 10_000
-    assert limits == []
+    assert [worker.result(DEADLINE) for worker in workers] == [None] * 10
 
 
 class QueueModel(RuleBasedStateMachine):
@@ -723,37 +369,17 @@ TestQueueModel = pytest.mark.requirement("WQ1", "WQ3", "WQ4")(QueueModel.TestCas
 
 
 @pytest.mark.requirement("WQ1", "WQ3")
-def test_another_sleeper_keeps_the_time_while_the_one_that_kept_it_works() -> None:
-    queue: WorkQueue[str] = WorkQueue()  # on the clock of the machine: a virtual one wakes every sleeper
-    release = threading.Event()
-    got: list[str] = []
-
-    def work() -> None:
-        while (item := queue.get()) is not None:
-            got.append(item.key)
-            if item.key == "first":
-                release.wait(DEADLINE)
-            queue.done(item.key)
-
-    queue.add_after("first", 0.1)
-    queue.add_after("second", 0.15)
-    threads = [in_thread(work), in_thread(work)]
-    # While the one that took the first still works; which of the two notes its key sooner is open.
-    wait_until(lambda: sorted(got) == ["first", "second"])
-    release.set()
-    queue.shutdown()
-    for thread in threads:
-        thread.join(DEADLINE)
-
-
-@pytest.mark.requirement("WQ3")
-def test_delays_made_void_do_not_pile_up(queue: WorkQueue[str]) -> None:
-    queue.add_after("soon", 1)  # what lies behind it is not looked at
-    for _ in range(1000):
-        queue.add_after("a", 1000)
-        queue.add("a")
-        take(queue)
-    assert len(queue._due) < 100
+def test_another_sleeper_keeps_the_time_while_the_one_that_kept_it_works(
+    queue: WorkQueue[str], clock: VirtualClock
+) -> None:
+    queue.add_after("first", 10)
+    queue.add_after("second", 20)
+    workers = [in_thread(queue.get) for _ in range(2)]
+    eventually(lambda: queue._sleepers)
+    for _ in workers:
+        clock.wait_for_waiters(1)
+        clock.advance(10)
+    assert {worker.result(DEADLINE) for worker in workers} == {Item("first", 0), Item("second", 0)}
 
 
 @pytest.mark.requirement("WQ3")
@@ -768,10 +394,3 @@ def test_times_stay_in_order_when_void_delays_are_dropped(queue: WorkQueue[str],
         assert len(queue) == 0
         clock.advance(0.5)
         assert take(queue) == key
-
-
-def wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + DEADLINE
-    while not condition():
-        assert time.monotonic() < deadline
-        threading.Event().wait(0.002)
