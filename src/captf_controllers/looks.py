@@ -6,13 +6,13 @@ API server, once for each thing. An informer that lags can delay an action; it n
 
 These looks are live every time, because what they find matters at that very moment:
 
-    run lease, cluster lease   of two that start at once, one must see the other        jobs.leases
-    a single Job, its pods     "no Job" must not let a move or a release begin          jobs.unseen, state.lock
-    the object, its Cluster    clusterctl pauses, then reads block-move; we, in reverse reconcile.start
-    the deletion policy        a Retain that was just set beats destroy and abandon     reconcile.start, .delete
-    a restore request          it runs once                                             state.restore
-    a cluster's machines       one that is not cached yet would lose its network        deletion.facts
-    the namespace's objects    the sweep must see those of other managers               identity.sweep
+    run lease, cluster lease    of two that start at once, one must see the other       jobs.leases
+    a single Job, its pods      "no Job" must not let a move or a release begin         jobs.unseen, state.lock
+    the object, its Cluster     a pause, an edit or an abandon taken back comes first   reconcile.start.overtaken
+    the inherited policy        a Retain that was just set beats destroy and abandon    reconcile.start.overtaken
+    a restore request           it runs once                                            state.restore
+    a cluster's machines        one that is not cached yet would lose its network       deletion.facts
+    the namespace's objects     the sweep must see those of other managers              identity.sweep
 
 One thing is not confirmed for every write: that credentials are still in order (`glance`). It is before a Job starts.
 """
@@ -195,7 +195,15 @@ class PassClient(ContextClient):
         heard = versions is None and (self._believes or self._glances) and _believable(read.kind, read.name)
         if heard:
             versions = self._witness(read)
-        if versions is None or (found := self._contents.find(read, versions, whole=whole)) is None:
+        if versions is None:
+            return None
+        found = self._contents.find(read, versions, whole=whole)
+        if found is None and heard and len(versions) == 1 and not read.name:
+            # For a list the API server goes through the whole namespace; a new manager would ask one for each object.
+            with suppress(NotFound):
+                only = [self.get(read.kind, min(versions)[0], read.namespace, metadata_only=not whole)]
+                found = only if versions_of(only) == versions else None
+        if found is None:
             return None
         if heard and not self._glances:
             self._believed[read] = versions

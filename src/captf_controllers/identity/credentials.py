@@ -21,14 +21,14 @@ from captf_controllers.identity.mirror import (
     MirrorResult,
     drop_mirror_owner,
     ensure_mirror,
-    is_mirror_of,
+    find_mirror,
     mirrored_identity,
     remove_mirror,
     secret_bytes,
 )
 from captf_controllers.identity.protection import deleted_message, protect
 from captf_controllers.identity.reference import is_local_secret
-from captf_controllers.identity.runner_access import ForeignBinding, NotOptedIn, ensure_runner_access
+from captf_controllers.identity.runner_access import ForeignBinding, ensure_runner_access
 from captf_controllers.observability.events import Events
 from captf_controllers.observability.observation import Observation
 from captf_controllers.observability.refusals import LET_THROUGH, is_refusal, words
@@ -189,14 +189,8 @@ def _mirrored(client: Verbs, request: CredentialsRequest, events: Events, clock:
 
 def _copy_left(client: Verbs, owner: Owner, identity: str) -> Credentials | None:
     """The mirror as it is, if the object has been using it."""
-    name = names.credential_mirror(identity)
-    if not names.may_name_object(name):
-        return None
-    try:
-        mirror = client.get(SECRET, name, owner.namespace, metadata_only=True)
-    except NotFound:
-        return None
-    if not is_mirror_of(mirror, identity) or all(user.uid != owner.uid for user in owner_references(mirror)):
+    name, mirror = names.credential_mirror(identity), find_mirror(client, owner.namespace, identity)
+    if mirror is None or all(user.uid != owner.uid for user in owner_references(mirror)):
         return None
     told = f"the identity or its Secret is gone; the deletion goes on with their copy, Secret {name}"
     allowed = Observation(types.IDENTITY_ALLOWED, TRUE, reasons.IDENTITY_ALLOWED, told)
@@ -220,8 +214,8 @@ def _with_runner_access(
         error = failure
         access = Observation(type_, FALSE, reasons.RBAC_FAILED, _failure("The runner's access", failure))
     else:
-        if isinstance(refusal, NotOptedIn):
-            access = Observation(type_, FALSE, reasons.SERVICE_ACCOUNT_NOT_OPTED_IN, refusal.message)
+        if refusal:
+            access = Observation(type_, FALSE, reasons.SERVICE_ACCOUNT_NOT_OPTED_IN, refusal)
         else:
             access = Observation(type_, TRUE, reasons.RBAC_READY)
     return Credentials(

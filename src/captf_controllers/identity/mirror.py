@@ -10,10 +10,9 @@ attempt at one) is never overwritten, owned or deleted.
 from __future__ import annotations
 
 import base64
-import binascii
 import threading
 from collections.abc import Mapping
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from enum import Enum
 from hashlib import sha256
 from typing import Any
@@ -30,8 +29,9 @@ from captf_runtime.objects import (
     Object,
     annotations_of,
     labels_of,
+    name_of,
+    namespace_of,
     resource_version_of,
-    uid_of,
 )
 from captf_runtime.resources.owners import references_with
 
@@ -65,15 +65,7 @@ def source_hash(data: Mapping[str, bytes]) -> str:
 
 def secret_bytes(secret: Mapping[str, Any]) -> dict[str, bytes]:
     """The decoded data of a Secret."""
-    data = secret.get("data")
-    found: dict[str, bytes] = {}
-    for key, value in data.items() if isinstance(data, dict) else ():
-        try:
-            found[key] = base64.b64decode(value or "")
-        except (binascii.Error, ValueError, TypeError):
-            # The API server only stores what decodes; anything else still has to hash to something.
-            found[key] = str(value).encode()
-    return found
+    return {key: base64.b64decode(value or "") for key, value in (secret.get("data") or {}).items()}
 
 
 def mirrored_identity(secret: Mapping[str, Any]) -> str:
@@ -149,25 +141,24 @@ def ensure_mirror(
         return retry_on_conflict(in_turn, clock=clock)
 
 
-def remove_mirror(client: Verbs, namespace: str, identity: str) -> bool:
-    """Delete the mirror of an identity that may not be used here any more, whoever owns it.
-
-    Returns True for the one call that deleted it. A missing Secret, or one that is not the mirror, is left.
-
-    Raises:
-        ApiError: a request failed.
-    """
+def find_mirror(client: Verbs, namespace: str, identity: str) -> Object | None:
+    """The mirror of an identity, which an annotation may have named that anybody can write."""
     name = names.credential_mirror(identity)
-    if not names.may_name_object(name):
-        return False
-    try:
-        mirror = client.get(SECRET, name, namespace, metadata_only=True)
-        if not is_mirror_of(mirror, identity):
-            return False
-        delete_as_read(client, SECRET, mirror, namespace)
-    except (NotFound, Conflict):
-        return False
-    return True
+    with suppress(NotFound):
+        if names.may_name_object(name) and is_mirror_of(
+            found := client.get(SECRET, name, namespace), identity
+        ):
+            return found
+    return None
+
+
+def remove_mirror(client: Verbs, namespace: str, identity: str) -> bool:
+    """Delete the mirror of an identity that may not be used here any more; True for the one call that did."""
+    with suppress(NotFound, Conflict):
+        if mirror := find_mirror(client, namespace, identity):
+            delete_as_read(client, SECRET, mirror)
+            return True
+    return False
 
 
 def drop_mirror_owner(client: Verbs, namespace: str, uid: str, identity: str) -> MirrorResult:
@@ -179,42 +170,26 @@ def drop_mirror_owner(client: Verbs, namespace: str, uid: str, identity: str) ->
     Raises:
         ApiError: a request failed.
     """
-    with _turn(namespace, identity):
-        return _drop_owner(client, namespace, uid, identity)
-
-
-def _drop_owner(client: Verbs, namespace: str, uid: str, identity: str) -> MirrorResult:
-    name = names.credential_mirror(identity)
-    if not names.may_name_object(name):
-        # An annotation that anybody may write named the identity.
-        return MirrorResult.KEPT
     try:
-        mirror = client.get(SECRET, name, namespace)
-    except NotFound:
-        return MirrorResult.KEPT
-    if not is_mirror_of(mirror, identity):
-        return MirrorResult.KEPT
-    raw = list(mirror["metadata"].get("ownerReferences") or [])
-    left = [reference for reference in raw if reference.get("uid") != uid]
-    if left and len(left) == len(raw):
-        return MirrorResult.KEPT
-    try:
-        if not left:
-            # Also one without any owner, as an orphaning deletion leaves it: nothing else would ever remove it.
-            delete_as_read(client, SECRET, mirror, namespace)
-            return MirrorResult.DELETED
-        patch: Object = {
-            "metadata": {
-                "uid": uid_of(mirror),
-                "resourceVersion": resource_version_of(mirror),
-                "ownerReferences": left,
-            }
-        }
-        client.patch(SECRET, name, patch, namespace)
-    except NotFound:
-        return MirrorResult.KEPT
+        with _turn(namespace, identity), suppress(NotFound):
+            if mirror := find_mirror(client, namespace, identity):
+                return _drop_owner(client, mirror, uid)
     except Conflict:
         return MirrorResult.CONFLICT
+    return MirrorResult.KEPT
+
+
+def _drop_owner(client: Verbs, mirror: Object, uid: str) -> MirrorResult:
+    owners = mirror["metadata"].get("ownerReferences") or []
+    left = [reference for reference in owners if reference.get("uid") != uid]
+    if not left:
+        # Also one without any owner, as an orphaning deletion leaves it: nothing else would ever remove it.
+        delete_as_read(client, SECRET, mirror)
+        return MirrorResult.DELETED
+    if left == owners:
+        return MirrorResult.KEPT
+    patch = {"metadata": {"resourceVersion": resource_version_of(mirror), "ownerReferences": left}}
+    client.patch(SECRET, name_of(mirror), patch, namespace_of(mirror))
     return MirrorResult.DROPPED
 
 

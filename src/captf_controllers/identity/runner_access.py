@@ -8,7 +8,7 @@ binding is looked at.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
 from typing import Any, Final
 
 from captf_controllers.api import labels, names
@@ -27,31 +27,16 @@ from captf_runtime.objects import (
     labels_of,
 )
 
-__all__ = [
-    "BINDING",
-    "ForeignBinding",
-    "NotOptedIn",
-    "accounts_of_runs",
-    "ensure_runner_access",
-    "subjects_after",
-]
-
 BINDING: Final = "captf-runner"
 """Name of the RoleBinding, of the ClusterRole that it refers to, and of the default account."""
 
 _MANAGED: Final = f"{labels.MANAGED}={labels.TRUE}"
+_ROLE: Final = {"apiGroup": CLUSTER_ROLE.group, "kind": CLUSTER_ROLE.kind, "name": BINDING}
 _CREATE_TRIES: Final = 5
 
 
 class ForeignBinding(Exception):
     """A RoleBinding of the name exists that CAPTF did not make, and so never touches."""
-
-
-@dataclass(frozen=True, slots=True)
-class NotOptedIn:
-    """The account that the policy names may not be used. `message` is the condition's."""
-
-    message: str
 
 
 def ensure_runner_access(
@@ -61,8 +46,8 @@ def ensure_runner_access(
     *,
     job_running: bool = False,
     clock: Clock = SYSTEM_CLOCK,
-) -> NotOptedIn | None:
-    """Make sure that Jobs of the namespace can run as the account; None when they can.
+) -> str:
+    """Make sure that Jobs of the namespace can run as the account; else say why it may not be used.
 
     Args:
         account: effective name; "" or `captf-runner` is the default account, which is created when missing.
@@ -79,11 +64,9 @@ def ensure_runner_access(
     elif not _opted_in(client, namespace, account):
         if not job_running and account not in accounts_of_runs(client, namespace):
             retry_on_conflict(lambda: _unbind(client, namespace, account), clock=clock)
-        return NotOptedIn(
-            f"ServiceAccount {namespace}/{account} does not exist or lacks the label {labels.RUNNER}=true"
-        )
+        return f"ServiceAccount {namespace}/{account} does not exist or lacks the label {labels.RUNNER}=true"
     retry_on_conflict(lambda: _bind(client, namespace, account, job_running), clock=clock)
-    return None
+    return ""
 
 
 def subjects_after(
@@ -140,19 +123,9 @@ def _ensure_default_account(client: Verbs, namespace: str) -> None:
         # One that exists is used as it is.
         client.get(SERVICE_ACCOUNT, DEFAULT_SERVICE_ACCOUNT_NAME, namespace, metadata_only=True)
     except NotFound:
-        account: Object = {
-            "apiVersion": SERVICE_ACCOUNT.api_version,
-            "kind": SERVICE_ACCOUNT.kind,
-            "metadata": {
-                "name": DEFAULT_SERVICE_ACCOUNT_NAME,
-                "namespace": namespace,
-                "labels": {labels.MANAGED: labels.TRUE},
-            },
-        }
-        try:
-            client.create(SERVICE_ACCOUNT, account, namespace)
-        except AlreadyExists:
-            return
+        metadata = {"name": DEFAULT_SERVICE_ACCOUNT_NAME, "labels": {labels.MANAGED: labels.TRUE}}
+        with suppress(AlreadyExists):
+            client.create(SERVICE_ACCOUNT, {"metadata": metadata}, namespace)
 
 
 def _opted_in(client: Verbs, namespace: str, account: str) -> bool:
@@ -185,10 +158,10 @@ def _bind(client: Verbs, namespace: str, account: str, job_running: bool) -> Non
         _require_managed(binding, namespace)
         present = binding.get("subjects") or []
         wanted = subjects_after(present, namespace, account, may_stay)
-        if binding.get("roleRef") != _role_reference():
+        if binding.get("roleRef") != _ROLE:
             try:
                 # The reference to a role is immutable.
-                delete_binding(client, namespace, binding)
+                delete_as_read(client, ROLE_BINDING, binding)
                 client.create(ROLE_BINDING, _binding(namespace, wanted), namespace)
             except (NotFound, Conflict, AlreadyExists):
                 continue
@@ -215,19 +188,10 @@ def _unbind(client: Verbs, namespace: str, account: str) -> None:
     except NotFound:
         return
     try:
-        delete_binding(client, namespace, binding)
+        delete_as_read(client, ROLE_BINDING, binding)
     except (NotFound, Conflict):
         # Somebody was bound meanwhile; the next pass drops the subject from what is there then.
         return
-
-
-def delete_binding(client: Verbs, namespace: str, binding: Object) -> None:
-    """Delete the binding as it was read.
-
-    Raises:
-        NotFound, Conflict: it is gone or was changed meanwhile.
-    """
-    delete_as_read(client, ROLE_BINDING, binding, namespace)
 
 
 def _require_managed(binding: Object, namespace: str) -> None:
@@ -243,13 +207,9 @@ def _binding(namespace: str, subjects: list[Object]) -> Object:
         "apiVersion": ROLE_BINDING.api_version,
         "kind": ROLE_BINDING.kind,
         "metadata": {"name": BINDING, "namespace": namespace, "labels": {labels.MANAGED: labels.TRUE}},
-        "roleRef": _role_reference(),
+        "roleRef": _ROLE,
         "subjects": subjects,
     }
-
-
-def _role_reference() -> Object:
-    return {"apiGroup": CLUSTER_ROLE.group, "kind": CLUSTER_ROLE.kind, "name": BINDING}
 
 
 def _account_of(subject: Any, namespace: str) -> str:

@@ -23,7 +23,6 @@ from captf_controllers.identity.protection import release_local
 from captf_controllers.identity.runner_access import (
     BINDING,
     accounts_of_runs,
-    delete_binding,
     subjects_after,
 )
 from captf_controllers.inputs.contract import at
@@ -168,7 +167,7 @@ def _prune(client: Verbs, namespace: str) -> None:
         if left:
             client.update(ROLE_BINDING, {**binding, "subjects": left})
         else:
-            delete_binding(client, namespace, binding)
+            delete_as_read(client, ROLE_BINDING, binding)
 
 
 def _account(obj: Object, *level: str) -> str:

@@ -8,7 +8,7 @@ from functools import partial
 
 from captf_controllers import delays
 from captf_controllers.api import conditions as types
-from captf_controllers.api import names, reasons
+from captf_controllers.api import reasons
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.api.labels import RETAINED_FROM_UID
 from captf_controllers.deletion import messages
@@ -33,7 +33,9 @@ from captf_controllers.deletion.facts import (
     no_credentials,
     ran_on_another_state,
 )
-from captf_controllers.identity.mirror import MirrorResult, drop_mirror_owner
+from captf_controllers.identity.credentials import leave_mirror
+from captf_controllers.identity.mirror import MirrorResult
+from captf_controllers.observability.events import Events
 from captf_controllers.observability.observation import Observation
 from captf_controllers.observability.transitions import EventSpec
 from captf_controllers.reconcile import conditions, job_inputs, start, state
@@ -152,12 +154,9 @@ def _leave_mirror(scope: Scope) -> bool:
     identity = scope.identity
     if identity is None or identity.kind == "Secret":
         return True
-    result = drop_mirror_owner(scope.client, scope.namespace, scope.uid, identity.name)
-    if result is MirrorResult.DELETED:
-        # At once: a later pass finds no mirror and would have nothing to tell.
-        mirror = f"Secret {names.credential_mirror(identity.name)}, the mirror of identity {identity.name}"
-        note = f"Removed {mirror}: the last object of the namespace that used it is gone"
-        scope.emit("Normal", reasons.EVENT_MIRROR_REMOVED, note)
+    result = leave_mirror(
+        scope.client, scope.namespace, scope.uid, identity.name, Events(scope.env.recorder, scope.obj)
+    )
     return result is not MirrorResult.CONFLICT
 
 

@@ -46,7 +46,8 @@ def act(scope: Scope) -> Outcome:
     state.repair_secrets(scope)
     _build_inputs(scope)
     scope.decision = _decide(scope)
-    return replace(_carry_out(scope, scope.decision, credentials), error=credentials.error)
+    outcome = _carry_out(scope, scope.decision, credentials)
+    return replace(outcome, error=(scope.credentials or credentials).error)
 
 
 def _carry_out(scope: Scope, decision: Decision, credentials: Credentials) -> Outcome:

@@ -124,7 +124,7 @@ def _start(scope: Scope, starting: Starting, material: Material | None) -> Outco
             delays.RETRY.cap,
         )
     scope.client.confirm()
-    scope.credentials = _prepare_credentials(scope)
+    scope.credentials = _prepare_credentials(scope)  # so far they were only glanced at
     if not scope.credentials.ready:
         return Outcome(delays.LAG)
     job_request = _job_request(scope, starting, material)
