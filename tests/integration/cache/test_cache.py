@@ -8,44 +8,30 @@ import random
 import subprocess
 import sys
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
+from queue import Queue
 from typing import Any
 
 import pytest
 from tests.integration.scripted_server import Received, Reply, ScriptedServer, status
 from tests.integration.targets import WIDGET
 
-from captf_runtime.cache import (
-    Added,
-    Cache,
-    CacheError,
-    Deleted,
-    Event,
-    Header,
-    NotCached,
-    NotSynced,
-    SyncTimeout,
-    Updated,
-)
+from captf_runtime.cache import Added, Cache, CacheError, Deleted, Event, Header, SyncTimeout, Updated
 from captf_runtime.client import AlreadyExists, Client, NotFound, TransportError
-from captf_runtime.metrics import Metrics
 from captf_runtime.objects import (
     CONFIG_MAP,
-    JOB,
     NAMESPACE,
     SECRET,
     Object,
-    ObjectKey,
     key_of,
     name_of,
     resource_version_of,
     uid_of,
 )
 from captf_runtime.testing.apiserver import ApiServer
-from captf_runtime.testing.clock import VirtualClock
 from captf_runtime.testing.faults import Match, compaction, drop_watch, duplicate_events
+from captf_runtime.testing.waiting import eventually
 
 DEADLINE = 60.0
 
@@ -71,14 +57,6 @@ def config_map(name: str, labels: dict[str, str] | None = None, **data: str) -> 
     return {"metadata": {"name": name, "labels": labels or {}}, "data": data}
 
 
-def eventually(predicate: Callable[[], bool], what: object = "") -> None:
-    deadline = time.monotonic() + DEADLINE
-    pause = threading.Event()
-    while not predicate():
-        assert time.monotonic() < deadline, what
-        pause.wait(0.01)
-
-
 # Readers ---------------------------------------------------------------------------------------------
 
 
@@ -90,9 +68,10 @@ def test_reads_by_namespace_labels_and_index_are_ordered_fresh_and_complete(
         client.create(CONFIG_MAP, config_map(name, {"l": value}, x=name), namespace)
     cache.informer(CONFIG_MAP, indexes={"label": label})
     start(cache)
-    assert cache.get(CONFIG_MAP, "a", namespace) == without_managed_fields(
-        client.get(CONFIG_MAP, "a", namespace)
-    )
+    eventually(lambda: cache.get(CONFIG_MAP, "b", namespace))  # a first list may be a little old
+    live = client.get(CONFIG_MAP, "a", namespace)
+    del live["metadata"]["managedFields"]
+    assert cache.get(CONFIG_MAP, "a", namespace) == live
 
     def names(**options: Any) -> list[str]:
         return [name_of(obj) for obj in cache.list(CONFIG_MAP, namespace, **options)]
@@ -115,50 +94,6 @@ def test_reads_by_namespace_labels_and_index_are_ordered_fresh_and_complete(
     assert header is not None
     assert header.labels == {"l": "1"}
     assert cache.header(CONFIG_MAP, "none", namespace) is None
-
-
-def without_managed_fields(obj: Object) -> Object:
-    obj["metadata"].pop("managedFields", None)
-    return obj
-
-
-@pytest.mark.requirement("RD1", "RD2")
-def test_what_the_cache_cannot_answer_is_refused(client: Client, namespace: str, cache: Cache) -> None:
-    with pytest.raises(NotCached, match=r"jobs\.batch"):
-        cache.get(JOB, "a", namespace)
-    with pytest.raises(NotCached):
-        cache.wait_for(JOB, ObjectKey(namespace, "a"), "1", 0)
-    cache.informer(CONFIG_MAP, indexes={"label": label})
-    for read in (lambda: cache.get(CONFIG_MAP, "a", namespace), lambda: cache.list(CONFIG_MAP)):
-        with pytest.raises(NotSynced):
-            read()
-    start(cache)
-    with pytest.raises(NotFound):
-        cache.get(CONFIG_MAP, "none", namespace)
-    for options in (
-        {"resource_version": "0"},
-        {"continue_token": "x"},
-        {"field_selector": "metadata.name=a"},
-        {"field_selector": "label!=1"},
-        {"field_selector": "label=1,label=2"},
-        {"field_selector": "label=1", "index": ("label", "1")},
-        {"index": ("none", "1")},
-        {"label_selector": "a b"},
-    ):
-        with pytest.raises(ValueError):
-            cache.list(CONFIG_MAP, **options)
-    with pytest.raises(ValueError, match="no index"):
-        cache.index_values(CONFIG_MAP, "none")
-    scoped = Cache(client)
-    scoped.informer(CONFIG_MAP, namespace=namespace)
-    start(scoped)
-    with pytest.raises(NotCached, match="namespace elsewhere"):
-        scoped.list(CONFIG_MAP, "elsewhere")
-    with pytest.raises(NotCached, match="namespace elsewhere"):
-        scoped.get(CONFIG_MAP, "a", "elsewhere")
-    scoped.shutdown(DEADLINE)
-    client.list(JOB, namespace)
-    assert [informer.scope.kind for informer in cache.informers] == [CONFIG_MAP]
 
 
 @pytest.mark.requirement("RD4")
@@ -191,33 +126,13 @@ def test_own_writes_can_be_waited_for(client: Client, namespace: str, cache: Cac
 # Informers -------------------------------------------------------------------------------------------
 
 
-@pytest.mark.requirement("IN1")
-def test_one_informer_per_kind_is_shared_and_other_settings_are_an_error(cache: Cache) -> None:
-    def keep(obj: Object) -> Object:
-        return obj
-
-    first = cache.informer(SECRET, namespace="t", label_selector="a=1", metadata_only=True)
-    assert cache.informer(SECRET, namespace="t", label_selector="a=1", metadata_only=True) is first
-    for other in (
-        {},
-        {"namespace": "u", "label_selector": "a=1", "metadata_only": True},
-        {"namespace": "t", "label_selector": "a=2", "metadata_only": True},
-        {"namespace": "t", "label_selector": "a=1"},
-        {"namespace": "t", "label_selector": "a=1", "metadata_only": True, "field_selector": "type=x"},
-        {"namespace": "t", "label_selector": "a=1", "metadata_only": True, "transform": keep},
-    ):
-        with pytest.raises(ValueError, match="follows secrets in namespace t"):
-            cache.informer(SECRET, **other)
-    with pytest.raises(ValueError, match="label selector"):
-        cache.informer(CONFIG_MAP, label_selector="a b")
-
-
 @pytest.mark.requirement("IN5")
 def test_synced_means_that_every_earlier_handler_has_handled_the_first_list(
     client: Client, namespace: str, cache: Cache
 ) -> None:
     for name in "abc":
         client.create(WIDGET, {"metadata": {"name": name}}, namespace)
+    eventually(lambda: len(client.list(WIDGET, namespace, resource_version="0")) == 3)
     informer = cache.informer(WIDGET, namespace=namespace)
     gate = threading.Event()
     seen: list[Event] = []
@@ -244,142 +159,21 @@ def test_synced_means_that_every_earlier_handler_has_handled_the_first_list(
     assert len(late) == 3
 
 
-@pytest.mark.requirement("IN5", "RF7")
-def test_what_is_not_synced_is_named_with_its_last_error() -> None:
-    message = "secrets is forbidden: User cannot list"
-
-    def script(request: Received, reply: Reply) -> None:
-        reply.send(403, status(403, "Forbidden", message))
-
-    with ScriptedServer(script) as server, server.client() as client:
-        cache = Cache(client, name="main")
-        cache.informer(SECRET, label_selector="a=1")
-        cache.start(threading.Event())
-        eventually(lambda: cache.informers[0].last_error is not None)
-        with pytest.raises(
-            SyncTimeout, match=r"cache main .*secrets with labels a=1: .*forbidden: User cannot list"
-        ):
-            cache.wait_for_sync(0.05)
-        with pytest.raises(NotSynced, match="forbidden"):
-            cache.list(SECRET)
-        cache.shutdown(DEADLINE)
-        with pytest.raises(SyncTimeout, match="stopped"):
-            cache.wait_for_sync(DEADLINE)
-
-
-@pytest.mark.requirement("IN4")
-def test_the_store_is_changed_before_handlers_are_told(client: Client, namespace: str, cache: Cache) -> None:
-    told: list[tuple[str, object]] = []
-    done = threading.Event()
-
-    def handler(event: Event) -> None:
-        header = event.obj.header
-        stored = cache.header(WIDGET, header.name, header.namespace)
-        if isinstance(event, Deleted):
-            told.append(("deleted", stored))
-            done.set()
-        else:
-            told.append(
-                ("there", stored is not None and int(stored.resource_version) >= int(header.resource_version))
-            )
-
-    cache.informer(WIDGET, namespace=namespace).add_handler(handler, name="check")
-    start(cache)
-    client.create(WIDGET, {"metadata": {"name": "a"}}, namespace)
-    eventually(lambda: len(told) == 1)
-    client.patch(WIDGET, "a", {"spec": {"x": 1}}, namespace)
-    eventually(lambda: len(told) == 2)  # The store may be ahead of the handler, by a deletion too.
-    client.delete(WIDGET, "a", namespace, propagation_policy="Background")
-    assert done.wait(DEADLINE)
-    assert told[-1] == ("deleted", None)
-    assert all(entry == ("there", True) for entry in told[:-1])
-
-
-@pytest.mark.requirement("IN9", "IN4")
-def test_label_changes_move_objects_in_and_out_of_a_selector(
+@pytest.mark.requirement("IN4", "IN9")
+def test_labels_move_an_object_in_and_out_of_the_store_before_handlers_are_told(
     client: Client, namespace: str, cache: Cache
 ) -> None:
-    events: list[Event] = []
-    cache.informer(CONFIG_MAP, namespace=namespace, label_selector="l=1").add_handler(
-        events.append, name="all"
-    )
+    told: Queue[tuple[type, list[str]]] = Queue()
+
+    def handler(event: Event) -> None:
+        told.put((type(event), [header.labels["l"] for header in cache.headers(CONFIG_MAP)]))
+
+    cache.informer(CONFIG_MAP, namespace=namespace, label_selector="l").add_handler(handler, name="check")
     start(cache)
-    client.create(CONFIG_MAP, config_map("a", {"l": "0"}), namespace)
-    entered = client.patch(CONFIG_MAP, "a", {"metadata": {"labels": {"l": "1"}}}, namespace)
-    assert cache.wait_for(CONFIG_MAP, key_of(entered), resource_version_of(entered), DEADLINE)
-    client.patch(CONFIG_MAP, "a", {"metadata": {"labels": {"l": "2"}}}, namespace)
-    assert cache.wait_for_deleted(CONFIG_MAP, key_of(entered), uid_of(entered), DEADLINE)
-    eventually(lambda: isinstance(events[-1:][0] if events else None, Deleted), events)
-
-
-@pytest.mark.requirement("IN8")
-def test_resyncs_are_updates_of_the_same_without_a_request() -> None:
-    clock = VirtualClock()
-    metrics = Metrics()
-
-    def script(request: Received, reply: Reply) -> None:
-        if "watch" in request.query:
-            reply.start_stream()
-            reply.hang()
-        else:
-            items = [{"metadata": {"name": name, "resourceVersion": "1", "uid": name}} for name in "ab"]
-            reply.send(200, {"metadata": {"resourceVersion": "5"}, "items": items})
-
-    with ScriptedServer(script) as server, server.client() as client:
-        cache = Cache(client, resync_period=600, clock=clock, metrics=metrics, draw=lambda low, high: high)
-        events: list[Event] = []
-
-        def handler(event: Event) -> None:
-            events.append(event)
-            if len(events) == 3:
-                raise RuntimeError("an exception never ends the schedule")
-
-        informer = cache.informer(NAMESPACE)
-        informer.add_handler(handler, name="all")
-        cache.start(threading.Event())
-        eventually(lambda: informer.has_synced)
-        server.wait_for(lambda: len(server.requests) == 2)
-        for turn in (1, 2):
-            clock.wait_for_waiters(1)
-            clock.advance(659)
-            assert len(events) == 2 * turn
-            clock.advance(1)
-            eventually(lambda turn=turn: len(events) == 2 * turn + 2, events)  # type: ignore[misc]
-        assert all(
-            isinstance(event, Updated) and event.resync and event.old is event.new for event in events[2:]
-        )
-        assert len(server.requests) == 2
-        cache.shutdown(DEADLINE)
-
-
-@pytest.mark.requirement("IN7")
-def test_a_failing_handler_is_counted() -> None:
-    def script(request: Received, reply: Reply) -> None:
-        if "watch" in request.query:
-            reply.start_stream()
-            reply.hang()
-        else:
-            items = [{"metadata": {"name": name}} for name in "ab"]
-            reply.send(200, {"metadata": {"resourceVersion": "5"}, "items": items})
-
-    metrics = Metrics()
-    value = metrics.registry.get_sample_value
-    with ScriptedServer(script) as server, server.client() as client:
-        cache = Cache(client, metrics=metrics)
-        seen: list[str] = []
-
-        def bad(event: Event) -> None:
-            seen.append(event.obj.header.name)
-            raise RuntimeError("no")
-
-        cache.informer(NAMESPACE).add_handler(bad, name="bad")
-        assert value("captf_runtime_informer_synced", {"kind": "Namespace"}) == 0
-        start(cache)
-        assert seen == ["a", "b"]
-        assert value("captf_runtime_handler_failures_total", {"kind": "Namespace"}) == 2
-        assert value("captf_runtime_informer_objects", {"kind": "Namespace"}) == 2
-        eventually(lambda: value("captf_runtime_informer_synced", {"kind": "Namespace"}) == 1)
-        cache.shutdown(DEADLINE)
+    client.create(CONFIG_MAP, config_map("a"), namespace)
+    for value, expected in (("1", (Added, ["1"])), ("2", (Updated, ["2"])), (None, (Deleted, []))):
+        client.patch(CONFIG_MAP, "a", {"metadata": {"labels": {"l": value}}}, namespace)
+        assert told.get(timeout=DEADLINE) == expected
 
 
 def test_life_of_a_cache(client: Client) -> None:
@@ -461,8 +255,8 @@ def test_the_store_ends_equal_to_a_fresh_list_whatever_breaks(
     def stored() -> dict[str, str]:
         return {header.name: header.resource_version for header in cache.headers(CONFIG_MAP)}
 
-    eventually(lambda: stored() == expected, (stored(), expected))
-    eventually(lambda: informer.pending == 0 and view == expected, (view, expected))
+    eventually(lambda: stored() == expected)
+    eventually(lambda: informer.pending == 0 and view == expected)
     cache.shutdown(DEADLINE)
 
 

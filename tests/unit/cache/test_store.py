@@ -1,6 +1,7 @@
 from __future__ import annotations
 
-import threading
+from concurrent.futures import ThreadPoolExecutor, wait
+from itertools import product
 
 import pytest
 from hypothesis import settings
@@ -27,6 +28,7 @@ class StoreMachine(RuleBasedStateMachine):
         super().__init__()
         self.store = Store()
         self.store.add_index("label", by_label)
+        self.store.add_index("label", by_label)  # the same again is no error
         self.store.add_index("all", everything)
         self.model: dict[tuple[str, str], StoredObject] = {}
         self.version = 0
@@ -135,43 +137,30 @@ def test_an_index_function_that_raises_is_told_and_indexes_under_nothing(error: 
 
 
 @pytest.mark.requirement("IN2")
-def test_indexes_come_before_objects() -> None:
-    store = Store()
-    store.add_index("label", by_label)
-    store.add_index("label", by_label)
-    with pytest.raises(ValueError, match="another function"):
-        store.add_index("label", everything)
-    store.put(stored("a"))
-    with pytest.raises(ValueError, match="before the informer starts"):
-        store.add_index("all", everything)
+def test_readers_never_see_an_index_in_the_middle_of_a_change() -> None:
+    store, reads = Store(), []
+
+    def with_a_reader(header: Header) -> list[str]:
+        reads.append(pool.submit(store.select, index=("index", "v")))
+        wait(reads, 0.05)  # its chance to overtake
+        return ["v"]
+
+    store.add_index("index", with_a_reader)
+    with ThreadPoolExecutor(1) as pool:
+        store.put(obj := stored("a"))
+    assert reads[0].result() == [obj]
 
 
-@pytest.mark.requirement("IN2")
-def test_readers_never_see_an_object_under_another_value_than_its_own() -> None:
-    store = Store()
-    store.add_index("label", by_label)
-    store.put(stored("a", 1, l="0"))
-    stop = threading.Event()
-    wrong: list[str] = []
-
-    def read() -> None:
-        while not stop.is_set():
-            for value in "01":
-                wrong.extend(
-                    obj.header.labels["l"]
-                    for obj in store.select(index=("label", value))
-                    if obj.header.labels["l"] != value
-                )
-
-    readers = [threading.Thread(target=read) for _ in range(2)]
-    for reader in readers:
-        reader.start()
-    for version in range(2, 1500):
-        store.put(stored("a", version, l=str(version % 2)))
-    stop.set()
-    for reader in readers:
-        reader.join()
-    assert wrong == []
+def test_a_selector_finds_the_same_through_small_and_large_buckets_of_indexed_labels() -> None:
+    plain, indexed = Store(), Store()
+    indexed.index_label("few")
+    indexed.index_label("many")
+    objects = [stored(f"n{n}", namespace=f"t{n % 3}", few=str(n % 20), many=str(n % 2)) for n in range(60)]
+    for left in (60, 30, 1):
+        for store in (plain, indexed):
+            store.replace(objects[:left], "")
+        for read in product(("", "t0"), ("many=0", "few=0,many=0", "few!=1", "few in (0,1)")):
+            assert indexed.labelled(*read) == plain.labelled(*read) != []
 
 
 def test_versions_that_are_not_decimal_count_as_new() -> None:

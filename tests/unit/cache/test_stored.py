@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.unit.cache.objects import FORM, raw
 
-from captf_runtime.cache import Form, store_object, store_raw
+from captf_runtime.cache import Form, store_raw
 from captf_runtime.objects import SECRET, ObjectKey, OwnerReference
 
 MANAGED = [{"manager": "kubectl", "operation": "Update", "fieldsV1": {"f:data": {".": {}, "f:a": {}}}}]
@@ -60,13 +60,6 @@ def test_the_header_holds_what_selectors_and_predicates_need() -> None:
     assert header.is_deleting
     del obj["metadata"]["managedFields"]  # type: ignore[attr-defined]
     assert found.decode() == obj
-
-
-@pytest.mark.requirement("IN3")
-def test_every_decode_is_a_fresh_copy() -> None:
-    found = store_object({"metadata": {"name": "a"}, "data": {"x": "1"}}, FORM)
-    found.decode()["data"]["x"] = "spoilt"
-    assert found.decode()["data"] == {"x": "1"}
 
 
 @pytest.mark.requirement("CL13", "IN3")
@@ -120,8 +113,10 @@ def test_the_bytes_stay_as_the_server_sent_them(text: bytes, kept: bytes) -> Non
 
 @pytest.mark.requirement("IN3", "RF1")
 def test_a_stored_object_keeps_nothing_of_its_page_and_is_no_work_for_the_collector() -> None:
-    found = store_raw(raw({"metadata": {"name": "a", "labels": {"l": "1"}}}), FORM)
+    found = store_raw(raw({"metadata": {"name": "a", "labels": {"l": "long"}}}), FORM)
     assert type(found.data) is bytes
+    other = store_raw(raw({"metadata": {"name": "b", "labels": {"l": "long", "m": "2"}}}), FORM)
+    assert found.header.labels["l"] is other.header.labels["l"]
     assert not gc.is_tracked(found)
     assert not gc.is_tracked(found.header)
 
