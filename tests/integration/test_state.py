@@ -19,13 +19,8 @@ from tests.state_secrets import chunks_of, document, payload, secret, state_secr
 from captf_controllers.api import names
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.owner import Owner
-from captf_controllers.state.adoption import (
-    AdoptionSource,
-    StateVanished,
-    adopt,
-    adoption_due,
-    adoption_source,
-)
+from captf_controllers.deletion.cleanup import state_chunks
+from captf_controllers.state.adoption import Writer, adopt, hash_to_record
 from captf_controllers.state.backups import (
     BackupOutcome,
     BackupSet,
@@ -40,7 +35,7 @@ from captf_controllers.state.lock import LockKind, lock_unchanged, lock_version,
 from captf_controllers.state.ownership import misowned, repair_owners
 from captf_controllers.state.protection import discard
 from captf_controllers.state.reader import StateCache, read_state
-from captf_controllers.state.reading import StateProblem, StateUnreadable, metadata_of
+from captf_controllers.state.reading import StateProblem, metadata_of
 from captf_controllers.state.restore import (
     RestoreFacts,
     evaluate_restore,
@@ -190,45 +185,32 @@ def test_an_api_error_is_no_class_of_state(client: Client, owner: Owner) -> None
 # Adoption ------------------------------------------------------------------------------------------
 
 
-def source(
-    minutes: int, inputs_hash: str | None, *, restore: bool = False, created: int = -1
-) -> AdoptionSource:
-    order = NOW + timedelta(minutes=minutes), NOW + timedelta(minutes=created)
-    return AdoptionSource("job", order, inputs_hash, restore)
-
-
-def test_the_newer_job_is_the_source_and_an_apply_at_equal_times() -> None:
-    apply, restore = source(1, "h2:a"), source(1, "h2:r", restore=True)
-    assert adoption_source(apply, restore) is apply
-    assert adoption_source(source(0, "h2:a"), restore) is restore
-    assert adoption_source(None, restore) is restore
-    assert adoption_source(apply, None) is apply
-    later = source(1, "h2:r", restore=True, created=0)
-    assert adoption_source(apply, later) is later, "it ran after the apply that finished in the same second"
-    assert adoption_source(None, None) is None
+def wrote(op: str, inputs_hash: str | None, ended: int = 1, created: int = -1) -> Writer:
+    return Writer(
+        (NOW + timedelta(minutes=ended), NOW + timedelta(minutes=created)), op == "apply", inputs_hash
+    )
 
 
 @pytest.mark.parametrize(
-    ("found", "state_hash", "due"),
+    ("writers", "recorded"),
     [
-        (None, "", False),
-        (source(0, None), "", False),
-        (source(0, "h2:a"), "", True),
-        (source(0, "h2:a"), "h2:b", True),
-        (source(0, "h2:a"), "h2:a", False),
-        (source(0, ""), "h2:a", False),
-        (source(0, "", restore=True), "h2:a", True),
-        (source(0, "", restore=True), "", False),
+        ([], "present"),
+        ([wrote("apply", None)], "present"),
+        ([wrote("apply", "")], "present"),
+        ([wrote("restore", "")], ""),
+        ([wrote("apply", "a"), wrote("restore", "r")], "a"),
+        ([wrote("apply", "a", ended=0), wrote("restore", "r")], "r"),
+        ([wrote("apply", "a"), wrote("restore", "r", created=0)], "r"),
     ],
 )
-def test_when_an_adoption_is_due(found: AdoptionSource | None, state_hash: str, due: bool) -> None:
-    assert adoption_due(found, state_hash) is due
+def test_the_state_bears_the_hash_of_the_job_that_ran_last(writers: list[Writer], recorded: str) -> None:
+    assert hash_to_record(writers, "present") == recorded
 
 
 def test_adoption_owns_every_chunk_and_records_the_hash_on_the_base(client: Client, owner: Owner) -> None:
     store(client, owner, payload(document()), b"stale")
     base = names.state_secret(owner.suffix)
-    assert adopt(client, owner, "h2:a") == (f"{base}-part-1", base)
+    adopt(client, owner, state_chunks(client, owner), "h2:a")
     first, second = (secret_named(client, owner, name) for name in (base, f"{base}-part-1"))
     assert annotations_of(first)["captf.io/inputs-hash"] == "h2:a"
     assert "captf.io/inputs-hash" not in annotations_of(second)
@@ -236,9 +218,7 @@ def test_adoption_owns_every_chunk_and_records_the_hash_on_the_base(client: Clie
         assert owner_references(item) == [owner.reference()]
         assert item["metadata"]["ownerReferences"][0].keys() == {"apiVersion", "kind", "name", "uid"}
     assert labels_of(first)["tfstate"] == "true"
-    assert adopt(client, owner, "h2:a") == ()
-    assert resource_version_of(secret_named(client, owner, base)) == resource_version_of(first)
-    adopt(client, owner, "")  # after the restore of a backup without a hash
+    adopt(client, owner, [first, second], "")  # after the restore of a backup without a hash
     assert "captf.io/inputs-hash" not in annotations_of(secret_named(client, owner, base))
 
 
@@ -247,18 +227,9 @@ def test_adoption_replaces_an_earlier_uid_and_keeps_other_owners(client: Client,
     other = {"apiVersion": "v1", "kind": "ConfigMap", "name": "x", "uid": "u-other", "controller": True}
     stale = {**owner.reference().to_dict(), "uid": "u-earlier", "blockOwnerDeletion": True}
     client.patch(SECRET, name_of(made), {"metadata": {"ownerReferences": [other, stale]}}, owner.namespace)
-    adopt(client, owner, "h2:a")
+    adopt(client, owner, state_chunks(client, owner), "h2:a")
     references = secret_named(client, owner, name_of(made))["metadata"]["ownerReferences"]
     assert references == [other, owner.reference().to_dict()]
-
-
-def test_nothing_to_adopt(client: Client, owner: Owner) -> None:
-    with pytest.raises(StateVanished):
-        adopt(client, owner, "h2:a")
-    base, _ = store(client, owner, b"x", b"y")
-    discard(client, owner.namespace, name_of(base))
-    with pytest.raises(StateUnreadable, match="chunk 0"):
-        adopt(client, owner, "h2:a")
 
 
 # Ownership -----------------------------------------------------------------------------------------
@@ -288,11 +259,8 @@ def test_owner_repair(client: Client, owner: Owner) -> None:
     key = plain_secret(client, owner, names.plan_key_secret(owner.kind, owner.name))
     backup = names.state_backup(owner.suffix, 1)
     client.patch(SECRET, backup, {"metadata": {"ownerReferences": [earlier]}}, owner.namespace)
-    repaired = repair_owners(client, owner, states=states, others=[durable, applied])
-    assert (repaired.states, repaired.backups, repaired.inputs, repaired.plan_keys) == (2, 1, 1, 1)
-    assert repaired.total == 5
-    assert repaired.failures == ()
-    assert repaired.describe() == "2 state Secrets, 1 backup Secret, 1 inputs Secret, 1 plan key Secret"
+    repaired = repair_owners(client, owner, states=states, inputs=[durable, applied])
+    assert repaired == "2 state Secrets, 1 backup Secret, 1 inputs Secret, 1 plan key Secret"
     for item in (*states, durable, applied, key):
         assert not misowned(secret_named(client, owner, name_of(item)), owner)
     assert not misowned(secret_named(client, owner, backup), owner)
@@ -302,26 +270,17 @@ def test_owner_repair_lists_no_backups_when_nothing_is_wrong(
     requests: Requests, client: Client, owner: Owner
 ) -> None:
     (made,) = store(client, owner, payload(document()))
-    adopt(client, owner, "h2:a")
+    adopt(client, owner, state_chunks(client, owner), "h2:a")
     states = [secret_named(client, owner, name_of(made))]
     before = requests.count
-    assert repair_owners(client, owner, states=states, others=[]).total == 0
+    assert repair_owners(client, owner, states=states) == ""
     assert requests.count == before
-
-
-def test_chunks_that_were_just_adopted_are_skipped(client: Client, owner: Owner) -> None:
-    (made,) = store(client, owner, payload(document()))
-    adopt(client, owner, "h2:a")
-    repaired = repair_owners(client, owner, states=[made], others=[], skip_states=True)
-    assert (repaired.total, repaired.failures) == (0, ())
 
 
 def test_a_repair_that_fails_is_left_for_the_next_pass(client: Client, owner: Owner) -> None:
     (made,) = store(client, owner, payload(document()))
     client.patch(SECRET, name_of(made), {"metadata": {"annotations": {"x": "y"}}}, owner.namespace)
-    repaired = repair_owners(client, owner, states=[made], others=[])
-    assert repaired.total == 0
-    assert repaired.failures == (f"Secret {name_of(made)}",)
+    assert repair_owners(client, owner, states=[made]) == ""
 
 
 def test_retained_secrets_are_never_owned(client: Client, owner: Owner) -> None:
@@ -332,7 +291,7 @@ def test_retained_secrets_are_never_owned(client: Client, owner: Owner) -> None:
         labels={"captf.io/retained-from-uid": "u-earlier"},
     )[0]
     created = client.create(SECRET, made, owner.namespace)
-    assert repair_owners(client, owner, states=[created], others=[]).total == 0
+    assert repair_owners(client, owner, states=[created]) == ""
     assert owner_references(secret_named(client, owner, name_of(created))) == []
 
 

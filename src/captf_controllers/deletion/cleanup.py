@@ -21,6 +21,7 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.deletion.decision import CleanupMode
 from captf_controllers.deletion.facts import record_names, retained_by
 from captf_controllers.jobs.leases import Leases, LiveLease
+from captf_controllers.state.backups import backup_chunks
 from captf_controllers.state.ownership import repair_owners
 from captf_controllers.state.protection import discard, unprotect
 from captf_controllers.state.reader import list_state
@@ -57,12 +58,6 @@ def state_chunks(client: Verbs, owner: Owner) -> list[Object]:
     return list_state(client, owner.namespace, owner.suffix)
 
 
-def backup_chunks(client: Verbs, owner: Owner) -> list[Object]:
-    """Every chunk of a backup, complete or not."""
-    selector = names.backup_selector(owner.suffix)
-    return client.list(SECRET, owner.namespace, label_selector=selector, metadata_only=True).items
-
-
 def find_kept(client: Verbs, owner: Owner) -> KeptSecrets:
     """Everything that Retain keeps and adoption takes over."""
     states, backups, inputs = state_chunks(client, owner), backup_chunks(client, owner), []
@@ -97,7 +92,7 @@ def _remove(client: Verbs, owner: Owner) -> None:
     object of the name would look like one that lost its state.
     """
     states = state_chunks(client, owner)
-    repair_owners(client, owner, states=states, others=(), skip_states=True)
+    repair_owners(client, owner, states=states, skip_states=True)
     for secret in states:
         discard(client, owner.namespace, name_of(secret))
     _delete_state_lock(client, owner)

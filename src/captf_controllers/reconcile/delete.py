@@ -12,7 +12,7 @@ from captf_controllers.api import reasons
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.api.labels import RETAINED_FROM_UID
 from captf_controllers.deletion import messages
-from captf_controllers.deletion.cleanup import KeptSecrets, backup_chunks, clean_up
+from captf_controllers.deletion.cleanup import KeptSecrets, clean_up
 from captf_controllers.deletion.decision import (
     AdoptRetained,
     Cleanup,
@@ -40,6 +40,7 @@ from captf_controllers.observability.observation import Observation
 from captf_controllers.observability.transitions import EventSpec
 from captf_controllers.reconcile import conditions, job_inputs, start, state
 from captf_controllers.reconcile.scope import Outcome, Scope, Starting
+from captf_controllers.state.backups import backup_chunks
 from captf_controllers.state.reader import fetch_state
 from captf_controllers.state.reading import classify
 

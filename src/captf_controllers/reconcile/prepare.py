@@ -12,7 +12,7 @@ from captf_controllers.api import conditions as types
 from captf_controllers.api import finalizers, labels, reasons
 from captf_controllers.api.annotations import DELETE_FOR_MOVE, DESTROY_INFRASTRUCTURE, MANAGED_BY, PAUSED
 from captf_controllers.api.kinds import CLUSTER
-from captf_controllers.deletion.cleanup import KeptSecrets, backup_chunks, clean_up
+from captf_controllers.deletion.cleanup import KeptSecrets, clean_up
 from captf_controllers.deletion.facts import find_dependents, find_hold, retained_by
 from captf_controllers.deletion.holds import Departure, is_left_behind
 from captf_controllers.jobs.policy import restrict
@@ -22,6 +22,7 @@ from captf_controllers.reconcile import running_job, start, writes
 from captf_controllers.reconcile.config import config_of
 from captf_controllers.reconcile.owners import find_owners
 from captf_controllers.reconcile.scope import Outcome, Scope
+from captf_controllers.state.backups import backup_chunks
 from captf_controllers.state.reader import read_state
 from captf_runtime.client.errors import ApiError, Conflict
 from captf_runtime.client.patches import add_finalizer

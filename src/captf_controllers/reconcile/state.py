@@ -12,21 +12,20 @@ from captf_controllers import delays
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons
 from captf_controllers.api.workspace import StateBackup
-from captf_controllers.deletion.cleanup import adopt_secrets, backup_chunks, state_chunks
+from captf_controllers.deletion.cleanup import adopt_secrets, state_chunks
 from captf_controllers.deletion.facts import find_hold, find_restore, retained_by
 from captf_controllers.deletion.holds import Hold
 from captf_controllers.inputs import records as inputs_records
-from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.reconcile import writes
 from captf_controllers.reconcile.scope import Outcome, Scope
-from captf_controllers.state.adoption import AdoptionSource, adopt, adoption_due, adoption_source
-from captf_controllers.state.backups import list_backups, status_backups, take_backup
+from captf_controllers.state.adoption import Writer, adopt, hash_to_record
+from captf_controllers.state.backups import backup_chunks, list_backups, status_backups, take_backup
 from captf_controllers.state.lock import read_lock
 from captf_controllers.state.ownership import chunk_mendings, mending, relabel, repair_owners
 from captf_controllers.state.protection import is_held, unprotect
 from captf_controllers.state.reader import read_state
 from captf_controllers.state.reading import MAX_SECRETS, State, StateProblem, StateReading
-from captf_controllers.state.restore import pending_serial
+from captf_controllers.state.restore import requested_serial
 from captf_runtime.client.errors import ApiError
 
 
@@ -119,22 +118,16 @@ def _follow_up(scope: Scope, state: State) -> None:
 
 
 def _adopt(scope: Scope, state: State) -> None:
-    source = adoption_source(_source(scope.jobs.newest("apply")), _source(scope.jobs.newest("restore")))
-    if state.pushed:  # no apply made it, also when its restore failed after the write
-        source = AdoptionSource("", (scope.now, scope.now), "", restore=True)
-    if source is None or not adoption_due(source, scope.state_hash):
-        return
-    adopt(scope.client, scope.owner, source.inputs_hash or "")
-    scope.adopted_now = True
-    # Not read again: a state that went meanwhile would look in this pass like one that never was.
-    scope.state = replace(state, inputs_hash=source.inputs_hash or "")
-
-
-def _source(job: FinishedJob | None) -> AdoptionSource | None:
-    if job is None or not job.succeeded:
-        return None
-    recorded = job.job.annotations.get(keys.INPUTS_HASH)
-    return AdoptionSource(job.name, job.order, recorded, job.op == "restore")
+    writers = (
+        Writer(job.order, job.op == "apply", job.job.annotations.get(keys.INPUTS_HASH))
+        for job in (scope.jobs.newest("apply"), scope.jobs.newest("restore"))
+        if job is not None and job.succeeded
+    )
+    # No apply made one that was pushed, also when its restore failed after the write.
+    wanted = "" if state.pushed else hash_to_record(writers, state.inputs_hash)
+    if wanted != state.inputs_hash:
+        adopt(scope.client, scope.owner, state.secrets, wanted)
+        scope.adopted_now, scope.state = True, replace(state, inputs_hash=wanted)
 
 
 def _mark_applied(scope: Scope) -> None:
@@ -155,7 +148,7 @@ def _back_up(scope: Scope, previous: int) -> None:
         keep=scope.env.options.state_backups,
         cluster_name=scope.cluster_name,
         source_job=newest,
-        pending_restore=pending_serial(scope.annotation(keys.RESTORE_STATE)),
+        pending_restore=requested_serial(scope.annotation(keys.RESTORE_STATE) or ""),
         now=scope.now,
     )
     metrics, kind = scope.env.metrics, scope.kind.kind
@@ -210,21 +203,16 @@ def repair_secrets(scope: Scope) -> None:
         scope.client,
         owner,
         states=chunks,
-        others=scope.records.secrets,
+        inputs=scope.records.secrets,
         backups=scope.backups,
         cluster=cluster,
     )
-    for failure in repaired.failures:
-        scope.ctx.logger.warning("owner reference not repaired", why=failure)
     if any(mending(secret, owner) for secret in scope.records.secrets):
         # A start in this pass writes the attempt record, locked to the version that was read.
         scope.read_records()
-    if repaired.total:
-        scope.emit_after_patch(
-            "Normal",
-            reasons.EVENT_OWNER_REFERENCES_REPAIRED,
-            f"The object owns its Secrets again: {repaired.describe()}",
-        )
+    if repaired:
+        note = f"The object owns its Secrets again: {repaired}"
+        scope.emit_after_patch("Normal", reasons.EVENT_OWNER_REFERENCES_REPAIRED, note)
 
 
 def _run_lease_held(scope: Scope) -> bool:

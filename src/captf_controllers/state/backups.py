@@ -107,6 +107,12 @@ class _Member:
     size: int
 
 
+def backup_chunks(client: Verbs, owner: Owner) -> list[Object]:
+    """Every chunk of a backup, complete or not."""
+    selector = names.backup_selector(owner.suffix)
+    return client.list(SECRET, owner.namespace, label_selector=selector, metadata_only=True).items
+
+
 def list_backups(client: Verbs, namespace: str, suffix: str) -> tuple[BackupSet, ...]:
     """Return the backups of a state, newest first, incomplete ones included.
 

@@ -6,9 +6,9 @@ references with an earlier uid. A Secret without the right reference is not coll
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from itertools import takewhile
 from typing import Any
 
@@ -29,6 +29,7 @@ from captf_runtime.objects import (
 )
 from captf_runtime.resources.owners import references_with
 
+from .backups import backup_chunks
 from .protection import protection
 from .reading import MAX_SECRETS
 
@@ -38,11 +39,6 @@ _log = get_logger(__name__)
 def misowned(secret: Mapping[str, Any], owner: Owner) -> bool:
     """Say whether a Secret lacks a reference to the object, or names an earlier uid of it."""
     return [each.uid for each in owner_references(secret) if owner.is_named_by(each)] != [owner.uid]
-
-
-def unowned(secret: Mapping[str, Any], owner: Owner) -> bool:
-    """Say whether no reference of a Secret names the object, under whatever uid."""
-    return not any(map(owner.is_named_by, owner_references(secret)))
 
 
 def mending(
@@ -97,32 +93,10 @@ def _chunk_names(suffix: str) -> Iterator[str]:
     return (names.state_chunk(suffix, index) for index in range(MAX_SECRETS))
 
 
-@dataclass(frozen=True, slots=True)
-class Repaired:
-    """How many Secrets of each sort got their owner reference, and which did not."""
-
-    states: int = 0
-    backups: int = 0
-    inputs: int = 0
-    plan_keys: int = 0
-    failures: tuple[str, ...] = ()
-
-    @property
-    def total(self) -> int:
-        """Secrets that were changed."""
-        return self.states + self.backups + self.inputs + self.plan_keys
-
-    def describe(self) -> str:
-        """Return the counts for an event: `2 state Secrets, 1 inputs Secret`."""
-        counted = (
-            (self.states, "state"),
-            (self.backups, "backup"),
-            (self.inputs, "inputs"),
-            (self.plan_keys, "plan key"),
-        )
-        return ", ".join(
-            f"{count} {what} Secret{'s' if count > 1 else ''}" for count, what in counted if count
-        )
+def mend(client: Verbs, secret: Object, changes: Object) -> None:
+    """Change the metadata of a Secret as it was read."""
+    patch = {"metadata": {"resourceVersion": resource_version_of(secret), **changes}}
+    client.patch(SECRET, name_of(secret), patch, namespace_of(secret))
 
 
 def repair_owners(
@@ -130,79 +104,57 @@ def repair_owners(
     owner: Owner,
     *,
     states: Sequence[Object],
-    others: Sequence[Object],
+    inputs: Sequence[Object] = (),
     backups: Sequence[Object] = (),
     skip_states: bool = False,
     cluster: str | None = None,
-) -> Repaired:
+) -> str:
     """Give every Secret of the object the right owner reference and its protection, and the state its labels.
 
     The caller makes sure that no Job runs, that the object is not held on retained state and that no
     retention is in progress. The backups and the plan key cost requests and are looked at only when another
     Secret of the object turns out to lack something: what does that to one does it to all. Where the
-    caller has listed the backups anyway, because nothing else may be left, those that no object owns are repaired
+    caller has listed the `backups` anyway, because nothing else may be left, those that no object owns are repaired
     too; one that names an earlier uid is not: it is about to be collected. A failure is logged and left for the
     next pass.
 
     Args:
-        states: metadata of the state chunks as read in this pass.
-        others: metadata of the inputs records as read in this pass; the plan key may be among them.
-        backups: metadata of the state backups, as far as this pass has listed them.
-        skip_states: whether the chunks were patched in this pass already.
+        skip_states: the chunks only tell whether to look further.
         cluster: name of the Cluster; None leaves the labels alone that are not the backend's own.
+
+    Returns:
+        Which Secrets got their owner, for an event: `2 state Secrets, 1 inputs Secret`.
     """
-    plan_key = names.plan_key_secret(owner.kind, owner.name)
 
-    def lacking(secrets: Sequence[Object]) -> list[tuple[Object, Object]]:
-        found = [(secret, mending(secret, owner, protect=name_of(secret) != plan_key)) for secret in secrets]
-        return [(secret, changes) for secret, changes in found if changes]
+    def lacking(secrets: Iterable[Object], *, protect: bool = True) -> list[tuple[Object, Object]]:
+        return [(one, changes) for one in secrets if (changes := mending(one, owner, protect=protect))]
 
-    failures: list[str] = []
-    wrong_states = chunk_mendings(states, owner, cluster)
-    backups = [secret for secret in backups if unowned(secret, owner)]
-    if wrong_states or lacking(others):
-        try:
-            more = _costly(client, owner, plan_key, known={name_of(secret) for secret in others})
-        except ApiError as error:
-            _log.warning("cannot read the state backups and the plan key to repair their owners", err=error)
-            failures.append("the state backups and the plan key")
-        else:
-            backups = [secret for secret in more if name_of(secret) != plan_key]
-            others = [*others, *(secret for secret in more if name_of(secret) == plan_key)]
-
-    def repair(wrong: Sequence[tuple[Object, Object]]) -> int:
-        return sum(_repair(client, secret, changes, owner, failures) for secret, changes in wrong)
-
-    return Repaired(
-        states=0 if skip_states else repair(wrong_states),
-        backups=repair(lacking(backups)),
-        inputs=repair(lacking([secret for secret in others if name_of(secret) != plan_key])),
-        plan_keys=repair(lacking([secret for secret in others if name_of(secret) == plan_key])),
-        failures=tuple(failures),
-    )
+    wrong = {
+        "state": chunk_mendings(states, owner, cluster),
+        "backup": lacking(one for one in backups if not any(map(owner.is_named_by, owner_references(one)))),
+        "inputs": lacking(inputs),
+    }
+    if wrong["state"] or wrong["inputs"]:
+        with _or_next_pass(), suppress(NotFound):
+            wrong["backup"] = lacking(backup_chunks(client, owner))
+            key = client.get(SECRET, names.plan_key_secret(owner.kind, owner.name), owner.namespace)
+            wrong["plan key"] = lacking([key], protect=False)
+    if skip_states:
+        del wrong["state"]
+    owned: Counter[str] = Counter()
+    for what, found in wrong.items():
+        for secret, changes in found:
+            # Retained Secrets belong to nobody until they are adopted, whatever the caller checked before.
+            if labels.RETAINED_FROM_UID not in labels_of(secret):
+                with _or_next_pass():
+                    mend(client, secret, changes)
+                    owned[what] += "ownerReferences" in changes
+    return ", ".join(f"{n} {what} Secret{'s' if n > 1 else ''}" for what, n in owned.items() if n)
 
 
-def _costly(client: Verbs, owner: Owner, plan_key: str, known: set[str]) -> list[Object]:
-    listed = client.list(
-        SECRET, owner.namespace, label_selector=names.backup_selector(owner.suffix), metadata_only=True
-    ).items
-    if plan_key in known:
-        return listed
+@contextmanager
+def _or_next_pass() -> Iterator[None]:
     try:
-        return [*listed, client.get(SECRET, plan_key, owner.namespace, metadata_only=True)]
-    except NotFound:
-        return listed
-
-
-def _repair(client: Verbs, secret: Object, changes: Object, owner: Owner, failures: list[str]) -> int:
-    if labels.RETAINED_FROM_UID in labels_of(secret):
-        # Retained Secrets belong to nobody until they are adopted, whatever the caller checked before.
-        return 0
-    patch: Object = {"metadata": {"resourceVersion": resource_version_of(secret), **changes}}
-    try:
-        client.patch(SECRET, name_of(secret), patch, namespace_of(secret) or owner.namespace)
+        yield
     except ApiError as error:
-        _log.warning("cannot repair the owner reference", secret=name_of(secret), err=error)
-        failures.append(f"Secret {name_of(secret)}")
-        return 0
-    return int("ownerReferences" in changes)
+        _log.warning("owner reference not repaired", err=error)

@@ -79,11 +79,6 @@ def requested_serial(text: str) -> int | None:
     return serial if 1 <= serial <= _MAX_INT64 else None
 
 
-def pending_serial(annotation: str | None) -> int | None:
-    """Return the serial that a pending request names, which pruning spares; None without one."""
-    return requested_serial(annotation) if annotation else None
-
-
 def not_found_message(value: str) -> str:
     """Return the message for a request that names no complete backup."""
     shown = value.strip()
