@@ -10,6 +10,7 @@ import gc
 import json
 import os
 import re
+import subprocess
 import sys
 import time
 import urllib.request
@@ -40,6 +41,7 @@ from captf_runtime import Client, Context, Controller, Object, Request, Result
 from captf_runtime.cache import Added, Deleted, Event
 from captf_runtime.client import AlreadyExists, ApiError, NotFound
 from captf_runtime.objects import JOB, LEASE, NAMESPACE, POD, SECRET, Kind, ObjectKey, format_time, labels_of
+from captf_runtime.testing.programs import require
 from captf_runtime.testing.real_control_plane import RealControlPlane, reserved_port
 from captf_runtime.testing.running_manager import RunningManager
 
@@ -383,7 +385,8 @@ def main(clusters: int, machines: int, steps: int, minutes: float, idle: int, lo
         )
         create(stage.client, TERRAFORM_CLUSTER_IDENTITY, manifests.identity())
         flags = (*MANAGER_FLAGS, f"--diagnostics-address=127.0.0.1:{port}")
-        click.echo(HEAD)
+        etcd = subprocess.check_output([require("etcd"), "--version"], text=True).split()[2]
+        click.echo(f"etcd {etcd} (a large fleet needs 3.5.13 or later), {os.cpu_count()} cores\n\n{HEAD}")
         try:
             with meter.row("an empty manager starts"):
                 stage.start_manager(*flags)

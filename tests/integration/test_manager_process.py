@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from urllib.error import HTTPError
-from urllib.request import Request, urlopen
+from urllib.request import urlopen
 
 import pytest
 import trustme
@@ -33,7 +33,7 @@ from captf_runtime.objects import NAMESPACE as KUBERNETES_NAMESPACE
 from captf_runtime.testing.real_control_plane import reserved_port
 
 NAMESPACE = "captf-system"
-
+until = partial(wait_until, seconds=120)
 
 #: A module whose Jobs run until the test run ends.
 ENDLESS = "example.com/tests/endless:v1"
@@ -55,15 +55,7 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
 def no_manager_is_left(stage: Stage) -> Iterator[None]:
     """That of a test that failed would work against the next test's, and outlive the run."""
     yield
-    stage.kill_manager()
-
-
-@pytest.fixture
-def certificates(tmp_path: Path) -> Path:
-    certificate = trustme.CA().issue_cert("127.0.0.1")
-    certificate.private_key_pem.write_to_path(str(tmp_path / "tls.key"))
-    certificate.cert_chain_pems[0].write_to_path(str(tmp_path / "tls.crt"))
-    return tmp_path
+    assert stage.stop_manager() in (None, 0)
 
 
 @pytest.fixture
@@ -84,15 +76,18 @@ def address_of(stage: Stage, component: str) -> str:
         stage.check_manager()
         return found.group(1) if found else ""
 
-    return wait_until(find, f"{component} listens", seconds=120)
+    return until(find, f"{component} listens")
 
 
-def ask(url: str, *, method: str = "GET") -> tuple[int, str]:
+def trusting(newest: ssl.TLSVersion = ssl.TLSVersion.MAXIMUM_SUPPORTED) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
+    context.check_hostname, context.verify_mode, context.maximum_version = False, ssl.CERT_NONE, newest
+    return context
+
+
+def ask(url: str) -> tuple[int, str]:
     try:
-        with urlopen(Request(url, method=method), context=context, timeout=60) as response:
+        with urlopen(url, context=trusting(), timeout=60) as response:
             return response.status, response.read().decode()
     except HTTPError as error:
         return error.code, error.read().decode()
@@ -104,43 +99,39 @@ def holder(stage: Stage) -> str:
 
 
 def test_a_replica_serves_probes_webhooks_metrics_and_leaves_in_order(
-    stage: Stage, certificates: Path, port: int
+    stage: Stage, tmp_path: Path, port: int
 ) -> None:
+    webhooks = f"--webhook-port={port}", f"--webhook-cert-dir={tmp_path}"
+    refused = stage.start_manager(*webhooks)
+    assert refused.process.wait(timeout=180) == 1
+    assert f"the webhook server has no usable certificate in {tmp_path}" in refused.log.read_text()
+    certificate = trustme.CA().issue_cert("127.0.0.1")
+    certificate.private_key_pem.write_to_path(str(tmp_path / "tls.key"))
+    certificate.cert_chain_pems[0].write_to_path(str(tmp_path / "tls.crt"))
     stage.start_manager(
         "--leader-elect",
         f"--leader-elect-namespace={NAMESPACE}",
         "--health-addr=127.0.0.1:0",
         "--diagnostics-address=127.0.0.1:0",
         "--profiler-address=127.0.0.1:0",
-        f"--webhook-port={port}",
-        f"--webhook-cert-dir={certificates}",
+        *webhooks,
         "--tls-min-version=VersionTLS13",
     )
     health = f"http://{address_of(stage, 'health')}"
-    wait_until(lambda: ask(f"{health}/readyz")[0] == 200, "is ready", seconds=120)
+    until(lambda: ask(f"{health}/readyz")[0] == 200, "is ready")
     assert ask(f"{health}/healthz") == (200, "ok")
     assert "[+]webhook ok" in ask(f"{health}/readyz?verbose")[1]
     assert ask(f"{health}/readyz/webhook")[0] == 200
     assert ask(f"{health}/metrics")[0] == 404
 
     assert ask(f"https://127.0.0.1:{port}/nothing")[0] == 404
-    old = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    old.check_hostname = False
-    old.verify_mode = ssl.CERT_NONE
-    old.maximum_version = ssl.TLSVersion.TLSv1_2
     with socket.create_connection(("127.0.0.1", port), timeout=60) as connection, pytest.raises(ssl.SSLError):
-        old.wrap_socket(connection)
+        trusting(ssl.TLSVersion.TLSv1_2).wrap_socket(connection)
 
     # In the clear: metrics, and nothing else.
     metrics = f"http://{address_of(stage, 'metrics')}"
-    wait_until(
-        lambda: (
-            'leader_election_master_status{name="controller-leader-election-captf"} 1.0'
-            in ask(f"{metrics}/metrics")[1]
-        ),
-        "leads",
-        seconds=60,
-    )
+    leads = 'leader_election_master_status{name="controller-leader-election-captf"} 1.0'
+    until(lambda: leads in ask(f"{metrics}/metrics")[1], "leads")
     for path in ("/debug/pprof/", "/debug/log-level", "/"):
         assert ask(metrics + path)[0] == 404
     profiler = f"http://{address_of(stage, 'profiler')}"
@@ -149,24 +140,6 @@ def test_a_replica_serves_probes_webhooks_metrics_and_leaves_in_order(
     assert holder(stage)
     assert stage.stop_manager() == 0
     assert holder(stage) == "", "the Lease is released for the next one"
-
-
-def test_without_the_certificate_of_the_webhooks_there_is_no_start(
-    stage: Stage, tmp_path: Path, port: int
-) -> None:
-    manager = stage.start_manager(f"--webhook-port={port}", f"--webhook-cert-dir={tmp_path}")
-    assert manager.process.wait(timeout=180) == 1
-    log = manager.log.read_text()
-    assert "the webhook server has no usable certificate" in log
-    assert str(tmp_path) in log
-
-
-def test_wrong_flags_end_it_with_status_2(stage: Stage) -> None:
-    manager = stage.start_manager("--max-active-jobs=-1", "--tls-min-version=nothing")
-    assert manager.process.wait(timeout=180) == 2
-    log = manager.log.read_text()
-    assert "--max-active-jobs=-1" in log
-    assert "--tls-min-version=nothing" in log
 
 
 def ensure_team(stage: Stage, namespace: str = tour.TEAM, **spec: object) -> None:
@@ -187,38 +160,33 @@ def ensure_team(stage: Stage, namespace: str = tour.TEAM, **spec: object) -> Non
     ensure(TERRAFORM_CLUSTER, tour.terraform_cluster(owner, namespace, **spec))
 
 
+def endless_job(stage: Stage, team: str) -> Object:
+    """The first Job of a cluster with a namespace and an identity of its own."""
+    stage.client.create(TERRAFORM_CLUSTER_IDENTITY, tour.identity() | {"metadata": {"name": team}})
+    ensure_team(stage, team, source={"image": ENDLESS}, identityRef={"name": team})
+    return until(lambda: stage.client.list(JOB, team).items, "the apply Job starts")[0]
+
+
+def status_of(stage: Stage, kind: Kind, name: str) -> Object:
+    return stage.client.get(kind, name, tour.TEAM if kind.namespaced else "").get("status") or {}
+
+
 def test_jobs_that_only_look_like_captfs_take_no_slot(stage: Stage) -> None:
     """A tenant who may create Jobs in one namespace must not stop those of all others."""
     client, mallory = stage.client, "mallory"
     client.create(KUBERNETES_NAMESPACE, tour.namespace(mallory))
     pod = {"restartPolicy": "Never", "containers": [{"name": "source", "image": "example.com/idle:v1"}]}
-    forged = {
-        labels.MANAGED: "true",
-        labels.OWNER_KIND: "TerraformMachine",
-        labels.OWNER_NAME: "m1",
-        labels.OP: "apply",
-        labels.CLUSTER_NAME: tour.CLUSTER_NAME,
-    }
-    for index in range(5):
-        metadata = {"name": f"forged-{index}", "labels": forged}
-        client.create(
-            JOB, {"metadata": metadata, "spec": {"suspend": True, "template": {"spec": pod}}}, mallory
-        )
+    forged = names.state_labels("TerraformMachine", "m1", tour.CLUSTER_NAME) | {labels.OP: "apply"}
+    spec = {"suspend": True, "template": {"spec": pod}}
+    client.create(JOB, {"metadata": {"name": "forged", "labels": forged}, "spec": spec}, mallory)
     stage.start_manager("--max-active-jobs=1", "--diagnostics-address=127.0.0.1:0")
-    own = tour.identity()
-    own["metadata"]["name"] = "slots"
-    client.create(TERRAFORM_CLUSTER_IDENTITY, own)
-    ensure_team(stage, "slots", source={"image": ENDLESS}, identityRef={"name": "slots"})
-    found = wait_until(lambda: client.list(JOB, "slots").items, "the apply Job starts", seconds=120)
-    assert labels_of(found[0])[labels.OP] == "apply"
+    assert labels_of(endless_job(stage, "slots"))[labels.OP] == "apply"
     metrics = f"http://{address_of(stage, 'metrics')}/metrics"
-    wait_until(
+    until(
         lambda: 'captf_jobs_active{kind="TerraformCluster",op="apply"} 1.0' in ask(metrics)[1],
         "the gauge shows the one Job",
-        seconds=120,
     )
     assert 'captf_jobs_active{kind="TerraformMachine"' not in ask(metrics)[1]
-    assert stage.stop_manager() == 0
 
 
 def test_the_runner_comes_out_of_the_image_of_the_managers_own_pod(
@@ -233,15 +201,9 @@ def test_the_runner_comes_out_of_the_image_of_the_managers_own_pod(
     stage.client.create(
         POD, {"metadata": {"name": "manager-0"}, "spec": {"containers": containers}}, NAMESPACE
     )
-    client, namespace = stage.client, "own-image"
-    identity = tour.identity()
-    identity["metadata"]["name"] = namespace
-    client.create(TERRAFORM_CLUSTER_IDENTITY, identity)
-    ensure_team(stage, namespace, source={"image": ENDLESS}, identityRef={"name": namespace})
     stage.start_manager("--runner-image=")
-    (job, *_) = wait_until(lambda: client.list(JOB, namespace).items, "the apply Job starts", seconds=120)
+    job = endless_job(stage, "own-image")
     assert job["spec"]["template"]["spec"]["initContainers"][0]["image"] == "mirror/captf:v2"
-    assert stage.stop_manager() == 0
 
 
 def mirror_value(stage: Stage) -> str:
@@ -258,63 +220,50 @@ def test_a_new_key_arrives_in_seconds(stage: Stage) -> None:
     client = stage.client
     ensure_team(stage)
     stage.start_manager()
-    wait_until(lambda: mirror_value(stage) == "x", "the credentials are mirrored", seconds=120)
+    until(lambda: mirror_value(stage) == "x", "the credentials are mirrored")
 
     def allowed() -> str:
-        status = client.get(TERRAFORM_CLUSTER, tour.CLUSTER_NAME, tour.TEAM).get("status") or {}
-        found = [item for item in status.get("conditions") or [] if item["type"] == "IdentityAllowed"]
-        return f"{found[0]['status']}/{found[0]['reason']}" if found else ""
+        shown = status_of(stage, TERRAFORM_CLUSTER, tour.CLUSTER_NAME).get("conditions", ())
+        return "".join(
+            f"{one['status']}/{one['reason']}" for one in shown if one["type"] == "IdentityAllowed"
+        )
 
     encoded = {"TOKEN": base64.b64encode(b"rotated").decode()}
     client.patch(SECRET, "cloud-credentials", {"data": encoded}, tour.OPERATOR)
-    wait_until(lambda: mirror_value(stage) == "rotated", "the new key is mirrored", seconds=120)
+    until(lambda: mirror_value(stage) == "rotated", "the new key is mirrored")
     source = partial(client.get, SECRET, "cloud-credentials", tour.OPERATOR)
-    wait_until(lambda: "finalizers" in source()["metadata"], "it is protected", seconds=120)
+    until(lambda: "finalizers" in source()["metadata"], "it is protected")
     client.delete(SECRET, "cloud-credentials", tour.OPERATOR, propagation_policy="Background")
-    wait_until(lambda: allowed() == "False/SecretNotFound", "the missing Secret is told", seconds=120)
+    until(lambda: allowed() == "False/SecretNotFound", "the missing Secret is told")
     client.patch(SECRET, "cloud-credentials", {"metadata": {"finalizers": None}}, tour.OPERATOR)
     client.create(SECRET, tour.secret("cloud-credentials", tour.OPERATOR, {"TOKEN": "third"}), tour.OPERATOR)
-    wait_until(lambda: mirror_value(stage) == "third", "the Secret that is back is mirrored", seconds=120)
-    wait_until(lambda: allowed() == "True/IdentityAllowed", "it is allowed again", seconds=120)
+    until(lambda: mirror_value(stage) == "third", "the Secret that is back is mirrored")
+    until(lambda: allowed() == "True/IdentityAllowed", "it is allowed again")
     # Another Secret: the old one is watched no more, the new one is.
     client.create(SECRET, tour.secret("other", tour.OPERATOR, {"TOKEN": "other"}), tour.OPERATOR)
     named = {"spec": {"secretRef": {"name": "other"}}}
     client.patch(TERRAFORM_CLUSTER_IDENTITY, tour.IDENTITY, named)
-    wait_until(lambda: mirror_value(stage) == "other", "the other Secret is mirrored", seconds=120)
+    until(lambda: mirror_value(stage) == "other", "the other Secret is mirrored")
     other = partial(client.get, SECRET, "other", tour.OPERATOR)
-    wait_until(lambda: "finalizers" in other()["metadata"], "and protected", seconds=120)
+    until(lambda: "finalizers" in other()["metadata"], "and protected")
     client.patch(SECRET, "other", {"data": encoded}, tour.OPERATOR)
-    wait_until(lambda: mirror_value(stage) == "rotated", "and followed", seconds=120)
+    until(lambda: mirror_value(stage) == "rotated", "and followed")
     client.patch(
         TERRAFORM_CLUSTER_IDENTITY, tour.IDENTITY, {"spec": {"secretRef": {"name": "cloud-credentials"}}}
     )
-    wait_until(lambda: "finalizers" not in other()["metadata"], "unused, it is released", seconds=120)
-    assert stage.stop_manager() == 0
+    until(lambda: "finalizers" not in other()["metadata"], "unused, it is released")
 
 
 def test_the_capacity_of_a_machine_template_is_published(stage: Stage) -> None:
+    kind, capacity = TERRAFORM_MACHINE_TEMPLATE, {"cpu": "4", "memory": "16Gi"}
     ensure_team(stage)
-    spec = {
-        "capacity": {"cpu": "4", "memory": "16Gi"},
-        "template": {"spec": {"source": {"image": tour.MACHINE_IMAGE}}},
-    }
-    stage.client.create(
-        TERRAFORM_MACHINE_TEMPLATE, {"metadata": {"name": "workers"}, "spec": spec}, tour.TEAM
-    )
+    spec = {"capacity": capacity, "template": {"spec": {"source": {"image": tour.MACHINE_IMAGE}}}}
+    stage.client.create(kind, {"metadata": {"name": "workers"}, "spec": spec}, tour.TEAM)
     stage.start_manager("--terraformmachinetemplate-concurrency=1", "--diagnostics-address=127.0.0.1:0")
-
-    def status() -> Object:
-        found = stage.client.get(TERRAFORM_MACHINE_TEMPLATE, "workers", tour.TEAM).get("status")
-        return found or {}
-
-    wait_until(lambda: "capacity" in status(), "the capacity is published", seconds=120)
-    assert status()["capacity"] == {"cpu": "4", "memory": "16Gi"}
-    assert status()["capacitySource"] == {"source": "Spec"}
+    status = until(lambda: status_of(stage, kind, "workers"), "the capacity is published")
+    assert (status["capacity"], status["capacitySource"]) == (capacity, {"source": "Spec"})
     metrics = ask(f"http://{address_of(stage, 'metrics')}/metrics")[1]
-    assert (
-        'controller_runtime_max_concurrent_reconciles{controller="terraformmachinetemplate"} 1.0' in metrics
-    )
-    assert stage.stop_manager() == 0
+    assert 'max_concurrent_reconciles{controller="terraformmachinetemplate"} 1.0' in metrics
 
 
 #: Makes every file system read-only for one process tree, then proves it and goes on.
@@ -343,18 +292,17 @@ def test_it_needs_no_writable_file_system(stage: Stage) -> None:
         under=command,
     )
     health = f"http://{address_of(stage, 'health')}"
-    wait_until(lambda: ask(f"{health}/healthz")[0] == 200, "it is alive", seconds=120)
+    until(lambda: ask(f"{health}/healthz")[0] == 200, "it is alive")
     assert ask(f"https://{address_of(stage, 'diagnostics')}/metrics")[0] == 401
     ensure_team(stage)
-    wait_until(lambda: mirror_value(stage) != "", "it reconciles", seconds=120)
-    assert stage.stop_manager() == 0
+    until(lambda: mirror_value(stage) != "", "it reconciles")
 
 
 def test_switching_the_identity_takes_the_old_credentials_out_of_the_namespace(stage: Stage) -> None:
     client = stage.client
     ensure_team(stage)
     stage.start_manager()
-    wait_until(lambda: mirror_value(stage) != "", "the credentials are mirrored", seconds=120)
+    until(lambda: mirror_value(stage) != "", "the credentials are mirrored")
     other = tour.identity(secret_name="second-credentials")
     other["metadata"]["name"] = "second"
     client.create(SECRET, tour.secret("second-credentials", tour.OPERATOR, {"TOKEN": "2"}), tour.OPERATOR)
@@ -366,22 +314,20 @@ def test_switching_the_identity_takes_the_old_credentials_out_of_the_namespace(s
         return [name_of(secret) for secret in found]
 
     def users(identity: str) -> list[str]:
-        status = client.get(TERRAFORM_CLUSTER_IDENTITY, identity).get("status") or {}
-        return list(status.get("namespaces") or [])
+        return status_of(stage, TERRAFORM_CLUSTER_IDENTITY, identity).get("namespaces", [])
 
     def switch(**reference: str) -> None:
         patch = {"spec": {"identityRef": {"kind": None, **reference}}}
         client.patch(TERRAFORM_CLUSTER, tour.CLUSTER_NAME, patch, tour.TEAM)
 
-    wait_until(lambda: users(tour.IDENTITY) == [tour.TEAM], "the identity tells who uses it", seconds=120)
+    until(lambda: users(tour.IDENTITY) == [tour.TEAM], "the identity tells who uses it")
     switch(name="second")
     only_second = [names.credential_mirror("second")]
-    wait_until(lambda: mirrors() == only_second, "only the new mirror is there", seconds=120)
-    wait_until(lambda: users("second") == [tour.TEAM], "the new identity tells who uses it", seconds=120)
-    wait_until(lambda: users(tour.IDENTITY) == [], "the old identity is free to go", seconds=120)
+    until(lambda: mirrors() == only_second, "only the new mirror is there")
+    until(lambda: users("second") == [tour.TEAM], "the new identity tells who uses it")
+    until(lambda: users(tour.IDENTITY) == [], "the old identity is free to go")
     switch(name="local", kind="Secret")
-    wait_until(lambda: mirrors() == [], "a Secret of the namespace needs no mirror", seconds=120)
+    until(lambda: mirrors() == [], "a Secret of the namespace needs no mirror")
     assert client.get(SECRET, "local", tour.TEAM)["metadata"].get("ownerReferences") is None
     switch(name=tour.IDENTITY)
-    wait_until(lambda: mirrors() == [names.credential_mirror(tour.IDENTITY)], "it is back", seconds=120)
-    assert stage.stop_manager() == 0
+    until(lambda: mirrors() == [names.credential_mirror(tour.IDENTITY)], "it is back")

@@ -29,12 +29,7 @@ def value(world: World, series: str, **labels: str) -> float | None:
 
 def of_object(world: World, name: str) -> set[str]:
     """The series that name the object."""
-    return {
-        sample.name
-        for family in text_string_to_metric_families(world.scrape())
-        for sample in family.samples
-        if sample.labels.get("name") == name
-    }
+    return {line.partition("{")[0] for line in world.scrape().splitlines() if f'name="{name}"' in line}
 
 
 def settle(world: World, kind: str, name: str) -> None:
@@ -69,28 +64,25 @@ def test_a_job_is_counted_once_with_its_steps_and_tries(world: World) -> None:
     assert value(world, "captf_jobs_total", **apply, result="succeeded") == 1
     assert value(world, "captf_job_attempts_sum", **apply) == 2
     for step in ("init", "validate", "apply"):
-        counted = value(world, "captf_job_step_duration_seconds_count", **apply, step=step)
-        assert counted is not None
-        assert counted >= 1
+        assert value(world, "captf_job_step_duration_seconds_count", **apply, step=step)
     of = {"kind": MACHINE, "namespace": TEAM, "name": "m1"}
     assert value(world, "captf_ready", **of) == 1
     assert value(world, "captf_infrastructure_healthy", **of) == 1
     assert value(world, "captf_drift_detected", **of) == 0
     for series in ("captf_state_resources", "captf_state_bytes", "captf_inputs_bytes"):
         assert (value(world, series, **of) or 0) > 0, series
-    assert (
-        value(world, "captf_last_success_timestamp_seconds", **of, op="apply")
-        == world.clock.now().timestamp()
-    )
+    now = world.clock.now().timestamp()
+    assert value(world, "captf_last_success_timestamp_seconds", **of, op="apply") == now
 
 
-def test_decisions(world: World) -> None:
+def test_decisions_are_counted_and_the_series_of_an_object_end_with_it(world: World) -> None:
     def decided(op: str, reason: str) -> float:
         return value(world, "captf_reconcile_op_decisions_total", kind=MACHINE, op=op, reason=reason) or 0
 
     world.provisioned(MACHINE, "m1")
     assert decided("apply", "NoState") == 1
     assert decided("none", "UpToDate") >= 1
+    assert of_object(world, "m1") == set(PER_OBJECT) - {"captf_unhealthy_samples"}
     world.delete(MACHINE, "m1")
     world.settle(MACHINE, "m1")
     assert decided("destroy", "Deleting") == 1
@@ -104,6 +96,7 @@ def test_decisions(world: World) -> None:
     world.delete(MACHINE, "m2")
     world.settle(MACHINE, "m2")
     assert decided("finalizer", "Retained") == 1
+    assert of_object(world, "m1") == of_object(world, "m2") == set()
 
 
 def test_what_is_wrong_is_counted_when_it_begins(world: World) -> None:
@@ -116,11 +109,8 @@ def test_what_is_wrong_is_counted_when_it_begins(world: World) -> None:
         discard(world.client, TEAM, name_of(secret))
     settle(world, MACHINE, "m1")
     assert value(world, "captf_state_read_errors_total", kind=MACHINE, reason="lost") == 1
-    world.client.patch(
-        TERRAFORM_CLUSTER_IDENTITY,
-        IDENTITY,
-        {"spec": {"allowedNamespaces": {"list": ["x"], "selector": None}}},
-    )
+    elsewhere = {"allowedNamespaces": {"list": ["x"], "selector": None}}
+    world.client.patch(TERRAFORM_CLUSTER_IDENTITY, IDENTITY, {"spec": elsewhere})
     settle(world, MACHINE, "m1")
     assert value(world, "captf_identity_denied_total", reason="namespace") == 1
     world.client.delete(TERRAFORM_CLUSTER_IDENTITY, IDENTITY, propagation_policy="Background")
@@ -194,10 +184,7 @@ def test_a_stale_lock_that_a_job_removes(world: World) -> None:
     suffix = names.state_suffix(TEAM, CLUSTER, "prod")
     pod = f"{names.job_name(CLUSTER, 'prod', 'apply', 1, 'h', '')}-x7k2p"
     info = f'{{"ID":"4711","Who":"root@{pod}","Operation":"OperationTypeApply"}}'
-    metadata = {
-        "name": names.state_lock_lease(suffix),
-        "annotations": {"app.terraform.io/lock-info": info},
-    }
+    metadata = {"name": names.state_lock_lease(suffix), "annotations": {"app.terraform.io/lock-info": info}}
     world.create(LEASE, {"metadata": metadata, "spec": {"holderIdentity": "4711"}}, TEAM)
     world.patch(CLUSTER, "prod", {"spec": {"variables": {"size": 2}}})
     job = begin(world, CLUSTER, "prod")
@@ -212,14 +199,7 @@ def test_approvals(world: World) -> None:
     def counted(result: str) -> float:
         return value(world, "captf_plan_approvals_total", kind=CLUSTER, result=result) or 0
 
-    plan = {
-        "hash": "p2:" + "1" * 64,
-        "create": 0,
-        "update": 1,
-        "replace": 0,
-        "delete": 0,
-        "resources": ["a.b"],
-    }
+    plan = {"hash": "p2:" + "1" * 64, "update": 1, "resources": ["a.b"]}
     world.provisioned(CLUSTER, "prod", applyPolicy="Manual")
     if not world.client.list(TERRAFORM_PLAN, TEAM).items:
         world.patch(CLUSTER, "prod", {"spec": {"variables": {"size": 2}}})
@@ -248,51 +228,28 @@ def test_checks_that_nothing_runs_have_no_last_success(world: World) -> None:
     def last(op: str) -> float | None:
         return value(world, "captf_last_success_timestamp_seconds", **of, op=op)
 
-    def check() -> None:
-        world.advance(world.settle(CLUSTER, "prod"))
-        world.finish_job(begin(world, CLUSTER, "prod"))
+    world.advance(world.settle(CLUSTER, "prod"))
+    world.finish_job(begin(world, CLUSTER, "prod"))
+    checked = int(world.clock.now().timestamp())
+    for patch, drift in (
+        ({}, checked),
+        ({"spec": {"drift": {"intervalSeconds": 0}}}, None),
+        ({"spec": {"drift": None}}, checked),
+        ({"metadata": {"annotations": {"cluster.x-k8s.io/paused": ""}}}, None),
+        ({"metadata": {"annotations": {"cluster.x-k8s.io/paused": None}}}, checked),
+    ):
+        world.patch(CLUSTER, "prod", patch)
         settle(world, CLUSTER, "prod")
-
-    check()
-    checked = last("drift")
-    assert checked == int(world.clock.now().timestamp())
-    assert last("refresh") is None, "a cluster is never sampled on a schedule"
-    world.patch(CLUSTER, "prod", {"spec": {"drift": {"intervalSeconds": 0}}})
-    settle(world, CLUSTER, "prod")
-    assert last("drift") is None
-    assert last("apply") is not None
-    world.patch(CLUSTER, "prod", {"spec": {"drift": None}})
-    settle(world, CLUSTER, "prod")
-    assert last("drift") == checked
-    world.patch(CLUSTER, "prod", {"metadata": {"annotations": {"cluster.x-k8s.io/paused": ""}}})
-    settle(world, CLUSTER, "prod")
-    assert last("drift") is None
-    world.patch(CLUSTER, "prod", {"metadata": {"annotations": {"cluster.x-k8s.io/paused": None}}})
-    settle(world, CLUSTER, "prod")
-    assert last("drift") == checked
+        assert (last("drift"), last("refresh"), bool(last("apply"))) == (drift, None, True), patch
     world.delete(CLUSTER, "prod")
     world.settle(CLUSTER, "prod")
     assert last("drift") is None
 
 
-def test_the_series_of_an_object_end_with_it(world: World) -> None:
-    world.provisioned(MACHINE, "m1")
-    assert of_object(world, "m1") >= set(PER_OBJECT) - {"captf_unhealthy_samples"}
-    world.delete(MACHINE, "m1")
-    world.settle(MACHINE, "m1")
-    world.finish_job(world.running_job("m1", op="destroy"))
-    world.settle(MACHINE, "m1")
-    assert of_object(world, "m1") == set()
-
-
 def test_the_series_of_an_object_end_when_it_leaves_the_watch_filter(world: World) -> None:
     world.provisioned(MACHINE, "m1")
-    labelled = {"metadata": {"labels": {WATCH_FILTER: "mine"}}}
-    world.patch(MACHINE, "m1", labelled)
     world.restart(watch_filter="mine")
-    world.settle(MACHINE, "m1")
-    assert "captf_ready" in of_object(world, "m1")
-    labelled["metadata"]["labels"][WATCH_FILTER] = "others"
-    world.patch(MACHINE, "m1", labelled)
-    world.settle(MACHINE, "m1")
-    assert of_object(world, "m1") == set()
+    for whose in ("mine", "others"):
+        world.patch(MACHINE, "m1", {"metadata": {"labels": {WATCH_FILTER: whose}}})
+        world.settle(MACHINE, "m1")
+        assert bool(of_object(world, "m1")) is (whose == "mine")

@@ -106,7 +106,10 @@ def test_the_rule_speaks_of_series_labels_and_values_that_exist(rule: dict[str, 
 
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule["alert"])
-def test_the_runbook_has_a_section(rule: dict[str, Any]) -> None:
+def test_the_rule_points_to_its_runbook_and_to_a_panel_of_its_series(rule: dict[str, Any]) -> None:
+    path = rule["annotations"]["dashboard_path"]
+    [panel] = [one for one in DASHBOARD["panels"] if path == f"/d/{DASHBOARD['uid']}?viewPanel={one['id']}"]
+    assert [SELECTOR.findall(one["expr"]) for one in panel["targets"]] == [SELECTOR.findall(rule["expr"])[:1]]
     url = urlsplit(rule["annotations"]["runbook_url"])
     assert (url.scheme, url.netloc) == ("https", "captf.invalid"), "a name that nobody can own"
     assert url.fragment == rule["alert"].lower()
@@ -134,14 +137,6 @@ def test_the_rules_fire_when_they_should(tmp_path: Path) -> None:
     shutil.copy(FOLDER / "tests" / "rules_test.yaml", tmp_path)
     promtool(tmp_path, "check", "rules", "rules.yaml")
     promtool(tmp_path, "test", "rules", "rules_test.yaml")
-
-
-def test_every_alert_points_to_a_panel_of_its_series() -> None:
-    panels = {f"/d/{DASHBOARD['uid']}?viewPanel={panel['id']}": panel for panel in DASHBOARD["panels"]}
-    assert len(panels) == len(DASHBOARD["panels"])
-    for rule in RULES:
-        [target] = panels[rule["annotations"]["dashboard_path"]]["targets"]
-        assert SELECTOR.findall(target["expr"]) == SELECTOR.findall(rule["expr"])[:1]
 
 
 def test_prometheus_has_an_answer_for_every_panel_with_the_labels_of_its_legend(tmp_path: Path) -> None:

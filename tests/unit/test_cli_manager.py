@@ -28,31 +28,13 @@ def quiet() -> Iterator[None]:
 def seen(monkeypatch: pytest.MonkeyPatch) -> list[ManagerOptions]:
     """The options that a manager was started with; none really starts."""
     found: list[ManagerOptions] = []
-
-    def run_manager(options: ManagerOptions) -> int:
-        found.append(options)
-        return 0
-
-    monkeypatch.setattr(wiring, "run_manager", run_manager)
+    monkeypatch.setattr(wiring, "run_manager", found.append)
     monkeypatch.setenv("CAPTF_MANAGER_IMAGE", "example.com/captf:v1")
     return found
 
 
 def start(*arguments: str, **environment: str) -> Result:
     return CliRunner().invoke(main, arguments, env=environment)
-
-
-def test_lists_are_separated_by_commas_and_add_up(seen: list[ManagerOptions]) -> None:
-    suites = ["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"]
-    result = start(
-        f"--tls-cipher-suites={','.join(suites)}", "--tls_cipher_suites", "TLS_AES_128_GCM_SHA256,"
-    )
-    assert result.exit_code == 0, result.output
-    assert seen[0].tls_cipher_suites == (*suites, "TLS_AES_128_GCM_SHA256")
-    assert seen[0].tls_curve_preferences == ()
-    assert start("--tls-curve-preferences=29").exit_code == 0
-    assert seen[1].tls_curve_preferences == (29,)
-    assert start("--tls-curve-preferences=x25519").exit_code == 2
 
 
 @pytest.mark.parametrize(
@@ -63,7 +45,8 @@ def test_lists_are_separated_by_commas_and_add_up(seen: list[ManagerOptions]) ->
         (["--insecure_diagnostics=true"], "insecure_diagnostics", True),
         (["--runner-events=false"], "runner_events", False),
         (["--sync-period", "1h30m"], "sync_period", 5400.0),
-        ([], "tls_min_version", "VersionTLS12"),
+        (["--job-pod-keys=a,b", "--job_pod_keys", "c,"], "job_pod_keys", ("a", "b", "c")),
+        (["--tls-curve-preferences=29"], "tls_curve_preferences", (29,)),
         (["--runner-image=example.com/other:v2"], "runner_image", "example.com/other:v2"),
         ([], "runner_image", "example.com/captf:v1"),
     ],
@@ -74,14 +57,10 @@ def test_values(seen: list[ManagerOptions], arguments: list[str], name: str, val
     assert getattr(seen[0], name) == value
 
 
-def test_a_missing_image_names_flag_and_variable() -> None:
+def test_an_image_is_needed_unless_the_manager_knows_its_pod(seen: list[ManagerOptions]) -> None:
     result = start(CAPTF_MANAGER_IMAGE="")
     assert result.exit_code == 2
-    assert "--runner-image" in result.output
-    assert "CAPTF_MANAGER_IMAGE" in result.output
-
-
-def test_a_manager_that_knows_its_pod_needs_no_image(seen: list[ManagerOptions]) -> None:
+    assert re.search("--runner-image: .*CAPTF_MANAGER_IMAGE", result.output)
     pod = {"POD_NAME": "manager-0", "POD_NAMESPACE": "captf-system"}
     assert start(CAPTF_MANAGER_IMAGE="", **pod).exit_code == 0
     assert (seen[0].runner_image, str(seen[0].own_pod)) == ("", "captf-system/manager-0")
@@ -115,7 +94,7 @@ def test_positional_arguments_and_plain_numbers_are_refused(seen: list[ManagerOp
     result = start("run", "now")
     assert result.exit_code == 2
     assert "captf-manager takes no positional arguments, got: run now" in result.output
-    assert start("--sync-period=90").exit_code == 2
+    assert start("--sync-period=90").exit_code == start("--tls-curve-preferences=x25519").exit_code == 2
     assert seen == []
 
 
@@ -128,51 +107,8 @@ def test_help_and_version() -> None:
     assert start("--version").output.startswith("captf-manager ")
 
 
-#: Every flag with the type of its value, its default and the section of the help that it stands in.
-FLAGS: dict[str, tuple[str, object, str]] = {
-    "namespace": ("text", "", "generic"),
-    "watch-filter": ("text", "", "generic"),
-    "sync-period": ("duration", 600.0, "generic"),
-    "terraformcluster-concurrency": ("integer", 10, "generic"),
-    "terraformmachine-concurrency": ("integer", 10, "generic"),
-    "terraformmachinepool-concurrency": ("integer", 10, "generic"),
-    "terraformmachinetemplate-concurrency": ("integer", 10, "generic"),
-    "terraformclusteridentity-concurrency": ("integer", 4, "generic"),
-    "health-addr": ("text", ":9440", "generic"),
-    "profiler-address": ("text", "", "generic"),
-    "kubeconfig": ("text", "", "generic"),
-    "drift-default-interval": ("duration", 1800.0, "generic"),
-    "cluster-operation-gate": ("boolean", True, "generic"),
-    "max-active-jobs": ("integer", 200, "generic"),
-    "cluster-max-active-jobs": ("integer", 20, "generic"),
-    "state-backups": ("integer", 5, "generic"),
-    "leader-elect": ("boolean", False, "leader election"),
-    "leader-elect-lease-duration": ("duration", 15.0, "leader election"),
-    "leader-elect-renew-deadline": ("duration", 10.0, "leader election"),
-    "leader-elect-retry-period": ("duration", 2.0, "leader election"),
-    "leader-elect-namespace": ("text", "", "leader election"),
-    "webhook-port": ("integer", 9443, "webhook"),
-    "webhook-cert-dir": ("text", "/tmp/k8s-webhook-server/serving-certs/", "webhook"),
-    "webhook-cert-name": ("text", "tls.crt", "webhook"),
-    "webhook-key-name": ("text", "tls.key", "webhook"),
-    "runner-image": ("text", "", "runner"),
-    "runner-events": ("boolean", True, "runner"),
-    "diagnostics-address": ("text", ":8443", "diagnostics"),
-    "insecure-diagnostics": ("boolean", False, "diagnostics"),
-    "tls-min-version": ("text", "VersionTLS12", "diagnostics"),
-    "tls-cipher-suites": ("text,...", (), "diagnostics"),
-    "image-inspect-allowed-registries": ("text,...", (), "runner"),
-    "job-pod-keys": ("text,...", (), "runner"),
-    "tls-curve-preferences": ("integer,...", (), "diagnostics"),
-    "log-level": ("text", "", "logs"),
-    "log-format": ("text", "", "logs"),
-}
-
-
-def test_the_type_default_and_section_of_every_flag() -> None:
-    values = main.make_context("captf-manager", []).params
-    flags = [param for param in main.params if isinstance(param, SectionedOption)]
-    assert {one.opts[0][2:]: (one.type.name, values[one.name], one.section) for one in flags} == FLAGS
+#: Their types, defaults and sections are held by `test_reference`.
+FLAGS = [param.opts[0][2:] for param in main.params if isinstance(param, SectionedOption)]
 
 
 @pytest.mark.parametrize(
@@ -225,25 +161,17 @@ def test_election_times_must_fit_when_there_is_an_election(
 
 
 @pytest.mark.parametrize(
-    ("text", "seconds"),
+    ("texts", "seconds"),
     [
-        ("90s", 90.0),
-        ("1h30m", 5400.0),
-        ("1.5h", 5400.0),
-        ("2m0.5s", 120.5),
-        ("1500ms", 1.5),
-        ("2000000us", 2.0),
-        ("2000000µs", 2.0),
-        ("3000000000ns", 3.0),
-        ("+5s", 5.0),
-        ("-5s", -5.0),
-        ("0", 0.0),
-        (".5s", 0.5),
+        ("1h30m 1.5h +5400s", 5400),
+        (".5s 0m0.5s 500ms 500000us 500000µs 500000000ns", 0.5),
+        ("-5s", -5),
+        ("0", 0),
     ],
 )
-def test_durations(text: str, seconds: float) -> None:
-    assert parse_duration(text) == pytest.approx(seconds)
-    assert parse_duration(format_duration(seconds)) == pytest.approx(seconds)
+def test_durations(texts: str, seconds: float) -> None:
+    for text in (*texts.split(), format_duration(seconds)):
+        assert parse_duration(text) == pytest.approx(seconds)
 
 
 @pytest.mark.parametrize("text", ["", "90", "s", "1x", "1h 30m", "1h30", "--5s", "٣s", "1e3s", "inf"])
@@ -252,9 +180,7 @@ def test_what_is_no_duration(text: str) -> None:
         parse_duration(text)
 
 
-def test_the_environment_stands_behind_flags(
-    seen: list[ManagerOptions], capfd: pytest.CaptureFixture[str]
-) -> None:
+def test_the_environment_stands_behind_flags(seen: list[ManagerOptions]) -> None:
     assert start("--log-format=json", CAPTF_LOG_LEVEL="debug").exit_code == 0
     assert log.get_level() == "debug"
     assert start("--log-level=warning", CAPTF_LOG_LEVEL="debug", CAPTF_LOG_FORMAT="json").exit_code == 0
@@ -286,9 +212,7 @@ def test_a_manager_that_does_not_know_its_name_says_what_will_fail(
     assert wiring.manager_username() == "", "nobody is the manager"
 
 
-def test_every_flag_is_logged_once_with_its_value(
-    seen: list[ManagerOptions], capfd: pytest.CaptureFixture[str]
-) -> None:
+def test_every_flag_is_logged_once_with_its_value(seen: list[ManagerOptions]) -> None:
     result = start("--namespace=team-a", "--log-format=json", "--tls-curve-preferences=23")
     assert result.exit_code == 0
     logged = re.findall(r'FLAG: --([a-z-]+)=\\"(.*?)\\"', result.output)

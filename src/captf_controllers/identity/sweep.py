@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from itertools import chain
 from typing import Final
 
 from captf_controllers.api import labels
@@ -57,8 +58,11 @@ def sweep_all(client: Verbs, namespace: str = "") -> None:
         ExceptionGroup: sweeps of single namespaces failed.
     """
     selectors = dict.fromkeys(_SWEPT, _MANAGED) | {SECRET: labels.LOCAL_CREDENTIALS}
-    found = (client.list(kind, label_selector=by, metadata_only=True) for kind, by in selectors.items())
-    namespaces = {namespace} if namespace else {namespace_of(obj) for listed in found for obj in listed}
+    # A page at a time: each object has a Lease.
+    pages = chain.from_iterable(
+        client.pages(kind, label_selector=by, metadata_only=True) for kind, by in selectors.items()
+    )
+    namespaces = {namespace} if namespace else {namespace_of(obj) for page in pages for obj in page}
     errors: list[Exception] = []
     for name in sorted(namespaces):
         try:
