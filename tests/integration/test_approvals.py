@@ -196,6 +196,18 @@ class TestGuard:
         assert [event["type"] for event in world.events.of("PlanSuperseded")] == ["Normal"]
         assert name_of(plan) in world.events.of("PlanSuperseded")[0]["note"]
 
+    def test_the_ten_newest_plans_that_ended_are_kept(self, world: World) -> None:
+        live = self.blocked(world)
+        ended = {
+            "labels": {"captf.io/plan-phase": "Failed"},
+            "ownerReferences": live["metadata"]["ownerReferences"],
+        }
+        for name in "zabcdefghij":
+            world.advance(1)
+            world.create(TERRAFORM_PLAN, {"metadata": {"name": name, **ended}, "spec": live["spec"]}, TEAM)
+        world.settle(KIND, NAME)
+        assert set(map(name_of, plans(world))) == {name_of(live), *"abcdefghij"}
+
     def test_a_change_that_was_taken_back_asks_for_no_approval(self, world: World) -> None:
         self.blocked(world)
         world.patch(KIND, NAME, {"spec": {"source": {"image": IMAGE}}})

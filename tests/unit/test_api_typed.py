@@ -154,8 +154,6 @@ def test_finalizers_and_roles() -> None:
     assert finalizer_of("TerraformMachine") == "terraformmachine.infrastructure.cluster.x-k8s.io"
     assert kinds.role_of("TerraformMachinePool") == "machinepool"
     assert kinds.workload_kind("TerraformCluster") is kinds.TERRAFORM_CLUSTER
-    assert kinds.is_mutable("TerraformMachinePool")
-    assert not kinds.is_mutable("TerraformMachine")
     for ask in (finalizer_of, kinds.role_of, kinds.kind_short, kinds.workload_kind):
         with pytest.raises(ValueError, match="unknown kind"):
             ask("TerraformPlan")

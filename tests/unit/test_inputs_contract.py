@@ -252,15 +252,7 @@ def test_pool_inputs() -> None:
             "template": {"metadata": {"labels": {"z": "1", "a": "2"}}, "spec": {"version": "v1.31.0"}},
         },
     }
-    inputs = pool_inputs(
-        made,
-        cluster(),
-        pool,
-        exports={},
-        cluster_domains=["b", "a"],
-        bootstrap=BOOTSTRAP,
-        autoscaling=autoscaling_of(pool),
-    )
+    inputs = pool_inputs(made, cluster(), pool, exports={}, cluster_domains=["b", "a"], bootstrap=BOOTSTRAP)
     assert list(inputs) == list(CONTRACT_INPUTS["machinepool"])
     assert inputs["failure_domains"] == ["b", "a"]
     assert inputs["cluster_failure_domains"] == ["a", "b"]

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from captf_controllers.api import kinds
+from captf_controllers.webhooks.configuration import path_of
 from captf_controllers.webhooks.identity import check_identity
-from captf_controllers.webhooks.paths import path_of
 from captf_controllers.webhooks.validators import register_all
 from captf_runtime.objects import Kind, Object
 from captf_runtime.webhook import AdmissionRequest, AdmissionResponse, UserInfo

@@ -1,7 +1,7 @@
 """JSON read with its number literals intact, and written in the forms that are hashed and rendered.
 
 A number is kept as the text that was written: `1.50` stays `1.50`, and an integer of forty digits stays
-exact. Everything else becomes the plain Python value.
+exact. Everything else becomes the plain Python value. What is not JSON raises `JsonError`, read or written.
 """
 
 from __future__ import annotations
@@ -9,29 +9,20 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from json.encoder import encode_basestring
 from typing import Any, NoReturn, TypeAlias, Union
 
 MAX_DEPTH = 200
 """Deepest nesting that is read or written; deeper values are refused, not recursed into."""
 
 
+@dataclass(frozen=True, slots=True)
 class Number:
     """A JSON number by its literal."""
 
-    __slots__ = ("literal",)
-
-    def __init__(self, literal: str) -> None:
-        self.literal = literal
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, Number) and other.literal == self.literal
-
-    def __hash__(self) -> int:
-        return hash(self.literal)
-
-    def __repr__(self) -> str:
-        return f"Number({self.literal!r})"
+    literal: str
 
 
 Json: TypeAlias = Union[bool, int, float, str, Number, Sequence["Json"], Mapping[str, "Json"], None]  # noqa: UP007
@@ -41,43 +32,21 @@ class JsonError(ValueError):
     """A value is not JSON, or not JSON of the form asked for. The message never quotes the value."""
 
 
-_NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?", re.ASCII)
-_UNSAFE = re.compile('[\x00-\x1f"\\\\\u2028\u2029\ud800-\udfff]')
 _BRACKETS = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[\[{\]}]', re.DOTALL)
+_DEEPER = {"[": 1, "{": 1, "]": -1, "}": -1}
 _SURROGATE = re.compile("[\ud800-\udfff]")
-_SHORT_ESCAPES = {
-    '"': '\\"',
-    "\\": "\\\\",
-    "\b": "\\b",
-    "\f": "\\f",
-    "\n": "\\n",
-    "\r": "\\r",
-    "\t": "\\t",
-}
 
 
 def parse(text: str | bytes) -> Json:
-    """Read one JSON value; of duplicate keys the last wins.
-
-    Raises:
-        JsonError: the text is not UTF-8, not JSON (NaN and Infinity are not), or nested deeper than
-            `MAX_DEPTH`.
-    """
-    if isinstance(text, bytes):
-        try:
-            text = text.decode()
-        except UnicodeDecodeError:
-            raise JsonError("not valid UTF-8") from None
-    _check_depth(text)
+    """Read one JSON value; of duplicate keys the last wins. NaN and Infinity are not JSON."""
     try:
+        text = text.decode() if isinstance(text, bytes) else text
+        _check_depth(text)
         value: Json = json.loads(text, parse_int=Number, parse_float=Number, parse_constant=_no_constant)
-    except JsonError:
-        raise
-    except ValueError as error:
-        # The decoder's own message quotes nothing but a position.
-        position = getattr(error, "pos", None)
-        where = f" (at character {position})" if isinstance(position, int) else ""
-        raise JsonError(f"not valid JSON{where}") from None
+    except UnicodeDecodeError:
+        raise JsonError("not valid UTF-8") from None
+    except json.JSONDecodeError as error:
+        raise JsonError(f"not valid JSON (at character {error.pos})") from None
     except RecursionError:
         raise JsonError(f"nested deeper than {MAX_DEPTH} levels") from None
     return value
@@ -90,15 +59,9 @@ def _no_constant(name: str) -> NoReturn:
 def _check_depth(text: str) -> None:
     depth = 0
     for match in _BRACKETS.finditer(text):
-        match text[match.start()]:
-            case "[" | "{":
-                depth += 1
-                if depth > MAX_DEPTH:
-                    raise JsonError(f"nested deeper than {MAX_DEPTH} levels")
-            case "]" | "}":
-                depth -= 1
-            case _:
-                pass
+        depth += _DEEPER.get(text[match.start()], 0)
+        if depth > MAX_DEPTH:
+            raise JsonError(f"nested deeper than {MAX_DEPTH} levels")
 
 
 def without_nulls(value: Any) -> Any:
@@ -113,108 +76,51 @@ def without_nulls(value: Any) -> Any:
     return value
 
 
-def quote(text: str) -> str:
-    """Return the text as a JSON string with minimal escapes; lone surrogates become U+FFFD."""
-    return f'"{_UNSAFE.sub(_escape, text)}"'
-
-
-def _escape(match: re.Match[str]) -> str:
-    char = match.group()
-    if "\ud800" <= char <= "\udfff":
-        return "\ufffd"
-    return _SHORT_ESCAPES.get(char) or f"\\u{ord(char):04x}"
-
-
 def canonical(value: Json) -> str:
     """Return the canonical form: no whitespace, keys sorted by their bytes, number literals unchanged.
 
     `1.5` and `1.50` differ: no number is read as a binary fraction on its way to a hash.
-
-    Raises:
-        JsonError: the value is not JSON.
     """
-    return "".join(_write(value, sort=True, indent="", depth=0))
+    return _write(value, sort=True)
 
 
 def compact(value: Json) -> str:
-    """Return the value without whitespace, keys in their order and number literals unchanged.
-
-    Raises:
-        JsonError: the value is not JSON.
-    """
-    return "".join(_write(value, sort=False, indent="", depth=0))
+    """Return the value without whitespace, keys in their order and number literals unchanged."""
+    return _write(value)
 
 
 def indented(value: Json) -> str:
-    """Return the value in two-space indentation with a final newline, keys in their order.
-
-    Raises:
-        JsonError: the value is not JSON.
-    """
-    return "".join(_write(value, sort=False, indent="  ", depth=0)) + "\n"
+    """Return the value in two-space indentation with a final newline, keys in their order."""
+    return _write(value, indent="  ") + "\n"
 
 
-def _write(value: Json, *, sort: bool, indent: str, depth: int) -> Iterator[str]:
+def _write(value: Json, sort: bool = False, indent: str = "", depth: int = 0) -> str:
     if depth > MAX_DEPTH:
         raise JsonError(f"nested deeper than {MAX_DEPTH} levels")
-    if value is None:
-        yield "null"
-    elif value is True:
-        yield "true"
-    elif value is False:
-        yield "false"
-    elif isinstance(value, str):
-        yield quote(value)
-    elif isinstance(value, int | float | Number):
-        yield _number(value)
-    elif isinstance(value, Mapping):
-        yield from _write_members(value, sort, indent, depth)
-    elif isinstance(value, Sequence) and not isinstance(value, bytes | bytearray):
-        if not value:
-            yield "[]"
-            return
-        separator, end = _layout(indent, depth)
-        yield "["
-        for index, item in enumerate(value):
-            yield ("," if index else "") + separator
-            yield from _write(item, sort=sort, indent=indent, depth=depth + 1)
-        yield end + "]"
+    if isinstance(value, str):
+        return encode_basestring(_text(value)).replace("\u2028", "\\u2028").replace("\u2029", "\\u2029")
+    if isinstance(value, Number):
+        return value.literal
+    if isinstance(value, float) and not math.isfinite(value):
+        raise JsonError("a number that is not finite is not JSON")
+    if value is None or isinstance(value, int | float):
+        return json.dumps(value)
+    if isinstance(value, Mapping):
+        keys, colon = sorted(value, key=_text) if sort else value, ": " if indent else ":"
+        ends, parts = (
+            "{}",
+            [_write(key) + colon + _write(value[key], sort, indent, depth + 1) for key in keys],
+        )
+    elif isinstance(value, list | tuple):
+        ends, parts = "[]", [_write(item, sort, indent, depth + 1) for item in value]
     else:
         raise JsonError(f"a {type(value).__name__} is not JSON")
+    line = "\n" + indent * depth if indent and parts else ""
+    return ends[0] + ",".join(line + indent + part for part in parts) + line + ends[1]
 
 
-def _write_members(value: Mapping[str, Json], sort: bool, indent: str, depth: int) -> Iterator[str]:
-    if not value:
-        yield "{}"
-        return
-    separator, end = _layout(indent, depth)
-    keys = sorted(value, key=_key_bytes) if sort else list(value)
-    yield "{"
-    for index, key in enumerate(keys):
-        yield ("," if index else "") + separator + quote(key) + (": " if indent else ":")
-        yield from _write(value[key], sort=sort, indent=indent, depth=depth + 1)
-    yield end + "}"
-
-
-def _layout(indent: str, depth: int) -> tuple[str, str]:
-    return ("\n" + indent * (depth + 1), "\n" + indent * depth) if indent else ("", "")
-
-
-def _key_bytes(key: object) -> bytes:
-    if not isinstance(key, str):
+def _text(value: object) -> str:
+    """Lone surrogates become U+FFFD; without them, texts sort as their UTF-8 does."""
+    if not isinstance(value, str):
         raise JsonError("a key is not a string")
-    return _SURROGATE.sub("\ufffd", key).encode()
-
-
-def _number(value: int | float | Number) -> str:
-    if isinstance(value, Number):
-        literal = value.literal
-    elif isinstance(value, float):
-        if not math.isfinite(value):
-            raise JsonError("a number that is not finite is not JSON")
-        literal = repr(value)
-    else:
-        literal = str(value)
-    if not _NUMBER.fullmatch(literal):
-        raise JsonError("a number literal is not JSON")
-    return literal
+    return value if value.isascii() else _SURROGATE.sub("\ufffd", value)

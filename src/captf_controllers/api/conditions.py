@@ -45,29 +45,6 @@ NEGATIVE_POLARITY: Final = frozenset({DELETING, DRIFT_DETECTED, DELETION_BLOCKED
 """Types of which True is the bad state."""
 
 OWNED_TYPES: Final = frozenset(
-    {
-        READY,
-        DEPENDENCIES_READY,
-        IDENTITY_ALLOWED,
-        CREDENTIALS_MIRRORED,
-        RUNNER_RBAC_READY,
-        APPLY_JOB_SUCCEEDED,
-        STATE_READABLE,
-        RESTORE_JOB_SUCCEEDED,
-        OUTPUTS_VALID,
-        OUTPUTS_PUBLISHED,
-        INFRASTRUCTURE_HEALTHY,
-        INPUTS_APPLIED,
-        DRIFT_JOB_SUCCEEDED,
-        DRIFT_DETECTED,
-        PAUSED,
-        DELETING,
-        DELETION_BLOCKED,
-        ENDPOINT_AVAILABLE,
-        AUTOSCALING_ACTIVE,
-        CAPACITY_RESOLVED,
-        VARIABLES_VALID,
-        APPROVED,
-    }
-)
-"""Every type that CAPTF writes; conditions of other types are left as they are."""
+    value for name, value in vars().items() if name.isupper() and isinstance(value, str)
+) - {TRUE, FALSE, UNKNOWN}
+"""Every type above: CAPTF writes them; conditions of other types are left as they are."""

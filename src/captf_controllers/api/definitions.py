@@ -25,6 +25,9 @@ from .templates import (
     TerraformMachineTemplateStatus,
 )
 
+IMMUTABLE_OF_MACHINE = ("source", "identityRef", "variables", "variablesFrom", "outputs")
+IMMUTABLE_OF_PLAN = ("targetRef", "planHash", "inputsHash", "reason", "summary")
+
 _CLUSTER = Column("Cluster", r".metadata.labels['cluster\.x-k8s\.io/cluster-name']")
 _READY = Column.condition("Ready")
 _PROVISIONED = Column("Provisioned", ".status.initialization.provisioned")
@@ -118,11 +121,10 @@ _ALL = (
             _PROGRESS,
         ),
         (
-            _immutable("TerraformMachine", "source", optional=False),
-            _immutable("TerraformMachine", "identityRef", optional=True),
-            _immutable("TerraformMachine", "variables", optional=True),
-            _immutable("TerraformMachine", "variablesFrom", optional=True),
-            _immutable("TerraformMachine", "outputs", optional=True),
+            *(
+                _immutable("TerraformMachine", name, optional=name != "source")
+                for name in IMMUTABLE_OF_MACHINE
+            ),
             rule(
                 "!has(oldSelf.providerID) || !has(self.providerID) || self.providerID == oldSelf.providerID",
                 "spec.providerID cannot be changed once it is set",
@@ -204,10 +206,7 @@ _ALL = (
             Column("Approved", ".spec.approved"),
         ),
         (
-            *(
-                _immutable("TerraformPlan", name, optional=False)
-                for name in ("targetRef", "planHash", "inputsHash", "reason", "summary")
-            ),
+            *(_immutable("TerraformPlan", name, optional=False) for name in IMMUTABLE_OF_PLAN),
             rule(
                 "!has(oldSelf.approved) || !oldSelf.approved || (has(self.approved) && self.approved && "
                 "has(self.approvedBy) && has(oldSelf.approvedBy) && self.approvedBy == oldSelf.approvedBy)",
@@ -235,7 +234,4 @@ def to_object(part: Wire) -> Object:
     """
     # Through JSON, so that lists come out as lists and compare equal to what the API server sends.
     built: Object = msgspec.json.decode(msgspec.json.encode(part))
-    for name in _OMITTED_WHEN_EMPTY:
-        if name in built and not built[name]:
-            del built[name]
-    return built
+    return {name: value for name, value in built.items() if value or name not in _OMITTED_WHEN_EMPTY}

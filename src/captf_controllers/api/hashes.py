@@ -15,8 +15,6 @@ SCHEME = "h2"
 CONTRACT = "v1alpha1"
 """Version of the module contract."""
 
-EMPTY_EXPORTS_HASH = "h2:44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a"
-
 
 def inputs_hash(
     role: Role,
@@ -31,14 +29,10 @@ def inputs_hash(
     number, which must not cause an apply.
 
     Args:
-        role: the module's role.
         image: the image reference as the spec writes it, never the digest that it resolves to.
         inputs: every contract input of the role, by name.
         variables: the merged user variables; None or empty when the object has none.
         sensitive: names of the variables whose value came from a Secret.
-
-    Raises:
-        JsonError: an input is not JSON.
     """
     hashed = dict(inputs)
     autoscaling = inputs.get("autoscaling")
@@ -67,20 +61,13 @@ def approval_hash(
 
     It is the inputs hash but for a pool's bootstrap data, which rotates every few minutes and would
     invalidate every approval.
-
-    Raises:
-        JsonError: as `inputs_hash`.
     """
     covered = {**inputs, "bootstrap_data": ""} if role == "machinepool" else inputs
     return inputs_hash(role, image, covered, variables, sensitive)
 
 
 def exports_hash(exports: Json) -> str:
-    """Return the hash of a cluster's exports; None hashes as the empty object.
-
-    Raises:
-        JsonError: the exports are not JSON.
-    """
+    """Return the hash of a cluster's exports; None hashes as the empty object."""
     return _hash(canonical({} if exports is None else exports))
 
 

@@ -67,45 +67,19 @@ _ROLE: Final = MappingProxyType[str, Role](
 )
 
 
-def kind_short(kind: str) -> KindShort:
-    """Return the short code of a workload kind, as it enters object names.
-
-    Args:
-        kind: name of the kind in CamelCase.
-
-    Raises:
-        ValueError: the kind is not one of the three that run Jobs.
-    """
-    try:
-        return _SHORT[kind]
-    except KeyError:
-        raise ValueError(f"unknown kind {kind!r}: expected one of {', '.join(_SHORT)}") from None
-
-
-def role_of(kind: str) -> Role:
-    """Return the module role of a workload kind.
-
-    Raises:
-        ValueError: the kind is not one of the three that run Jobs.
-    """
-    try:
-        return _ROLE[kind]
-    except KeyError:
-        raise ValueError(f"unknown kind {kind!r}: expected one of {', '.join(_ROLE)}") from None
-
-
 def workload_kind(name: str) -> Kind:
-    """Return the registered kind of a workload kind's name.
-
-    Raises:
-        ValueError: the kind is not one of the three that run Jobs.
-    """
+    """Return the workload kind of that name. Raises ValueError for any other, as the functions below do."""
     for kind in WORKLOAD_KINDS:
         if kind.kind == name:
             return kind
     raise ValueError(f"unknown kind {name!r}: expected one of {', '.join(_SHORT)}")
 
 
-def is_mutable(kind: str) -> bool:
-    """Say whether a changed spec of this workload kind is applied again."""
-    return kind in MUTABLE_KINDS
+def kind_short(kind: str) -> KindShort:
+    """Return the short code of a workload kind, as it enters object names."""
+    return _SHORT[workload_kind(kind).kind]
+
+
+def role_of(kind: str) -> Role:
+    """Return the module role of a workload kind."""
+    return _ROLE[workload_kind(kind).kind]

@@ -11,7 +11,6 @@ from .workspace import DriftReporting, ObjectName, RemediationPolicy, WorkspaceS
 AddressType: TypeAlias = Literal["Hostname", "ExternalIP", "InternalIP", "ExternalDNS", "InternalDNS"]
 
 DEFAULT_UNHEALTHY_THRESHOLD = 3
-DEFAULT_HEALTH_CHECK_INTERVAL_SECONDS = 300
 
 
 class TerraformMachineSpec(WorkspaceSpec, frozen=True):

@@ -11,7 +11,6 @@ from .workspace import ObjectName, PoolDriftPolicy, WorkspaceSpec, WorkspaceStat
 
 InstanceState: TypeAlias = Literal["pending", "running", "degraded", "stopped", "terminated", "unknown"]
 
-DEFAULT_MEMBERSHIP_REFRESH_INTERVAL_SECONDS = 60
 MAX_INSTANCES = 1000
 """How many members `status.instances` lists."""
 

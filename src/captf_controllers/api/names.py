@@ -18,7 +18,6 @@ MAX_OBJECT_NAME = 253
 MAX_JOB_NAME = 57
 """A pod is named `<job>-<5 characters>`, and its name must fit into a host name of 63 characters."""
 
-POD_SUFFIX_LENGTH = 5
 MAX_ATTEMPT = 2**31 - 1
 
 _STATE_PREFIX = "tfstate-default-"
@@ -158,16 +157,7 @@ def job_hash(inputs_hash: str, op: str, attempt: int, drift_tick: str) -> str:
 
 
 def job_name(kind: str, name: str, op: str, attempt: int, inputs_hash: str, drift_tick: str = "") -> str:
-    """Return the name of a Job, at most 57 characters.
-
-    Args:
-        kind: the object's kind.
-        name: the object's name.
-        op: the operation.
-        attempt: number of the attempt, from 1.
-        inputs_hash: hash of the inputs that the Job renders.
-        drift_tick: what tells apart Jobs that would otherwise be the same, "" for none.
-    """
+    """Return the name of a Job, at most 57 characters; `drift_tick` tells apart Jobs that are otherwise the same."""
     return job_name_of_hash(kind, name, op, attempt, job_hash(inputs_hash, op, attempt, drift_tick))
 
 
@@ -231,8 +221,7 @@ def owner_labels(kind: str, name: str) -> dict[str, str]:
 def state_labels(kind: str, name: str, cluster: str) -> dict[str, str]:
     """Return the labels that the backend is told to stamp on an object's state."""
     return {
-        labels.OWNER_KIND: kind,
-        labels.OWNER_NAME: label_value(name),
+        **owner_labels(kind, name),
         labels.CLUSTER_NAME: label_value(cluster),
         labels.MANAGED: labels.TRUE,
         labels.MOVE: "",

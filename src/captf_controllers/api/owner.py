@@ -8,7 +8,7 @@ from typing import Any
 
 from captf_runtime.objects import OwnerReference, kind_name_of, name_of, namespace_of, uid_of
 
-from .kinds import API_VERSION, GROUP, KindShort, Role, kind_short, role_of
+from .kinds import API_VERSION, GROUP, Role, kind_short, role_of
 from .names import state_suffix
 
 
@@ -39,11 +39,6 @@ class Owner:
     def suffix(self) -> str:
         """The state suffix."""
         return state_suffix(self.namespace, self.kind, self.name)
-
-    @property
-    def short(self) -> KindShort:
-        """The kind's short code."""
-        return kind_short(self.kind)
 
     @property
     def role(self) -> Role:

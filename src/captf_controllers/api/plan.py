@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Annotated, Literal, TypeAlias
 
+import msgspec
+
 from captf_runtime.resources.fields import Wire, doc, integer, items, text
 
 from .workspace import Condition
@@ -41,30 +43,16 @@ class PlanSummary(Wire, frozen=True):
     truncated: Annotated[bool | None, doc("Whether resources are left out.")] = None
 
 
-def counts_text(
-    *,
-    create: int | None,
-    update: int | None,
-    replace: int | None,
-    delete: int | None,
-    imported: int | None,
-    move: int | None,
-    forget: int | None,
-    invoke: int | None,
-    output_changes: int | None,
-) -> str:
-    """The counts of a plan for people: the four that matter always, the others when there are any."""
-    text = f"{create or 0} to create, {update or 0} to update, {replace or 0} to replace, {delete or 0} to delete"
-    for count, what in (
-        (imported, "to import"),
-        (move, "to move"),
-        (forget, "to forget"),
-        (invoke, "to invoke"),
-        (output_changes, "outputs to change"),
-    ):
-        if count:
-            text += f", {count} {what}"
-    return text
+def plan_counts(summary: msgspec.Struct) -> str:
+    """The counts of a plan or a Job's result for people: the four that matter always, others when there are any."""
+    found = msgspec.to_builtins(summary)
+    parts = [f"{found.get(verb, 0)} to {verb}" for verb in ("create", "update", "replace", "delete")]
+    parts += [
+        f"{found[verb]} to {verb}" for verb in ("import", "move", "forget", "invoke") if found.get(verb)
+    ]
+    if outputs := found.get("outputChanges"):
+        parts.append(f"{outputs} outputs to change")
+    return ", ".join(parts)
 
 
 class TerraformPlanSpec(Wire, frozen=True):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, Literal, TypeAlias, get_args
 
 from msgspec import Meta
 
@@ -30,7 +30,7 @@ VariablesFormat: TypeAlias = Literal["String", "JSON"]
 Operation: TypeAlias = Literal["apply", "destroy", "drift", "refresh", "restore", "plan"]
 RunErrorKind: TypeAlias = Literal["image-layout", "step", "interrupted", "blocked", "plan-changed"]
 
-OPERATIONS: tuple[Operation, ...] = ("apply", "destroy", "drift", "refresh", "restore", "plan")
+OPERATIONS: tuple[Operation, ...] = get_args(Operation)
 
 DEFAULT_IMAGE_PULL_POLICY: ImagePullPolicy = "IfNotPresent"
 DEFAULT_DRIFT_ACTION: DriftAction = "Report"
@@ -305,13 +305,9 @@ class DriftReporting(Wire, frozen=True):
     ] = None
 
 
-class DriftPolicy(Wire, frozen=True):
+class DriftPolicy(DriftReporting, frozen=True):
     """How often the infrastructure is compared with its configuration, and what follows."""
 
-    interval_seconds: Annotated[
-        int | None,
-        integer("Seconds between drift checks; 0 disables them; the manager's default when unset.", 0),
-    ] = None
     action: Annotated[
         DriftAction | None, doc("Report drift (also when unset), or Remediate it by an apply.")
     ] = None

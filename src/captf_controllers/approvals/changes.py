@@ -14,12 +14,12 @@ from typing import Literal
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import names
 from captf_controllers.api.cluster import ApplyPolicy
-from captf_controllers.api.plan import PlanPhase, PlanReason, PlanSummary
-from captf_controllers.approvals.plans import PlanView, approve_command, counts
+from captf_controllers.api.plan import PlanPhase, PlanReason, PlanSummary, plan_counts
+from captf_controllers.approvals.plans import PlanView, approve_command
 from captf_controllers.jobs.outcomes import FinishedJob
+from captf_controllers.jobs.result import EMPTY_PLAN_HASH
 from captf_controllers.jobs.result import PlanSummary as ResultPlan
 
-MAX_RESOURCES = 50
 MAX_RESOURCE_CHARACTERS = 600
 HASH_PREFIX = "p2:"
 
@@ -40,7 +40,6 @@ class Make:
     """A finished Job made a new plan."""
 
     name: str
-    job: str
     reason: PlanReason
     plan_hash: str
     inputs_hash: str
@@ -85,16 +84,8 @@ def made_by(finished: Sequence[FinishedJob], *, target: str, pool: bool, policy:
         if reason is None:
             continue
         hashed = job.job.annotations.get(keys.APPROVAL_HASH) or job.job.inputs_hash
-        made.append(
-            Make(
-                names.plan_name(target, job.name, plan.hash),
-                job.name,
-                reason,
-                plan.hash,
-                hashed,
-                summarise(plan),
-            )
-        )
+        name = names.plan_name(target, job.name, plan.hash)
+        made.append(Make(name, reason, plan.hash, hashed, summarise(plan)))
     return made
 
 
@@ -118,14 +109,12 @@ def superseded_by(plans: Sequence[PlanView], made: Make) -> list[Settle]:
 
 
 def moot(
-    plans: Sequence[PlanView], *, wanted_hash: str | None, apply_due: bool, policy: ApplyPolicy
+    plans: Sequence[PlanView], *, wanted_hash: str, apply_due: bool, policy: ApplyPolicy
 ) -> list[Settle]:
     """The live plans that nothing waits for any more.
 
     Called only for a live, unpaused object without a running Job whose inputs could be built.
     """
-    if wanted_hash is None:
-        return []
     ended = []
     for plan in plans:
         if not plan.live:
@@ -155,25 +144,17 @@ def empty_plan_hash(finished: Sequence[FinishedJob], current_hash: str | None) -
     """
     newest_apply = next((job for job in finished if job.op == "apply"), None)
     newest = next((job for job in finished if job.op == "plan" and job.succeeded), None)
-    changed = newest_apply is not None and newest_apply.plan_changed
-    if changed and newest_apply is not None and newest_apply.job.inputs_hash == current_hash:
-        plan = newest_apply.plan_hash
-        return plan if _is_empty(plan) else None
-    if newest is None or current_hash is None or newest.job.inputs_hash != current_hash:
+    if newest_apply and newest_apply.plan_changed and newest_apply.job.inputs_hash == current_hash:
+        newest = newest_apply
+    if newest is None or (newest_apply and newest_apply.order > newest.order):
         return None
-    if newest_apply is not None and newest_apply.order > newest.order:
-        return None
-    return newest.plan_hash if _is_empty(newest.plan_hash) else None
-
-
-def _is_empty(plan_hash: str) -> bool:
-    return bool(plan_hash) and ResultPlan(hash=plan_hash).is_empty
+    empty = newest.job.inputs_hash == current_hash and newest.plan_hash == EMPTY_PLAN_HASH
+    return EMPTY_PLAN_HASH if empty else None
 
 
 def summarise(plan: ResultPlan) -> PlanSummary:
     """The summary that a TerraformPlan shows: counts and addresses, never a value."""
-    resources = [line for line in plan.resources if len(line) <= MAX_RESOURCE_CHARACTERS]
-    shown = tuple(resources[:MAX_RESOURCES])
+    shown = tuple(line for line in plan.resources if len(line) <= MAX_RESOURCE_CHARACTERS)
     cut = plan.truncated or len(shown) < len(plan.resources)
     return PlanSummary(
         create=plan.create,
@@ -193,7 +174,7 @@ def summarise(plan: ResultPlan) -> PlanSummary:
 def awaiting_message(plan: PlanView, namespace: str) -> str:
     """What an object says while its plan waits for a person."""
     return (
-        f"TerraformPlan {plan.name} of inputs {plan.inputs_hash} waits for approval ({counts(plan.summary)}); "
+        f"TerraformPlan {plan.name} of inputs {plan.inputs_hash} waits for approval ({plan_counts(plan.summary)}); "
         f"nothing is applied before. To approve: {approve_command(namespace, plan.name)}"
     )
 
@@ -206,15 +187,11 @@ def blocked_message(job: FinishedJob | None, plan: PlanView | None, namespace: s
             f"{who}stopped before a plan that needs approval; nothing was applied and the plan "
             "could not be recorded, so the apply runs again in ten minutes"
         )
-    subject = (
-        "stopped"
-        if job is not None
-        else f"TerraformPlan {plan.name}: an apply of inputs {plan.inputs_hash} stopped"
-    )
+    who = who or f"TerraformPlan {plan.name}: an apply of inputs {plan.inputs_hash} "
     deletes = plan.summary.delete or plan.summary.replace
     does = "deletes or replaces resources" if deletes else "changes resources that it takes over"
     text = (
-        f"{who}{subject} before a plan that {does} ({counts(plan.summary)}); nothing was "
+        f"{who}stopped before a plan that {does} ({plan_counts(plan.summary)}); nothing was "
         f"applied. To approve TerraformPlan {plan.name}: {approve_command(namespace, plan.name)}"
     )
     affected = ", ".join(plan.summary.resources or ())

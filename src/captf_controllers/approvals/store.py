@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
+from typing import cast
 
 from captf_controllers.api import conditions as types
 from captf_controllers.api import labels, names
@@ -18,12 +20,15 @@ from captf_controllers.api.plan import (
     TerraformPlanStatus,
 )
 from captf_controllers.approvals.changes import Make
-from captf_controllers.approvals.plans import PlanView, plans_of, surplus, view_plan
+from captf_controllers.approvals.plans import PlanView, plans_of
 from captf_controllers.observability.conditions import Conditions
 from captf_runtime.client import Reader
 from captf_runtime.client.errors import AlreadyExists, Conflict, NotFound
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.objects import Object, controller_of
+from captf_runtime.objects import Object
+
+KEPT_TERMINAL = 10
+"""Plans that have ended and are kept for each target."""
 
 #: What ``Ready`` and ``Approved`` of a plan say, by phase: (ready, approved), each status and reason.
 _CONDITIONS: dict[PlanPhase, tuple[tuple[types.Status, str], tuple[types.Status, str]]] = {
@@ -35,24 +40,15 @@ _CONDITIONS: dict[PlanPhase, tuple[tuple[types.Status, str], tuple[types.Status,
 }
 
 
-@dataclass(frozen=True, slots=True)
-class PlanOwner:
-    """The object that the plans are for."""
-
-    owner: Owner
-    kind: PlanTargetKind
-    cluster_name: str
-
-
 def list_plans(cache: Reader, owner: Owner) -> list[PlanView]:
     """The object's plans from the cache, newest first."""
     return plans_of(cache.list(TERRAFORM_PLAN, owner.namespace), owner.uid)
 
 
-def make_plan(client: Verbs, target: PlanOwner, made: Make, now: datetime) -> PlanView | None:
+def make_plan(client: Verbs, owner: Owner, cluster: str, made: Make, now: datetime) -> PlanView | None:
     """Create the plan; one that is there already is the same plan, its name being derived from the Job's."""
     spec = TerraformPlanSpec(
-        target_ref=PlanTarget(kind=target.kind, name=target.owner.name),
+        target_ref=PlanTarget(kind=cast(PlanTargetKind, owner.kind), name=owner.name),
         plan_hash=made.plan_hash,
         inputs_hash=made.inputs_hash,
         reason=made.reason,
@@ -64,36 +60,25 @@ def make_plan(client: Verbs, target: PlanOwner, made: Make, now: datetime) -> Pl
         "kind": TERRAFORM_PLAN.kind,
         "metadata": {
             "name": made.name,
-            "namespace": target.owner.namespace,
+            "namespace": owner.namespace,
             "labels": {
-                labels.CLUSTER_NAME: names.label_value(target.cluster_name),
+                labels.CLUSTER_NAME: names.label_value(cluster),
                 labels.PLAN_DESTRUCTIVE: "true" if destructive else "false",
                 labels.PLAN_PHASE: "Pending",
                 labels.PLAN_REASON: made.reason,
             },
-            "ownerReferences": [
-                {
-                    "apiVersion": API_VERSION,
-                    "kind": target.kind,
-                    "name": target.owner.name,
-                    "uid": target.owner.uid,
-                    "controller": True,
-                }
-            ],
+            "ownerReferences": [replace(owner.reference(), controller=True).to_dict()],
         },
         "spec": to_object(spec),
     }
     try:
-        stored = client.create(TERRAFORM_PLAN, obj, target.owner.namespace)
+        stored = client.create(TERRAFORM_PLAN, obj, owner.namespace)
     except AlreadyExists:
-        stored = client.get(TERRAFORM_PLAN, made.name, target.owner.namespace)
-        controller = controller_of(stored)
-        if controller is None or controller.uid != target.owner.uid:
-            # Somebody else's, whatever it is called: an approval in it is none of this object's.
-            return None
-    view = view_plan(stored)
+        stored = client.get(TERRAFORM_PLAN, made.name, owner.namespace)
+    # An approval in somebody else's plan is none of this object's, whatever it is called.
+    view = next(iter(plans_of([stored], owner.uid)), None)
     if view is not None and view.recorded == "Pending":
-        _write_status(client, target.owner.namespace, view, "Pending", now)
+        _write_status(client, owner.namespace, view, "Pending", now)
         return view.moved_to("Pending")
     return view
 
@@ -111,19 +96,15 @@ def settle_plan(client: Verbs, namespace: str, plan: PlanView, phase: PlanPhase,
 
 def show_phase(client: Verbs, namespace: str, plan: PlanView, now: datetime) -> None:
     """Write the status of a plan that does not show its phase."""
-    try:
+    with suppress(NotFound):
         _write_status(client, namespace, plan, plan.phase, now)
-    except NotFound:
-        return
 
 
 def prune_plans(client: Verbs, namespace: str, plans: list[PlanView]) -> None:
-    """Delete the ended plans beyond those kept."""
-    for plan in surplus(plans):
-        try:
+    """Delete the ended plans beyond those kept, ``plans`` being newest first."""
+    for plan in [plan for plan in plans if not plan.live][KEPT_TERMINAL:]:
+        with suppress(NotFound, Conflict):
             client.delete(TERRAFORM_PLAN, plan.name, namespace, propagation_policy="Background", uid=plan.uid)
-        except (NotFound, Conflict):
-            continue
 
 
 def _write_status(client: Verbs, namespace: str, plan: PlanView, phase: PlanPhase, now: datetime) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -48,19 +49,12 @@ from .variables import Variables, merge_variables, source_refs
 
 T = TypeVar("T")
 
-_BOOTSTRAP_PATH: Mapping[str, tuple[str, ...]] = {
-    "machine": ("spec", "bootstrap", "dataSecretName"),
-    "machinepool": ("spec", "template", "spec", "bootstrap", "dataSecretName"),
-}
-
 
 @dataclass(frozen=True, slots=True)
 class InputsRequest:
     """What the inputs of an object are built from.
 
     Args:
-        obj: the object.
-        spec: its typed spec.
         cluster: the owning Cluster, None when it was not found.
         owner_object: the owning Machine or MachinePool, None for a cluster or when it was not found.
         terraform_cluster: the TerraformCluster of a machine or pool, None when it does not exist.
@@ -92,7 +86,6 @@ class InputsResult:
     Args:
         hash: the inputs hash of what is rendered.
         approval_hash: what an approval covers; for a pool with the cluster's own exports.
-        files: the rendered files.
         exports_hash: hash of the rendered exports, "" for a cluster.
         held_exports: whether a pool renders the recorded exports in place of the cluster's own.
         guarded: whether the apply of a pool or machine must stop before a destructive plan.
@@ -111,13 +104,7 @@ class InputsResult:
 
 @dataclass(frozen=True, slots=True)
 class Inputs:
-    """The inputs of this pass, or the gate that keeps them from being built.
-
-    Args:
-        result: the inputs, None while a gate is closed.
-        gate: the first closed gate, None when the inputs were built.
-        autoscaling: what `AutoscalingActive` of a pool says, None when it was not looked at.
-    """
+    """The inputs of this pass, or the first closed gate; of a pool also what its `AutoscalingActive` says."""
 
     result: InputsResult | None
     gate: Gate | None
@@ -125,11 +112,7 @@ class Inputs:
 
     def dependencies(self) -> Observation:
         """Return what `DependenciesReady` says."""
-        if self.gate is not None:
-            return self.gate.observation()
-        return Observation(
-            types.DEPENDENCIES_READY, types.TRUE, reasons.DEPENDENCIES_READY, reasons.DEPENDENCIES_READY
-        )
+        return (self.gate or Gate(types.TRUE, reasons.DEPENDENCIES_READY)).observation()
 
 
 def gather(client: Verbs, request: InputsRequest, cache: StateCache | None = None) -> Inputs:
@@ -185,20 +168,15 @@ def _cluster_of(request: InputsRequest, owner: Owner) -> Object | Gate:
 
 def _read_bootstrap(client: Verbs, owner_object: Object, role: Role) -> Bootstrap | Gate:
     what = f"{'Machine' if role == 'machine' else 'MachinePool'} {name_of(owner_object)}"
-    name = text_at(owner_object, *_BOOTSTRAP_PATH[role])
-    if name is None:
-        return _bootstrap_gate(f"{what} has no bootstrap data Secret yet")
+    machine = owner_object if role == "machine" else at(owner_object, "spec", "template")
+    wait = partial(Gate, types.UNKNOWN, reasons.WAITING_FOR_BOOTSTRAP_DATA)
+    if not (name := text_at(machine, "spec", "bootstrap", "dataSecretName")):
+        return wait(f"{what} has no bootstrap data Secret yet")
     try:
         secret = client.get(SECRET, name, namespace_of(owner_object))
     except NotFound:
-        return _bootstrap_gate(f"Bootstrap data Secret {name} of {what} does not exist")
-    return bootstrap_of(secret) or _bootstrap_gate(
-        f"Bootstrap data Secret {name} of {what} has an empty key value"
-    )
-
-
-def _bootstrap_gate(message: str) -> Gate:
-    return Gate(types.UNKNOWN, reasons.WAITING_FOR_BOOTSTRAP_DATA, message)
+        return wait(f"Bootstrap data Secret {name} of {what} does not exist")
+    return bootstrap_of(secret) or wait(f"Bootstrap data Secret {name} of {what} has an empty key value")
 
 
 def _read_variables(client: Verbs, request: InputsRequest, owner: Owner) -> Variables | Gate:
@@ -213,8 +191,7 @@ def _read_variables(client: Verbs, request: InputsRequest, owner: Owner) -> Vari
             found.append((ref, client.get(kind, ref.name, owner.namespace)))
         except NotFound:
             found.append((ref, None))
-    spec = request.obj.get("spec")
-    inline = spec.get("variables", msgspec.UNSET) if isinstance(spec, Mapping) else msgspec.UNSET
+    inline = request.obj["spec"].get("variables", msgspec.UNSET)
     applied = request.records.applied
     return merge_variables(owner.role, inline, found, applied.tfvars if applied is not None else dict)
 
@@ -250,7 +227,6 @@ def _of_member(
         exports=taken.exports,
         cluster_domains=taken.failure_domains,
         bootstrap=bootstrap,
-        autoscaling=autoscaling_of(parent),
     )
     own = _built(request, role, inputs, variables)
     decision = decide_exports(

@@ -18,7 +18,7 @@ from captf_controllers.api.kinds import Role
 from captf_controllers.api.owner import Owner
 from captf_controllers.observability.observation import Observation
 from captf_controllers.state.reading import data_of
-from captf_runtime.objects import annotations_of, labels_of, name_of, namespace_of
+from captf_runtime.objects import Object, annotations_of, labels_of, name_of, namespace_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +93,7 @@ DEFAULT_BOOTSTRAP_FORMAT: Final = "cloud-config"
 MAX_INT32: Final = 2**31 - 1
 
 
-def common_inputs(obj: Mapping[str, Any], cluster: Mapping[str, Any]) -> dict[str, Json]:
+def common_inputs(obj: Object, cluster: Object) -> dict[str, Json]:
     """Return the inputs that every role receives."""
     owner = Owner.of(obj)
     return {
@@ -124,19 +124,19 @@ def at(obj: Mapping[str, Any], *path: str) -> Any:
     return found
 
 
-def text_at(obj: Mapping[str, Any], *path: str) -> str | None:
+def text_at(obj: Object, *path: str) -> str | None:
     """Return the non-empty string at a path, None when there is none."""
     found = at(obj, *path)
     return found if isinstance(found, str) and found else None
 
 
-def strings_at(obj: Mapping[str, Any], *path: str) -> list[str]:
+def strings_at(obj: Object, *path: str) -> list[str]:
     """Return the list of strings at a path, empty when there is none."""
     found = at(obj, *path)
     return [item for item in found if isinstance(item, str)] if isinstance(found, list) else []
 
 
-def integer_at(obj: Mapping[str, Any], *path: str) -> int | None:
+def integer_at(obj: Object, *path: str) -> int | None:
     """Return the integer at a path, None when there is none."""
     found = at(obj, *path)
     return found if isinstance(found, int) and not isinstance(found, bool) else None
@@ -145,9 +145,7 @@ def integer_at(obj: Mapping[str, Any], *path: str) -> int | None:
 # Cluster -------------------------------------------------------------------------------------------
 
 
-def cluster_inputs(
-    obj: Mapping[str, Any], cluster: Mapping[str, Any], *, endpoint: Json, was_initialized: bool
-) -> dict[str, Json]:
+def cluster_inputs(obj: Object, cluster: Object, *, endpoint: Json, was_initialized: bool) -> dict[str, Json]:
     """Return the inputs of a cluster module.
 
     Args:
@@ -165,7 +163,7 @@ def cluster_inputs(
     }
 
 
-def cluster_network(cluster: Mapping[str, Any]) -> Json:
+def cluster_network(cluster: Object) -> Json:
     """Return the input `cluster_network`: null when the Cluster sets none of its four parts."""
     network = ("spec", "clusterNetwork")
     pods = strings_at(cluster, *network, "pods", "cidrBlocks")
@@ -197,7 +195,7 @@ def valid_endpoint(found: Any) -> dict[str, Json] | None:
     return {"host": host, "port": port} if host and port else None
 
 
-def may_be_copied(obj: Mapping[str, Any], cluster: Mapping[str, Any], *, recorded: bool) -> bool:
+def may_be_copied(obj: Object, cluster: Object, *, recorded: bool) -> bool:
     """Whether the Cluster's endpoint may be one that the module of an earlier TerraformCluster made.
 
     That is so for a new object under a Cluster whose infrastructure was there before.
@@ -211,7 +209,7 @@ def may_be_copied(obj: Mapping[str, Any], cluster: Mapping[str, Any], *, recorde
     )
 
 
-def was_copied(cluster: Mapping[str, Any]) -> bool:
+def was_copied(cluster: Object) -> bool:
     """Whether Cluster API itself wrote the Cluster's endpoint, by the owners of its fields.
 
     Its controllers write as "manager", the name of their program; people and their tools have other names.
@@ -223,17 +221,13 @@ def was_copied(cluster: Mapping[str, Any]) -> bool:
     )
 
 
-def endpoint_input(
-    obj: Mapping[str, Any], cluster: Mapping[str, Any], *, recorded: bool, copied: bool = False
-) -> EndpointInput:
+def endpoint_input(obj: Object, cluster: Object, *, recorded: bool, copied: bool = False) -> EndpointInput:
     """Decide the endpoint input of a cluster module.
 
     An endpoint that the module made stays out of its inputs for ever, also after Cluster API copied it to
     the Cluster: otherwise the module would be told that somebody else owns what it owns.
 
     Args:
-        obj: the TerraformCluster.
-        cluster: the owning Cluster.
         recorded: whether the object has an inputs record, so that an apply was made before.
         copied: whether the Cluster's endpoint is what the module of an earlier TerraformCluster made.
     """
@@ -263,7 +257,7 @@ class Bootstrap:
     format: str
 
 
-def bootstrap_of(secret: Mapping[str, Any]) -> Bootstrap | None:
+def bootstrap_of(secret: Object) -> Bootstrap | None:
     """Return the bootstrap data of a Secret, None while its key `value` is empty.
 
     The data is passed on as base64 of the raw bytes, whatever the provider.
@@ -273,12 +267,7 @@ def bootstrap_of(secret: Mapping[str, Any]) -> Bootstrap | None:
 
 
 def machine_inputs(
-    obj: Mapping[str, Any],
-    cluster: Mapping[str, Any],
-    machine: Mapping[str, Any],
-    *,
-    exports: Json,
-    bootstrap: Bootstrap,
+    obj: Object, cluster: Object, machine: Object, *, exports: Json, bootstrap: Bootstrap
 ) -> dict[str, Json]:
     """Return the inputs of a machine module."""
     return {
@@ -302,15 +291,11 @@ class Autoscaling:
     max: int
     observation: Observation
 
-    def to_input(self) -> dict[str, Json]:
-        """Return the input `autoscaling`."""
-        return {"enabled": self.enabled, "min": self.min, "max": self.max}
-
 
 _INTEGER = re.compile(r"[+-]?[0-9]{1,40}", re.ASCII)
 
 
-def autoscaling_of(pool: Mapping[str, Any]) -> Autoscaling:
+def autoscaling_of(pool: Object) -> Autoscaling:
     """Read the size annotations of a MachinePool.
 
     A broken pair switches autoscaling off and says so; it never stops the pool.
@@ -318,12 +303,8 @@ def autoscaling_of(pool: Mapping[str, Any]) -> Autoscaling:
     notes = annotations_of(pool)
     sizes = lowest, highest = keys.AUTOSCALER_MIN_SIZE, keys.AUTOSCALER_MAX_SIZE
     if not notes.keys() & sizes:
-        return Autoscaling(
-            False,
-            0,
-            0,
-            _inactive(reasons.AUTOSCALING_DISABLED, "The MachinePool has no autoscaler size annotations"),
-        )
+        text = "The MachinePool has no autoscaler size annotations"
+        return Autoscaling(False, 0, 0, _inactive(reasons.AUTOSCALING_DISABLED, text))
     for name, other in (sizes, sizes[::-1]):
         if name not in notes:
             return _broken(name, f"is missing, while {other} is set")
@@ -354,7 +335,7 @@ def _inactive(reason: str, message: str) -> Observation:
     return Observation(types.AUTOSCALING_ACTIVE, types.FALSE, reason, message)
 
 
-def pool_replicas(obj: Mapping[str, Any], pool: Mapping[str, Any], autoscaling: Autoscaling) -> int:
+def pool_replicas(obj: Object, pool: Object, autoscaling: Autoscaling) -> int:
     """Return the input `replicas`.
 
     With autoscaling the observed number is passed on, clamped to the limits, so that an apply for another
@@ -369,17 +350,17 @@ def pool_replicas(obj: Mapping[str, Any], pool: Mapping[str, Any], autoscaling: 
 
 
 def pool_inputs(
-    obj: Mapping[str, Any],
-    cluster: Mapping[str, Any],
-    pool: Mapping[str, Any],
+    obj: Object,
+    cluster: Object,
+    pool: Object,
     *,
     exports: Json,
     cluster_domains: Sequence[str],
     bootstrap: Bootstrap,
-    autoscaling: Autoscaling,
 ) -> dict[str, Json]:
     """Return the inputs of a pool module."""
-    node_labels = at(pool, "spec", "template", "metadata", "labels")
+    node_labels = at(pool, "spec", "template", "metadata", "labels") or {}
+    autoscaling = autoscaling_of(pool)
     return {
         **common_inputs(obj, cluster),
         "captf_cluster_outputs": exports,
@@ -390,10 +371,6 @@ def pool_inputs(
         "failure_domains": strings_at(pool, "spec", "failureDomains"),
         "cluster_failure_domains": sorted(cluster_domains),
         "kubernetes_version": text_at(pool, "spec", "template", "spec", "version"),
-        "node_labels": {
-            key: value
-            for key, value in sorted(node_labels.items() if isinstance(node_labels, Mapping) else ())
-            if isinstance(value, str)
-        },
-        "autoscaling": autoscaling.to_input(),
+        "node_labels": dict(sorted(node_labels.items())),
+        "autoscaling": {"enabled": autoscaling.enabled, "min": autoscaling.min, "max": autoscaling.max},
     }

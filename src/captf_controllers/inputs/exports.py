@@ -32,12 +32,7 @@ _MAX_SUMMARY: Final = 4096
 
 @dataclass(frozen=True, slots=True)
 class ClusterExports:
-    """What machines and pools take from their cluster.
-
-    Args:
-        exports: the exports with their number literals.
-        failure_domains: sorted names of the failure domains; empty for a machine, which takes none.
-    """
+    """What machines and pools take from their cluster: its exports and, for a pool, its sorted failure domains."""
 
     exports: Json = field(repr=False)
     failure_domains: tuple[str, ...] = ()
@@ -53,15 +48,10 @@ def read_cluster_exports(
     """Read the exports from the state of a TerraformCluster, never from its status.
 
     What is not there yet, or is being written, is waited for.
-
-    Args:
-        with_domains: whether the failure domains are wanted as well.
-
-    Raises:
-        ApiError: the API server did not answer.
     """
     if keys.MANAGED_BY in annotations_of(terraform_cluster):
-        return ClusterExports({}, _status_domains(terraform_cluster) if with_domains else ())
+        domains = {item["name"] for item in at(terraform_cluster, "status", "failureDomains") or ()}
+        return ClusterExports({}, tuple(sorted(domains)) if with_domains else ())
     namespace, name = namespace_of(terraform_cluster), name_of(terraform_cluster)
     suffix = names.state_suffix(namespace, TERRAFORM_CLUSTER.kind, name)
     reading = read_state(client, namespace, suffix, cache)
@@ -75,20 +65,14 @@ def read_cluster_exports(
         exports = read_exports(outputs)
     except ContractBroken as error:
         return _wait(f"output exports of TerraformCluster {name} {error}")
-    if not with_domains:
-        return ClusterExports(exports)
     try:
-        return ClusterExports(exports, read_domain_names(outputs))
+        return ClusterExports(exports, read_domain_names(outputs) if with_domains else ())
     except ContractBroken as error:
         return _wait(f"TerraformCluster {name}: {error}")
 
 
 def _wait(message: str) -> Gate:
     return Gate(types.UNKNOWN, reasons.WAITING_FOR_CLUSTER_EXPORTS, message[:1].upper() + message[1:])
-
-
-def _status_domains(terraform_cluster: Mapping[str, Any]) -> tuple[str, ...]:
-    return tuple(sorted({item["name"] for item in at(terraform_cluster, "status", "failureDomains") or ()}))
 
 
 # A pool's guard ------------------------------------------------------------------------------------
@@ -99,7 +83,6 @@ class ExportsDecision:
     """Which exports a pool renders.
 
     Args:
-        exports: the exports to render.
         held: whether these are the recorded ones in place of the cluster's own.
         guarded: whether an apply must stop before a destructive plan.
     """
@@ -168,9 +151,7 @@ def _recorded_exports(durable: Record | None) -> Json | None:
 
 def recorded_exports_hash(durable: Record | None) -> str:
     """Return the hash of the exports that a pool applied last, "" when it is not known."""
-    if durable is None:
-        return ""
-    if durable.applied_exports_hash:
+    if durable is not None and durable.applied_exports_hash:
         return durable.applied_exports_hash
     recorded = _recorded_exports(durable)
     return exports_hash(recorded) if recorded is not None else ""
@@ -184,8 +165,6 @@ class PoolApply:
     """A newly finished apply of a pool.
 
     Args:
-        job: its name.
-        succeeded: whether it succeeded.
         blocked: whether it stopped before a destructive plan.
         may_have_applied: whether its apply step may have run.
         exports_hash: its `captf.io/cluster-outputs-hash`.
@@ -214,9 +193,6 @@ def record_pool_apply(client: Verbs, owner: Owner, records: Records, apply: Pool
     """Remember what a finished apply of a pool means for its exports; say whether anything was written.
 
     Run after the promotion, with the records read again.
-
-    Raises:
-        ApiError: the write failed.
     """
     durable = records.durable
     if durable is None:
@@ -244,17 +220,10 @@ def record_vanished_pool_apply(
     """Remember that a guarded apply of a pool that vanished may have applied a change of its exports in part.
 
     The Job is gone, so the attempt record tells what it rendered. Exports that nobody can read any more count as
-    changed.
+    changed. Says whether anything was written.
 
     Args:
-        job: the Job that vanished.
         ever_applied: whether the pool ever applied; a first apply changes nothing that was there.
-
-    Returns:
-        Whether anything was written.
-
-    Raises:
-        ApiError: the write failed.
     """
     durable = records.durable
     if durable is None or durable.job != job or durable.partial_exports is not None:
@@ -269,10 +238,8 @@ def record_vanished_pool_apply(
 
 def _record_applied(client: Verbs, owner: Owner, records: Records, apply: PoolApply) -> bool:
     durable = records.durable
-    source = records.applied if records.applied is not None and records.applied.job == apply.job else None
-    if source is None and durable is not None and durable.job == apply.job:
-        source = durable
-    exports = exports_of_record(source)
+    promoted = records.applied is not None and records.applied.job == apply.job
+    exports = exports_of_record(records.applied if promoted else records.attempt_of(apply.job))
     notes: dict[str, str | None] = {
         keys.PENDING_CLUSTER_OUTPUTS: None,
         keys.PARTIAL_CLUSTER_OUTPUTS: None,

@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from captf_controllers.api.canonical import Json, canonical, indented, parse
+from captf_controllers.api.canonical import Json, indented, parse
 from captf_controllers.api.kinds import Role
 
 from .contract import CONTRACT_INPUTS, CONTRACT_OUTPUTS
@@ -91,9 +91,10 @@ def render(
     """
     variables = variables or {}
     _check(role, inputs, variables)
+    ordered = {name: inputs[name] for name in CONTRACT_INPUTS[role]}
     return Files(
         main=indented(_main(role, variables, sensitive, published or {})).encode(),
-        tfvars=indented(_tfvars(role, inputs, variables)).encode(),
+        tfvars=indented(_sorted({**ordered, **variables}) if variables else ordered).encode(),
     )
 
 
@@ -115,18 +116,11 @@ def with_variables(role: Role, files: Files, variables: Variables, *, keep_other
 
 
 def _check(role: Role, inputs: Mapping[str, Json], variables: Mapping[str, Json]) -> None:
-    declared = CONTRACT_INPUTS[role]
-    for name in declared:
-        if name not in inputs:
-            raise RenderError(f"contract input {name} of the role {role} is missing")
-    for name in inputs:
-        if name not in declared:
-            raise RenderError(f"{shown_name(name)} is no contract input of the role {role}")
-    for name, value in variables.items():
-        problem = variable_name_problem(role, name)
-        if problem is not None:
+    if odd := inputs.keys() ^ CONTRACT_INPUTS[role].keys():
+        raise RenderError(f"input {shown_name(min(odd))} is missing from, or foreign to, the role {role}")
+    for name in variables:
+        if problem := variable_name_problem(role, name):
             raise RenderError(f"variable {shown_name(name)} {problem}")
-        canonical(value)
     data: Any = inputs.get("bootstrap_data", "")
     try:
         binascii.a2b_base64(data, strict_mode=bool(data))
@@ -147,9 +141,7 @@ def _main(
         declared[name] = block
     for name in variables:
         declared[name] = {"sensitive": True} if name in sensitive else {}
-    call: dict[str, Json] = {"source": MODULE_SOURCE}
-    for name in declared:
-        call[name] = f"${{var.{name}}}"
+    call: dict[str, Json] = {"source": MODULE_SOURCE, **{name: f"${{var.{name}}}" for name in declared}}
     outputs: dict[str, Json] = {
         name: {"value": f"${{module.role.{name}}}", "sensitive": True} for name in CONTRACT_OUTPUTS[role]
     }
@@ -159,11 +151,6 @@ def _main(
         "module": {"role": _sorted(call)},
         "output": _sorted({**outputs, **published}),
     }
-
-
-def _tfvars(role: Role, inputs: Mapping[str, Json], variables: Mapping[str, Json]) -> Json:
-    ordered = {name: inputs[name] for name in CONTRACT_INPUTS[role]}
-    return _sorted({**ordered, **variables}) if variables else ordered
 
 
 def _sorted(items: Mapping[str, Json]) -> dict[str, Json]:

@@ -38,10 +38,8 @@ META_ARGUMENTS: Final = (
 """Names that mean something else in a module call."""
 
 RESERVED_PREFIX: Final = "captf_"
-MAX_VARIABLES: Final = 256
 NAME_PATTERN: Final = "^[a-zA-Z_][a-zA-Z0-9_-]*$"
 
-_NAME = re.compile(r"[a-zA-Z_][a-zA-Z0-9_-]*", re.ASCII)
 _SHOWN = 128
 
 
@@ -50,7 +48,7 @@ def variable_name_problem(role: Role, name: str) -> str | None:
 
     The message is written to follow the name.
     """
-    if not _NAME.fullmatch(name):
+    if not re.fullmatch(NAME_PATTERN, name):
         return f"must match {NAME_PATTERN}"
     if name.startswith(RESERVED_PREFIX):
         return f"must not start with {RESERVED_PREFIX}, which is reserved"
@@ -69,12 +67,7 @@ def shown_name(name: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Variables:
-    """Merged user variables.
-
-    Args:
-        values: value by name; empty when the object has no variables.
-        sensitive: names of those whose value came from a Secret.
-    """
+    """Merged user variables; `sensitive` names those whose value came from a Secret."""
 
     values: Mapping[str, Json] = field(default_factory=dict, repr=False)
     sensitive: frozenset[str] = frozenset()
@@ -102,16 +95,12 @@ def source_refs(sources: Sequence[VariablesSource] | None) -> tuple[SourceRef, .
     """
     found: list[SourceRef] = []
     for index, source in enumerate(sources or ()):
-        refs = [
-            (kind, ref)
-            for kind, ref in (("ConfigMap", source.config_map_ref), ("Secret", source.secret_ref))
-            if ref is not None
-        ]
-        if len(refs) != 1:
+        ref = source.config_map_ref or source.secret_ref
+        if ref is None or (source.config_map_ref and source.secret_ref):
             raise ValueError(
                 f"spec.variablesFrom[{index}] must name exactly one of configMapRef and secretRef"
             )
-        kind, ref = refs[0]
+        kind = "Secret" if source.secret_ref else "ConfigMap"
         found.append(SourceRef(index, kind, ref.name, bool(source.optional), source.format == "JSON"))
     return tuple(found)
 

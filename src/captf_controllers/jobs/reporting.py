@@ -5,18 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime
 
-import msgspec
-
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.conditions import FALSE, TRUE, UNKNOWN
-from captf_controllers.api.plan import counts_text
+from captf_controllers.api.plan import plan_counts
 from captf_controllers.api.workspace import DriftCounts, LastRun, Operation, RunError, RunStep
 from captf_controllers.jobs.history import retry_number
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.jobs.outcomes import FinishedJob
-from captf_controllers.jobs.result import PlanSummary, RunResult
+from captf_controllers.jobs.result import RunResult
 from captf_controllers.jobs.views import Stop
 from captf_controllers.observability.conditions import job_message
 from captf_controllers.observability.metrics import Changes, Drifted, JobSample
@@ -135,11 +133,6 @@ def _drifted(result: RunResult) -> Drifted | None:
     return (
         Drifted(found.create, found.update, found.replace, found.delete) if found and found.detected else None
     )
-
-
-def plan_counts(plan: PlanSummary) -> str:
-    """The counts of a plan for people."""
-    return counts_text(**{name: n for name, n in msgspec.structs.asdict(plan).items() if type(n) is int})
 
 
 def _failure_detail(job: FinishedJob) -> str:

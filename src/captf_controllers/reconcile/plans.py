@@ -12,7 +12,6 @@ from captf_controllers.api.workspace import ObjectName
 from captf_controllers.approvals import changes, store
 from captf_controllers.approvals.changes import Settle
 from captf_controllers.approvals.plans import PlanView, live_plan
-from captf_controllers.approvals.store import PlanOwner
 from captf_controllers.inputs.build import InputsResult
 from captf_controllers.reconcile.finished_jobs import REFUSED
 from captf_controllers.reconcile.scope import Scope
@@ -46,13 +45,12 @@ def _keep(scope: Scope) -> None:
             store.show_phase(scope.client, scope.namespace, plan, scope.now)
             _move(scope, plan, plan.phase)
     pool = scope.kind == TERRAFORM_MACHINE_POOL and not scope.records.takes_over
-    target = PlanOwner(scope.owner, scope.kind.kind, scope.cluster_name)  # type: ignore[arg-type]
     for made in changes.made_by(
         scope.jobs.finished, target=scope.name, pool=pool, policy=scope.config.apply_policy
     ):
         _settle(scope, changes.superseded_by(scope.plans, made))
         known = any(plan.name == made.name for plan in scope.plans)
-        view = store.make_plan(scope.client, target, made, scope.now)
+        view = store.make_plan(scope.client, scope.owner, scope.cluster_name, made, scope.now)
         if view is None or known:
             continue
         scope.plans = [view, *scope.plans]

@@ -9,7 +9,6 @@ from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE,
     VERSION,
 )
-from captf_controllers.webhooks.paths import path_of
 from captf_runtime.objects import Kind, Object
 
 NAME = "captf-validating-webhook-configuration"
@@ -17,6 +16,11 @@ TIMEOUT_SECONDS = 10
 #: Kinds whose deletes are guarded. A guard must never keep a namespace from going, so it fails open.
 GUARDED = (TERRAFORM_MACHINE, TERRAFORM_CLUSTER_IDENTITY)
 DELETING = "has(object.metadata.deletionTimestamp)"
+
+
+def path_of(kind: Kind) -> str:
+    """The path that the webhook configuration names for a kind."""
+    return f"/validate-{GROUP.replace('.', '-')}-{VERSION}-{kind.kind.lower()}"
 
 
 def webhook_configuration(client_config: Object) -> Object:

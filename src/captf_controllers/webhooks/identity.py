@@ -30,8 +30,9 @@ def check_identity(new: Object) -> list[Violation]:
     for index, name in enumerate(allowed.get("list") or []):
         if not _LABEL.fullmatch(str(name)):
             found.append(invalid(f"spec.allowedNamespaces.list[{index}]", "is not a namespace name"))
-    selector = allowed.get("selector")
-    if selector is not None and not _parses(selector):
+    try:
+        selector_from(allowed.get("selector") or {})
+    except (ValueError, TypeError, AttributeError):
         found.append(invalid("spec.allowedNamespaces.selector", "is not a label selector"))
     return found
 
@@ -45,11 +46,3 @@ def read_check_due(new: Object, old: Object | None) -> bool:
         return True
     now, before = new.get("spec") or {}, old.get("spec") or {}
     return any(now.get(name) != before.get(name) for name in ("secretRef", "allowedNamespaces"))
-
-
-def _parses(selector: Object) -> bool:
-    try:
-        selector_from(selector)
-    except (ValueError, TypeError, AttributeError):
-        return False
-    return True

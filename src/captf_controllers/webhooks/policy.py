@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 from captf_controllers.api.images import is_image_reference
 from captf_controllers.api.kinds import Role
 from captf_controllers.api.workspace import DEFAULT_ACTIVE_DEADLINE_SECONDS, DEFAULT_LOCK_TIMEOUT_SECONDS
+from captf_controllers.inputs.contract import at
 from captf_controllers.inputs.variables import variable_name_problem
 from captf_controllers.jobs.policy import is_reserved_env
 from captf_runtime.objects import Object
@@ -37,17 +39,9 @@ _HOLDS = "the Job's {what} holds cloud credentials"
 NO_IMAGE = "is not a valid image reference, such as example.com/module:v1"
 RESERVED = "reserved are the prefixes TF_, KUBE_ and KUBERNETES_, and HOME, TMPDIR and CHECKPOINT_DISABLE"
 
-
-def required(path: str, message: str) -> Violation:
-    return Violation("FieldValueRequired", path, message)
-
-
-def invalid(path: str, message: str) -> Violation:
-    return Violation("FieldValueInvalid", path, message)
-
-
-def forbidden(path: str, message: str) -> Violation:
-    return Violation("FieldValueForbidden", path, message)
+required = partial(Violation, "FieldValueRequired")
+invalid = partial(Violation, "FieldValueInvalid")
+forbidden = partial(Violation, "FieldValueForbidden")
 
 
 def same_json(one: Any, other: Any) -> bool:
@@ -61,29 +55,32 @@ def same_json(one: Any, other: Any) -> bool:
     return bool(one == other)
 
 
-def check_source(spec: Object, path: str) -> Iterator[Violation]:
-    """The module image: required, and a valid reference. Registry and content are nobody's business here."""
+def check_content(role: Role, spec: Object, before: Object, path: str) -> Iterator[Violation]:
+    """Image, Job policies and variables. Registry and content of the image are nobody's business here."""
     image = (spec.get("source") or {}).get("image")
     if not image:
         yield required(f"{path}.source.image", "name the module image")
     elif not is_image_reference(str(image)):
         yield invalid(f"{path}.source.image", NO_IMAGE)
+    yield from check_policies(spec, before, path)
+    yield from _check_variables(spec, path, role)
 
 
-def check_jobs(jobs: Object | None, path: str) -> Iterator[Violation]:
+def check_policies(spec: Object, before: Object, path: str) -> Iterator[Violation]:
+    """The Job policies that differ from those `before`: the object's own, and a cluster's defaults."""
+    for place in (("jobs",), ("defaults", "jobs")):
+        if (jobs := at(spec, *place)) and jobs != at(before, *place):
+            yield from _check_jobs(jobs, ".".join((path, *place)))
+
+
+def _check_jobs(jobs: Object, path: str) -> Iterator[Violation]:
     """One Job policy: security contexts, reserved environment, lock timeout against deadline."""
-    if not jobs:
-        return
     yield from _check_container(jobs.get("securityContext") or {}, f"{path}.securityContext")
     yield from _check_pod(jobs.get("podSecurityContext") or {}, f"{path}.podSecurityContext")
     for index, entry in enumerate(jobs.get("env") or []):
         name = str((entry or {}).get("name", ""))
         if is_reserved_env(name):
             yield forbidden(f"{path}.env[{index}].name", f"{name} is the Job's own to set; {RESERVED}")
-    yield from _check_times(jobs, path)
-
-
-def _check_times(jobs: Object, path: str) -> Iterator[Violation]:
     lock, deadline = jobs.get("lockTimeoutSeconds"), jobs.get("activeDeadlineSeconds") or None
     if lock is not None and deadline is not None and lock >= deadline:
         yield invalid(f"{path}.lockTimeoutSeconds", f"must be below activeDeadlineSeconds ({deadline})")
@@ -142,7 +139,7 @@ def _check_both(context: Object, path: str, holds: str) -> Iterator[Violation]:
         yield forbidden(f"{path}.windowsOptions.hostProcess", f"{holds} and must not be a host process")
 
 
-def check_variables(spec: Object, path: str, role: Role) -> Iterator[Violation]:
+def _check_variables(spec: Object, path: str, role: Role) -> Iterator[Violation]:
     """Inline variables and their sources. Messages name variables, never values."""
     variables = spec.get("variables")
     if variables is not None and not isinstance(variables, dict):

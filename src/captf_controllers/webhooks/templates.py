@@ -35,9 +35,7 @@ def check_template(
     if stored is None or (template.get("metadata") != stored.get("metadata") and not is_deleting(new)):
         found += _check_metadata(template.get("metadata") or {})
     if changed and not is_deleting(new):
-        found += policy.check_source(spec, PATH)
-        found += _check_policies(role, spec, before or {})
-        found += policy.check_variables(spec, PATH, role)
+        found += policy.check_content(role, spec, before or {}, PATH)
         if role == "machine" and spec.get("providerID"):
             found.append(forbidden(f"{PATH}.providerID", "is assigned to each machine; leave it out"))
         if spec.get("imports"):
@@ -51,14 +49,6 @@ def check_template(
     if role == "cluster" and not (spec.get("identityRef") or {}).get("name"):
         warnings.append("clusters made from this template are refused unless a patch sets spec.identityRef")
     return found, warnings
-
-
-def _check_policies(role: Role, spec: Object, before: Object) -> Iterator[Violation]:
-    if spec.get("jobs") != before.get("jobs"):
-        yield from policy.check_jobs(spec.get("jobs"), f"{PATH}.jobs")
-    jobs = (spec.get("defaults") or {}).get("jobs")
-    if role == "cluster" and jobs != (before.get("defaults") or {}).get("jobs"):
-        yield from policy.check_jobs(jobs, f"{PATH}.defaults.jobs")
 
 
 def _check_metadata(metadata: Object) -> Iterator[Violation]:

@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from captf_controllers.api.annotations import DESTROY_IMAGE, ENDPOINT_SOURCE
+from captf_controllers.api.definitions import IMMUTABLE_OF_MACHINE
 from captf_controllers.api.images import is_image_reference
 from captf_controllers.api.kinds import Role
 from captf_controllers.webhooks import policy
 from captf_controllers.webhooks.policy import forbidden, invalid, required
 from captf_runtime.objects import Object, annotations_of, is_deleting
 from captf_runtime.webhook import Violation
-
-IMMUTABLE_OF_MACHINE = ("source", "identityRef", "variables", "variablesFrom", "outputs")
 
 
 def check_workload(role: Role, new: Object, old: Object | None, *, by_manager: bool) -> list[Violation]:
@@ -22,17 +21,16 @@ def check_workload(role: Role, new: Object, old: Object | None, *, by_manager: b
     about content, so that finalizers and annotations can always be written. But no deleting object gains what a Job
     policy must not have: its destroy would run with it.
     """
-    spec, stored = _spec(new), _spec(old) if old is not None else None
+    spec, stored = new.get("spec") or {}, None if old is None else old.get("spec") or {}
     found: list[Violation] = []
     if stored is None or (not policy.same_json(stored, spec) and not is_deleting(new)):
-        found += policy.check_source(spec, "spec")
-        found += _check_policies(role, spec, stored)
-        found += policy.check_variables(spec, "spec", role)
-        if role == "cluster":
-            found += _check_cluster(spec)
+        found += policy.check_content(role, spec, stored or {}, "spec")
+        if role == "cluster" and not (spec.get("identityRef") or {}).get("name"):
+            message = "set spec.identityRef: spec.defaults.identityRef applies to machines and pools only"
+            found.append(required("spec.identityRef", message))
     else:
-        known = list(_check_policies(role, stored, spec))
-        found += (item for item in _check_policies(role, spec, stored) if item not in known)
+        known = list(policy.check_policies(stored, spec, "spec"))
+        found += (item for item in policy.check_policies(spec, stored, "spec") if item not in known)
     if role == "cluster":
         found += _check_endpoint(
             spec, stored, by_module=annotations_of(old or {}).get(ENDPOINT_SOURCE) == "module"
@@ -45,31 +43,12 @@ def check_workload(role: Role, new: Object, old: Object | None, *, by_manager: b
     return found
 
 
-def _check_policies(role: Role, spec: Object, stored: Object | None) -> Iterator[Violation]:
-    before = stored or {}
-    if spec.get("jobs") != before.get("jobs"):
-        yield from policy.check_jobs(spec.get("jobs"), "spec.jobs")
-    if role != "cluster":
-        return
-    jobs = (spec.get("defaults") or {}).get("jobs")
-    if jobs != (before.get("defaults") or {}).get("jobs"):
-        yield from policy.check_jobs(jobs, "spec.defaults.jobs")
-
-
-def _check_cluster(spec: Object) -> Iterator[Violation]:
-    if not (spec.get("identityRef") or {}).get("name"):
-        yield required(
-            "spec.identityRef",
-            "set spec.identityRef: spec.defaults.identityRef applies to machines and pools only",
-        )
-
-
 def _check_endpoint(spec: Object, stored: Object | None, *, by_module: bool) -> Iterator[Violation]:
     """A complete endpoint stays. The module's own may be taken off: the manager writes it again."""
     path = "spec.controlPlaneEndpoint"
     now = spec.get("controlPlaneEndpoint") or {}
     before = (stored or {}).get("controlPlaneEndpoint") or {}
-    if _complete(before):
+    if before.get("host") and before.get("port"):
         if now != before and (now or not by_module):
             yield forbidden(path, "is immutable once it has a host and a port")
     elif now != before and bool(now.get("host")) != bool(now.get("port")):
@@ -94,12 +73,3 @@ def _check_machine(spec: Object, stored: Object, *, by_manager: bool) -> Iterato
                 f"spec.{name}",
                 f"TerraformMachine spec.{name} is immutable; create a new one instead, through a new template",
             )
-
-
-def _complete(endpoint: Object) -> bool:
-    return bool(endpoint.get("host")) and bool(endpoint.get("port"))
-
-
-def _spec(obj: Object | None) -> Object:
-    spec = (obj or {}).get("spec")
-    return spec if isinstance(spec, dict) else {}
