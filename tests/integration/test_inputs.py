@@ -163,7 +163,9 @@ class Machine(Case):
         )
 
     def promote(self, job: str, digest: str = DIGEST) -> str:
-        return records.promote(self.world.client, OWNER, job, digest, self.records)
+        outcome = records.promote(self.world.client, OWNER, job, digest, self.records)
+        records.record_success(self.world.client, OWNER, job, self.records)
+        return outcome
 
     def mark(self, notes: dict[str, str], **more: Any) -> bool:
         return records.mark(
@@ -267,7 +269,6 @@ def test_a_success_is_promoted_from_what_that_job_ran(world: World, machine: Mac
         machine.remove_secret(f"captf-run-{job}")
     machine.mark({"may-have-applied": "true"})
     assert (machine.promote("j1"), machine.promote("j2")) == ("recorded", "unknown")
-    records.record_success(world.client, OWNER, "j1", machine.records)
     assert machine.files_of(APPLIED)[MAIN] == b"j1"
     later = machine.records.durable
     assert (later.may_have_applied, later.progress.job, later.image_digest) == (True, "j3", "")

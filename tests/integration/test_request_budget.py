@@ -18,13 +18,14 @@ from captf_runtime.objects import ROLE_BINDING, SECRET, SERVICE_ACCOUNT
 from captf_runtime.testing.front.request_log import LoggedRequest
 
 #: Requests for one object's whole life: created, applied, Ready, deleted, destroyed, gone. To be lowered when
-#: a change earns it, and raised only for a reason. (One of them reads the state after a destroy: was it that one?)
-LIFE_CEILING = {"TerraformCluster": 108, "TerraformMachine": 91, "TerraformMachinePool": 94}
+#: a change earns it, and raised only for a reason. docs/benchmarks.md says what they are for.
+LIFE_CEILING = {"TerraformCluster": 107, "TerraformMachine": 90, "TerraformMachinePool": 93}
 
 
 def test_a_whole_life_stays_within_its_budget(case: Case) -> None:
     case.add()
     case.world.forget_requests()
+    case.world.events.events.clear()
     case.world.provision(case.kind, case.name)
     case.delete(keep=False)
     case.settle()
@@ -37,6 +38,7 @@ def test_a_whole_life_stays_within_its_budget(case: Case) -> None:
     )
     listed = "\n".join(f"{count:4} {what}" for what, count in sorted(found.items()))
     assert found.total() <= LIFE_CEILING[case.kind], f"{found.total()} requests:\n{listed}"
+    assert len(case.world.events.events) <= 8
 
 
 def requests_of_a_pass(case: Case) -> list[LoggedRequest]:

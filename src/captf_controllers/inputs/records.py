@@ -465,7 +465,6 @@ def promote(client: Verbs, owner: Owner, job_name: str, image_digest: str, recor
     """
     applied = records.applied
     if applied is not None and applied.job == job_name:
-        _settle_attempt(client, owner, job_name, applied.image, applied.image_digest, records)
         return "recorded"
     per_run = _get(client, owner.namespace, names.per_run_secret(job_name))
     source = _usable(per_run) or _usable(records.attempt_of(job_name))
@@ -474,26 +473,7 @@ def promote(client: Verbs, owner: Owner, job_name: str, image_digest: str, recor
     digest = image_digest or (applied.image_digest if applied and applied.image == source.image else "")
     notes = {**_notes(source, job_name), keys.IMAGE_DIGEST: digest or None}
     _store(client, owner, applied, names.applied_inputs_secret(owner.kind, owner.name), notes, source.files)
-    _settle_attempt(client, owner, job_name, source.image, digest, records)
     return "recorded" if digest else "no digest"
-
-
-def _settle_attempt(
-    client: Verbs, owner: Owner, job_name: str, image: str, digest: str, records: Records
-) -> None:
-    durable = records.durable
-    if durable is None:
-        return
-    notes: dict[str, str | None] = {}
-    # A later attempt's mark is not taken back by an earlier success.
-    if durable.may_have_applied and durable.job == job_name:
-        notes[keys.MAY_HAVE_APPLIED] = None
-    if durable.unpullable_images:
-        notes[keys.UNPULLABLE_IMAGES] = None
-    if digest and durable.image == image and durable.image_digest != digest:
-        notes[keys.IMAGE_DIGEST] = digest
-    if notes:
-        mark(client, owner, notes)
 
 
 # Marks of the object's history ---------------------------------------------------------------------
@@ -505,11 +485,21 @@ def mark_applied(client: Verbs, owner: Owner) -> bool:
 
 
 def record_success(client: Verbs, owner: Owner, job: str, records: Records) -> bool:
-    """Record that an apply succeeded: all that it made is in the state. What a later attempt wrote stays."""
+    """Record that an apply succeeded: all that it made is in the state. What a later attempt wrote stays.
+
+    `records` are read after `promote`: an attempt that could not be promoted is still what a destroy has to run.
+    """
+    durable, applied = records.durable, records.applied
+    notes: dict[str, str | None] = {keys.APPLIED: keys.TRUE}
+    if durable and applied and applied.job == job:
+        notes[keys.UNPULLABLE_IMAGES] = None
+        if durable.job == job:
+            notes[keys.MAY_HAVE_APPLIED] = None
+        if applied.image_digest and durable.image == applied.image:
+            notes[keys.IMAGE_DIGEST] = applied.image_digest
     if records.attempt_of(job) is None:
-        return mark_applied(client, owner)
-    notes = {keys.APPLIED: keys.TRUE, keys.APPLY_PROGRESS: None}
-    return mark(client, owner, notes, data={_EARLIER_FILE: None})
+        return mark(client, owner, notes)
+    return mark(client, owner, notes | {keys.APPLY_PROGRESS: None}, data={_EARLIER_FILE: None})
 
 
 def mark_may_have_applied(client: Verbs, owner: Owner) -> bool:

@@ -106,6 +106,7 @@ def _remember_success(scope: Scope, apply: FinishedJob) -> None:
     without that its deletion would leave the infrastructure behind.
     """
     scope.annotate(keys.APPLIED_AS, scope.owner.suffix)
+    scope.read_records()
     unknown = scope.unconfirmed_apply
     try:
         if unknown and apply.job.annotations.get(keys.AFTER_INTERRUPTED_APPLY) == unknown:
