@@ -59,10 +59,11 @@ lint: $(STAMP) ## Style, types, layers, generated files
 	@$(BIN)/python -m hack.reference --check
 	@$(BIN)/python -m hack.acceptance --check
 
-bench: $(STAMP) ## Measure the figures of the design
-	@$(BIN)/python -m hack.bench $(ARGS)
+bench: $(STAMP) ## Measure the figures of the design: the library's (ARGS=...), and a small fleet's
+	@$(BIN)/python -m hack.bench $(ARGS); library=$$?; \
+	$(if $(findstring --help,$(ARGS)),,$(BIN)/python -m hack.bench.fleet --clusters 3 --machines 40 --idle 60 &&) exit $$library
 
-bench-fleet: $(STAMP) ## A fleet under one manager (ARGS="--clusters 10" for a tenth of it)
+bench-fleet: $(STAMP) ## 10,000 machines under one manager (ARGS="--clusters 10" for a tenth of it)
 	@$(BIN)/python -m hack.bench.fleet $(ARGS)
 
 manifests: $(STAMP) ## Regenerate config/ and docs/reference from the code, and render it (dist/infrastructure-components.yaml, needs kubectl)

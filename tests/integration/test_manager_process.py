@@ -33,6 +33,7 @@ from captf_runtime.objects import NAMESPACE as KUBERNETES_NAMESPACE
 from captf_runtime.testing.real_control_plane import reserved_port
 
 NAMESPACE = "captf-system"
+ANY_PORTS = [f"--{flag}=127.0.0.1:0" for flag in ("health-addr", "diagnostics-address", "profiler-address")]
 until = partial(wait_until, seconds=120)
 
 #: A module whose Jobs run until the test run ends.
@@ -111,9 +112,7 @@ def test_a_replica_serves_probes_webhooks_metrics_and_leaves_in_order(
     stage.start_manager(
         "--leader-elect",
         f"--leader-elect-namespace={NAMESPACE}",
-        "--health-addr=127.0.0.1:0",
-        "--diagnostics-address=127.0.0.1:0",
-        "--profiler-address=127.0.0.1:0",
+        *ANY_PORTS,
         *webhooks,
         "--tls-min-version=VersionTLS13",
     )
@@ -182,10 +181,8 @@ def test_jobs_that_only_look_like_captfs_take_no_slot(stage: Stage) -> None:
     stage.start_manager("--max-active-jobs=1", "--diagnostics-address=127.0.0.1:0")
     assert labels_of(endless_job(stage, "slots"))[labels.OP] == "apply"
     metrics = f"http://{address_of(stage, 'metrics')}/metrics"
-    until(
-        lambda: 'captf_jobs_active{kind="TerraformCluster",op="apply"} 1.0' in ask(metrics)[1],
-        "the gauge shows the one Job",
-    )
+    active = 'captf_jobs_active{kind="TerraformCluster",op="apply"} 1.0'
+    until(lambda: active in ask(metrics)[1], "the gauge shows the one Job")
     assert 'captf_jobs_active{kind="TerraformMachine"' not in ask(metrics)[1]
 
 
@@ -285,12 +282,7 @@ def test_it_needs_no_writable_file_system(stage: Stage) -> None:
     tried = subprocess.run([*command, "true"], capture_output=True, timeout=60, check=False)
     if tried.returncode != 0:
         pytest.skip("this user cannot make file systems read-only for a process")
-    stage.start_manager(
-        "--health-addr=127.0.0.1:0",
-        "--diagnostics-address=127.0.0.1:0",
-        "--insecure-diagnostics=false",
-        under=command,
-    )
+    stage.start_manager(*ANY_PORTS, "--insecure-diagnostics=false", under=command)
     health = f"http://{address_of(stage, 'health')}"
     until(lambda: ask(f"{health}/healthz")[0] == 200, "it is alive")
     assert ask(f"https://{address_of(stage, 'diagnostics')}/metrics")[0] == 401

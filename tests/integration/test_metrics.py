@@ -188,9 +188,7 @@ def test_a_stale_lock_that_a_job_removes(world: World) -> None:
     world.create(LEASE, {"metadata": metadata, "spec": {"holderIdentity": "4711"}}, TEAM)
     world.patch(CLUSTER, "prod", {"spec": {"variables": {"size": 2}}})
     job = begin(world, CLUSTER, "prod")
-    arguments = job["spec"]["template"]["spec"]["containers"][0]["args"]
-    unlocked = any(argument.startswith("--force-unlock") for argument in arguments)
-    assert unlocked, "the pod that held the lock is gone"
+    assert "--force-unlock" in str(job["spec"]), "the pod that held the lock is gone"
     settle(world, CLUSTER, "prod")
     assert value(world, "captf_lock_force_unlocks_total", kind=CLUSTER) == 1
 

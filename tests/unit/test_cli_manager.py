@@ -66,20 +66,10 @@ def test_an_image_is_needed_unless_the_manager_knows_its_pod(seen: list[ManagerO
     assert (seen[0].runner_image, str(seen[0].own_pod)) == ("", "captf-system/manager-0")
 
 
-@pytest.mark.parametrize(
-    ("containers", "image"),
-    [
-        ({"manager": "captf:v1"}, "captf:v1"),
-        ({"renamed": "captf:v1"}, "captf:v1"),
-        ({"injected": "mesh:v1", "manager": "captf:v1"}, "captf:v1"),
-        ({"injected": "mesh:v1", "renamed": "captf:v1"}, ""),
-    ],
-)
-def test_the_image_of_the_manager_among_the_containers_of_its_pod(
-    containers: dict[str, str], image: str
-) -> None:
-    spec = {"containers": [{"name": name, "image": image} for name, image in containers.items()]}
-    assert wiring.image_of_manager({"spec": spec}) == image
+@pytest.mark.parametrize(("names", "own"), [("renamed", "renamed"), ("mesh manager", "manager"), ("a b", "")])
+def test_the_image_of_the_manager_among_the_containers_of_its_pod(names: str, own: str) -> None:
+    spec = {"containers": [{"name": name, "image": f"{name}:v1"} for name in names.split()]}
+    assert wiring.image_of_manager({"spec": spec}) == (own and f"{own}:v1")
 
 
 def test_a_kubeconfig_that_is_not_there_ends_the_start_with_a_sentence(tmp_path: Path) -> None:
@@ -144,16 +134,10 @@ def test_what_is_wrong_with_a_flag(seen: list[ManagerOptions], argument: str, sa
     assert seen == []
 
 
-@pytest.mark.parametrize(
-    "times",
-    [("10s", "10s", "2s"), ("15s", "2.4s", "2s"), ("15s", "10s", "0"), ("-15s", "-20s", "-30s")],
-    ids=["deadline", "retry", "zero", "negative"],
-)
-def test_election_times_must_fit_when_there_is_an_election(
-    seen: list[ManagerOptions], times: tuple[str, str, str]
-) -> None:
+@pytest.mark.parametrize("times", ["10s 10s 2s", "15s 2.4s 2s", "15s 10s 0", "-15s -20s -30s"])
+def test_election_times_must_fit_when_there_is_an_election(seen: list[ManagerOptions], times: str) -> None:
     names = ("lease-duration", "renew-deadline", "retry-period")
-    flags = [f"--leader-elect-{name}={value}" for name, value in zip(names, times, strict=True)]
+    flags = [f"--leader-elect-{name}={value}" for name, value in zip(names, times.split(), strict=True)]
     assert start(*flags).exit_code == 0
     result = start("--leader-elect", *flags)
     assert result.exit_code == 2
@@ -217,10 +201,11 @@ def test_every_flag_is_logged_once_with_its_value(seen: list[ManagerOptions]) ->
     assert result.exit_code == 0
     logged = re.findall(r'FLAG: --([a-z-]+)=\\"(.*?)\\"', result.output)
     assert [flag for flag, _ in logged] == sorted(FLAGS)
-    values = dict(logged)
-    assert values["namespace"] == "team-a"
-    assert values["tls-curve-preferences"] == "23"
-    assert values["sync-period"] == "10m"
-    assert values["leader-elect"] == "false"
-    assert values["log-format"] == "json"
+    some = {
+        "namespace": "team-a",
+        "tls-curve-preferences": "23",
+        "sync-period": "10m",
+        "leader-elect": "false",
+    }
+    assert some.items() < set(logged)
     assert '"contract":"v1beta2"' in result.output

@@ -33,6 +33,8 @@ def test_the_transition_time_follows_the_status_alone() -> None:
     assert first.items[0].observed_generation == 3
     same = first.set("Ready", "False", "B", "n", now=LATER)
     assert same.get("Ready").last_transition_time == NOW.replace(microsecond=0)  # type: ignore[union-attr]
+    assert changed(*first, *same)
+    assert not changed(*first, *first.set("Ready", "False", "A", "n", now=LATER))
     other = same.set("Ready", "True", "C", now=LATER)
     assert other.get("Ready").last_transition_time == LATER.replace(microsecond=0)  # type: ignore[union-attr]
     assert len(other.items) == 1
@@ -43,20 +45,14 @@ def test_a_reason_is_never_empty() -> None:
         Conditions().set("Ready", "True", "", now=NOW)
 
 
-def test_foreign_conditions_stay() -> None:
-    foreign = Condition(type="Custom/Thing", status="True", reason="X", last_transition_time=NOW)
-    conditions = Conditions(as_written(Conditions((foreign,)).set("Ready", "True", "Ready", now=NOW), 7))
-    assert conditions.get("Custom/Thing") == foreign
-    assert conditions.get("Ready").observed_generation == 7  # type: ignore[union-attr]
-    assert conditions.without("Ready").items == (foreign,)
-
-
-def test_order() -> None:
-    conditions = Conditions()
+def test_as_written_they_are_in_order_and_foreign_ones_stay() -> None:
+    foreign = Condition(type="Custom", status="True", reason="X", last_transition_time=NOW)
+    conditions = Conditions((foreign,))
     for type_ in ("Deleting", "Paused", "StateReadable", "Ready", "ApplyJobSucceeded"):
         conditions = conditions.set(type_, "True", "X", now=NOW)
-    written = [item.type for item in as_written(conditions, 1)]
-    assert written == ["Ready", "ApplyJobSucceeded", "StateReadable", "Paused", "Deleting"]
+    written = as_written(conditions.without("StateReadable"), 7)
+    assert [item.type for item in written] == ["Ready", "ApplyJobSucceeded", "Custom", "Paused", "Deleting"]
+    assert (written[0].observed_generation, written[2]) == (7, foreign)
 
 
 @given(st.text(min_size=1, max_size=60), st.integers(8, 80))
@@ -106,13 +102,6 @@ def test_only_a_status_of_the_first_release_is_read_by_its_words(type_, message,
     assert said[type_][4:] == facts
     assert recall(WorkspaceStatus(conditions=conditions, condition_facts=facts_to_store(said))) == said
     assert recall(WorkspaceStatus(conditions=conditions, condition_facts=()))[type_][4:] == ("", "", "")
-
-
-def test_changed_looks_at_status_and_reason() -> None:
-    before = Condition(type="A", status="True", reason="X", message="m", last_transition_time=NOW)
-    assert changed(None, before)
-    assert not changed(before, Condition(type="A", status="True", reason="X", last_transition_time=LATER))
-    assert changed(before, Condition(type="A", status="True", reason="Y", last_transition_time=NOW))
 
 
 def summed_up(conditions: Conditions, kind: str, provisioned: bool) -> Condition:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import fields
-from typing import Any, cast
+from typing import Any
 
 import click
 
@@ -178,25 +178,19 @@ def _options(flags: dict[str, Any]) -> ManagerOptions:
 def _configure_log(level: str, format: str) -> list[str]:
     """Set the log up, and tell what is wrong with its flags or with the variables behind them."""
     found = []
-    level, named = _flag_or_variable("log-level", level)
-    if level and level not in log.LEVELS:
-        found.append(f"{named}={level}: must be one of {', '.join(log.LEVELS)}")
-        level = ""
-    format, named = _flag_or_variable("log-format", format)
-    if format and format not in LOG_FORMATS:
-        found.append(f"{named}={format}: must be one of {', '.join(LOG_FORMATS)}")
-        format = ""
-    chosen = "text" if format == "text" or (not format and sys.stderr.isatty()) else "json"
-    log.configure(level or "info", cast("log.Format", chosen))
+
+    def chosen(name: str, flag: str, known: Collection[str]) -> str:
+        variable = f"CAPTF_LOG_{name.upper()}"
+        value, named = (flag, f"--log-{name}") if flag else (os.environ.get(variable, ""), variable)
+        if value and value not in known:
+            found.append(f"{named}={value}: must be one of {', '.join(known)}")
+        return value if value in known else ""
+
+    level, format = chosen("level", level, log.LEVELS), chosen("format", format, LOG_FORMATS)
+    log.configure(
+        level or "info", "text" if format == "text" or (not format and sys.stderr.isatty()) else "json"
+    )
     return found
-
-
-def _flag_or_variable(name: str, value: str) -> tuple[str, str]:
-    """The value, and what sets it."""
-    if value:
-        return value, f"--{name}"
-    variable = f"CAPTF_{name.upper().replace('-', '_')}"
-    return os.environ.get(variable, ""), variable
 
 
 def _warn_without_username(logger: log.Logger) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from captf_controllers.api.images import is_image_reference, is_registry
 from captf_runtime.election import ElectionTimes
@@ -125,21 +125,18 @@ class ManagerOptions:
 
 def problems(options: ManagerOptions) -> list[str]:
     """Every violation, each naming the flag and its value; empty when all is well."""
+
+    def values(*flags: str) -> list[tuple[str, Any]]:
+        return [(flag, getattr(options, flag.replace("-", "_"))) for flag in flags]
+
     found: list[str] = []
     for kind, count in options.concurrency.items():
         if count < 1:
             found.append(f"--{kind}-concurrency={count}: must be at least 1")
-    for flag, count in (
-        ("max-active-jobs", options.max_active_jobs),
-        ("cluster-max-active-jobs", options.cluster_max_active_jobs),
-        ("state-backups", options.state_backups),
-    ):
+    for flag, count in values("max-active-jobs", "cluster-max-active-jobs", "state-backups"):
         if count < 0:
             found.append(f"--{flag}={count}: must not be negative")
-    for flag, seconds in (
-        ("sync-period", options.sync_period),
-        ("drift-default-interval", options.drift_default_interval),
-    ):
+    for flag, seconds in values("sync-period", "drift-default-interval"):
         if seconds <= 0:
             found.append(f"--{flag}={seconds:g}s: must be greater than 0")
     if not options.runner_image:
@@ -159,11 +156,7 @@ def problems(options: ManagerOptions) -> list[str]:
         found.append(
             f"--webhook-port={options.webhook_port}: must be between 1 and 65535, or 0 for no webhooks"
         )
-    for name, address in (
-        ("health-addr", options.health_addr),
-        ("profiler-address", options.profiler_address),
-        ("diagnostics-address", options.diagnostics_address),
-    ):
+    for name, address in values("health-addr", "profiler-address", "diagnostics-address"):
         try:
             parse_bind_address(address)
         except ValueError as error:

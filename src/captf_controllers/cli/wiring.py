@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import threading
+from dataclasses import fields
 from functools import partial
 from pathlib import Path
 
@@ -261,17 +262,9 @@ def run_manager(options: ManagerOptions, stop: threading.Event | None = None) ->
 
 
 def _pass_options(options: ManagerOptions, runner_image: str) -> Options:
-    return Options(
-        runner_image=runner_image,
-        job_pod_keys=options.job_pod_keys,
-        runner_events=options.runner_events,
-        watch_filter=options.watch_filter,
-        drift_default_interval=options.drift_default_interval,
-        cluster_operation_gate=options.cluster_operation_gate,
-        max_active_jobs=options.max_active_jobs,
-        cluster_max_active_jobs=options.cluster_max_active_jobs,
-        state_backups=options.state_backups,
-    )
+    """Each is set by the flag of its name."""
+    flags = {one.name: getattr(options, one.name) for one in fields(Options)}
+    return Options(**flags | {"runner_image": runner_image})
 
 
 def _election(options: ManagerOptions, client: Client, identity: str) -> LeaderElectionConfig | None:
