@@ -7,8 +7,6 @@ import gzip
 import json
 import shutil
 import sys
-import threading
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -44,6 +42,7 @@ from captf_runtime.testing.kubelet import Image, Kubelet
 from captf_runtime.testing.waiting import eventually
 
 TEAM = "team-a"
+BACKENDS = ("HashiCorp", "OpenTofu")
 MODULE_IMAGE = "registry.invalid/module:1"
 RUNNER_IMAGE = "registry.invalid/manager:1"
 SERVICE_ACCOUNT_DIR = "/var/run/secrets/kubernetes.io/serviceaccount"
@@ -53,6 +52,7 @@ SERVICE_ACCOUNT_DIR = "/var/run/secrets/kubernetes.io/serviceaccount"
 class Node:
     """An API server with a Job controller and a kubelet, and one object to run Jobs for."""
 
+    server: ApiServer
     client: Client
     kubelet: Kubelet
     target: JobTarget
@@ -102,11 +102,8 @@ class Node:
 
     def finished(self, job: str) -> FinishedJob:
         """Waits for a Job to end; returns what the manager makes of it."""
-        deadline = time.monotonic() + 180
-        while not view_job(found := self.client.get(JOB, job, TEAM)).is_finished:
-            assert time.monotonic() < deadline, self.log(job)
-            threading.Event().wait(0.05)
-        return classify(view_job(found), list_pods(self.client, TEAM, job))
+        eventually(lambda: view_job(self.client.get(JOB, job, TEAM)).is_finished, timeout=180)
+        return classify(view_job(self.client.get(JOB, job, TEAM)), list_pods(self.client, TEAM, job))
 
     def run(
         self, op: Operation, files: Files, policy: JobPolicy | None = None, **details: Any
@@ -118,6 +115,16 @@ class Node:
         logs = [self.kubelet.log(TEAM, name_of(pod), "source") or () for pod in pods]
         statuses = [json.dumps(pod.get("status")) for pod in pods]
         return "\n".join([*(piece.decode() for log in logs for piece in log), *statuses])
+
+    def asked(self) -> tuple[list[str], int]:
+        """Since the last call: the runner's own requests, and how many the runtime's backend made."""
+        of_pods = [
+            one for one in self.server.requests if one.user_agent.startswith(("captf-runner", *BACKENDS))
+        ]
+        self.server.requests.clear()
+        own = [f"{one.verb} {one.resource}" for one in of_pods if one.user_agent.startswith("captf-runner")]
+        print(own, len(of_pods) - len(own))  # DEBUG
+        return own, len(of_pods) - len(own)
 
     def state(self) -> bytes:
         suffix = names.state_suffix(TEAM, self.target.kind, self.target.name)
@@ -152,7 +159,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
             client.create(SERVICE_ACCOUNT, {"metadata": {"name": "captf-runner", "namespace": TEAM}})
             target = JobTarget("TerraformCluster", TEAM, "my-cluster", "0000-1111", "prod")
             with Kubelet(client, images=images, environment=environment) as kubelet:
-                made = Node(client, kubelet, target)
+                made = Node(server, client, kubelet, target)
                 made.secret("credentials", {"CLOUD_TOKEN": b"hunter2-token"})
                 made.secret(names.plan_key_secret(target.kind, target.name), {"key": bytes(range(32))})
                 yield made
@@ -162,14 +169,22 @@ def node(tmp_path: Path) -> Iterator[Node]:
 
 def test_the_jobs_of_an_object(node: Node) -> None:
     files = render("cluster", contract_inputs("cluster"))
-    planned = node.run("plan", files)
-    assert planned.result.plan.create == 1
-
     job = node.start("apply", files, guard=Guard(hash="h1:abc"))
     applied = node.finished(job)
     assert applied.succeeded, node.log(job)
     assert [step.name for step in applied.result.steps] == ["init", "plan", "show-json", "apply"]
     assert applied.result.changes.add == 1
+    own, backend = node.asked()
+    # It began; no state lost a label; the new one is protected; the record says that it begins, and that it ended.
+    assert own[:7] == [
+        "create events",
+        "get secrets",
+        *["get secrets", "update secrets"] * 2,
+        "update secrets",
+    ]
+    assert len(own) <= 7 + applied.result.steps[-1].seconds // 29, "the count of resources, twice a minute"
+    assert 0 < backend <= 99
+    assert node.run("plan", files).result.plan.create == 0
     assert "hunter2-token" not in node.log(job)
     backup = node.state()
     wanted, state = (
@@ -186,8 +201,12 @@ def test_the_jobs_of_an_object(node: Node) -> None:
     assert not drift.result.drift.detected
     assert node.run("refresh", files).succeeded
 
-    destroyed = node.run("destroy", files)
+    node.asked()
+    destroyed = node.run("destroy", files, lineage=json.loads(gzip.decompress(backup))["lineage"])
     assert destroyed.result.changes.destroy == 1
+    own, backend = node.asked()
+    assert own == ["create events", "list secrets", "list secrets"], "it began; its lineage before and after"
+    assert 0 < backend <= 98
 
     node.secret("backup-0", {"tfstate": backup})
     restored = node.run("restore", BACKEND_ONLY, restore=Restore(1, ("backup-0",), 1))

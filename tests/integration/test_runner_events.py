@@ -60,24 +60,12 @@ def test_a_run_tells_that_it_began_and_leaves_its_end_to_the_manager(pod: Pod) -
     (event,) = events(pod)
     assert (event["type"], event["reason"], event["action"]) == ("Normal", "RunStarted", "apply")
     assert event["note"] == "Run of apply with registry.invalid/m:1, runtime version 1.99.0"
-    assert event["regarding"] == {
-        "apiVersion": "infrastructure.cluster.x-k8s.io/v1beta1",
-        "kind": "TerraformMachine",
-        "namespace": "team-a",
-        "name": "web",
-        "uid": "0000-1111",
-    }
+    assert "{apiVersion}/{kind}/{namespace}/{name}/{uid}".format(**event["regarding"]) == REFERENCE
     assert event["related"]["kind"] == "Job"
     assert event["related"]["name"] == "captf-m-web-apply-a1-abc123"
     assert event["reportingController"] == "captf.io/runner"
     assert event["reportingInstance"] == "captf-m-web-apply-a1-abc123-x7k2p"
     assert re.fullmatch(r"web\.[0-9a-f]+", event["metadata"]["name"])
-
-
-def test_an_unknown_version_is_said_to_be_unknown(pod: Pod) -> None:
-    pod.image.script("version", "exit 1")
-    run(pod, "refresh")
-    assert "unknown" in events(pod)[0]["note"]
 
 
 def test_failures_to_post_change_nothing(pod: Pod) -> None:
@@ -117,7 +105,9 @@ def test_a_server_that_does_not_answer_costs_little(pod: Pod) -> None:
     assert "event could not be posted" in ran.stderr
 
 
-def test_long_names_are_cut(pod: Pod) -> None:
+def test_a_long_name_and_an_unknown_version(pod: Pod) -> None:
+    pod.image.script("version", "exit 1")
     name = "n" * 199 + "." + "m" * 40
     run(pod, "refresh", reference=f"v1/ConfigMap/team-a/{name}/uid")
     assert re.fullmatch(r"n{199}\.[0-9a-f]+", events(pod)[0]["metadata"]["name"])
+    assert "version unknown" in events(pod)[0]["note"]

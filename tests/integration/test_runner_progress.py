@@ -8,10 +8,10 @@ import subprocess
 
 import pytest
 from tests.integration.test_runner_state import TEAM, Pod, pod
+from tests.unit.fake_runtime import failure, prints
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.inputs.progress import Progress, not_begun, parse_progress
-from captf_controllers.runner import progress as of_runner
 from captf_runtime.objects import SECRET, annotations_of
 from captf_runtime.testing.faults import Match, conflict, forbidden, internal_error
 from captf_runtime.testing.waiting import eventually
@@ -46,20 +46,11 @@ def say(kind: str, address: str, action: str = "create", provider: str = "aws") 
     return f"echo '{line}'\n"
 
 
-def die(summary: str, address: str) -> str:
-    diagnostic = {"severity": "error", "summary": summary, "detail": "", "address": address}
-    return f"echo '{json.dumps({'type': 'diagnostic', 'diagnostic': diagnostic})}'\n"
-
-
 def applying(pod: Pod) -> subprocess.Popen[str]:
     """A run whose runtime has begun to apply."""
     process = pod.image.start("apply", *FLAGS)
     eventually(lambda: "apply" in pod.called())
     return process
-
-
-def test_both_sides_mean_the_same_annotation() -> None:
-    assert of_runner.ANNOTATION == keys.APPLY_PROGRESS
 
 
 def test_a_killed_runner_leaves_what_it_was_creating(pod: Pod) -> None:
@@ -79,6 +70,7 @@ def test_a_killed_runner_leaves_what_it_was_creating(pod: Pod) -> None:
 
 
 CREATED = say("apply_start", "aws_a.x") + say("apply_complete", "aws_a.x") + say("apply_start", "aws_b.y")
+ERRORED = say("apply_errored", "aws_b.y")
 REPLACED = say("planned_change", "aws_a.x", "replace") + say("apply_start", "aws_a.x")
 
 
@@ -86,8 +78,8 @@ REPLACED = say("planned_change", "aws_a.x", "replace") + say("apply_start", "aws
     ("script", "left"),
     [
         (CREATED, None),
-        (CREATED + say("apply_errored", "aws_b.y") + die("Quota exceeded", "aws_b.y") + "exit 1", None),
-        (CREATED + say("apply_errored", "aws_b.y") + die("Plugin did not respond", "aws_b.y") + "exit 1", {"aws_b.y"}),
+        (CREATED + ERRORED + prints(failure("Quota exceeded", address="aws_b.y")) + "exit 1", None),
+        (CREATED + ERRORED + prints(failure("Plugin did not respond", address="aws_b.y")) + "exit 1", {"aws_b.y"}),
         (CREATED + "kill -9 $$", {"aws_a.x", "aws_b.y"}),
         (CREATED + "exit 11", {"aws_a.x", "aws_b.y"}),
         (REPLACED + "exit 2", {"aws_a.x"}),

@@ -6,7 +6,6 @@ from __future__ import annotations
 import base64
 import gzip
 import json
-import random
 import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -42,6 +41,11 @@ LINEAGE = "6e1f0c5a-1f0b-4f0a-8f8e-2f6f0a1b9c3d"
 STATE = gzip.compress(json.dumps({"version": 4, "serial": 7, "resources": []}).encode(), mtime=0)
 
 
+def state(serial: int = 7, lineage: str = LINEAGE) -> bytes:
+    document = {"version": 4, "serial": serial, "lineage": lineage, "resources": []}
+    return gzip.compress(json.dumps(document).encode(), mtime=0)
+
+
 @dataclass(slots=True)
 class Pod:
     """A pod with a fake runtime, a backup, and an API server that it reaches."""
@@ -51,11 +55,7 @@ class Pod:
     image: FakeImage
 
     def restore(self, *pieces: bytes, flags: tuple[str, ...] = ()) -> Any:
-        folder = self.image.config / "restore"
-        folder.mkdir()
-        for index, piece in enumerate(pieces):
-            (folder / str(index)).write_bytes(piece)
-        return self.image.run("restore", *CONFIG, f"--restore-chunks={len(pieces)}", *flags)
+        return self.image.run("restore", *CONFIG, self.image.backup(*pieces), *flags)
 
     def put(self, name: str, payload: bytes | None) -> Object:
         data = {} if payload is None else {"tfstate": base64.b64encode(payload).decode()}
@@ -102,13 +102,8 @@ def pod(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Pod]:
 def test_a_missing_state_is_written_as_the_backend_would(pod: Pod) -> None:
     assert pod.restore(STATE).exit == 0
     (secret,) = pod.client.list(SECRET, TEAM).items
-    assert name_of(secret) == BASE
     assert pod.stored() == {BASE: STATE}
-    assert labels_of(secret) == {
-        **OWN_LABELS,
-        **BACKEND_LABELS,
-        "app.kubernetes.io/managed-by": "terraform",
-    }
+    assert labels_of(secret) == OWN_LABELS | names.backend_labels(SUFFIX)
     assert annotations_of(secret) == {"encoding": "gzip"}
     assert pod.called() == ["version", "init", "state", "state"], "the runtime pushes and lists all the same"
 
@@ -139,16 +134,9 @@ def test_an_unreadable_state_gives_way_to_the_backup(pod: Pod, present: dict[str
 
 @pytest.mark.real_apiserver
 def test_the_base_of_a_large_state_is_written_last(pod: Pod) -> None:
-    noise = base64.b64encode(random.Random(1).randbytes(3000)).decode()
-    large = gzip.compress(json.dumps({"version": 4, "noise": noise}).encode())
-    pieces = [large[:1000], large[1000:2000], large[2000:]]
-    pod.server.requests.clear()
+    pieces = [STATE[:10], STATE[10:20], STATE[20:]]
     assert pod.restore(*pieces).exit == 0
-    assert pod.stored() == {
-        BASE: pieces[0],
-        f"{BASE}-part-1": pieces[1],
-        f"{BASE}-part-2": pieces[2],
-    }
+    assert pod.stored() == {BASE: pieces[0], f"{BASE}-part-1": pieces[1], f"{BASE}-part-2": pieces[2]}
     made = pod.client.list(SECRET, TEAM).items
     order = sorted(made, key=lambda secret: int(secret["metadata"]["resourceVersion"]))
     assert name_of(order[-1]) == BASE
@@ -169,28 +157,23 @@ def test_the_lock_of_the_very_first_init_is_released_before_the_next(
     assert pod.called()[1:3] == ["init", "force-unlock"]
 
 
-def test_a_state_that_reads_is_left_to_the_runtime(pod: Pod) -> None:
-    current = gzip.compress(json.dumps({"version": 4, "serial": 9}).encode())
-    pod.put(BASE, current)
-    assert pod.restore(STATE).exit == 0
-    assert pod.stored() == {BASE: current}
-
-
-def test_nothing_is_written_under_the_lock_of_somebody_else(pod: Pod) -> None:
-    pod.put(BASE, b"noise")
-    pod.lock("of-alice")
-    outcome = pod.restore(STATE)
-    assert outcome.exit == 1
-    assert "locked by of-alice" in outcome.error["tail"]
-    assert pod.stored() == {BASE: b"noise"}
-    assert pod.called() == ["version"]
-
-
-def test_the_lock_that_is_to_be_released_is_not_in_the_way(pod: Pod) -> None:
-    pod.put(BASE, b"noise")
-    pod.lock("of-a-dead-pod")
-    assert pod.restore(STATE, flags=("--force-unlock=of-a-dead-pod",)).exit == 0
-    assert pod.stored() == {BASE: STATE}
+@pytest.mark.parametrize(
+    ("present", "holder", "backup", "stored", "error"),
+    [
+        pytest.param(state(9), "", STATE, state(9), "", id="one that reads is left to the runtime"),
+        pytest.param(b"noise", "of-alice", STATE, b"noise", "locked by of-alice", id="locked"),
+        pytest.param(b"noise", "stale", STATE, STATE, "", id="the lock is to be released"),
+        pytest.param(b"noise", "", STATE[:-9], b"noise", "the backup ends in the middle", id="damaged"),
+    ],
+)
+def test_when_a_state_stays(
+    pod: Pod, present: bytes, holder: str, backup: bytes, stored: bytes, error: str
+) -> None:
+    pod.put(BASE, present)
+    pod.lock(holder)
+    ran = pod.restore(backup, flags=("--force-unlock=stale",))
+    assert (ran.exit, pod.stored(), "init" in pod.called()) == (bool(error), {BASE: stored}, not error)
+    assert not error or error in ran.error["tail"]
 
 
 def test_a_refused_write_fails_the_run_without_quoting_anything(pod: Pod) -> None:
@@ -201,17 +184,6 @@ def test_a_refused_write_fails_the_run_without_quoting_anything(pod: Pod) -> Non
         "prepare",
         "the state's Secrets could not be written: the API server answered 403",
     )
-
-
-def test_a_damaged_backup_touches_nothing(pod: Pod) -> None:
-    pod.put(BASE, b"noise")
-    assert pod.restore(STATE[:-9]).exit == 1
-    assert pod.stored() == {BASE: b"noise"}
-
-
-def state(serial: int = 7, lineage: str = LINEAGE) -> bytes:
-    document = {"version": 4, "serial": serial, "lineage": lineage, "resources": []}
-    return gzip.compress(json.dumps(document).encode())
 
 
 def destroy(pod: Pod, lineage: str = LINEAGE) -> Any:
@@ -234,8 +206,8 @@ def test_a_destroy_of_the_state_that_it_was_started_for_counts(pod: Pod) -> None
     pod.put(f"{BASE}-part-1", second)
     pod.server.requests.clear()
     ran = destroy(pod)
-    # Each chunk is claimed once; the lineage is looked for before and after.
-    assert [entry.verb for entry in pod.server.requests] == [*["get", "update"] * 2, "get", "list", "list"]
+    # The lineage is looked for before and after; each chunk is claimed once.
+    assert [entry.verb for entry in pod.server.requests] == ["list", "update", "update", "list"]
     assert (ran.exit, ran.steps) == (0, [("init", 0), ("plan", 0), ("destroy", 0)])
 
 
@@ -322,21 +294,13 @@ def _ended(pod: Pod, process: subprocess.Popen[str]) -> Any:
     return json.loads(pod.image.result_path.read_bytes())
 
 
-def test_a_destroy_without_a_lineage_compares_nothing(pod: Pod) -> None:
-    """One that a hand wrote, or none at all: the runtime deals with what it finds."""
-    pod.server.requests.clear()
-    assert destroy(pod, "").exit == 0
-    assert not [
-        request for request in pod.server.requests if (request.verb, request.resource) == ("list", "secrets")
-    ]
-
-
 @pytest.mark.parametrize("lost", ["tfstate", "captf.io/managed"])
-def test_the_backend_finds_a_state_that_lost_a_label(pod: Pod, lost: str) -> None:
-    for name, piece in {BASE: STATE[:20], f"{BASE}-part-1": STATE[20:]}.items():
+@pytest.mark.parametrize("lineage", ["", LINEAGE])
+def test_the_backend_finds_a_state_that_lost_a_label(pod: Pod, lost: str, lineage: str) -> None:
+    for name, piece in {BASE: state()[:20], f"{BASE}-part-1": state()[20:]}.items():
         pod.put(name, piece)
         pod.client.patch(SECRET, name, {"metadata": {"labels": {**OWN_LABELS, lost: None}}}, TEAM)
-    assert pod.image.run("refresh", *CONFIG).exit == 0
+    assert destroy(pod, lineage).exit == 0
     for secret in pod.client.list(SECRET, TEAM):
         assert labels_of(secret) == OWN_LABELS | names.backend_labels(SUFFIX)
         assert secret["metadata"]["finalizers"] == [STATE_PROTECTION]

@@ -80,6 +80,13 @@ class FakeImage:
         (self.directory / "fake" / "plan.json").write_text(text)
         self.script("show-json", 'cat "$FAKE/plan.json"')
 
+    def backup(self, *pieces: bytes) -> str:
+        """Mounts the pieces of a backup; the flag that tells their number."""
+        (self.config / "restore").mkdir()
+        for index, piece in enumerate(pieces):
+            (self.config / "restore" / str(index)).write_bytes(piece)
+        return f"--restore-chunks={len(pieces)}"
+
     def arguments(self, op: str, *flags: str) -> list[str]:
         return [
             *self.runner,
@@ -155,6 +162,20 @@ class Ran:
     def error(self) -> dict[str, Any]:
         error: dict[str, Any] = self.result["error"]
         return error
+
+
+def runner(*arguments: str, **environ: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-Sm", "captf_controllers.runner", *arguments]
+    return subprocess.run(command, env={"PYTHONPATH": str(SOURCE), **environ}, capture_output=True, text=True)
+
+
+def prints(*messages: object) -> str:
+    """Machine-readable output, as commands of a script."""
+    return "".join(f"cat <<'E'\n{json.dumps(message)}\nE\n" for message in messages)
+
+
+def failure(summary: str, **more: object) -> dict[str, Any]:
+    return {"type": "diagnostic", "diagnostic": {"severity": "error", "summary": summary, **more}}
 
 
 def change(address: str, *actions: str, **details: Any) -> dict[str, Any]:

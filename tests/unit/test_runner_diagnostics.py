@@ -6,81 +6,39 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.unit.fake_runtime import failure
 
-from captf_controllers.runner.diagnostics import (
-    Diagnostic,
-    UiReader,
-    parse_diagnostic,
-    resources_of,
-    tail_of,
-    validate_diagnostics,
-)
+from captf_controllers.runner import diagnostics
+from captf_controllers.runner.diagnostics import Diagnostic, UiReader, resources_of, tail_of
 
 
 def error(summary: str = "It failed", detail: str = "", address: str = "", block: str = "") -> Diagnostic:
     return Diagnostic("error", summary, detail, address, block)
 
 
-def ui(*messages: dict[str, Any] | str) -> tuple[UiReader, list[tuple[str, str]]]:
-    reader = UiReader(lambda text: text.replace("hunter2", "(sensitive)"))
-    printed: list[tuple[str, str]] = []
-    for message in messages:
-        printed += reader.read(message if isinstance(message, str) else json.dumps(message))
-    return reader, printed
-
-
-def test_messages_are_rendered_back_to_text() -> None:
-    _, printed = ui(
-        {"@message": "Terraform 1.11.4", "type": "version"},
-        "no JSON with hunter2",
-        "[1]",
-        {"type": "silent"},
-        {"@message": "a.b: hunter2", "type": "apply_start"},
-    )
-    assert printed == [
-        ("stdout", "Terraform 1.11.4"),
-        ("stdout", "no JSON with (sensitive)"),
-        ("stdout", "[1]"),
-        ("stdout", "a.b: (sensitive)"),
-    ]
-
-
-def test_errors_go_to_stderr_without_their_snippet() -> None:
-    diagnostic = {
-        "severity": "error",
-        "summary": "Bad hunter2",
-        "detail": "It is\nvery bad.",
-        "address": "a.b",
-        "snippet": {
-            "context": 'resource "a" "b"',
-            "code": "password = hunter2",
-            "values": [{"statement": "x"}],
-        },
-    }
-    reader, printed = ui({"@message": "Error: Bad", "type": "diagnostic", "diagnostic": diagnostic})
-    assert printed == [("stderr", "Error: Bad (sensitive)\n  with a.b\nIt is\nvery bad.")]
-    assert reader.diagnostics[0].block == "a.b"
-
-
-def test_warnings_go_to_stdout() -> None:
-    diagnostic = {"severity": "warning", "summary": "Old", "detail": ""}
-    _, printed = ui({"type": "diagnostic", "diagnostic": diagnostic})
-    assert printed == [("stdout", "Warning: Old")]
+@pytest.mark.parametrize(
+    ("message", "stream", "text"),
+    [
+        ({"@message": "a.b: hunter2", "type": "apply_start"}, "stdout", "a.b: *"),
+        ("no JSON with hunter2", "stdout", "no JSON with *"),
+        ("[1]", "stdout", "[1]"),
+        ({"type": "silent"}, "", ""),
+        (failure("Old", severity="warning"), "stdout", "Warning: Old"),
+        (failure("hunter2", detail="So\nbad.", address="a.b"), "stderr", "Error: *\n  with a.b\nSo\nbad."),
+        (failure("Bad", snippet={"code": "key = 1", "values": [{"statement": "x"}]}), "stderr", "Error: Bad"),
+    ],
+)
+def test_messages_are_rendered_back_to_text(message: object, stream: str, text: str) -> None:
+    reader = UiReader(lambda text: text.replace("hunter2", "*"))
+    printed = reader.read(message if isinstance(message, str) else json.dumps(message))
+    assert printed == ([(stream, text)] if text else [])
 
 
 def test_the_summary_of_the_plan_phase_is_not_the_outcome() -> None:
-    planned = {"type": "change_summary", "changes": {"add": 5, "change": 0, "remove": 0, "operation": "plan"}}
-    done = {
-        "type": "change_summary",
-        "changes": {"add": 1, "change": 2, "remove": 3, "import": 4, "operation": "apply"},
-    }
-    assert ui(planned)[0].changes is None
-    assert ui(planned, done)[0].changes == {"add": 1, "change": 2, "destroy": 3, "import": 4}
-    assert ui({"type": "change_summary", "changes": {"operation": "destroy", "remove": "x"}})[0].changes == {
-        "add": 0,
-        "change": 0,
-        "destroy": 0,
-    }
+    reader, counts = UiReader(str), {"add": 1, "change": "x", "remove": 3, "import": 4}
+    for operation, told in (("plan", None), ("apply", {"add": 1, "change": 0, "destroy": 3, "import": 4})):
+        reader.read(json.dumps({"type": "change_summary", "changes": counts | {"operation": operation}}))
+        assert reader.changes == told
 
 
 def test_the_tail_prefers_structured_errors() -> None:
@@ -128,33 +86,14 @@ def test_resources_are_bounded_and_unique() -> None:
     assert len(resources_of([error("x" * 600, address="a")], [])[0]) == 512
 
 
-@pytest.mark.parametrize(
-    ("context", "block"),
-    [
-        ('resource "aws_instance" "web"', "aws_instance.web"),
-        ('data "aws_ami" "base"', "data.aws_ami.base"),
-        ('module "role"', ""),
-        (None, ""),
-    ],
-)
-def test_the_block_of_a_snippet(context: str | None, block: str) -> None:
-    parsed = parse_diagnostic({"severity": "error", "snippet": {"context": context}}, str)
-    assert parsed.block == block
+def test_the_block_of_a_snippet() -> None:
+    blocks = {'resource "a" "b"': "a.b", 'data "a" "b"': "data.a.b", 'module "role"': "", None: ""}
+    for context, block in blocks.items():
+        assert diagnostics.parse_diagnostic({"snippet": {"context": context}}, str).block == block
 
 
-NAMES = [
-    "type",
-    "diagnostic",
-    "hook",
-    "resource",
-    "addr",
-    "changes",
-    "operation",
-    "add",
-    "@message",
-    "severity",
-]
-NAMES += ["summary", "detail", "address", "snippet", "context", "diagnostics"]
+NAMES = ["type", "diagnostic", "hook", "resource", "addr", "changes", "operation", "add", "@message"]
+NAMES += ["severity", "summary", "detail", "address", "snippet", "context", "diagnostics"]
 WORDS = ["diagnostic", "apply_errored", "change_summary", "error", "apply", 'resource "a" "b"', "", "\ud800"]
 MESSAGES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.sampled_from(WORDS) | st.text(max_size=5),
@@ -170,7 +109,7 @@ def test_no_message_breaks_the_reader(messages: list[Any]) -> None:
     for message in messages:
         reader.read(json.dumps(message))
         reader.read(str(message))
-        validate_diagnostics(json.dumps(message).encode(), str)
+        diagnostics.validate_diagnostics(json.dumps(message).encode(), str)
     tail_of(reader.diagnostics, "", "none")
     resources_of(reader.diagnostics, reader.errored)
 

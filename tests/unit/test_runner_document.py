@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -11,6 +12,7 @@ from captf_controllers.runner.document import Failure, Result, Step, leave, rend
 from captf_controllers.runner.log import Log
 
 HASH = "p2:" + "a" * 64
+TAIL = "head" + "t" * 508
 
 
 def rendered(result: Result) -> dict[str, Any]:
@@ -37,40 +39,20 @@ def test_the_whole_document() -> None:
     }
 
 
-def big(**overrides: Any) -> Result:
-    values: dict[str, Any] = {
-        "op": "apply",
-        "changes": {"add": 1},
-        "error": Failure("blocked", None, "t" * 512, tuple("r" * 500 + str(i) for i in range(4))),
-        "plan": planned(40, 42),
-    }
-    return Result(**(values | overrides))
+def big(plan: dict[str, Any], image: str = "") -> Result:
+    error = Failure("blocked", None, TAIL, ["r" * 500] * 4)
+    return Result("apply", image, changes={"add": 1}, error=error, plan=plan)
 
 
-def test_changes_go_first_then_the_error_resources() -> None:
-    document = rendered(big())
+@pytest.mark.parametrize(
+    ("count", "length", "tail", "kept"), [(40, 42, 512, 40), (45, 79, 64, 45), (50, 302, 0, 12)]
+)
+def test_changes_and_errors_give_way_before_the_plan(count: int, length: int, tail: int, kept: int) -> None:
+    document = rendered(big(planned(count, length)))
     assert "changes" not in document
-    assert "resources" not in document["error"]
-    assert document["error"]["tail"] == "t" * 512
-    assert len(document["plan"]["resources"]) == 40
-
-
-def test_the_tail_goes_before_plan_resources_and_keeps_its_head() -> None:
-    tail = "head" + "t" * 508
-    plan = planned(45, 79)
-    document = rendered(big(error=Failure("blocked", None, tail), plan=plan))
-    assert document["error"]["tail"]
-    assert tail.startswith(document["error"]["tail"])
-    assert len(document["plan"]["resources"]) == 45
-
-
-def test_plan_resources_are_halved_and_marked() -> None:
-    plan = planned(50, 302)
-    document = rendered(big(plan=plan))
-    assert document["error"]["tail"] == ""
-    assert len(document["plan"]["resources"]) == 12
-    assert document["plan"]["truncated"] is True
-    assert document["plan"]["create"] == 50
+    assert document["error"] == {"kind": "blocked", "step": None, "tail": TAIL[:tail]}
+    assert document["plan"].pop("truncated", False) == (kept < count)
+    assert document["plan"] == planned(kept, length) | {"create": count}
 
 
 def test_drift_addresses_then_middle_steps_go() -> None:
@@ -85,7 +67,7 @@ def test_drift_addresses_then_middle_steps_go() -> None:
 
 
 def test_the_smallest_document_keeps_kind_hash_and_counts() -> None:
-    document = rendered(big(image="i" * 5000))
+    document = rendered(big(planned(40, 42), image="i" * 5000))
     assert document == {
         "version": 1,
         "op": "apply",
@@ -95,22 +77,13 @@ def test_the_smallest_document_keeps_kind_hash_and_counts() -> None:
 
 
 @settings(deadline=None)
-@given(
-    st.text(max_size=600),
-    st.lists(st.text(max_size=600), max_size=10),
-    st.lists(st.text(max_size=600), max_size=50),
-    st.text(max_size=6000),
-)
-def test_it_always_fits_and_never_loses_the_hash(
-    tail: str, resources: list[str], planned: list[str], image: str
-) -> None:
-    result = Result(
-        op="apply",
-        image=image,
-        error=Failure("blocked", None, tail, tuple(resources)),
-        plan={"hash": HASH, "create": 9, "resources": planned},
+@given(st.lists(st.text(max_size=600), max_size=50), st.text(max_size=6000))
+def test_it_always_fits_and_never_loses_the_hash(planned: list[str], text: str) -> None:
+    error, plan = (
+        Failure("blocked", None, text, planned[:10]),
+        {"hash": HASH, "create": 9, "resources": planned},
     )
-    document = rendered(result)
+    document = rendered(Result("apply", text, error=error, plan=plan))
     assert document["error"]["kind"] == "blocked"
     assert (document["plan"]["hash"], document["plan"]["create"]) == (HASH, 9)
     if len(document["plan"].get("resources", [])) < len(planned):
@@ -123,7 +96,7 @@ def test_text_that_utf8_cannot_hold_is_replaced() -> None:
 
 def test_the_file_is_private_and_overwritten_in_place(tmp_path: Path) -> None:
     path = tmp_path / "result"
-    leave(str(path), big(), Log())
+    leave(str(path), big(planned(1, 1)), Log())
     assert path.stat().st_mode & 0o777 == 0o600
     inode = path.stat().st_ino
     leave(str(path), Result(), Log())

@@ -7,73 +7,31 @@ from pathlib import Path
 
 import pytest
 
-from captf_controllers.runner.layout import LayoutError, check_layout, explain_unreadable
-
-
-def image(tmp_path: Path, *, configuration: str = "main.tf", mode: int = 0o755) -> tuple[str, list[str]]:
-    module = tmp_path / "module"
-    module.mkdir()
-    (module / configuration).write_text("")
-    runtime = tmp_path / "runtime"
-    runtime.write_text("#!/bin/sh\n")
-    runtime.chmod(mode)
-    return str(module), [str(runtime)]
+from captf_controllers.runner.layout import LayoutError, check_module, check_runtime, explain_unreadable
 
 
 @pytest.mark.parametrize("name", ["main.tf", "x.tf.json", "y.tofu", "z.tofu.json"])
-def test_every_kind_of_configuration_is_accepted(tmp_path: Path, name: str) -> None:
-    check_layout(*image(tmp_path, configuration=name))
-
-
-def test_links_are_followed(tmp_path: Path) -> None:
-    module, [runtime] = image(tmp_path)
-    link = tmp_path / "link"
-    link.symlink_to(runtime)
-    (tmp_path / "linked-module").symlink_to(module)
-    check_layout(str(tmp_path / "linked-module"), [str(link)])
-
-
-def test_a_plain_name_is_found_on_the_path(tmp_path: Path) -> None:
-    module, _ = image(tmp_path)
-    check_layout(module, ["sh"])
-    with pytest.raises(LayoutError, match="PATH"):
-        check_layout(module, ["no-such-program-anywhere"])
-
-
-def test_a_module_must_be_there(tmp_path: Path) -> None:
-    _, command = image(tmp_path)
+def test_a_module_holds_configuration_at_its_top(tmp_path: Path, name: str) -> None:
+    link, module = tmp_path / "link", tmp_path / "module"
+    link.symlink_to(module)
     with pytest.raises(LayoutError, match="cannot be read"):
-        check_layout(str(tmp_path / "gone"), command)
-
-
-@pytest.mark.parametrize("name", ["README.md", "main.tf.bak", "nested/main.tf", "dir.tf/x"])
-def test_a_module_must_hold_configuration_at_its_top(tmp_path: Path, name: str) -> None:
-    _, command = image(tmp_path)
-    empty = tmp_path / "empty"
-    (empty / name).parent.mkdir(parents=True)
-    (empty / name).write_text("")
+        check_module(str(link))
+    (module / "dir.tf").mkdir(parents=True)
+    for other in ("README.md", f"{name}.bak", f"dir.tf/{name}"):
+        (module / other).touch()
     with pytest.raises(LayoutError, match="no configuration"):
-        check_layout(str(empty), command)
+        check_module(str(link))
+    (module / name).touch()
+    check_module(str(link))
 
 
 def test_a_runtime_must_be_there_and_executable(tmp_path: Path) -> None:
-    module, [runtime] = image(tmp_path, mode=0o644)
-    with pytest.raises(LayoutError, match="not executable"):
-        check_layout(module, [runtime])
-    with pytest.raises(LayoutError, match="directory"):
-        check_layout(module, [str(tmp_path)])
-    with pytest.raises(LayoutError, match="cannot be found"):
-        check_layout(module, [str(tmp_path / "gone")])
-    with pytest.raises(LayoutError, match="empty"):
-        check_layout(module, [""])
-
-
-def test_an_execute_bit_for_others_only_is_not_enough(tmp_path: Path) -> None:
-    if os.geteuid() == 0:
-        pytest.skip("root may execute a file with any execute bit")
-    module, [runtime] = image(tmp_path, mode=0o601)
-    with pytest.raises(LayoutError, match="not executable"):
-        check_layout(module, [runtime])
+    check_runtime("sh")
+    (tmp_path / "a").touch(0o601 if os.geteuid() else 0o644)  # root may execute what anybody may
+    told = {"{}/a": "not executable", "{}": "directory", "{}/b": "cannot be found", "": "empty", "?": "PATH"}
+    for program, words in told.items():
+        with pytest.raises(LayoutError, match=words):
+            check_runtime(program.format(tmp_path))
 
 
 @contextmanager
@@ -93,9 +51,10 @@ def user_of_a_job(tmp_path: Path) -> Iterator[int]:
 
 
 def test_what_only_its_owner_may_read_is_named_with_the_way_out(tmp_path: Path) -> None:
-    module, command = image(tmp_path)
+    module = str(tmp_path / "module")
     nested = tmp_path / "module" / "nested"
-    nested.mkdir()
+    nested.mkdir(parents=True)
+    Path(module, "main.tf").touch()
     for name in ("secret.txt", "other.txt"):
         (nested / name).write_text("")
         (nested / name).chmod(0)
@@ -109,5 +68,5 @@ def test_what_only_its_owner_may_read_is_named_with_the_way_out(tmp_path: Path) 
 
     os.chmod(module, 0)
     with user_of_a_job(tmp_path), pytest.raises(LayoutError, match=rf"cannot read {module}: .*chmod a\+rX"):
-        check_layout(module, command)
+        check_module(module)
     os.chmod(module, 0o755)

@@ -10,15 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.unit.fake_runtime import change
 
-from captf_controllers.runner.plan import (
-    EMPTY_PLAN_HASH,
-    Number,
-    PlanError,
-    canonical,
-    effect,
-    normalise_marker,
-    parse_plan,
-)
+from captf_controllers.runner.plan import EMPTY_PLAN_HASH, Number, PlanError, canonical, effect, parse_plan
 from captf_controllers.runner.redaction import Redactor, add_plan
 
 KEY = bytes(range(32))
@@ -37,33 +29,16 @@ def document(*resources: str, outputs: str = "{}") -> bytes:
     return text.encode()
 
 
-def effect_text(**details: Any) -> str:
-    previous = details.pop("previous_address", None)
-    resource = change("a", *details.pop("actions", ["update"]), previous_address=previous, **details)
-    plan = parse_plan(document(json.dumps(resource)))
+def effect_text(actions: str, **details: Any) -> str:
+    plan = parse_plan(document(json.dumps(change("a", *actions.split(), **details))))
     return effect(plan.resources[0]).decode()
 
 
-@pytest.mark.parametrize(
-    ("resource", "effects", "hash"),
-    [
-        (
-            CREATED,
-            '{"after":{"input":"x","n":1.50},"after_unknown":{"id":true,"output":true}}',
-            "p2:88cbdcb078b7e7222f6b3b5bfa59550d616fbe50d532919cf8429520de15ad74",
-        ),
-        (
-            UPDATED,
-            '{"paths":[{"path":["rv"],"before":null,"after":null,"unknown":true},'
-            '{"path":["size"],"before":1,"after":2}]}',
-            "p2:449c4dc030bd11ae3be483da905cf43d62da79c27755f563554b675c795cf50d",
-        ),
-    ],
-)
-def test_fingerprint_vectors(resource: str, effects: str, hash: str) -> None:
-    plan = parse_plan(document(resource))
-    assert effect(plan.resources[0]).decode() == effects
-    assert plan.summarise(KEY)["hash"] == hash
+def test_fingerprint_vectors() -> None:
+    assert [parse_plan(document(one)).summarise(KEY)["hash"] for one in (CREATED, UPDATED)] == [
+        "p2:88cbdcb078b7e7222f6b3b5bfa59550d616fbe50d532919cf8429520de15ad74",
+        "p2:449c4dc030bd11ae3be483da905cf43d62da79c27755f563554b675c795cf50d",
+    ]
 
 
 def test_a_plan_without_effects_has_the_empty_hash() -> None:
@@ -90,125 +65,62 @@ def test_outputs_are_bound_by_name() -> None:
 
 
 @pytest.mark.parametrize(
-    ("details", "expected"),
+    ("action", "details", "expected"),
     [
-        pytest.param({"actions": ["create"], "after": {}}, '{"after":{}}', id="an empty after stays"),
-        pytest.param({"actions": ["create"], "after": None}, "{}", id="a null after is left out"),
-        pytest.param(
-            {"actions": ["read"], "after": {"a": 1}, "after_sensitive": {"a": True, "b": False}},
-            '{"after":{"a":1},"after_sensitive":{"a":true}}',
-            id="a read is bound like a create",
+        ("create", {"after": {}}, '{"after":{}}'),
+        ("create", {"after": None, "after_unknown": [False]}, "{}"),
+        (
+            "create",
+            {"after_unknown": [False, {"a": True, "b": []}, {}]},
+            '{"after_unknown":[null,{"a":true},null]}',
         ),
-        pytest.param(
-            {"actions": ["delete"], "before": {"a": 1}, "after": None}, "{}", id="delete binds no value"
-        ),
-        pytest.param({"actions": ["forget"], "before": {"a": 1}}, "{}", id="forget binds no value"),
-        pytest.param(
-            {"actions": ["no-op"], "importing": {"id": "i"}, "before": {"a": 1}, "after": {"a": 1}},
-            '{"importing":{"id":"i"}}',
-            id="an import without a change",
-        ),
-        pytest.param(
-            {"actions": ["no-op"], "previous_address": "old.x", "before": {}, "after": {}},
-            '{"previous_address":"old.x"}',
-            id="a move without a change",
-        ),
-        pytest.param(
-            {"actions": ["delete", "create"], "before": {"a": "1"}, "after": {"a": "2"}},
-            '{"paths":[{"path":["a"],"before":"1","after":"2"}]}',
-            id="a replacement is bound by its differences",
-        ),
-        pytest.param(
-            {"before": {"a": None}, "after": {}},
-            '{"paths":[{"path":["a"],"before":null,"after":null,"after_absent":true}]}',
-            id="absent is not null",
-        ),
-        pytest.param(
-            {"before": {}, "after": {"a": None}},
-            '{"paths":[{"path":["a"],"before":null,"after":null,"before_absent":true}]}',
-            id="null is not absent",
-        ),
-        pytest.param(
-            {"before": {"a": 1}, "after": {"a": 1.0}},
-            '{"paths":[{"path":["a"],"before":1,"after":1.0}]}',
-            id="numbers differ by literal",
-        ),
-        pytest.param(
-            {"before": {"a": True}, "after": {"a": 1}},
-            '{"paths":[{"path":["a"],"before":true,"after":1}]}',
-            id="a boolean is no number",
-        ),
-        pytest.param(
-            {"before": {"l": [1, 2]}, "after": {"l": [1, 3, 4]}},
-            '{"paths":[{"path":["l",1],"before":2,"after":3},'
-            '{"path":["l",2],"before":null,"after":4,"before_absent":true}]}',
-            id="lists by index",
-        ),
-        pytest.param(
-            {"before": {"l": ["a"]}, "after": {"l": ["a"]}, "after_unknown": {"l": [False, True]}},
-            '{"paths":[{"path":["l",1],"before":null,"after":null,"unknown":true}]}',
-            id="an unknown item beyond both lists",
-        ),
-        pytest.param(
-            {"before": {"l": []}, "after": {"l": []}, "after_unknown": {"l": []}},
-            "{}",
-            id="two empty lists are the same leaf",
-        ),
-        pytest.param(
-            {"before": {"o": {}}, "after": {"o": {}}, "after_unknown": {"o": {"k": True}}},
-            '{"paths":[{"path":["o"],"before":{},"after":{},"unknown":{"k":true}}]}',
-            id="a marker within an empty object",
-        ),
-        pytest.param(
-            {"before": {"a": {"x": 1}}, "after": {"a": [1]}},
-            '{"paths":[{"path":["a"],"before":{"x":1},"after":[1]}]}',
-            id="another type is a leaf",
-        ),
-        pytest.param(
-            {
-                "before": {"a": "s"},
-                "after": {"a": "s"},
-                "before_sensitive": {},
-                "after_sensitive": {"a": True},
-            },
-            '{"paths":[{"path":["a"],"before":"s","after":"s","after_sensitive":true}]}',
-            id="becoming sensitive is a difference",
-        ),
-        pytest.param(
-            {
-                "before": {"a": {"b": 1}},
-                "after": {"a": {"b": 2}},
-                "before_sensitive": True,
-                "after_sensitive": True,
-            },
-            '{"paths":[{"path":["a","b"],"before":1,"after":2,"before_sensitive":true,"after_sensitive":true}]}',
-            id="a boolean marker applies to everything beneath",
-        ),
-        pytest.param(
-            {"before": {"a": 1}, "after": {}, "after_unknown": True, "before_sensitive": {"a": True}},
-            '{"paths":[{"path":[],"before":null,"after":null,"unknown":true,"before_sensitive":{"a":true}}]}',
-            id="all unknown binds no old value",
-        ),
+        ("read", {"after": 1, "after_sensitive": {"a": True}}, '{"after":1,"after_sensitive":{"a":true}}'),
+        ("delete", {"before": {"a": 1}}, "{}"),
+        ("forget", {"before": {"a": 1}}, "{}"),
+        ("no-op", {"importing": {"id": "i"}, "before": 1, "after": 1}, '{"importing":{"id":"i"}}'),
+        ("no-op", {"previous_address": "old.x"}, '{"previous_address":"old.x"}'),
+        ("update", {"before": [], "after": [], "after_unknown": []}, "{}"),
     ],
 )
-def test_effects(details: dict[str, Any], expected: str) -> None:
-    assert effect_text(**details) == expected
+def test_what_an_action_binds(action: str, details: dict[str, Any], expected: str) -> None:
+    assert effect_text(action, **details) == expected
+
+
+NEITHER = '"before":null,"after":null'
 
 
 @pytest.mark.parametrize(
-    ("marker", "normal"),
+    ("before", "after", "markers", "leaf"),
     [
-        (True, True),
-        (False, None),
-        (None, None),
-        ({}, None),
-        ([False], None),
-        ({"a": False, "b": {"c": True}, "d": []}, {"b": {"c": True}}),
-        ([False, {"a": True}, {}], [None, {"a": True}, None]),
+        ({"a": None}, {}, {}, f'["a"],{NEITHER},"after_absent":true'),
+        ({}, {"a": None}, {}, f'["a"],{NEITHER},"before_absent":true'),
+        (1, 1.0, {}, '[],"before":1,"after":1.0'),
+        (True, 1, {}, '[],"before":true,"after":1'),
+        ({"x": 1}, [1], {}, '[],"before":{"x":1},"after":[1]'),
+        ({"l": [1, 2]}, {"l": [1, 3]}, {}, '["l",1],"before":2,"after":3'),
+        ([1], [1, 4], {}, '[1],"before":null,"after":4,"before_absent":true'),
+        (["a"], ["a"], {"after_unknown": [False, True]}, f'[1],{NEITHER},"unknown":true'),
+        ({}, {}, {"after_unknown": {"k": True}}, '[],"before":{},"after":{},"unknown":{"k":true}'),
+        ([1], [1], {"after_sensitive": [True]}, '[0],"before":1,"after":1,"after_sensitive":true'),
+        (
+            [[1]],
+            [[2]],
+            {"before_sensitive": True, "after_sensitive": True},
+            '[0,0],"before":1,"after":2,"before_sensitive":true,"after_sensitive":true',
+        ),
+        (
+            [1],
+            [],
+            {"after_unknown": True, "before_sensitive": [True]},
+            f'[],{NEITHER},"unknown":true,"before_sensitive":[true]',
+        ),
     ],
 )
-def test_markers_keep_what_they_mark(marker: object, normal: object) -> None:
-    assert normalise_marker(marker) == normal
+def test_a_change_is_bound_by_its_differences(before: Any, after: Any, markers: Any, leaf: str) -> None:
+    for actions in ("update", "delete create"):
+        assert (
+            effect_text(actions, before=before, after=after, **markers) == '{"paths":[{"path":' + leaf + "}]}"
+        )
 
 
 def test_canonical_text_is_escaped_and_sorted() -> None:
@@ -232,44 +144,25 @@ def test_canonical_text_is_json_of_the_same_value(value: Any) -> None:
 
 
 def test_counts_and_listed_resources() -> None:
-    plan = parse_plan(
-        document(
-            *map(
-                json.dumps,
-                [
-                    change("z", "create"),
-                    change("y", "update"),
-                    change("x", "delete", "create"),
-                    change("w", "create", "delete"),
-                    change("v", "delete"),
-                    change("u", "forget"),
-                    change("t", "read"),
-                    change("s", "no-op", importing={"id": "1"}),
-                    change("r", "update", previous_address="q"),
-                    change("p", "no-op"),
-                    change("o", "create", "forget"),
-                ],
-            ),
-            outputs='{"a":{"actions":["create"]},"b":{"actions":["no-op"]},'
-            '"control_plane_endpoint":{"actions":["update"],"before":{"host":"a"}}}',
-        )
-    )
+    listed = {
+        "z (create)": change("z", "create"),
+        "y (update)": change("y", "update"),
+        "x (replace)": change("x", "delete", "create"),
+        "w (replace)": change("w", "create", "delete"),
+        "v (delete)": change("v", "delete"),
+        "u (forget)": change("u", "forget"),
+        "t (read)": change("t", "read"),
+        "s (import)": change("s", "no-op", importing={"id": "1"}),
+        "r (update, move)": change("r", "update", previous_address="q"),
+        "o (create,forget)": change("o", "create", "forget"),
+    }
+    endpoint = {"control_plane_endpoint": {"actions": ["update"], "before": {"host": "a"}}}
+    outputs = json.dumps({"a": {"actions": ["create"]}, "b": {"actions": ["no-op"]}, **endpoint})
+    plan = parse_plan(document(*map(json.dumps, [*listed.values(), change("p", "no-op")]), outputs=outputs))
     summary = plan.summarise(KEY)
     assert (summary["create"], summary["update"], summary["replace"], summary["delete"]) == (2, 2, 2, 1)
     assert (summary["forget"], summary["import"], summary["move"], summary["outputChanges"]) == (2, 1, 1, 2)
-    assert tuple(summary["resources"]) == (
-        "o (create,forget)",
-        "output.control_plane_endpoint (update)",
-        "r (update, move)",
-        "s (import)",
-        "t (read)",
-        "u (forget)",
-        "v (delete)",
-        "w (replace)",
-        "x (replace)",
-        "y (update)",
-        "z (create)",
-    )
+    assert summary["resources"] == sorted([*listed, "output.control_plane_endpoint (update)"])
     assert "truncated" not in summary
     assert [item.name for item in plan.needing_approval()] == ["x", "w", "v"]
     drift = plan.drift()
@@ -308,15 +201,8 @@ def test_a_document_that_is_no_plan_is_refused(text: str) -> None:
 
 
 PLAN_NAMES = ["format_version", "resource_changes", "output_changes", "address", "previous_address", "change"]
-PLAN_NAMES += [
-    "actions",
-    "before",
-    "after",
-    "after_unknown",
-    "before_sensitive",
-    "after_sensitive",
-    "importing",
-]
+PLAN_NAMES += ["actions", "importing", "before", "after"]
+PLAN_NAMES += ["after_unknown", "before_sensitive", "after_sensitive"]
 PLAN_WORDS = ["create", "update", "delete", "no-op", "read", "forget", "1.2", ""]
 PLAN_PARTS = st.recursive(
     st.none() | st.booleans() | st.integers() | st.sampled_from(PLAN_WORDS),
@@ -350,7 +236,6 @@ def test_forgetting_deposed_objects_and_actions_are_counted_listed_and_bound() -
         plan = {
             "format_version": "1.2",
             "resource_changes": [
-                change("a", "create", "forget"),
                 change("b", "forget", "create"),
                 change("c", "delete") | {"deposed": deposed},
             ],
@@ -359,17 +244,6 @@ def test_forgetting_deposed_objects_and_actions_are_counted_listed_and_bound() -
         return parse_plan(json.dumps(plan).encode()).summarise(KEY)
 
     found = summary()
-    assert (found["create"], found["forget"], found["replace"], found["delete"], found["invoke"]) == (
-        2,
-        2,
-        0,
-        1,
-        1,
-    )
-    assert tuple(found["resources"]) == (
-        "a (create,forget)",
-        "action.d (invoke)",
-        "b (forget,create)",
-        "c (delete, deposed)",
-    )
+    assert [found[kind] for kind in ("create", "forget", "replace", "delete", "invoke")] == [1, 1, 0, 1, 1]
+    assert found["resources"] == ["action.d (invoke)", "b (forget,create)", "c (delete, deposed)"]
     assert len({found["hash"], summary(deposed="")["hash"], summary(payload="y")["hash"]}) == 3

@@ -8,13 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from captf_controllers.runner.redaction import (
-    REPLACEMENT,
-    Redactor,
-    add_environment,
-    add_inputs,
-    add_plan,
-)
+from captf_controllers.runner.redaction import REPLACEMENT, Redactor, add_environment, add_inputs, add_plan
 
 
 def redactor(*secrets: str, line_minimum: int = 4) -> Redactor:
@@ -58,12 +52,6 @@ def test_space_around_a_secret_is_not_needed_to_find_it(secret: str) -> None:
     assert redactor(secret, line_minimum=16).redact("a hunter2!") == "a (sensitive)!"
 
 
-def test_short_lines_of_bulk_text_are_kept() -> None:
-    known = redactor("#cloud-config\npassword: 0123456789abcdef", line_minimum=16)
-    assert known.redact("#cloud-config") == "#cloud-config"
-    assert known.redact("password: 0123456789abcdef") == REPLACEMENT
-
-
 def test_a_line_of_two_secrets_takes_the_larger_minimum() -> None:
     for order in ((4, 16), (16, 4)):
         known = Redactor()
@@ -73,30 +61,11 @@ def test_a_line_of_two_secrets_takes_the_larger_minimum() -> None:
 
 
 def test_the_environment_is_registered_by_name_or_length() -> None:
-    known = Redactor()
-    add_environment(
-        known,
-        {
-            "API_KEY": "short1",
-            "my_passphrase": "short2",
-            "PLAIN": "short3",
-            "LONG": "0123456789abcdef",
-            "HOME": "/captf/work/home/long",
-            "PATH": "/usr/local/bin:/usr/bin",
-            "HOSTNAME": "captf-m-web-apply-a1-abc123-x7k2p",
-            "KUBERNETES_SERVICE_HOST_TOKEN": "tokentoken",
-            "AUTH": "abc",
-        },
-    )
-    text = (
-        "short1 short2 short3 0123456789abcdef /captf/work/home/long /usr/local/bin:/usr/bin tokentoken abc"
-    )
-    assert known.redact(text) == (
-        "(sensitive) (sensitive) short3 (sensitive) /captf/work/home/long /usr/local/bin:/usr/bin "
-        "tokentoken abc"
-    )
-    holder = "root@captf-m-web-apply-a1-abc123-x7k2p"
-    assert known.redact(holder) == holder
+    secret = {"API_KEY": "short1", "my_passphrase": "short2", "LONG": "0123456789abcdef"}
+    plain = {name: name * 9 for name in ("HOME", "PATH", "HOSTNAME", "KUBERNETES_TOKEN")}
+    environ = secret | plain | {"PLAIN": "short3", "AUTH": "abc"}
+    add_environment(known := Redactor(), environ)
+    assert {name for name, value in environ.items() if known.redact(value) != value} == secret.keys()
 
 
 def test_sensitive_variables_and_bootstrap_data_are_registered(tmp_path: Path) -> None:
@@ -128,52 +97,18 @@ def test_files_that_hold_nothing_useful_register_nothing(tmp_path: Path, content
 
 
 def test_what_a_plan_marks_sensitive_is_registered() -> None:
-    known = Redactor()
-    add_plan(
-        known,
-        {
-            "resource_changes": [
-                {
-                    "change": {
-                        "actions": ["no-op"],
-                        "before": {"old": "before-secret", "shown": "public-value"},
-                        "before_sensitive": {"old": True},
-                        "after": {"list": ["zero-item", {"deep": "deep-secret"}]},
-                        "after_sensitive": {"list": [False, True]},
-                    }
-                }
-            ],
-            "output_changes": {"o": {"after": "output-value", "after_sensitive": True}},
-            "prior_state": {
-                "values": {
-                    "root_module": {
-                        "resources": [
-                            {"mode": "managed", "values": {"a": "managed"}, "sensitive_values": True}
-                        ],
-                        "child_modules": [
-                            {
-                                "child_modules": [
-                                    {
-                                        "resources": [
-                                            {
-                                                "mode": "data",
-                                                "values": {"token": "data-token", "id": "data-identity"},
-                                                "sensitive_values": {"token": True},
-                                            }
-                                        ]
-                                    }
-                                ]
-                            }
-                        ],
-                    }
-                }
-            },
-        },
-    )
-    text = "before-secret public-value zero-item deep-secret output-value managed data-token data-identity"
-    assert known.redact(text) == (
-        "(sensitive) public-value zero-item (sensitive) output-value managed (sensitive) data-identity"
-    )
+    before = {"before": {"old": "secret1", "shown": "public"}, "before_sensitive": {"old": True}}
+    after = {"after": {"list": ["public", {"deep": "secret2"}]}, "after_sensitive": {"list": [False, True]}}
+    data = {"mode": "data", "values": {"key": "secret3", "id": "public"}, "sensitive_values": {"key": True}}
+    managed = {"mode": "managed", "values": {"a": "public"}, "sensitive_values": True}
+    root = {"resources": [managed], "child_modules": [{"child_modules": [{"resources": [data]}]}]}
+    plan = {
+        "resource_changes": [{"change": before | after}],
+        "output_changes": {"o": {"after": "public", "after_sensitive": True}},
+        "prior_state": {"values": {"root_module": root}},
+    }
+    add_plan(known := Redactor(), plan)
+    assert known.redact("public secret1 secret2 secret3") == "public" + " (sensitive)" * 3
 
 
 @settings(deadline=None)

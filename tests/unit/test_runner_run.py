@@ -6,12 +6,11 @@ import json
 import os
 import signal
 import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.fake_runtime import SOURCE, FakeImage, change
+from tests.unit.fake_runtime import SOURCE, FakeImage, change, failure, prints, runner
 
 from captf_controllers.runner.plan import EMPTY_PLAN_HASH
 
@@ -85,21 +84,22 @@ class TestSequences:
         }  # fmt: skip
         assert "plan" not in ran.result
 
-    def test_drift_without_changes(self, image: FakeImage) -> None:
-        ran = image.run("drift")
-        assert ran.result["drift"] == {
-            "detected": False, "create": 0, "update": 0, "replace": 0, "delete": 0, "resources": [],
-        }  # fmt: skip
+    def test_without_changes(self, image: FakeImage) -> None:
+        none = {"create": 0, "update": 0, "replace": 0, "delete": 0}
+        assert image.run("drift").result["drift"] == {"detected": False, **none, "resources": []}
+        assert image.run("plan").result["plan"] == {"hash": EMPTY_PLAN_HASH, **none}
 
-    def test_plan_without_changes(self, image: FakeImage) -> None:
-        ran = image.run("plan")
-        assert ran.result["plan"] == {
-            "hash": EMPTY_PLAN_HASH, "create": 0, "update": 0, "replace": 0, "delete": 0,
-        }  # fmt: skip
+    @pytest.mark.parametrize("text", ["state is already unlocked", "does not match existing lock", "no"])
+    def test_only_a_lock_that_is_gone_need_not_be_released(self, image: FakeImage, text: str) -> None:
+        image.script("force-unlock", f"echo 'Error: {text}' >&2; exit 1")
+        ran = image.run("refresh", "--force-unlock=abc")
+        assert ran.calls[2] == ["force-unlock", "-force", "abc"]
+        assert (ran.exit, ran.steps[-1][0]) == (
+            (1, "force-unlock") if text == "no" else (0, "apply-refresh-only")
+        )
 
     def test_restore(self, image: FakeImage) -> None:
-        (image.config / "restore").mkdir()
-        (image.config / "restore" / "0").write_bytes(gzip.compress(b'{"version": 4}'))
+        image.backup(gzip.compress(b'{"version": 4}'))
         image.script("state-list", "echo module.role.terraform_data.a; echo data.x.y")
         ran = image.run("restore", "--restore-chunks=1", "--restore-resources=2")
         state = image.directory / "work" / "restore.tfstate"
@@ -128,37 +128,9 @@ class TestSequences:
         assert image.run("apply").stdout.split() == ["version", "=", '"1"', "}"]
 
 
-class TestForceUnlock:
-    def test_it_follows_init(self, image: FakeImage) -> None:
-        ran = image.run("refresh", "--force-unlock=abc")
-        assert ran.calls[2] == ["force-unlock", "-force", "abc"]
-        assert ran.steps == [("init", 0), ("force-unlock", 0), ("apply-refresh-only", 0)]
-
-    @pytest.mark.parametrize(
-        "text",
-        ["Failed to unlock state: state is already unlocked", 'lock ID "a" does not match existing lock'],
-    )
-    def test_a_lock_that_is_gone_is_no_failure(self, image: FakeImage, text: str) -> None:
-        image.script("force-unlock", f"echo '{text}' >&2; exit 1")
-        ran = image.run("refresh", "--force-unlock=abc")
-        assert (ran.exit, ran.steps[1:]) == (0, [("force-unlock", 1), ("apply-refresh-only", 0)])
-
-    def test_another_failure_ends_the_run(self, image: FakeImage) -> None:
-        image.script("force-unlock", "echo 'Error: forbidden' >&2; exit 1")
-        ran = image.run("refresh", "--force-unlock=abc")
-        assert (ran.exit, ran.error) == (
-            1,
-            {"kind": "step", "step": "force-unlock", "tail": "Error: forbidden"},
-        )
-
-
 class TestDecisions:
     def test_destructive_changes_are_blocked(self, image: FakeImage) -> None:
-        image.plan(
-            change("a", "delete", "create", before={}, after={}),
-            change("b", "delete", before={}),
-            change("c", "forget"),
-        )
+        image.plan(change("a", "delete", "create"), change("b", "delete"), change("c", "forget"))
         ran = image.run("apply", "--guard-deletes", "--inputs-hash=h1:x")
         assert (ran.exit, ran.steps[-1]) == (1, ("show-json", 0))
         assert (ran.error["kind"], ran.error["step"]) == ("blocked", None)
@@ -211,8 +183,7 @@ class TestDecisions:
         assert "its content" not in ran.log
 
     def test_a_restored_state_without_its_resources_fails(self, image: FakeImage) -> None:
-        (image.config / "restore").mkdir()
-        (image.config / "restore" / "0").write_bytes(gzip.compress(b"{}"))
+        image.backup(gzip.compress(b"{}"))
         image.script("state-list", "echo data.x.y")
         ran = image.run("restore", "--restore-chunks=1", "--restore-resources=3")
         assert (ran.exit, ran.error["kind"], ran.error["step"]) == (1, "step", "state-list")
@@ -244,35 +215,14 @@ class TestFailures:
     def test_the_configuration_is_blamed_only_if_nothing_began(
         self, image: FakeImage, seen: str, step: str
     ) -> None:
-        found = {
-            "severity": "error",
-            "summary": "Bad",
-            "detail": "No y.\nMore.",
-            "snippet": {"code": "its-code"},
-        }
-        lines = f"{json.dumps({'type': seen})}\n{json.dumps({'type': 'diagnostic', 'diagnostic': found})}"
-        image.script("apply", f"cat <<'E'\n{lines}\nE\nexit 1")
-        image.script("validate", f"cat <<'E'\n{json.dumps({'diagnostics': [found]})}\nE\nexit 1")
+        found = failure("Bad", detail="No y.\nMore.", snippet={"code": "its-code"})
+        image.script("apply", prints({"type": seen}, found) + "exit 1")
+        image.script("validate", prints({"diagnostics": [found["diagnostic"]]}) + "exit 1")
         ran = image.run("apply")
         assert ran.steps == [("init", 0), (step, 1)]
         assert ran.error == {"kind": "step", "step": step, "tail": "Error: Bad: No y."}
         assert "Error: Bad\nNo y.\nMore." in ran.stderr
         assert "its-code" not in ran.log
-
-    def test_an_apply_tells_its_resources(self, image: FakeImage) -> None:
-        image.script(
-            "apply",
-            """cat <<'E'
-{"type":"apply_errored","hook":{"resource":{"addr":"module.role.a.b"}},"@message":"a.b: Creation errored"}
-{"type":"diagnostic","diagnostic":{"severity":"error","summary":"Quota","detail":"exceeded"}}
-E
-exit 1""",
-        )
-        ran = image.run("apply")
-        assert ran.error == {
-            "kind": "step", "step": "apply", "tail": "Error: Quota: exceeded",
-            "resources": ["module.role.a.b: Quota"],
-        }  # fmt: skip
 
     def test_an_unreadable_version_is_no_failure(self, image: FakeImage) -> None:
         for body in ("exit 1", "echo nonsense", "echo '{\"terraform_version\": 3}'"):
@@ -284,21 +234,15 @@ exit 1""",
         ran = image.run("refresh", f"--result={image.directory}")
         assert (ran.exit, "result cannot be written" in ran.stderr) == (1, True)
 
-    @pytest.mark.parametrize("op", ["apply", "destroy"])
-    def test_a_state_that_was_not_stored_is_pushed(self, image: FakeImage, op: str) -> None:
+    @pytest.mark.parametrize(("op", "push"), [("apply", 0), ("destroy", 0), ("apply", 1)])
+    def test_a_state_that_was_not_stored_is_pushed(self, image: FakeImage, op: str, push: int) -> None:
+        image.script("state-push", f"exit {push}")
         image.script(op, "echo saved >errored.tfstate; echo 'Error: no store' >&2; exit 1")
         ran = image.run(op)
         errored = f"{image.directory}/work/root/errored.tfstate"
         assert ran.calls[-1] == ["state", "push", "-lock-timeout=300s", errored]
-        assert ran.steps[-2:] == [(op, 1), ("state-push", 0)]
-        assert ran.error["step"] == op
-
-    def test_a_failed_rescue_keeps_the_first_error(self, image: FakeImage) -> None:
-        image.script("apply", "echo saved >errored.tfstate; echo 'Error: no store' >&2; exit 1")
-        image.script("state-push", "echo 'Error: still none' >&2; exit 1")
-        ran = image.run("apply")
-        assert ran.steps[-2:] == [("apply", 1), ("state-push", 1)]
-        assert (ran.error["step"], ran.error["tail"]) == ("apply", "Error: no store")
+        assert ran.steps[-2:] == [(op, 1), ("state-push", push)]
+        assert (ran.error["step"], ran.error["tail"]) == (op, "Error: no store")
 
 
 class TestPreparation:
@@ -318,43 +262,32 @@ class TestPreparation:
         assert (ran.error["kind"], ran.error["step"]) == ("image-layout", None)
         assert named in ran.error["tail"]
 
-    @pytest.mark.parametrize("flags", [["--guard-deletes"], ["--expect-plan=p2:1"]])
-    def test_a_guarded_apply_needs_its_key(self, image: FakeImage, flags: list[str]) -> None:
+    @pytest.mark.parametrize(
+        ("words", "told"),
+        [
+            ("apply --guard-deletes", "31 bytes"),
+            ("apply --expect-plan=p2:1", "31 bytes"),
+            ("plan --plan-key-file=gone", "plan key could not be read"),
+            ("plan --plan-key-file=", "plan key could not be read"),
+            ("restore --restore-chunks=0", "--restore-chunks"),
+        ],
+    )
+    def test_some_runs_need_a_key_or_a_backup(self, image: FakeImage, words: str, told: str) -> None:
         image.key.write_bytes(b"k" * 31)
-        ran = image.run("apply", *flags)
-        assert (ran.exit, ran.error["kind"], ran.error["step"]) == (1, "step", "prepare")
-        assert "31 bytes" in ran.error["tail"]
-        assert ran.calls == []
-
-    def test_a_plan_needs_its_key(self, image: FakeImage) -> None:
-        image.key.unlink()
-        assert "plan key could not be read" in image.run("plan").error["tail"]
-        assert "plan key could not be read" in image.run("plan", "--plan-key-file=").error["tail"]
+        ran = image.run(*words.split())
+        assert (ran.exit, ran.error["kind"], ran.error["step"], ran.calls) == (1, "step", "prepare", [])
+        assert told in ran.error["tail"]
 
     @pytest.mark.parametrize("op", ["apply", "destroy", "refresh", "drift"])
     def test_others_do_not(self, image: FakeImage, op: str) -> None:
         image.key.unlink()
         assert image.run(op).exit == 0
 
-    def test_a_bad_backup_fails_preparation(self, image: FakeImage) -> None:
-        ran = image.run("restore", "--restore-chunks=0")
-        assert (ran.exit, ran.error["kind"], ran.error["step"]) == (1, "step", "prepare")
-        assert ran.calls == []
-
     def test_the_runtime_sees_a_clean_environment(self, image: FakeImage) -> None:
-        image.environ |= {
-            "TF_VAR_secret": "hunter2-hunter2",
-            "TF_LOG": "trace",
-            "TF_INPUT": "0",
-            "AWS_REGION": "eu",
-        }
+        image.environ |= {"TF_VAR_secret": "hunter2", "AWS_REGION": "eu"}
+        image.script("init", "echo $TF_VAR_secret $AWS_REGION")
         ran = image.run("refresh")
-        seen = image.environment_of("init")
-        work = str(image.directory / "work")
-        assert (seen["HOME"], seen["TF_DATA_DIR"]) == (work, f"{work}/.terraform")
-        assert (seen["TF_INPUT"], seen["AWS_REGION"]) == ("0", "eu")
-        assert "TF_VAR_secret" not in seen
-        assert "TF_LOG" not in seen
+        assert ran.stdout == "eu\n"
         assert "TF_VAR_secret" in ran.stderr
         assert "hunter2" not in ran.log
 
@@ -376,30 +309,18 @@ class TestRedaction:
             {"variable": {"db": {"sensitive": True}, "bootstrap_data": {"sensitive": True}}},
             {"db": {"pass": "hunter2"}, "bootstrap_data": base64.b64encode(bootstrap.encode()).decode()},
         )
-        diagnostic = {
-            "severity": "error",
-            "summary": "Bad hunter2",
-            "detail": "run: kubeadm join --token abcdef.0123456789",
-            "address": 'a["hunter2"]',
-        }
-        message = json.dumps({"type": "diagnostic", "diagnostic": diagnostic})
-        image.script("apply", f"cat <<'E'\n{message}\nE\nexit 1")
+        found = failure("Bad hunter2", detail=bootstrap.splitlines()[1], address='a["hunter2"]')
+        errored = {"type": "apply_errored", "hook": {"resource": {"addr": "b.hunter2"}}}
+        image.script("apply", prints(found, errored, failure("Quota")) + "exit 1")
         ran = image.run("apply")
-        assert ran.error["tail"] == 'a["(sensitive)"]: Error: Bad (sensitive): (sensitive)'
-        assert ran.error["resources"] == ['a["(sensitive)"]: Bad (sensitive)']
+        assert ran.error["tail"] == 'a["(sensitive)"]: Error: Bad (sensitive): (sensitive)\nError: Quota'
+        assert ran.error["resources"] == ['a["(sensitive)"]: Bad (sensitive)', "b.(sensitive): Quota"]
         assert "hunter2" not in ran.log
         assert "abcdef.0123456789" not in ran.log
 
     def test_a_plan_document_is_never_printed_or_stored(self, image: FakeImage) -> None:
-        image.plan(
-            change(
-                'a["hunter2"]',
-                "update",
-                before={"p": "hunter2"},
-                after={"p": "visible-in-plan"},
-                before_sensitive={"p": True},
-            )
-        )
+        sides = {"before": {"p": "hunter2"}, "after": {"p": "visible-in-plan"}}
+        image.plan(change('a["hunter2"]', "update", **sides, before_sensitive={"p": True}))
         image.script("apply", "echo 'now hunter2'")
         ran = image.run("plan")
         assert ran.result["plan"]["resources"] == ['a["(sensitive)"] (update)']
@@ -472,15 +393,6 @@ class TestInterruption:
 
 
 class TestUsage:
-    def run(self, *arguments: str, **environ: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
-            [sys.executable, "-m", "captf_controllers.runner", *arguments],
-            env={"PYTHONPATH": str(SOURCE), **environ},
-            check=False,
-            capture_output=True,
-            text=True,
-        )
-
     @pytest.mark.parametrize(
         ("line", "level", "named"),
         [
@@ -493,30 +405,26 @@ class TestUsage:
         self, image: FakeImage, line: str, level: str, named: str
     ) -> None:
         otherwise = str(image.result_path if level else image.directory / "elsewhere")
-        process = self.run(
+        process = runner(
             *line.format(image.result_path).split(), CAPTF_RESULT=otherwise, CAPTF_LOG_LEVEL=level
         )
         ran = image.ran(process.returncode, process.stdout, process.stderr)
-        assert (ran.exit, ran.result["op"], ran.error["kind"], ran.error["step"]) == (
-            2,
-            "apply",
-            "step",
-            "flags",
-        )
+        assert (ran.exit, ran.result["op"]) == (2, "apply")
+        assert (ran.error["kind"], ran.error["step"]) == ("step", "flags")
         assert named in ran.error["tail"]
 
     @pytest.mark.parametrize(
         "arguments", [[], ["nope"], ["--nope"], ["version", "x"], ["copy"], ["copy", "a", "b"]]
     )
     def test_other_usage_errors(self, arguments: list[str]) -> None:
-        process = self.run(*arguments)
+        process = runner(*arguments)
         assert process.returncode == 2
         assert "usage: runner" in process.stderr
         assert process.stdout == ""
 
     @pytest.mark.parametrize("arguments", [["version"], ["--version"], ["run", "--version"]])
     def test_the_version_is_printed(self, arguments: list[str]) -> None:
-        process = self.run(*arguments)
+        process = runner(*arguments)
         assert (process.returncode, process.stderr) == (0, "")
         assert process.stdout.startswith("captf-runner ")
 

@@ -8,15 +8,7 @@ import sys
 from collections.abc import Sequence
 
 from captf_controllers.runner import artefact
-from captf_controllers.runner.flags import (
-    GLOBAL_FLAGS,
-    Settings,
-    UsageError,
-    parse_environment,
-    parse_flags,
-    parse_run,
-    split_command,
-)
+from captf_controllers.runner.flags import Settings, UsageError, parse_global, parse_run, split_command
 from captf_controllers.runner.log import Log
 
 USAGE = """\
@@ -27,8 +19,6 @@ usage: runner copy <dest>                 copy this program to <dest>
 operations: apply, destroy, refresh, drift, plan, restore
 global flags: --log-level=debug|info|warning|error  --log-format=text|json
 """
-
-_USAGE_ERROR = 2
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -45,8 +35,7 @@ def main(arguments: Sequence[str]) -> int:
     if command == "run":
         return _run(settings, leading, rest)
     try:
-        parse_environment(settings, os.environ)
-        positional = parse_flags(settings, flags, GLOBAL_FLAGS)
+        positional = parse_global(settings, flags, os.environ)
     except UsageError as error:
         return _refuse(str(error))
     if command == "copy":
@@ -69,8 +58,7 @@ def _run(settings: Settings, leading: Sequence[str], arguments: Sequence[str]) -
     interruption.install()
     problem = ""
     try:
-        parse_environment(settings, os.environ)
-        parse_flags(settings, leading, GLOBAL_FLAGS)
+        parse_global(settings, leading, os.environ)
     except UsageError as error:
         problem = str(error)
     try:
@@ -82,7 +70,7 @@ def _run(settings: Settings, leading: Sequence[str], arguments: Sequence[str]) -
         failure = document.Failure("step", "flags", problem)
         document.leave(settings.result, document.Result(settings.op, settings.image, error=failure), log)
         return _refuse(problem)
-    environ = workspace.original_environment(os.environ, frozen=artefact.is_frozen())
+    environ = workspace.original_environment(os.environ) if artefact.is_frozen() else os.environ
     return run.execute(settings, environ, interruption, log)
 
 
@@ -101,4 +89,4 @@ def _copy(destination: str, settings: Settings) -> int:
 
 def _refuse(problem: str) -> int:
     sys.stderr.write(f"runner: {problem}\n{USAGE}")
-    return _USAGE_ERROR
+    return 2

@@ -48,9 +48,6 @@ class Diagnostic:
     """One problem that the runtime reported, already redacted.
 
     Attributes:
-        severity: `error` or `warning`.
-        summary: what is wrong, in a line.
-        detail: more about it, possibly many lines, possibly empty.
         address: the resource that it concerns, empty when the runtime named none.
         block: the address of the block of source code that it points at, empty when that is no resource.
         in_root: whether it points at the root module that CAPTF rendered.
@@ -256,10 +253,8 @@ def resources_of(diagnostics: Sequence[Diagnostic], errored: Sequence[str]) -> l
     for diagnostic in errors:
         address = diagnostic.address or (unnamed.pop(0) if unnamed else diagnostic.block)
         if address:
-            entry = cut(f"{address}: {first_line(diagnostic.summary)}", RESOURCE_LIMIT)
-            if entry not in found:
-                found.append(entry)
-    return found[:MOST_RESOURCES]
+            found.append(cut(f"{address}: {first_line(diagnostic.summary)}", RESOURCE_LIMIT))
+    return list(dict.fromkeys(found))[:MOST_RESOURCES]
 
 
 def _count(value: object) -> int:

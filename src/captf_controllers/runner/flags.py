@@ -14,7 +14,6 @@ from captf_controllers.runner.log import FORMATS, LEVELS
 
 OPERATIONS = ("apply", "destroy", "refresh", "drift", "plan", "restore")
 
-DEFAULT_RESULT = "/dev/termination-log"
 DEFAULT_STOP_TIMEOUT = 60.0
 
 
@@ -29,7 +28,7 @@ class Settings:
     providers: str = "/captf/providers"
     workdir: str = "/captf/work"
     image: str = ""
-    result: str = DEFAULT_RESULT
+    result: str = "/dev/termination-log"
     backend_config: list[str] = field(default_factory=list)
     lock_timeout: float = 300.0
     stop_timeout: float = DEFAULT_STOP_TIMEOUT
@@ -67,20 +66,15 @@ class UsageError(Exception):
 _CHOICES = {"op": OPERATIONS, "log-level": LEVELS, "log-format": FORMATS}
 
 _UNITS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
-_DURATION = re.compile(r"[+-]?(?:(?:\d+(?:\.\d*)?|\.\d+)(?:ns|us|µs|μs|ms|s|m|h))+", re.ASCII)
-_DURATION_PART = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(ns|us|µs|μs|ms|s|m|h)")
+_DURATION_PART = re.compile(rf"(\d+(?:\.\d*)?|\.\d+)({'|'.join(_UNITS)})", re.ASCII)
 
 
 def parse_duration(text: str) -> float:
-    """Seconds of a duration such as `300s`, `5m0s`, `1h30m` or `250ms`; `0` needs no unit.
-
-    Raises:
-        ValueError: the text is not a duration.
-    """
+    """Seconds of a duration such as `300s`, `5m0s`, `1h30m` or `250ms`; `0` needs no unit. Else a ValueError."""
     if text in ("0", "+0", "-0"):
         return 0.0
-    if not _DURATION.fullmatch(text):
-        raise ValueError(f"{text!r} is not a duration such as 300s, 5m0s or 250ms")
+    if not re.fullmatch(f"[+-]?(?:{_DURATION_PART.pattern})+", text, re.ASCII):
+        raise ValueError(f"{text!r} is not a duration: write it like 90s, 1h30m or 0")
     seconds = sum(float(number) * _UNITS[unit] for number, unit in _DURATION_PART.findall(text))
     return -seconds if text.startswith("-") else seconds
 
@@ -89,19 +83,17 @@ GLOBAL_FLAGS = frozenset({"log-level", "log-format"})
 RUN_FLAGS = frozenset(name.replace("_", "-") for name in Settings.__annotations__)
 
 
-def parse_environment(settings: Settings, environ: Mapping[str, str]) -> None:
-    """Takes `CAPTF_LOG_LEVEL`, `CAPTF_LOG_FORMAT` and `CAPTF_RESULT`; flags, parsed afterwards, win.
+def parse_global(settings: Settings, arguments: Sequence[str], environ: Mapping[str, str]) -> list[str]:
+    """Takes `CAPTF_RESULT`, `CAPTF_LOG_LEVEL` and `CAPTF_LOG_FORMAT`, then the flags of every command, which win.
 
-    The last is for runs as a local process, where the default place of the result belongs to the machine. It
-    is taken first, so that an error in the others is reported there.
-
-    Raises:
-        UsageError: a variable holds a value outside its choices.
+    The first is for runs as a local process, where the default place of the result belongs to the machine; an error
+    in the others is reported there. Returns the arguments that are no flags.
     """
     for flag in ("result", *sorted(GLOBAL_FLAGS)):
         variable = "CAPTF_" + flag.upper().replace("-", "_")
         if value := environ.get(variable, ""):
-            _assign(settings, flag, value, source=f"environment variable {variable}")
+            _assign(settings, flag, value, f"environment variable {variable}")
+    return _parse(settings, arguments, GLOBAL_FLAGS)
 
 
 def split_command(arguments: Sequence[str]) -> tuple[list[str], str, list[str]]:
@@ -113,23 +105,8 @@ def split_command(arguments: Sequence[str]) -> tuple[list[str], str, list[str]]:
     return list(arguments[:at]), command, list(arguments[at + 1 :])
 
 
-def parse_flags(settings: Settings, arguments: Sequence[str], known: frozenset[str]) -> list[str]:
-    """Fills `settings` from flags, in order.
-
-    `settings` is filled as far as the arguments were understood, also when this raises: the caller finds
-    `--result` there.
-
-    Args:
-        settings: receives the values.
-        arguments: the command line, `--flag=value` or `--flag value`.
-        known: names of the flags that are allowed here.
-
-    Returns:
-        The arguments that are no flags.
-
-    Raises:
-        UsageError: an unknown flag, or a bad or missing value.
-    """
+def _parse(settings: Settings, arguments: Sequence[str], known: frozenset[str]) -> list[str]:
+    """Fills `settings` from `--flag=value` and `--flag value`, in order; returns the other arguments."""
     waiting = list(arguments)
     positional: list[str] = []
     while waiting:
@@ -146,17 +123,13 @@ def parse_flags(settings: Settings, arguments: Sequence[str], known: frozenset[s
             if not waiting:
                 raise UsageError(f"flag --{name} needs a value")
             value = waiting.pop(0)
-        _assign(settings, name, value)
+        _assign(settings, name, value, f"flag --{name}")
     return positional
 
 
 def parse_run(settings: Settings, arguments: Sequence[str]) -> None:
-    """Fills `settings` from the arguments of `run`.
-
-    Raises:
-        UsageError: as `parse_flags`; also a positional argument, or no `--op`.
-    """
-    if extra := parse_flags(settings, arguments, RUN_FLAGS):
+    """Fills `settings` from the arguments of `run`, as far as they are understood before a `UsageError`."""
+    if extra := _parse(settings, arguments, RUN_FLAGS):
         raise UsageError(f"unexpected argument {extra[0]!r}: run takes flags only")
     if not settings.op:
         raise UsageError(f"flag --op is required, one of {', '.join(OPERATIONS)}")
@@ -164,35 +137,31 @@ def parse_run(settings: Settings, arguments: Sequence[str]) -> None:
         settings.stop_timeout = DEFAULT_STOP_TIMEOUT
 
 
-def _assign(settings: Settings, name: str, value: str, *, source: str = "") -> None:
-    """Sets the field of one flag from its text."""
-    source = source or f"flag --{name}"
+def _assign(settings: Settings, name: str, text: str, source: str) -> None:
     attribute = name.replace("-", "_")
-    kind = type(getattr(settings, attribute))
-    if name in _CHOICES:
-        if value not in _CHOICES[name]:
-            raise UsageError(f"{source}: {value!r} is not one of {', '.join(_CHOICES[name])}")
-        setattr(settings, attribute, value)
-    elif kind is list:
-        getattr(settings, attribute).append(value)
-    elif kind is float:
-        try:
-            seconds = parse_duration(value)
-        except ValueError as error:
-            raise UsageError(f"{source}: {error}") from None
-        if name == "lock-timeout" and seconds < 0:
-            raise UsageError(f"{source}: {value!r} is negative, want zero or more")
-        setattr(settings, attribute, seconds)
-    elif kind is int:
-        if not re.fullmatch(r"[+-]?\d{1,9}", value, re.ASCII):
-            raise UsageError(f"{source}: {value!r} is not a whole number")
-        setattr(settings, attribute, int(value))
-    elif kind is bool:
-        if value not in ("true", "false"):
-            raise UsageError(f"{source}: {value!r} is not true or false")
-        setattr(settings, attribute, value == "true")
-    elif name == "force-unlock" and value.startswith("-"):
+    try:
+        setattr(settings, attribute, _value(name, text, getattr(settings, attribute)))
+    except ValueError as error:
+        raise UsageError(f"{source}: {error}") from None
+
+
+def _value(name: str, text: str, before: object) -> object:
+    """The value of a flag, of the type that it had `before`."""
+    choices = ("true", "false") if isinstance(before, bool) else _CHOICES.get(name)
+    if choices and text not in choices:
+        raise ValueError(f"{text!r} is not one of {', '.join(choices)}")
+    if name == "lock-timeout" and parse_duration(text) < 0:
+        raise ValueError(f"{text!r} is negative, want zero or more")
+    if name == "force-unlock" and text.startswith("-"):
         # The runtime would take it for a flag; lock IDs come from an annotation that others can write.
-        raise UsageError(f"{source}: {value!r} is not the ID of a lock")
-    else:
-        setattr(settings, attribute, value)
+        raise ValueError(f"{text!r} is not the ID of a lock")
+    match before:
+        case bool():
+            return text == "true"
+        case int() if not re.fullmatch(r"[+-]?\d{1,9}", text, re.ASCII):
+            raise ValueError(f"{text!r} is not a whole number")
+        case int():
+            return int(text)
+        case float():
+            return parse_duration(text)
+    return [*before, text] if isinstance(before, list) else text

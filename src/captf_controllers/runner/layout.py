@@ -6,11 +6,9 @@ import json
 import os
 import re
 import shutil
-from collections.abc import Sequence
 from pathlib import Path
 
 _CONFIGURATION = (".tf", ".tf.json", ".tofu", ".tofu.json")
-_EXECUTE = 0o111
 # An output that the contract asks of this role alone.
 _ROLES = {"failure_domains": "cluster", "interruptible": "machine", "provider_id_list": "machinepool"}
 _OUTPUT = re.compile(r'^\s*output\s+"?(\w+)', re.MULTILINE)
@@ -20,27 +18,8 @@ class LayoutError(Exception):
     """The module image lacks what its contract asks for. The text names the path and the fix."""
 
 
-def check_layout(module: str, command: Sequence[str]) -> None:
-    """Checks that the image holds a module and a runtime.
-
-    Args:
-        module: directory of the module.
-        command: the runtime's argv prefix.
-
-    Raises:
-        LayoutError: the module directory is missing, unreadable or without configuration, or the runtime is
-            missing, a directory or not executable.
-    """
-    _check_module(module)
-    _check_runtime(command[0] if command else "")
-
-
 def check_role(module: str, root: Path) -> None:
-    """Tells why a root is not valid, if that is because the module has the outputs of another role.
-
-    Raises:
-        LayoutError: it has.
-    """
+    """Raises `LayoutError` if a root is not valid because the module has the outputs of another role."""
     try:
         read = json.loads((root / "main.tf.json").read_bytes()).get("output", {})
         files = [path for path in Path(module).iterdir() if path.suffix in (".tf", ".tofu")]
@@ -54,7 +33,8 @@ def check_role(module: str, root: Path) -> None:
         )
 
 
-def _check_module(module: str) -> None:
+def check_module(module: str) -> None:
+    """Raises `LayoutError` unless the directory can be read and holds configuration."""
     try:
         with os.scandir(module) as entries:
             found = any(entry.name.endswith(_CONFIGURATION) and not entry.is_dir() for entry in entries)
@@ -71,7 +51,8 @@ def _check_module(module: str) -> None:
         )
 
 
-def _check_runtime(program: str) -> None:
+def check_runtime(program: str) -> None:
+    """Raises `LayoutError` unless the program is there and may be executed."""
     if not program:
         raise LayoutError("the runtime command is empty: name the terraform or tofu binary of the image")
     if "/" not in program:
@@ -79,7 +60,7 @@ def _check_runtime(program: str) -> None:
             raise LayoutError(f"the runtime {program} is not on the image's PATH")
         return
     try:
-        mode = os.stat(program).st_mode
+        os.stat(program)
     except PermissionError:
         raise LayoutError(_unreadable(program)) from None
     except OSError as error:
@@ -89,7 +70,7 @@ def _check_runtime(program: str) -> None:
         ) from None
     if os.path.isdir(program):
         raise LayoutError(f"the image's runtime {program} is a directory, not the terraform or tofu binary")
-    if not mode & _EXECUTE or not os.access(program, os.X_OK):
+    if not os.access(program, os.X_OK):
         raise LayoutError(
             f"the image's runtime {program} is not executable by user {os.geteuid()}: give it mode 0755"
         )

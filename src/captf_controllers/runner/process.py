@@ -59,31 +59,23 @@ class Interruption:
 
 @dataclass(frozen=True, slots=True)
 class Exit:
-    """How a child ended.
+    """How a child ended: `code` is its exit status, minus the signal that killed it, or 1 if it could not start."""
 
-    Attributes:
-        code: its exit status; None when it could not start or was killed by a signal.
-        killed_by: the signal that killed it.
-        start_error: why it could not start.
-        seconds: how long it ran.
-    """
-
-    code: int | None
-    killed_by: int | None
-    start_error: OSError | None
+    code: int
     seconds: float
+    start_error: OSError | None = None
 
     @property
     def recorded(self) -> int:
         """The exit status for the result: 1 for a child that has none."""
-        return 1 if self.code is None else self.code
+        return 1 if self.code < 0 else self.code
 
     def __str__(self) -> str:
         """How a command failed that said nothing about it itself."""
         if self.start_error is not None:
             return f"could not start (exit code 1): {self.start_error.strerror or self.start_error}"
-        if self.killed_by is not None:
-            return f"was killed by signal {self.killed_by} (exit code 1)"
+        if self.code < 0:
+            return f"was killed by signal {-self.code} (exit code 1)"
         return f"failed with exit code {self.code}"
 
 
@@ -99,22 +91,14 @@ def run_child(
     sheltered: bool = False,
     limit: float = float("inf"),
 ) -> Exit:
-    """Runs one command to its end.
+    """Runs one command to its end, and passes on its output as it comes. Its own children are not waited for.
 
     Args:
-        argv: the command and its arguments; no shell is involved.
-        cwd: the child's working directory.
-        env: the child's whole environment.
-        on_stdout: receives the child's standard output in pieces, as it comes.
-        on_stderr: receives its standard error.
         interruption: the run's interruption; its beginning sends the child one SIGTERM.
         stop_timeout: seconds from the interruption until the child is killed.
         sheltered: True for a command that an interruption must not stop (the rescue of an errored state);
             it is still killed `stop_timeout` seconds after the interruption.
         limit: seconds after which the child is killed in any case.
-
-    Returns:
-        How it ended. Output that the child's own children write after its end is not waited for.
     """
     started = time.monotonic()
     # An empty pipe, since an image may have no /dev/null.
@@ -132,15 +116,14 @@ def run_child(
             preexec_fn=_die_with_parent,  # safe: the runner has one thread
         )
     except OSError as error:
-        return Exit(None, None, error, time.monotonic() - started)
+        return Exit(1, 0.0, error)
     except ValueError as error:  # a NUL byte in an argument or in the environment
-        return Exit(None, None, OSError(0, str(error)), time.monotonic() - started)
+        return Exit(1, 0.0, OSError(0, str(error)))
     finally:
         os.close(stdin)
     with child, selectors.DefaultSelector() as selector:
-        assert child.stdout is not None
-        assert child.stderr is not None
         for stream, sink in ((child.stdout, on_stdout), (child.stderr, on_stderr)):
+            assert stream is not None
             os.set_blocking(stream.fileno(), False)
             selector.register(stream, selectors.EVENT_READ, sink)
         if interruption.wakeup is not None:
@@ -163,15 +146,12 @@ def run_child(
         for key in list(selector.get_map().values()):
             while _forward(key.fd, key.data, at_end=True):
                 pass
-    seconds = time.monotonic() - started
-    code = child.returncode
-    return Exit(code if code >= 0 else None, -code if code < 0 else None, None, seconds)
+    return Exit(child.returncode, time.monotonic() - started)
 
 
 def _die_with_parent() -> None:
     """Asks the kernel to kill this process when the runner dies; without prctl the pod's end does it."""
-    prctl = getattr(_LIBC, "prctl", None)
-    if prctl is not None:
+    if prctl := getattr(_LIBC, "prctl", None):
         prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
 
 

@@ -39,15 +39,7 @@ _COUNT_PERIOD = 30.0
 
 @dataclass(slots=True)
 class Progress:
-    """The progress of one apply.
-
-    Args:
-        account: who writes.
-        namespace: where the record is.
-        secret: name of the Secret that records the attempt.
-        job: the Job that runs it.
-        log: told once that a write failed.
-    """
+    """The progress of the apply of one `job`, on the `secret` that records its attempt."""
 
     account: ServiceAccount
     namespace: str
@@ -66,11 +58,7 @@ class Progress:
     _written_at: float = 0.0
 
     def begin(self) -> None:
-        """Record that the apply begins.
-
-        Raises:
-            ApiError: that is not certain, so nothing may begin.
-        """
+        """Record that the apply begins. Raises `ApiError` when that is not certain: then nothing may begin."""
         self._since = _now()
         for remaining in reversed(range(_ATTEMPTS)):
             try:
@@ -82,12 +70,7 @@ class Progress:
                 time.sleep(_PAUSE)
 
     def creating(self, address: str, replaces: bool) -> None:
-        """Take in that a resource is being created; `write` records it.
-
-        Args:
-            address: of the resource, redacted.
-            replaces: whether the state may list another one at that address, which this one takes the place of.
-        """
+        """Take in that a resource is being created, which `replaces` one that the state may list at its address."""
         self._creating.setdefault(address, _now())
         if replaces:
             self._replacing.add(address)
@@ -111,11 +94,7 @@ class Progress:
             self._pause_until = time.monotonic() + _TIMEOUT
 
     def end(self, still_open: Collection[str] = ()) -> None:
-        """Record that the runtime has ended and its state is stored.
-
-        Args:
-            still_open: what the state may lack all the same.
-        """
+        """Record that the runtime has ended and its state is stored, which may lack what is `still_open`."""
         self._creating = {name: since for name, since in self._creating.items() if name in still_open}
         self._ended = not self._creating
         self._behind = True

@@ -7,11 +7,11 @@ anything is cut, so that no half of a secret slips through; the text of a secret
 from __future__ import annotations
 
 import base64
-import binascii
 import bisect
 import json
 import os
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -44,7 +44,6 @@ class Redactor:
         self._values: set[str] = set()
         self._lines: dict[str, int] = {}
         self._needles: list[str] = []
-        self._stale = False
 
     def add(self, secret: str, *, line_minimum: int = SHORTEST) -> None:
         """Registers a secret.
@@ -56,7 +55,7 @@ class Redactor:
         """
         if _size(secret) < SHORTEST:
             return
-        self._stale = True
+        self._needles = []
         self._values.update(text for text in (secret, secret.strip()) if _size(text) >= SHORTEST)
         lines = secret.splitlines()
         if len(lines) > 1:
@@ -65,7 +64,7 @@ class Redactor:
 
     def redact(self, text: str) -> str:
         """`text` with every match replaced by `(sensitive)`."""
-        if self._stale:
+        if not self._needles:
             self._index()
         spans: list[tuple[int, int]] = []
         for needle in self._needles[: bisect.bisect_right(self._needles, len(text), key=len)]:
@@ -86,7 +85,6 @@ class Redactor:
         texts.update(line for line, minimum in self._lines.items() if _size(line) >= minimum)
         needles = {form for text in texts for form in _forms(text)}
         self._needles = sorted(needles, key=len)
-        self._stale = False
 
 
 def add_environment(redactor: Redactor, environ: Mapping[str, str]) -> None:
@@ -113,19 +111,13 @@ def add_inputs(redactor: Redactor, root: Path) -> None:
     bootstrap = values.get("bootstrap_data")
     if isinstance(bootstrap, str):
         redactor.add(bootstrap, line_minimum=SHORTEST_BULK_LINE)
-        try:
-            decoded = base64.b64decode(bootstrap, validate=True).decode()
-        except (binascii.Error, UnicodeDecodeError):
-            return
-        redactor.add(decoded, line_minimum=SHORTEST_BULK_LINE)
+        with suppress(ValueError):
+            redactor.add(base64.b64decode(bootstrap, validate=True).decode(), line_minimum=SHORTEST_BULK_LINE)
 
 
 def add_plan(redactor: Redactor, plan: Mapping[str, Any]) -> None:
     """Registers the strings that a plan marks sensitive: in its resource changes, before and after, and in
     the data resources of its prior state. Output changes are left out: every re-exported output is marked.
-
-    Args:
-        plan: the document of `show -json`.
     """
     for change in list_at(plan, "resource_changes"):
         for side in ("before", "after"):
@@ -154,11 +146,8 @@ def _add_marked(redactor: Redactor, value: object, marker: object) -> None:
 def _strings(value: object) -> Iterator[str]:
     if isinstance(value, str):
         yield value
-    elif isinstance(value, dict):
-        for part in value.values():
-            yield from _strings(part)
-    elif isinstance(value, list):
-        for part in value:
+    elif isinstance(value, dict | list):
+        for part in value.values() if isinstance(value, dict) else value:
             yield from _strings(part)
 
 

@@ -12,9 +12,10 @@ Guarantees:
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
+from typing import Any
 
 from captf_controllers.runner import restoration
 from captf_controllers.runner.arguments import drop_undeclared, rejected
@@ -22,7 +23,7 @@ from captf_controllers.runner.diagnostics import TAIL_LIMIT, UiReader
 from captf_controllers.runner.document import Failure, Result, leave, tenths
 from captf_controllers.runner.events import post
 from captf_controllers.runner.flags import Settings
-from captf_controllers.runner.layout import LayoutError, check_layout
+from captf_controllers.runner.layout import LayoutError, check_module, check_runtime
 from captf_controllers.runner.lines import Capture
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.plan import NO_CHANGES, Plan, PlanError, parse_plan
@@ -42,18 +43,13 @@ _SHORTEST_KEY = 32
 _FORGOTTEN_BYTES = 320
 _VARIABLES = "-var-file=terraform.tfvars.json"
 _NOT_HELD = ("state is already unlocked", "does not match existing lock")
-# What a run is called, what has not been done when it did not begin, and what nobody knows when it ran on
-# another state.
+# What has not been done when a run did not begin, and what nobody knows when it ran on another state.
 _EXPECTED = {
-    "apply": (
-        "apply",
-        "applied",
-        "what there was before the apply, it did not find, and may have made a second time",
-    ),
-    "plan": ("plan", "planned", "the plan says nothing"),
-    "refresh": ("refresh", "refreshed", "what the refresh found says nothing"),
-    "drift": ("drift check", "checked", "what the check found says nothing"),
-    "destroy": ("destroy", "destroyed", "what the destroy removed is not known"),
+    "apply": ("applied", "what there was before the apply, it did not find, and may have made a second time"),
+    "plan": ("planned", "the plan says nothing"),
+    "refresh": ("refreshed", "what the refresh found says nothing"),
+    "drift": ("checked", "what the check found says nothing"),
+    "destroy": ("destroyed", "what the destroy removed is not known"),
 }
 
 
@@ -63,10 +59,9 @@ def execute(settings: Settings, environ: Mapping[str, str], interruption: Interr
     result = Result(settings.op, settings.image, Path(settings.providers).is_dir(), settings.command)
     add_environment(redactor, environ)
     try:
-        check_layout(settings.module, settings.command)
-        workspace = prepare(settings, environ)
-        if workspace.dropped:
-            log.info("environment variables dropped", names=workspace.dropped)
+        check_module(settings.module)
+        check_runtime(settings.command[0])
+        workspace = prepare(settings, environ, log)
         add_inputs(redactor, workspace.root)
         runtime = Runtime(settings, workspace, interruption, redactor, log, result.steps)
         Run(runtime, environ, result).operate()
@@ -104,10 +99,9 @@ class Run:
         self.key = _read_key(settings.plan_key_file) if self.guarded or settings.op == "plan" else b""
         self.backup = self.root.parent / "restore.tfstate"
         if settings.op == "restore":
+            self.pieces = restoration.pieces(Path(settings.config), settings.restore_chunks)
             try:
-                write_private(
-                    self.backup, restoration.assemble(Path(settings.config), settings.restore_chunks)
-                )
+                write_private(self.backup, restoration.assemble(self.pieces)[0])
             except OSError as error:
                 raise PrepareError(f"the restored state cannot be written: {error.strerror}") from None
 
@@ -142,11 +136,13 @@ class Run:
         post(self.settings, reason, note, self.environ, self.log)
 
     def _initialise(self) -> None:
-        lock, claimed = self.settings.force_unlock, self._claim_state()
+        lock, present = self.settings.force_unlock, self._look(before=True)
+        claimed = self._claim_state(present or ())
+        if present is not None:
+            self._compare(claimed, before=True)
         if self.settings.op == "restore":
             self._put_backup_in_place()
-        self._expect_state(before=True)
-        if lock:
+        elif lock and not claimed:
             self._release_first_lock()
         backend = (f"-backend-config={value}" for value in self.settings.backend_config)
         self.runtime.step("init", "init", *self.locking, *backend)
@@ -310,9 +306,9 @@ class Run:
             self.log.warning("the present state is not looked at", reason=str(error))
             return None
 
-    def _claim_state(self) -> bool:
+    def _claim_state(self, present: Sequence[dict[str, Any]] = ()) -> list[dict[str, Any]]:
         try:
-            return self._secrets is not None and self._secrets.claim()
+            return self._secrets.claim(present) if self._secrets else []
         except ApiError as error:
             raise Failure("step", "init", f"{error}; nothing was changed") from None
 
@@ -323,37 +319,45 @@ class Run:
         runtime releases a lock before it is initialised.
         """
         try:
-            if self._secrets is not None and not self._secrets.present():
+            if self._secrets is not None:
                 self._secrets.release_lock(self.settings.force_unlock)
         except ApiError as error:
             self.log.warning("the lock on the missing state is left as it is", reason=str(error))
 
-    def _expect_state(self, *, before: bool = False) -> None:
+    def _expect_state(self) -> None:
+        if (present := self._look()) is not None:
+            self._compare(present)
+
+    def _look(self, *, before: bool = False) -> list[dict[str, Any]] | None:
+        """The Secrets of the state, where the run was started for a certain one.
+
+        No run begins, and no destroy counts, without this look; what any other run has done stands.
+        """
+        if not self.settings.state_lineage or self.settings.op == "restore" or self._secrets is None:
+            return None
+        try:
+            return self._secrets.present()
+        except ApiError as error:
+            if before or self.settings.op == "destroy":
+                raise self._in_vain(str(error), before) from None
+            self.log.warning("the state is not looked at again", reason=str(error))
+            return None
+
+    def _compare(self, present: list[dict[str, Any]], *, before: bool = False) -> None:
         """Fails the run unless the state is the one which it was started for.
 
         A runtime takes a missing state for an empty one: a destroy removes nothing and is content, an apply
         makes everything a second time, and a refresh stores a state that lists nothing.
-
-        Args:
-            before: whether the runtime has not begun. It does not begin, and a destroy does not count, unless
-                that is certain; what any other run has done stands when the state just cannot be looked at.
         """
-        expected, op = self.settings.state_lineage, self.settings.op
-        if not expected or op == "restore" or self._secrets is None:
-            return
-        what, done, unknown = _EXPECTED[op]
-        otherwise = f"nothing was {done}" if before else unknown
-        try:
-            present = self._secrets.present()
-        except ApiError as error:
-            if before or op == "destroy":
-                raise Failure("step", op, f"{error}; {otherwise}") from None
-            self.log.warning("the state is not looked at again", reason=str(error))
-            return
-        if (lineage := self._secrets.lineage(present)) != expected:
+        if self._secrets and (lineage := self._secrets.lineage(present)) != self.settings.state_lineage:
+            what = "drift check" if self.settings.op == "drift" else self.settings.op
             found = "it cannot be read" if lineage is None else "another one is in its place"
             text = f"the state is not the one that the {what} was started for"
-            raise Failure("step", op, f"{text}: {found if present else 'it is missing'}; {otherwise}")
+            raise self._in_vain(f"{text}: {found if present else 'it is missing'}", before)
+
+    def _in_vain(self, why: str, before: bool) -> Failure:
+        done, unknown = _EXPECTED[self.settings.op]
+        return Failure("step", self.settings.op, f"{why}; {f'nothing was {done}' if before else unknown}")
 
     def _put_backup_in_place(self) -> None:
         """Writes the backup over a state that is missing or that no runtime could read.
@@ -370,7 +374,7 @@ class Run:
             if (holder := secrets.lock_holder()) not in ("", settings.force_unlock):
                 raise PrepareError(f"the state cannot be read and is locked by {holder}: nothing was written")
             self.log.info("the backup takes the place of the state", unreadable=len(present))
-            secrets.replace(present, restoration.pieces(Path(settings.config), settings.restore_chunks))
+            secrets.replace(present, self.pieces)
         except ApiError as error:
             raise PrepareError(str(error)) from None
 

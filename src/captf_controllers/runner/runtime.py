@@ -6,7 +6,6 @@ import errno
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
@@ -46,7 +45,7 @@ class Runtime:
     @property
     def broke_down(self) -> bool:
         """Whether the newest step ran, and did not end as a runtime does that has written its state somewhere."""
-        return self.ended is not None and self.ended.start_error is None and self.ended.code not in (0, 1)
+        return self.ended is not None and self.ended.code not in (0, 1)
 
     def version(self) -> str:
         """Its version, "" if it tells none; only a runtime that the kernel refuses to start is a failure."""
@@ -114,7 +113,7 @@ class Runtime:
         stderr.close()
         self.steps.append(Step(name, ended.recorded, ended.seconds))
         accepted = (0, 2) if "-detailed-exitcode" in arguments else (0,)
-        if ended.code in accepted or (ended.code and any(text in errors.text() for text in harmless)):
+        if ended.code in accepted or (ended.code > 0 and any(text in errors.text() for text in harmless)):
             self.log.info("step succeeded", step=name, exit=ended.code, seconds=tenths(ended.seconds))
             return ended.recorded
         found, errored = (ui.diagnostics, ui.errored) if ui is not None else ([], [])
@@ -134,9 +133,7 @@ class Runtime:
             for to, text in ui.read(line) if ui is not None else [(stream, self.redactor.redact(line))]:
                 say(getattr(sys, to), text)
 
-        return LineSplitter(
-            on_line, partial(say, getattr(sys, stream), "(a line of more than 1 MiB was left out)")
-        )
+        return LineSplitter(on_line)
 
     def _fail(self, tail: str, found: Sequence[Diagnostic] = (), errored: Sequence[str] = ()) -> NoReturn:
         name, status, seconds = self.steps[-1]

@@ -12,9 +12,15 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+from captf_controllers.runner.artefact import NAME, VERSION
+
 FOLDER = "/var/run/secrets/kubernetes.io/serviceaccount"
 FOLDER_VARIABLE = "CAPTF_SERVICE_ACCOUNT_DIR"
-_JSON = "application/json"
+_HEADERS = {
+    "Accept": "application/json",
+    "Content-Type": "application/json",
+    "User-Agent": f"{NAME}/{VERSION}",
+}
 
 
 class ApiError(Exception):
@@ -52,8 +58,8 @@ class ServiceAccount:
         folder = Path(environ.get(FOLDER_VARIABLE) or FOLDER)
         try:
             tls = ssl.create_default_context(cafile=str(folder / "ca.crt"))
-        except (OSError, ssl.SSLError) as error:
-            reason = getattr(error, "strerror", None) or "no certificate in it"
+        except OSError as error:
+            reason = error.strerror or "no certificate in it"
             raise ApiError(f"the service account's ca.crt cannot be used: {reason}") from None
         tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # older clusters' authorities have no key identifier
         tls.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -74,7 +80,7 @@ class ServiceAccount:
         try:
             # The token is read for every request: the kubelet renews it during a long run.
             token = (self.folder / "token").read_text(encoding="ascii").strip()
-            headers = {"Authorization": f"Bearer {token}", "Accept": _JSON, "Content-Type": _JSON}
+            headers = {"Authorization": f"Bearer {token}", **_HEADERS}
             connection.request(method, path, None if body is None else json.dumps(body).encode(), headers)
             connection.sock.settimeout(max(deadline - time.monotonic(), 0.01))
             with connection.getresponse() as answer:

@@ -23,19 +23,13 @@ from captf_controllers.runner.text import json_object, text_at
 _TIMEOUT = 30.0
 _LABEL = re.compile(r'"((?:[^"\\]|\\.)*)"="((?:[^"\\]|\\.)*)"')
 _PROTECTION = "captf.io/state-protection"
+_SECRET = {"apiVersion": "v1", "kind": "Secret"}
 _LOCK_INFO = "app.terraform.io/lock-info"
 
 
 @dataclass(frozen=True, slots=True)
 class StateSecrets:
-    """The Secrets that one state is kept in. Whatever asks the API server may raise `ApiError`.
-
-    Args:
-        account: who asks.
-        namespace: where they are.
-        suffix: the backend's `secret_suffix`.
-        labels: the backend's label map.
-    """
+    """The Secrets that one state is kept in. Whatever asks the API server may raise `ApiError`."""
 
     account: ServiceAccount
     namespace: str
@@ -48,7 +42,12 @@ class StateSecrets:
         values = dict(item.split("=", 1) for item in backend_config if "=" in item)
         if values.get("in_cluster_config") != "true" or not values.get("secret_suffix"):
             return None
-        labels = dict(_LABEL.findall(values.get("labels", "")))
+        labels = dict(_LABEL.findall(values.get("labels", ""))) | {
+            "tfstate": "true",
+            "tfstateSecretSuffix": values["secret_suffix"],
+            "tfstateWorkspace": "default",
+            "app.kubernetes.io/managed-by": "terraform",
+        }
         return cls(account, values.get("namespace") or "default", values["secret_suffix"], labels)
 
     @property
@@ -58,27 +57,33 @@ class StateSecrets:
     def present(self) -> list[dict[str, Any]]:
         """Every Secret with the backend's labels for this state; none when the only one was never filled."""
         selector = f"tfstate=true,tfstateSecretSuffix={self.suffix},tfstateWorkspace=default"
-        found = self._ask("GET", f"{self._secrets}?labelSelector={quote(selector, safe='')}")
-        items: list[dict[str, Any]] = found.get("items") or []
-        empty = all(item["metadata"]["name"] == self.base and not item.get("data") for item in items)
-        return [] if empty else items
+        found = self._ask("GET", f"{self._path()}?labelSelector={quote(selector, safe='')}")
+        return self._filled(found.get("items") or [])
 
-    def claim(self) -> bool:
-        """Give every chunk all labels of the backend, and the finalizer that protects it; False without any.
+    def _filled(self, items: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        return (
+            items if any(item["metadata"]["name"] != self.base or item.get("data") for item in items) else []
+        )
+
+    def claim(self, listed: Sequence[dict[str, Any]] = ()) -> list[dict[str, Any]]:
+        """Give every chunk all labels of the backend, and the finalizer that protects it; what is `present` then.
 
         The backend reads by all of its labels and writes by name: it would take a state that lacks one for none,
-        build everything again and overwrite it.
+        build everything again and overwrite it. So what is not `listed` is asked for by name, until the state is whole.
         """
-        index = 0
-        while secret := self._ask("GET", path := f"{self._secrets}/{self._chunk(index)}", missing_ok=True):
-            index += 1
+        others = {secret["metadata"]["name"]: secret for secret in listed}
+        chunks: list[dict[str, Any]] = []
+        while (name := self._chunk(len(chunks))) in others or self.lineage(chunks) is None:
+            if not (secret := others.pop(name, None) or self._ask("GET", self._path(name), missing_ok=True)):
+                break
+            chunks.append(secret)
             found = secret["metadata"]
-            wanted = {**found, "labels": {**found.get("labels", {}), **self._all_labels}}
+            wanted = {**found, "labels": {**found.get("labels", {}), **self.labels}}
             if _PROTECTION not in found.get("finalizers", ()) and not found.get("deletionTimestamp"):
                 wanted["finalizers"] = [*found.get("finalizers", ()), _PROTECTION]
             if wanted != found:
-                self._ask("PUT", path, {**secret, "metadata": wanted})
-        return index > 0
+                self._ask("PUT", self._path(name), {**secret, **_SECRET, "metadata": wanted})
+        return self._filled([*chunks, *others.values()])
 
     def lineage(self, secrets: Sequence[Mapping[str, Any]]) -> str | None:
         """Lineage of the one state that the Secrets hold in their order; None when no runtime could read one."""
@@ -112,53 +117,27 @@ class StateSecrets:
         present = {str(secret["metadata"]["name"]): secret for secret in secrets}
         names = list(map(self._chunk, range(len(pieces))))
         for name in sorted(present.keys() - set(names)):
-            path = f"{self._secrets}/{quote(name, safe='')}"
-            left = self._ask("DELETE", path, missing_ok=True)
+            left = self._ask("DELETE", self._path(name), missing_ok=True)
             if _PROTECTION in left.get("metadata", {}).get("finalizers", ()):
                 left["metadata"]["finalizers"].remove(_PROTECTION)
-                self._ask("PUT", path, left, missing_ok=True)
+                self._ask("PUT", self._path(name), left, missing_ok=True)
         for name, piece in reversed(list(zip(names, pieces, strict=True))):
             data = {"tfstate": base64.b64encode(piece).decode()}
-            found = present.get(name) or self._ask("GET", f"{self._secrets}/{name}", missing_ok=True)
-            if found:
-                body = {**found, "apiVersion": "v1", "kind": "Secret", "data": data}
-                self._ask("PUT", f"{self._secrets}/{name}", body)
+            if found := present.get(name) or self._ask("GET", self._path(name), missing_ok=True):
+                self._ask("PUT", self._path(name), {**found, **_SECRET, "data": data})
             else:
-                self._ask("POST", self._secrets, self._secret(name, data))
+                as_the_backend = {"name": name, "labels": self.labels, "annotations": {"encoding": "gzip"}}
+                metadata = {**as_the_backend, "finalizers": [_PROTECTION]}
+                self._ask(
+                    "POST", self._path(), {**_SECRET, "metadata": metadata, "type": "Opaque", "data": data}
+                )
 
     @property
     def _lock(self) -> str:
         return path_of("/apis/coordination.k8s.io/v1", self.namespace, "leases", f"lock-{self.base}")
 
-    @property
-    def _secrets(self) -> str:
-        return path_of("/api/v1", self.namespace, "secrets")
-
-    @property
-    def _all_labels(self) -> dict[str, str]:
-        return {
-            **self.labels,
-            "tfstate": "true",
-            "tfstateSecretSuffix": self.suffix,
-            "tfstateWorkspace": "default",
-            "app.kubernetes.io/managed-by": "terraform",
-        }
-
-    def _secret(self, name: str, data: Mapping[str, str]) -> dict[str, Any]:
-        """A Secret as the backend makes it, and protected."""
-        return {
-            "apiVersion": "v1",
-            "kind": "Secret",
-            "metadata": {
-                "name": name,
-                "namespace": self.namespace,
-                "labels": self._all_labels,
-                "annotations": {"encoding": "gzip"},
-                "finalizers": [_PROTECTION],
-            },
-            "type": "Opaque",
-            "data": data,
-        }
+    def _path(self, *name: str) -> str:
+        return path_of("/api/v1", self.namespace, "secrets", *name)
 
     def _chunk(self, index: int) -> str:
         return f"{self.base}-part-{index}" if index else self.base
