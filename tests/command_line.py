@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import json
-import shlex
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from click.testing import CliRunner
+from tests.courses import follow
 from tests.deletion_case import Case
+from tests.situations import DELETIONS
 from tests.world import TEAM, World
 
-from captf_controllers.cli.captf import Setting, main
+from captf_controllers.cli.captf import main
 
 
 @dataclass(frozen=True)
@@ -37,17 +38,19 @@ class CommandLine:
 
     world: World
     kubeconfig: Path
-    user: str = "admin"
 
     def run(self, *arguments: str, between: Callable[[float], object] | None = None) -> Answer:
-        setting = Setting(clock=self.world.clock, pause=between)
         given = [*arguments, "--kubeconfig", str(self.kubeconfig)]
         if arguments[:1] != ("rescue",):
             given += ["-n", TEAM]
-        answer = CliRunner().invoke(main, given, obj=setting)
-        if answer.exception is not None and not isinstance(answer.exception, SystemExit):
-            raise answer.exception
+        answer = CliRunner().invoke(
+            main, given, obj={"clock": self.world.clock, "pause": between}, catch_exceptions=False
+        )
         return Answer(answer.exit_code, answer.output)
+
+    def on(self, case: Case, words: str, between: Callable[[float], object] | None = None) -> Answer:
+        """A command about the case's object."""
+        return self.run(*words.split(), case.kind, case.name, between=between)
 
     def why(self, case: Case) -> Any:
         """The answer to why about the case's object, as a script reads it."""
@@ -65,6 +68,7 @@ class CommandLine:
         ]
 
 
-def words(command: str) -> list[str]:
-    """A command as the shell cuts it."""
-    return shlex.split(command)
+def bring_about(case: Case, course: str) -> None:
+    """A course, which may begin with the name of one of the ``DELETIONS`` and a semicolon."""
+    for part in course.split("; "):
+        DELETIONS[part](case) if part in DELETIONS else follow(case, part)

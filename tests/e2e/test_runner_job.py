@@ -123,7 +123,6 @@ class Node:
         ]
         self.server.requests.clear()
         own = [f"{one.verb} {one.resource}" for one in of_pods if one.user_agent.startswith("captf-runner")]
-        print(own, len(of_pods) - len(own))  # DEBUG
         return own, len(of_pods) - len(own)
 
     def state(self) -> bytes:
@@ -167,6 +166,15 @@ def node(tmp_path: Path) -> Iterator[Node]:
             client.close()
 
 
+def took(job: FinishedJob) -> float:
+    return (job.finished_at - job.job.created).total_seconds()
+
+
+def saves(job: FinishedJob) -> float:
+    """The requests by which a runtime that takes long stores its state, every 20 seconds."""
+    return 4 * (took(job) // 19)
+
+
 def test_the_jobs_of_an_object(node: Node) -> None:
     files = render("cluster", contract_inputs("cluster"))
     job = node.start("apply", files, guard=Guard(hash="h1:abc"))
@@ -182,8 +190,8 @@ def test_the_jobs_of_an_object(node: Node) -> None:
         *["get secrets", "update secrets"] * 2,
         "update secrets",
     ]
-    assert len(own) <= 7 + applied.result.steps[-1].seconds // 29, "the count of resources, twice a minute"
-    assert 0 < backend <= 99
+    assert len(own) <= 7 + took(applied) // 29, "the count of resources, twice a minute"
+    assert 0 < backend <= 27 + saves(applied)
     assert node.run("plan", files).result.plan.create == 0
     assert "hunter2-token" not in node.log(job)
     backup = node.state()
@@ -202,11 +210,11 @@ def test_the_jobs_of_an_object(node: Node) -> None:
     assert node.run("refresh", files).succeeded
 
     node.asked()
-    destroyed = node.run("destroy", files, lineage=json.loads(gzip.decompress(backup))["lineage"])
+    destroyed = node.run("destroy", files, state_lineage=json.loads(gzip.decompress(backup))["lineage"])
     assert destroyed.result.changes.destroy == 1
     own, backend = node.asked()
     assert own == ["create events", "list secrets", "list secrets"], "it began; its lineage before and after"
-    assert 0 < backend <= 98
+    assert 0 < backend <= 18 + saves(destroyed)
 
     node.secret("backup-0", {"tfstate": backup})
     restored = node.run("restore", BACKEND_ONLY, restore=Restore(1, ("backup-0",), 1))

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
+from tests.command_line import CommandLine
 from tests.deletion_case import KINDS, Case
 from tests.real_world import RealWorld
 from tests.world import World
@@ -38,6 +40,11 @@ def cluster_case(world: World) -> Case:
 def machine_case(world: World) -> Case:
     """A TerraformMachine."""
     return Case(world, "TerraformMachine")
+
+
+@pytest.fixture
+def captf(world: World, tmp_path: Path) -> CommandLine:
+    return CommandLine(world, world.server.kubeconfig(tmp_path / "config"))
 
 
 @pytest.fixture(scope="module")

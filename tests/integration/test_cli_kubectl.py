@@ -34,11 +34,6 @@ def shell(world: World, tmp_path: Path) -> Shell:
     return Shell(world, tmp_path)
 
 
-@pytest.fixture
-def captf(world: World, shell: Shell) -> CommandLine:
-    return CommandLine(world, shell.kubeconfig)
-
-
 @pytest.mark.slow
 def test_every_printed_command_runs(
     shared_world: World, world: World, captf: CommandLine, shell: Shell

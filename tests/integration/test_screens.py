@@ -80,9 +80,9 @@ def a_morning(world: World) -> None:
 
 
 @pytest.fixture
-def captf(world: World, tmp_path: Path) -> CommandLine:
+def captf(captf: CommandLine, world: World) -> CommandLine:
     world.stage("a morning", lambda: a_morning(world))
-    return CommandLine(world, world.server.kubeconfig(tmp_path / "config"))
+    return captf
 
 
 def test_top_shows_what_needs_a_person_first(captf: CommandLine) -> None:
@@ -101,6 +101,9 @@ def test_top_shows_what_needs_a_person_first(captf: CommandLine) -> None:
     clusters = [line.split()[0] for line in text.splitlines() if line.startswith(TEAM)]
     assert clusters == [f"{TEAM}/{name}" for name in ("edge", "staging", "prod", "dev")]
     assert "apply: Error: InsufficientInstanceCapacity" in text
+    assert captf.run("top", "-o", "svg").text == (Path(__file__).parents[2] / "docs/top.svg").read_text()
+    (finding,) = captf.run("why", "tfc/prod", "-o", "json").json["findings"]  # nothing of its past approval
+    assert "12 of 40 resources" in finding["message"]
 
 
 @pytest.mark.parametrize(
@@ -128,9 +131,8 @@ def test_on_a_terminal_top_follows_by_watches(captf: CommandLine, monkeypatch: p
     monkeypatch.setattr(top.click, "echo", lambda text, **_: frames.append(text))
 
     def user() -> Iterator[None]:
-        while "Ctrl-C" not in frames[-1]:
+        while "Ctrl-C" not in frames[-1] or "tfm/prod-md-1" not in frames[-1]:
             yield time.sleep(0.02)
-        assert "tfm/prod-md-1" in frames[-1]
         captf.world.forget_requests()
         captf.world.patch(MACHINE, "prod-md-1", {"metadata": {"finalizers": None}})
         captf.world.delete(MACHINE, "prod-md-1")
@@ -145,14 +147,17 @@ def test_on_a_terminal_top_follows_by_watches(captf: CommandLine, monkeypatch: p
     assert "you may not list terraformclusters" in captf.run("top").text
 
 
-def test_ten_thousand_with_one_fault_hide_no_other() -> None:
-    many = Standing("attention", "StateLost")
-    rows = [top.Row((TEAM, "big"), Target(MACHINE, f"m{number}"), many) for number in range(10_000)]
-    rows.append(top.Row((TEAM, "small"), Target(MACHINE, "other"), Standing("failed", "ApplyFailed")))
-    lines = [canvas.as_text(line) for line in top.screen(rows, datetime.now(UTC), 20)]
-    assert (len(lines), lines[3]) == (20, f"{TEAM}/big  10000 attention")
-    assert "tfm/other" in lines[-2]
-    assert "9987 more" in lines[-1]
+@pytest.mark.parametrize(
+    ("clusters", "hidden"), [(1, "9994 more objects"), (100, "9996 more objects, 95 more clusters")]
+)
+def test_ten_thousand_with_one_fault_hide_no_other(clusters: int, hidden: str) -> None:
+    many, error = Standing("attention", "StateLost"), "an error of some length " * 3
+    rows = [top.Row((TEAM, f"c{n % clusters}"), Target(MACHINE, f"m{n}"), many) for n in range(10_000)]
+    rows.append(top.Row((TEAM, "small"), Target(MACHINE, "other"), Standing("failed", "ApplyFailed", error)))
+    lines = [canvas.as_text(line, 80) for line in top.screen(rows, datetime.now(UTC), 20, 80)]
+    assert (len(lines), lines[3]) == (20, f"{TEAM}/c0  {10_000 // clusters} attention")
+    assert f"    {error.strip()}" in lines
+    assert f"and {hidden}:" in lines[-1]
 
 
 def stretches(captf: CommandLine, *options: str) -> list[tuple[str, float]]:
@@ -176,6 +181,7 @@ def test_a_timeline_has_each_job_wait_and_approval(captf: CommandLine) -> None:
     last = [("waiting", 110), ("running", 218)]
     assert stretches(captf) == first + last
     assert stretches(captf, "--since", "5m") == last
+    assert "…" not in captf.run("timeline", "tfc/prod", "-o", "svg").text, "an error is not cut short"
 
 
 def test_a_timeline_says_what_is_gone(captf: CommandLine) -> None:

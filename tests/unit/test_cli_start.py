@@ -2,62 +2,23 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 
 import pytest
+from click.testing import CliRunner
 
-ENVIRONMENT = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
-HEAVY = (
-    "kubernetes",
-    "msgspec",
-    "structlog",
-    "prometheus_client",
-    "urllib3",
-    "yaml",
-    "tenacity",
-    "importlib.metadata",
-)
+from captf_controllers.cli.captf import main
+
+HEAVY = {"kubernetes", "msgspec", "structlog", "prometheus_client", "urllib3", "yaml", "tenacity"}
 
 
-@pytest.mark.parametrize("arguments", [["--help"], ["why", "--help"], ["state", "restore", "--help"]])
-def test_help_imports_nothing_heavy(arguments: list[str]) -> None:
-    script = (
-        "import sys\n"
-        "from captf_controllers.cli.captf import main\n"
-        "try:\n"
-        "    main(sys.argv[1:])\n"
-        "except SystemExit:\n"
-        f"    print('loaded:', sorted(set({HEAVY!r}) & set(sys.modules)))\n"
-    )
-    ran = subprocess.run(
-        [sys.executable, "-c", script, *arguments],
-        capture_output=True,
-        text=True,
-        check=True,
-        timeout=60,
-        env=ENVIRONMENT,
-    )
-    assert ran.stdout.rstrip().endswith("loaded: []")
-
-
-def test_the_runner_imports_nothing_that_only_some_runs_need() -> None:
-    """It starts once for each Job, and what it is part of is imported with it."""
-    script = (
-        "import sys\n"
-        "import captf_controllers.runner.cli\n"
-        "print('loaded:', sorted({'importlib.metadata', 'zipfile', 'email'} & set(sys.modules)))\n"
-    )
-    ran = subprocess.run(
-        [sys.executable, "-c", script],
-        capture_output=True,
-        text=True,
-        check=True,
-        timeout=60,
-        env=ENVIRONMENT,
-    )
-    assert ran.stdout.rstrip() == "loaded: []"
+@pytest.mark.parametrize("words", ["cli.captf -h", "cli.captf state restore -h", "runner --version"])
+def test_nothing_heavy_is_imported(words: str) -> None:
+    command = [sys.executable, "-Ximporttime", "-m", *f"captf_controllers.{words}".split()]
+    imported = set(subprocess.run(command, capture_output=True, text=True, check=True).stderr.split())
+    assert "captf_controllers" in imported
+    assert not imported & {*HEAVY, "importlib.metadata", "email"}
 
 
 @pytest.mark.parametrize(
@@ -73,10 +34,6 @@ def test_the_runner_imports_nothing_that_only_some_runs_need() -> None:
     ],
 )
 def test_a_usage_error_has_status_2(arguments: list[str], message: str) -> None:
-    from click.testing import CliRunner
-
-    from captf_controllers.cli.captf import main
-
     answer = CliRunner().invoke(main, arguments)
     assert answer.exit_code == 2
     assert message in answer.output

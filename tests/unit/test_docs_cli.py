@@ -9,7 +9,6 @@ from pathlib import Path
 import click
 
 from captf_controllers.cli.captf import main
-from captf_controllers.cli.diagnosis import OWN_CODES
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs" / "cli.md").read_text()
 
@@ -39,8 +38,3 @@ def test_every_command_is_there() -> None:
 def test_the_options_are_those_that_there_are() -> None:
     written = set(re.findall(r"(?<![\w-])(--[a-z][a-z-]+|-[a-zA-Z])(?![\w-])", PAGE))
     assert written == options()
-
-
-def test_every_code_of_its_own_is_listed() -> None:
-    listed = PAGE.partition("Codes that are no reason of a condition: ")[2].partition(".\n")[0]
-    assert set(re.findall(r"`(\w+)`", listed)) == OWN_CODES

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import zipfile
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -40,15 +41,12 @@ def architecture_of(program: Path) -> str:
         AuthoringError: there is none.
     """
     problem = "is no Linux program for amd64 or arm64"
-    try:
-        with program.open("rb") as file:
-            elf = ELFFile(file)
-            if any(elf.iter_segments("PT_INTERP")):
-                problem = "needs a libc, which the image lacks"
-            elif elf["e_machine"] in _ARCHITECTURES:
-                return _ARCHITECTURES[elf["e_machine"]]
-    except ELFError:
-        pass
+    with suppress(ELFError), program.open("rb") as file:
+        elf = ELFFile(file)
+        if any(elf.iter_segments("PT_INTERP")):
+            problem = "needs a libc, which the image lacks"
+        elif elf["e_machine"] in _ARCHITECTURES:
+            return _ARCHITECTURES[elf["e_machine"]]
     raise AuthoringError(f"{program.name} {problem}: take the static build for Linux that its makers release")
 
 
@@ -113,15 +111,8 @@ def install_providers(runtime: Path, module: Path, target: Path, architecture: s
                     f"PATH, or name a mirror for linux_{architecture} with --providers"
                 ) from None
             _run(Path(local), copy, scratch, "get")
-            _run(
-                Path(local),
-                copy,
-                scratch,
-                "providers",
-                "mirror",
-                f"-platform=linux_{architecture}",
-                str(mirror),
-            )
+            platform = f"-platform=linux_{architecture}"
+            _run(Path(local), copy, scratch, "providers", "mirror", platform, str(mirror))
         copy_providers(mirror, target, architecture)
 
 

@@ -5,33 +5,27 @@ Each command imports what it needs when it runs, so that help and completion ans
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from functools import wraps
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 
 from captf_controllers.cli.durations import DURATION
-from captf_controllers.cli.module_commands import module
+from captf_controllers.cli.module_commands import FILE, FOLDER, module
 from captf_controllers.cli.target import Target, parse_target
-from captf_controllers.cli.tour_command import tour
 
 if TYPE_CHECKING:
     from captf_controllers.cli.connection import Connection
-    from captf_runtime.clock import Clock
-
-HELP = {"help_option_names": ["-h", "--help"]}
 
 
-@dataclass(slots=True)
-class Setting:
-    """What a command runs in. Tests give a clock of theirs, and what happens between two looks at an object."""
-
-    clock: Clock | None = None
-    pause: Callable[[float], object] | None = None
-
-
+KUBECONFIG = click.option(
+    "--kubeconfig",
+    default="",
+    help="Kubeconfig file. Otherwise $KUBECONFIG, the in-cluster configuration, then $HOME/.kube/config.",
+)
+CONTEXT = click.option("--context", default="", help="Context of the kubeconfig; else its current one.")
 NAMESPACE = click.option("-n", "--namespace", default="", help="Namespace; the context's own when not given.")
 ONE_OBJECT = (NAMESPACE, click.argument("target", nargs=-1, metavar="KIND NAME"))
 
@@ -39,57 +33,53 @@ ONE_OBJECT = (NAMESPACE, click.argument("target", nargs=-1, metavar="KIND NAME")
 def command(
     parent: click.Group, name: str, *, about: Sequence[Callable[..., Any]] = ONE_OBJECT, **settings: Any
 ) -> Callable[[Callable[..., None]], click.Command]:
-    """Register a command that is called with an open connection, and with what names the thing that it is ``about``."""
+    """Register a command that is called with an open connection, and with what names the thing that it is ``about``.
+
+    The object of the context may give ``connect`` another ``clock`` and ``pause``.
+    """
 
     def register(function: Callable[..., None]) -> click.Command:
         @wraps(function)
-        def run(setting: Setting, kubeconfig: str, context: str, namespace: str, **given: Any) -> None:
+        def run(
+            time: dict[str, Any] | None, kubeconfig: str, context: str, namespace: str, **given: Any
+        ) -> None:
             if "target" in given:
                 given["target"] = parse_target(given["target"])
-            from captf_controllers.cli.connection import Place, connect
+            from captf_controllers.cli.connection import connect
 
-            with connect(Place(kubeconfig, context, namespace), setting.clock, setting.pause) as connection:
+            with connect(kubeconfig, context, namespace, **(time or {})) as connection:
                 function(connection, **given)
 
         decorated: Callable[..., Any] = click.pass_obj(run)
-        for option in (
-            *about,
-            click.option(
-                "--context", default="", help="Context of the kubeconfig; its current one when not given."
-            ),
-            click.option(
-                "--kubeconfig",
-                default="",
-                help="Kubeconfig file. Otherwise $KUBECONFIG, the in-cluster configuration, then "
-                "$HOME/.kube/config.",
-            ),
-        ):
+        for option in (*about, CONTEXT, KUBECONFIG):
             decorated = option(decorated)
         return parent.command(name, **settings)(decorated)
 
     return register
 
 
-output = click.option(
-    "-o",
-    "--output",
-    type=click.Choice(["text", "json"]),
-    default="text",
-    help="text for people, json for scripts.",
+def _forms(**readers: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    told = ", ".join(f"{form} for {reader}" for form, reader in readers.items())
+    return click.option("-o", "--output", type=click.Choice(list(readers)), default="text", help=f"{told}.")
+
+
+output = _forms(text="people", json="scripts")
+drawing = _forms(text="people", json="scripts", svg="reports")
+yes = click.option("-y", "--yes", is_flag=True, help="Do not ask; needed where there is no terminal.")
+wait = click.option("--wait", is_flag=True, help="Follow it until it is gone, and say what it waits for.")
+timeout = click.option(
+    "--timeout", type=DURATION, default="10m", show_default=True, help="How long to wait before it fails."
 )
 
 
-@click.group("captf", context_settings=HELP)
+@click.group("captf", context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(package_name="captf", message="captf %(version)s")
-@click.pass_context
-def main(ctx: click.Context) -> None:
+def main() -> None:
     """Ask about CAPTF's objects and help those that are stuck.
 
     KIND NAME is one TerraformCluster, TerraformMachine or TerraformMachinePool as kubectl takes it: the kind in
     the singular, in the plural or short (tfc, tfm, tfmp), or kind/name in one word.
     """
-    if ctx.obj is None:
-        ctx.obj = Setting()
 
 
 @command(main, "why", short_help="Say what an object waits for, and how to end it.")
@@ -100,19 +90,11 @@ def why(connection: Connection, target: Target, output: str) -> None:
     Only reads. Exit status 0 whatever the answer is; the json form says in "healthy" whether anything is wrong.
     """
     from captf_controllers.cli.diagnosis import as_json, as_text
-    from captf_controllers.cli.why import ask
+    from captf_controllers.cli.examination import Examination
+    from captf_controllers.cli.why import diagnose
 
-    diagnosis = ask(connection, target)
+    diagnosis = diagnose(Examination.of(connection, target))
     click.echo(as_json(diagnosis) if output == "json" else as_text(diagnosis), nl=output == "json")
-
-
-drawing = click.option(
-    "-o",
-    "--output",
-    type=click.Choice(["text", "json", "svg"]),
-    default="text",
-    help="text for people, json for scripts, svg for reports.",
-)
 
 
 @command(main, "top", about=[NAMESPACE], short_help="Show the fleet, live, what needs a person first.")
@@ -138,51 +120,34 @@ def timeline(connection: Connection, target: Target, since: float | None, output
     show(connection, target, since, output)
 
 
-def releases(function: Callable[..., Any]) -> Callable[..., Any]:
-    """The options of the commands that change something and may wait for what follows."""
-    for option in (
-        click.option("-y", "--yes", is_flag=True, help="Do not ask; needed where there is no terminal."),
-        click.option(
-            "--timeout",
-            type=DURATION,
-            default="10m",
-            show_default=True,
-            help="How long to wait; then the exit status is 1.",
-        ),
-    ):
-        function = option(function)
-    return function
-
-
-wait = click.option(
-    "--wait", is_flag=True, help="Follow the object until it is gone, and say what it waits for meanwhile."
-)
-
-
 @command(main, "abandon", short_help="Let an object go; its infrastructure runs on untracked.")
 @wait
-@releases
+@timeout
+@yes
 def abandon(connection: Connection, target: Target, **wish: Any) -> None:
     """Let a deletion end without a destroy; what the module created runs on and nothing tracks it.
 
     Shows what is left running and what is lost, says whether it acts now or only once a destroy failed, and asks
     before it sets the annotation captf.io/abandon-infrastructure. captf retain loses nothing; prefer it.
     """
-    from captf_controllers.cli.release_commands import Wish, release
+    from captf_controllers.cli.following import Wish
+    from captf_controllers.cli.release_commands import release
 
     release(connection, target, "abandon", Wish(**wish))
 
 
 @command(main, "retain", short_help="Let an object go and keep its state for a later one.")
 @wait
-@releases
+@timeout
+@yes
 def retain(connection: Connection, target: Target, **wish: Any) -> None:
     """Let a deletion end without a destroy and keep the state, its backups and the inputs.
 
     Shows what is left running and what is kept, and asks before it sets spec.deletionPolicy: Retain on the
     object.
     """
-    from captf_controllers.cli.release_commands import Wish, release
+    from captf_controllers.cli.following import Wish
+    from captf_controllers.cli.release_commands import release
 
     release(connection, target, "retain", Wish(**wish))
 
@@ -195,7 +160,7 @@ def retain(connection: Connection, target: Target, **wish: Any) -> None:
 )
 @click.option("--to", required=True, metavar="OTHER", help="The namespace to take them to; it must exist.")
 @click.option("--retain", is_flag=True, help="Destroy nothing: keep the states there, as captf retain does.")
-@click.option("-y", "--yes", is_flag=True, help="Do not ask; needed where there is no terminal.")
+@yes
 def rescue(connection: Connection, to: str, retain: bool, yes: bool) -> None:
     """Take the objects of a namespace that is being deleted to another, and destroy or retain there.
 
@@ -208,10 +173,22 @@ def rescue(connection: Connection, to: str, retain: bool, yes: bool) -> None:
 
 
 main.add_command(module)
-main.add_command(tour)
 
 
-@main.group("state", context_settings=HELP)
+@main.command(short_help="See a cluster from apply to destroy, on this machine.")
+@click.option("--keep", is_flag=True, help="Leave everything running once it is Ready, until Ctrl-C.")
+@click.option("--kubeconfig", type=FILE, help="An API server to use instead of starting one.")
+@click.option("--runtime", default="", metavar="PATH", help="The terraform or tofu binary to use.")
+@click.option("--cluster-module", type=FOLDER, help="A cluster module to run instead of the example.")
+@click.option("--machine-module", type=FOLDER, help="A machine module to run instead of the example.")
+def tour(**options: Any) -> None:
+    """Bring up a cluster and two machines by real Terraform, delete them, prove that nothing is left."""
+    from captf_controllers.tour.chapters import tell
+
+    sys.exit(tell(**options))
+
+
+@main.group("state")
 def state() -> None:
     """Look at the state of an object and its backups, and restore one."""
 
@@ -251,14 +228,15 @@ def backups(connection: Connection, target: Target, output: str) -> None:
 @command(state, "restore", short_help="Restore a backup of the state.")
 @click.option("--serial", type=click.IntRange(min=1), required=True, help="Serial of a complete backup.")
 @click.option("--wait/--no-wait", default=True, show_default=True, help="Wait for the restore and report.")
-@releases
+@timeout
+@yes
 def restore(connection: Connection, target: Target, serial: int, **wish: Any) -> None:
     """Restore a backup of the state of an object.
 
     Shows what the state describes now and afterwards, asks, sets the annotation captf.io/restore-state, and
     waits for the Job that the manager starts. The exit status is 1 when the restore fails.
     """
-    from captf_controllers.cli.release_commands import Wish
+    from captf_controllers.cli.following import Wish
     from captf_controllers.cli.state_commands import restore as restore_state
 
     restore_state(connection, target, serial, Wish(**wish))
@@ -270,14 +248,15 @@ def restore(connection: Connection, target: Target, serial: int, **wish: Any) ->
     "--from-module", default="", metavar="module.NAME", help="Take this module of it, not its root."
 )
 @click.option("--wait/--no-wait", default=True, show_default=True, help="Wait for the restore and report.")
-@releases
+@timeout
+@yes
 def push(connection: Connection, target: Target, file: BinaryIO, from_module: str, **wish: Any) -> None:
     """Make what `terraform state pull` has printed the state of an object.
 
     Create the object paused, or it builds everything anew. The apply that follows waits for approval if it would
     change or destroy anything; a deletion before that apply destroys nothing.
     """
-    from captf_controllers.cli.release_commands import Wish
+    from captf_controllers.cli.following import Wish
     from captf_controllers.cli.state_commands import push as push_state
 
     push_state(connection, target, file, from_module, Wish(**wish))

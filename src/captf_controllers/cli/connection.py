@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -15,20 +16,10 @@ from captf_runtime.client import Client
 from captf_runtime.client.config import ConfigError
 from captf_runtime.client.errors import ApiError, ConnectionFailed, Forbidden, NotFound, Unauthorized
 from captf_runtime.clock import SYSTEM_CLOCK, Clock
-from captf_runtime.objects import Kind, Object
+from captf_runtime.objects import Object
 from captf_runtime.resources import ObjectShapeError
 
-#: The most connections of a command, which asks one thing after the other.
-CONNECTIONS = 2
-
-
-@dataclass(frozen=True, slots=True)
-class Place:
-    """Where a command looks: the options that every command has. Empty means not given."""
-
-    kubeconfig: str = ""
-    context: str = ""
-    namespace: str = ""
+_PATH = re.compile(r"/(?:api|apis/([^/]+))/[^/]+(?:/namespaces/([^/]+))?/([^/]+)/?([^/]*)(.*)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,32 +39,35 @@ class Connection:
         try:
             return self.client.get(kind, target.name, self.namespace)
         except NotFound as error:
-            raise click.ClickException(_absent(error, kind, target, self.namespace)) from None
+            text = f'{target.resource} "{target.name}" not found in namespace {self.namespace}'
+            if error.details.get("name") != target.name:
+                text = (
+                    f"the cluster does not serve {kind.resource}: install CAPTF, or choose another --context"
+                )
+            raise click.ClickException(text) from None
 
 
 @contextmanager
 def connect(
-    place: Place, clock: Clock | None = None, pause: Callable[[float], object] | None = None
+    kubeconfig: str,
+    context: str,
+    namespace: str,
+    clock: Clock = SYSTEM_CLOCK,
+    pause: Callable[[float], object] | None = None,
 ) -> Iterator[Connection]:
     """Open the connection; an error of the API server inside the block ends the command with one line.
 
     The namespace is the one given, else that of the kubeconfig's context, else ``default``.
     """
-    if place.namespace and not may_name_object(place.namespace):
+    if namespace and not may_name_object(namespace):
         raise click.UsageError(
-            f"{place.namespace!r} cannot be the name of a namespace: kubectl get namespaces lists them"
+            f"{namespace!r} cannot be the name of a namespace: kubectl get namespaces lists them"
         )
-    clock = clock or SYSTEM_CLOCK
     try:
         with Client.from_config(
-            kubeconfig=place.kubeconfig or None,
-            context=place.context or None,
-            user_agent="captf-cli",
-            pool_size=CONNECTIONS,
+            kubeconfig=kubeconfig or None, context=context or None, user_agent="captf-cli", pool_size=2
         ) as client:
-            yield Connection(
-                client, place.namespace or client.namespace or "default", clock, pause or clock.sleep
-            )
+            yield Connection(client, namespace or client.namespace or "default", clock, pause or clock.sleep)
     except (ConfigError, ObjectShapeError) as error:
         raise click.ClickException(one_line(str(error))) from None
     except ApiError as error:
@@ -92,37 +86,16 @@ def explain(error: ApiError) -> str:
 
 
 def permission(error: ApiError) -> str:
-    """The verb and the resource that a refused request needs, from its method and path.
-
-    ``list secrets in namespace team-a``, ``patch terraformmachines.infrastructure.cluster.x-k8s.io m1 in
-    namespace team-a``.
-    """
-    parts = [part for part in error.path.split("/") if part]
-    group = ""
-    if parts[:1] == ["apis"]:
-        group, parts = parts[1] if len(parts) > 1 else "", parts[3:]
-    else:
-        parts = parts[2:]
-    namespace = ""
-    if parts[:1] == ["namespaces"] and len(parts) > 2:
-        namespace, parts = parts[1], parts[2:]
-    resource, name, subresource = (*parts, "", "", "")[:3]
+    """The verb and the resource that a refused request needs: ``list secrets in namespace team-a``."""
+    if not (parts := _PATH.fullmatch(error.path)):
+        return f"get {error.path}"
+    group, namespace, resource, name, subresource = parts.groups("")
     verbs = {"POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
-    verb = verbs.get(error.method, "get" if name else "list")
-    what = f"{resource}/{subresource}" if subresource else resource
-    what = f"{what}.{group}" if group else what
-    return " ".join(
-        part for part in (verb, what, name, f"in namespace {namespace}" if namespace else "") if part
-    )
+    verb, what = verbs.get(error.method, "get" if name else "list"), f"{resource}{subresource}.{group}"
+    return " ".join(filter(None, (verb, what.rstrip("."), name, namespace and f"in namespace {namespace}")))
 
 
 def one_line(text: str) -> str:
     """A text without line breaks and control characters."""
     flat = " ".join(text.split())
     return "".join(char if char.isprintable() else "\N{REPLACEMENT CHARACTER}" for char in flat)
-
-
-def _absent(error: NotFound, kind: Kind, target: Target, namespace: str) -> str:
-    if error.details.get("name") != target.name:
-        return f"the cluster does not serve {kind.resource}: install CAPTF, or choose another --context"
-    return f'{target.resource} "{target.name}" not found in namespace {namespace}'

@@ -4,50 +4,26 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from dataclasses import dataclass
 from datetime import datetime, timedelta
-from textwrap import indent
-from typing import Any, Final
+
+import msgspec
 
 from captf_controllers.cli.connection import one_line
 from captf_runtime.objects import format_time
 
-OWN_CODES: Final = frozenset(
-    {
-        "Abandoned",
-        "AdoptRetained",
-        "Deleting",
-        "DestroyDue",
-        "Destroyed",
-        "ExternallyManaged",
-        "JobRunning",
-        "NoState",
-        "NotReconciled",
-        "OtherFinalizers",
-        "Released",
-        "RestoreDue",
-        "Retained",
-        "RunLeaseLive",
-    }
-)
-"""The codes of findings that are no reason of a condition."""
 
-
-@dataclass(frozen=True, slots=True)
-class Exit:
+class Exit(msgspec.Struct, frozen=True, rename="camel"):
     """Something that a person can do: the purpose and the commands, to be pasted one after the other."""
 
     purpose: str
     commands: tuple[str, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class Finding:
+class Finding(msgspec.Struct, frozen=True, rename="camel"):
     """One thing that an object waits for or that is wrong with it.
 
-    ``code`` is stable and for scripts: the reason of the condition, or one of ``OWN_CODES`` where no
-    condition says it. ``title`` completes "<object>: …". ``message`` is what is known about it. ``ends`` says what ends
-    it, ``next_look`` when the manager looks again or tries again.
+    ``code`` is stable and for scripts: the reason of the condition, or one that docs/cli.md lists. ``title``
+    completes "<object>: …". ``ends`` says what ends it, ``next_look`` when the manager looks again or tries again.
     """
 
     code: str
@@ -61,8 +37,7 @@ class Finding:
     due: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Diagnosis:
+class Diagnosis(msgspec.Struct, frozen=True, rename="camel"):
     """The answer about one object: what it waits for first, then whatever else there is to say.
 
     ``healthy`` means that nothing is wrong and nothing is waited for; then ``findings`` is empty and
@@ -88,30 +63,11 @@ class Diagnosis:
 
 def as_json(diagnosis: Diagnosis) -> str:
     """The answer for a script: one JSON document. Times are RFC 3339, absent ones null."""
-    document: dict[str, Any] = {
-        "kind": diagnosis.kind,
-        "namespace": diagnosis.namespace,
-        "name": diagnosis.name,
-        "uid": diagnosis.uid,
-        "healthy": diagnosis.healthy,
-        "deletingSince": _stamp(diagnosis.deleting_since),
-        "summary": diagnosis.summary,
-        "findings": [
-            {
-                "code": finding.code,
-                "title": finding.title,
-                "message": finding.message,
-                "since": _stamp(finding.since),
-                "ends": finding.ends,
-                "nextLook": _stamp(finding.next_look),
-                "exits": [{"purpose": way.purpose, "commands": list(way.commands)} for way in finding.exits],
-            }
-            for finding in diagnosis.findings
-        ],
-        "notes": list(diagnosis.notes),
-        "notRead": list(diagnosis.not_read),
-    }
-    return json.dumps(document, indent=2, ensure_ascii=False)
+    document = msgspec.to_builtins(diagnosis, builtin_types=[datetime]) | {"healthy": diagnosis.healthy}
+    del document["now"]
+    for finding in document["findings"]:
+        del finding["due"]
+    return json.dumps(document, indent=2, ensure_ascii=False, default=format_time)
 
 
 def as_text(diagnosis: Diagnosis) -> str:
@@ -139,8 +95,7 @@ def _lines(diagnosis: Diagnosis) -> Iterator[str]:
 
 
 def _finding(finding: Finding, now: datetime) -> Iterator[str]:
-    if finding.message:
-        yield indent(_printable(finding.message), "  ")
+    yield from (f"  {one_line(line)}".rstrip() for line in finding.message.splitlines())
     if finding.ends:
         yield f"  Ends when: {one_line(finding.ends)}"
     if finding.next_look is not None:
@@ -165,12 +120,3 @@ def age(duration: timedelta) -> str:
             whole, rest = divmod(seconds, size)
             return f"{whole}{unit}" + (f"{rest // part}{smaller}" if rest >= part else "")
     return f"{seconds}s"
-
-
-def _printable(text: str) -> str:
-    """A text of several lines without anything that a terminal would take for a command to it."""
-    return "\n".join(one_line(line) for line in text.splitlines())
-
-
-def _stamp(time: datetime | None) -> str | None:
-    return format_time(time) if time is not None else None

@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
-from datetime import datetime
 from typing import TypeVar
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import names
 from captf_controllers.api.labels import CLUSTER_NAME
 from captf_controllers.cli.connection import Connection, permission
+from captf_controllers.cli.target import Target
 from captf_controllers.deletion.cleanup import KeptSecrets, find_kept
 from captf_controllers.deletion.facts import (
     Evidence,
@@ -39,42 +37,39 @@ from captf_controllers.state.backups import list_backups, verify_backup
 from captf_controllers.state.lock import read_lock
 from captf_controllers.state.reader import read_state
 from captf_controllers.state.reading import StateReading
-from captf_runtime.client import Client
 from captf_runtime.client.errors import Forbidden, NotFound
-from captf_runtime.clock import Clock
 from captf_runtime.objects import (
     EVENTS_V1,
-    LEASE,
     NAMESPACE,
     Object,
     annotations_of,
     has_finalizer,
     is_deleting,
     labels_of,
-    namespace_of,
     parse_time,
 )
 
 T = TypeVar("T")
 
 
-@dataclass(frozen=True, slots=True)
-class ManagerLease:
-    """The election Lease of a manager: who leads and when it last said so."""
-
-    namespace: str
-    holder: str
-    renewed: datetime | None
-
-
 class Examination(Evidence):
     """What was found. A part that could not be read is None or empty, and its permission is in ``not_read``."""
 
-    def __init__(self, client: Client, obj: Object, clock: Clock) -> None:
+    @classmethod
+    def of(cls, connection: Connection, target: Target) -> Examination:
+        return cls(connection, connection.get(target))
+
+    def __init__(self, connection: Connection, obj: Object) -> None:
+        self.connection, client, clock = connection, connection.client, connection.clock
         super().__init__(obj=obj, now=clock.now())
         self.client, self.subject, self.suffix = client, self.owner, self.owner.suffix
         self.not_read: tuple[str, ...] = ()
         owner, namespace, attempt = self.owner, self.namespace, self._attempt
+        self.title, self.short = (
+            f"{owner.kind} {namespace}/{owner.name}",
+            f"{owner.kind.lower()} {owner.name}",
+        )
+        self.external = keys.MANAGED_BY in annotations_of(obj)
         self.held_by_captf = has_finalizer(obj, owner.finalizer)
         self.owners = attempt(lambda: find_owners(client, self.kind, obj)) or Owners()
         self.cluster_name = labels_of(obj).get(CLUSTER_NAME, "") or self.owners.cluster_name
@@ -133,8 +128,7 @@ class Examination(Evidence):
     def complete_serials(self) -> tuple[int, ...]:
         """The serials that have a complete backup, newest backup first, each once; no damaged one."""
         whole = [item for item in self.backups or () if item.complete and item.name not in self.damaged]
-        found = [item.serial for item in whole]
-        return tuple(dict.fromkeys(found))
+        return tuple(dict.fromkeys(item.serial for item in whole))
 
     def last_words(self, job: JobView) -> str:
         """The last line that a Job told of a resource that takes long."""
@@ -144,33 +138,3 @@ class Examination(Evidence):
                 if event.get("reason") == "RunWaiting" and event.get("eventTime"):
                     told.append((parse_time(event["eventTime"]), str(event.get("note", ""))))
         return legible(max(told)[1])
-
-
-def examine(connection: Connection, obj: Object) -> Examination:
-    """Look at an object and at everything of it. Only reads.
-
-    Raises:
-        ApiError: a read failed otherwise than by a missing permission.
-        ObjectShapeError: the object has not the shape of its kind.
-    """
-    return Examination(connection.client, obj, connection.clock)
-
-
-def manager_leases(client: Client) -> tuple[ManagerLease, ...] | None:
-    """The election Leases of the managers that run in the cluster; None when they may not be listed."""
-    try:
-        listed = client.list(LEASE, field_selector=f"metadata.name={names.ELECTION_LEASE}")
-    except Forbidden:
-        return None
-    found = []
-    for lease in listed:
-        spec = lease.get("spec") or {}
-        renewed = spec.get("renewTime")
-        found.append(
-            ManagerLease(
-                namespace_of(lease),
-                str(spec.get("holderIdentity") or ""),
-                parse_time(renewed) if isinstance(renewed, str) else None,
-            )
-        )
-    return tuple(found)

@@ -18,7 +18,6 @@ from captf_controllers.approvals.store import list_plans
 from captf_controllers.cli.diagnosis import Exit
 from captf_controllers.cli.examination import Examination
 from captf_controllers.deletion import messages
-from captf_controllers.deletion.facts import Subject
 from captf_controllers.deletion.messages import Way
 from captf_controllers.identity.sources import Source, source_of
 from captf_controllers.inputs.variables import source_refs
@@ -247,10 +246,9 @@ def show_lease(found: Examination) -> Iterator[Exit]:
         )
 
 
-def remaining_finalizers(subject: Subject) -> Exit:
-    return _run(
-        "see the finalizers that are left", subject.command("get", "-o jsonpath='{.metadata.finalizers}'")
-    )
+def remaining_finalizers(found: Examination) -> Iterator[Exit]:
+    command = found.subject.command("get", "-o jsonpath='{.metadata.finalizers}'")
+    yield _run("see the finalizers that are left", command)
 
 
 def delete_dependents(found: Examination) -> Iterator[Exit]:

@@ -1,72 +1,64 @@
-"""Following an object until something is reached, and telling each change on the way."""
+"""What the commands do that change an object: ask, change it, and follow it until something is reached."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 
 import click
 
-from captf_controllers.api.kinds import workload_kind
-from captf_controllers.cli.connection import Connection
-from captf_controllers.cli.diagnosis import Diagnosis, as_text
-from captf_controllers.cli.examination import Examination, examine, manager_leases
-from captf_controllers.cli.target import Target
+from captf_controllers.cli.diagnosis import as_text
+from captf_controllers.cli.examination import Examination
 from captf_controllers.cli.why import diagnose
 from captf_runtime.client.errors import NotFound
-from captf_runtime.objects import format_time, uid_of
+from captf_runtime.objects import Object, format_time, uid_of
 
 #: Seconds between two looks.
 INTERVAL = 2.0
 
 
 @dataclass(frozen=True, slots=True)
-class Follower:
-    """Looks at one object again and again.
+class Wish:
+    """How the command was given: without asking, and waiting up to ``timeout`` seconds."""
 
-    Guarantees: an object made again under the same name counts as gone. ``timeout`` is in seconds.
-    """
-
-    connection: Connection
-    target: Target
-    uid: str
+    yes: bool
+    wait: bool
     timeout: float
 
-    def until(self, reached: Callable[[Examination], str | None]) -> str | None:
-        """Follow until ``reached`` answers; its answer, or None when the object is gone.
 
-        Raises:
-            click.ClickException: the time is over; the last look was printed.
-        """
-        clock = self.connection.clock
-        deadline = clock.monotonic() + self.timeout
-        told = ""
-        while True:
-            found = self._look()
-            if found is None:
-                return None
-            answer = reached(found)
-            if answer is not None:
-                return answer
-            diagnosis = diagnose(found, lambda: manager_leases(self.connection.client))
-            if diagnosis.summary != told:
-                told = diagnosis.summary
-                click.echo(f"{format_time(found.now)} {told}")
-            if clock.monotonic() >= deadline:
-                raise self._too_late(diagnosis)
-            self.connection.pause(INTERVAL)
+def ask(yes: bool, question: str) -> None:
+    """Ask a person, unless ``yes``; any other answer ends the command."""
+    if yes:
+        return
+    if not sys.stdin.isatty():
+        raise click.ClickException("there is no terminal to ask at: give --yes to go on without a question")
+    click.confirm(question, abort=True)
 
-    def _look(self) -> Examination | None:
+
+def change(found: Examination, annotations: Object | None = None, **parts: Object) -> None:
+    """Patch the object. Its UID makes the API server refuse when it was made anew since it was looked at."""
+    metadata = {"uid": found.uid, "annotations": annotations or {}}
+    found.client.patch(found.kind, found.name, {"metadata": metadata, **parts}, found.namespace)
+
+
+def follow(found: Examination, timeout: float, reached: Callable[[Examination], str | None]) -> str | None:
+    """Tell each change until ``reached`` answers; its answer, or None when the object is gone or made anew."""
+    connection, told = found.connection, ""
+    deadline = connection.clock.monotonic() + timeout
+    while True:
         try:
-            obj = self.connection.client.get(
-                workload_kind(self.target.kind), self.target.name, self.connection.namespace
-            )
+            obj = found.client.get(found.kind, found.name, found.namespace)
         except NotFound:
             return None
-        return examine(self.connection, obj) if uid_of(obj) == self.uid else None
-
-    def _too_late(self, diagnosis: Diagnosis) -> click.ClickException:
-        click.echo(as_text(diagnosis), nl=False)
-        return click.ClickException(
-            f"{self.target.resource} {self.target.name} still waits after {self.timeout:g} seconds (--timeout)"
-        )
+        if uid_of(obj) != found.uid:
+            return None
+        if (answer := reached(now := Examination(connection, obj))) is not None:
+            return answer
+        if (diagnosis := diagnose(now)).summary != told:
+            told = diagnosis.summary
+            click.echo(f"{format_time(now.now)} {told}")
+        if connection.clock.monotonic() >= deadline:
+            click.echo(as_text(diagnosis), nl=False)
+            raise click.ClickException(f"{found.short} still waits after {timeout:g} seconds (--timeout)")
+        connection.pause(INTERVAL)

@@ -18,11 +18,11 @@ from captf_controllers.authoring import AuthoringError
 if TYPE_CHECKING:
     from captf_controllers.api.kinds import Role
 
-_FOLDER = click.Path(exists=True, file_okay=False, path_type=Path)
-_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
-_directory = click.argument("directory", type=_FOLDER, metavar="DIR")
+FOLDER = click.Path(exists=True, file_okay=False, path_type=Path)
+FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+_directory = click.argument("directory", type=FOLDER, metavar="DIR")
 _providers = click.option(
-    "--providers", type=_FOLDER, help="A mirror to take the providers from, in place of an init."
+    "--providers", type=FOLDER, help="A mirror to take the providers from, in place of an init."
 )
 _role = click.option(
     "--role",
@@ -150,15 +150,15 @@ def build(
 
 
 @module.command("try", short_help="Apply modules, show what CAPTF publishes, and destroy them.")
-@click.argument("directories", type=_FOLDER, metavar="DIR...", nargs=-1, required=True)
+@click.argument("directories", type=FOLDER, metavar="DIR...", nargs=-1, required=True)
 @click.option(
     "--var", multiple=True, metavar="NAME=VALUE", help="A variable, for each module that declares it."
 )
-@click.option("--var-file", type=_FILE, help="Variables in YAML or JSON, as in spec.variables.")
+@click.option("--var-file", type=FILE, help="Variables in YAML or JSON, as in spec.variables.")
 @click.option(
     "--env", multiple=True, metavar="NAME", help="What modules get of your environment, like 'AWS_*'."
 )
-@click.option("--bootstrap-data", type=_FILE, help="A cloud-config in place of an empty one.")
+@click.option("--bootstrap-data", type=FILE, help="A cloud-config in place of an empty one.")
 @click.option("--control-plane", is_flag=True, help="Make the machine one of the control plane.")
 @click.option("--keep", is_flag=True, help="Wait for Ctrl-C before the destroy.")
 @click.option("--runtime", default="", help="terraform, tofu or a path.")

@@ -18,7 +18,7 @@ from captf_controllers.api import labels, names
 from captf_controllers.api.finalizers import STATE_PROTECTION, finalizer_of
 from captf_controllers.api.kinds import CLUSTER, WORKLOAD_KINDS, workload_kind
 from captf_controllers.api.owner import Owner
-from captf_controllers.cli.release_commands import ask
+from captf_controllers.cli.following import ask
 from captf_controllers.deletion.cleanup import find_kept
 from captf_controllers.state.ownership import relabel
 from captf_controllers.state.protection import discard

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, BinaryIO
 
 import click
@@ -17,17 +17,17 @@ import msgspec
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
 from captf_controllers.api import labels, names, reasons
-from captf_controllers.api.kinds import workload_kind
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import Condition
 from captf_controllers.cli import inventory
 from captf_controllers.cli.connection import Connection, one_line
 from captf_controllers.cli.diagnosis import age
-from captf_controllers.cli.examination import Examination, examine
-from captf_controllers.cli.following import Follower
+from captf_controllers.cli.examination import Examination
+from captf_controllers.cli.following import Wish, ask, change, follow
 from captf_controllers.cli.output_types import type_expression
-from captf_controllers.cli.release_commands import Wish, ask
+from captf_controllers.cli.screens.canvas import Span, as_text, table
 from captf_controllers.cli.target import Target
+from captf_controllers.deletion.facts import retained_by
 from captf_controllers.jobs.views import JobPhase
 from captf_controllers.state.addresses import managed_addresses
 from captf_controllers.state.backups import BackupSet, Copy, NameTaken, list_backups, verify_backup
@@ -51,28 +51,24 @@ SHOWN = 20
 # Reading -------------------------------------------------------------------------------------------
 
 
+def _print(as_json: bool, document: object, lines: Iterable[str]) -> None:
+    for line in [json.dumps(document, indent=2, ensure_ascii=False)] if as_json else lines:
+        click.echo(line)
+
+
 def list_addresses(connection: Connection, target: Target, *, as_json: bool) -> None:
     """Print the address of every managed resource in the object's state."""
-    owner = Owner.of(connection.get(target))
-    _, addresses, _ = _read(connection, owner)
-    if as_json:
-        click.echo(json.dumps(list(addresses), indent=2, ensure_ascii=False))
-        return
-    for address in addresses:
-        click.echo(address)
+    _, addresses = _read(connection, Owner.of(connection.get(target)))
+    _print(as_json, addresses, addresses)
 
 
 def show(connection: Connection, target: Target, *, as_json: bool, show_sensitive: bool) -> None:
     """Print what the state is, its resources by number and its outputs by name and type."""
     owner = Owner.of(connection.get(target))
-    state, addresses, retained_from = _read(connection, owner)
+    state, addresses = _read(connection, owner)
     lock = read_lock(connection.client, owner)
     document = _document(state, addresses, lock, show_sensitive=show_sensitive)
-    if as_json:
-        click.echo(json.dumps(document, indent=2, ensure_ascii=False))
-        return
-    for line in _shown(document, retained_from):
-        click.echo(line)
+    _print(as_json, document, _shown(document, retained_by(state.secrets, other_than=owner.uid)))
 
 
 def backups(connection: Connection, target: Target, *, as_json: bool) -> None:
@@ -80,40 +76,25 @@ def backups(connection: Connection, target: Target, *, as_json: bool) -> None:
     obj = connection.get(target)
     owner = Owner.of(obj)
     found = list_backups(connection.client, owner.namespace, owner.suffix)
-    checked = [(item, _check(connection, owner.namespace, item)) for item in found]
-    requested = annotations_of(obj).get(keys.RESTORE_STATE, "")
-    if as_json:
-        click.echo(json.dumps([_backup(item, check) for item, check in checked], indent=2))
-        return
-    if not checked:
-        click.echo(f"{target.resource} {target.name} has no backup of its state.")
-        return
-    now = connection.clock.now()
+    documents = [_backup(item, _check(connection, owner.namespace, item)) for item in found]
     rows = [("SERIAL", "TAKEN", "AGE", "BYTES", "RESOURCES", "CHECK", "NAME")]
-    for item, check in checked:
+    for item, one in zip(found, documents, strict=True):
+        old = age(connection.clock.now() - item.taken_at)
         rows.append(
-            (
-                str(item.serial),
-                format_time(item.taken_at),
-                age(now - item.taken_at),
-                str(item.bytes),
-                str(item.resources),
-                check,
-                item.name,
-            )
+            (one["serial"], one["takenAt"], old, one["bytes"], one["resources"], one["check"], item.name)
         )
-    for line in _table(rows):
-        click.echo(line)
-    if requested:
-        click.echo(f"{keys.RESTORE_STATE}={one_line(requested)} is set on the object.")
+    lines = list(map(as_text, table([[Span(str(cell)) for cell in row] for row in rows])))
+    if requested := annotations_of(obj).get(keys.RESTORE_STATE):
+        lines.append(f"{keys.RESTORE_STATE}={one_line(requested)} is set on the object.")
+    _print(
+        as_json,
+        documents,
+        lines if found else [f"{target.resource} {target.name} has no backup of its state."],
+    )
 
 
-def _read(connection: Connection, owner: Owner) -> tuple[State, tuple[str, ...], str]:
-    """The state, its addresses, and the UID of the earlier object that it was retained from, if any.
-
-    Raises:
-        click.ClickException: there is no state, or it cannot be read.
-    """
+def _read(connection: Connection, owner: Owner) -> tuple[State, tuple[str, ...]]:
+    """The state and its addresses."""
     secrets = fetch_state(connection.client, owner.namespace, owner.suffix)
     base = names.state_secret(owner.suffix)
     if not secrets:
@@ -121,32 +102,21 @@ def _read(connection: Connection, owner: Owner) -> tuple[State, tuple[str, ...],
             f"{owner.kind} {owner.namespace}/{owner.name} has no state: there is no Secret {base}"
         )
     reading = classify(owner.suffix, secrets)
-    if reading.state is None:
-        raise click.ClickException(
-            f"the state cannot be read ({reading.reason}): {one_line(reading.message)}"
-        )
+    reason, message = reading.reason, reading.message
     try:
-        addresses = managed_addresses(base, secrets)
+        if reading.state is not None:
+            return reading.state, managed_addresses(base, secrets)
     except StateUnreadable as error:
-        raise click.ClickException(
-            f"the state cannot be read ({error.problem.reason}): {error.message}"
-        ) from None
-    retained = {labels_of(secret).get(labels.RETAINED_FROM_UID, "") for secret in reading.state.secrets}
-    return reading.state, addresses, next((uid for uid in sorted(retained) if uid and uid != owner.uid), "")
+        reason, message = error.problem.reason, error.message
+    raise click.ClickException(f"the state cannot be read ({reason}): {one_line(message)}")
 
 
 def _document(state: State, addresses: Sequence[str], lock: Lock, *, show_sensitive: bool) -> dict[str, Any]:
-    outputs = []
-    for name in sorted(state.outputs):
-        output = state.outputs[name]
-        entry: dict[str, Any] = {
-            "name": one_line(name),
-            "type": type_expression(output.type),
-            "sensitive": True,
-        }
-        if show_sensitive:
-            entry["value"] = msgspec.json.decode(output.value)
-        outputs.append(entry)
+    outputs = [
+        {"name": one_line(name), "type": type_expression(output.type), "sensitive": True}
+        | ({"value": msgspec.json.decode(output.value)} if show_sensitive else {})
+        for name, output in sorted(state.outputs.items())
+    ]
     return {
         "serial": state.serial,
         "lineage": one_line(state.lineage),
@@ -180,10 +150,7 @@ def _shown(document: dict[str, Any], retained_from: str) -> Iterator[str]:
     if retained_from:
         rows.append(("Retained", f"from an earlier object of this name, UID {retained_from}"))
     yield from (f"{name + ':':<19}{one_line(str(value))}" for name, value in rows)
-    if not document["outputs"]:
-        yield "Outputs:           none"
-        return
-    yield "Outputs:"
+    yield "Outputs:" if document["outputs"] else "Outputs:           none"
     for output in document["outputs"]:
         line = f"  {output['name']}: {output['type']}"
         if "value" in output:
@@ -226,41 +193,28 @@ def _backup(item: BackupSet, check: str) -> dict[str, Any]:
     }
 
 
-def _table(rows: Sequence[tuple[str, ...]]) -> Iterator[str]:
-    widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
-    for row in rows:
-        yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
-
-
 # Restoring -----------------------------------------------------------------------------------------
 
 
 def restore(connection: Connection, target: Target, serial: int, wish: Wish) -> None:
-    """Ask for the restore of a backup, follow it, and say what came of it.
-
-    Raises:
-        click.ClickException: the restore cannot start, failed, or took too long.
-        click.Abort: the answer was no.
-    """
-    found = examine(connection, connection.get(target))
-    backup = _chosen(connection, found, serial)
+    """Ask for the restore of a backup, follow it, and say what came of it."""
+    found = Examination.of(connection, target)
+    backup = _chosen(found, serial)
     _refuse(found)
     if found.paused:
-        raise click.ClickException(
-            f"{target.resource} {target.name} is paused: no restore starts until it is unpaused"
-        )
+        raise click.ClickException(f"{found.short} is paused: no restore starts until it is unpaused")
     what = f"the backup of serial {serial}, taken {format_time(backup.taken_at)} ({age(found.now - backup.taken_at)})"
-    _preview(connection, found, what, inventory.of_backup(connection.client, found.subject.namespace, backup))
+    _preview(found, what, inventory.of_backup(connection.client, found.namespace, backup))
     if found.mutable and not found.deleting:
         click.echo("An apply follows when the inputs are not those of the restored state.")
     ask(wish.yes, f"Restore serial {serial}?")
-    _request(connection, target, found, serial, wish)
+    _request(found, serial, wish)
 
 
 def push(connection: Connection, target: Target, file: BinaryIO, module: str, wish: Wish) -> None:
-    """Store a state file as a backup of the object and have that restored; raises as `restore` does."""
+    """Store a state file as a backup of the object and have that restored."""
     found = _pushable(connection, target)
-    owner, sets, present = Owner.of(found.obj), _sets(found), found.reading.state if found.reading else None
+    owner, sets, present = found.owner, _sets(found), found.state
     known = (present.serial if present else 0, found.status.last_restored_serial or 0)
     serial = max(*known, *(item.serial for item in sets)) + 1
     try:
@@ -273,9 +227,7 @@ def push(connection: Connection, target: Target, file: BinaryIO, module: str, wi
             }
             for index, chunk in enumerate(pushed.chunks)
         ]
-        _preview(
-            connection, found, f"the file, restored as serial {serial}", managed_addresses(base, secrets)
-        )
+        _preview(found, f"the file, restored as serial {serial}", managed_addresses(base, secrets))
         if pushed.left_out:
             click.echo(f"Resources outside of {module}, which only the file tracks: {pushed.left_out}.")
         if not found.deleting:
@@ -290,16 +242,16 @@ def push(connection: Connection, target: Target, file: BinaryIO, module: str, wi
     except (NotPushable, StateUnreadable, NameTaken) as error:
         raise click.ClickException(f"the file is not pushed: {error}") from None
     if not found.deleting:
-        _annotate(connection, found, str(serial), keys.PUSHED_STATE)
+        change(found, {keys.PUSHED_STATE: str(serial)})
     if found.paused:
-        _annotate(connection, found, str(serial))
+        change(found, {keys.RESTORE_STATE: str(serial)})
         click.echo("It is stored, and is restored before anything else runs once the object is unpaused.")
     else:
-        _request(connection, target, found, serial, wish)
+        _request(found, serial, wish)
 
 
 def _pushable(connection: Connection, target: Target) -> Examination:
-    found = examine(connection, connection.get(target))
+    found = Examination.of(connection, target)
     if found.facts is None:
         raise click.ClickException(f"you may not {', '.join(found.not_read)}, which a push needs")
     _refuse(found)
@@ -316,24 +268,29 @@ def _pushable(connection: Connection, target: Target) -> Examination:
 
 def _previewed(found: Examination) -> object:
     return (
-        found.subject.uid,
+        found.uid,
         found.deleting,
         found.paused,
         found.state and (found.state.lineage, found.state.serial),
     )
 
 
-def _request(connection: Connection, target: Target, found: Examination, serial: int, wish: Wish) -> None:
-    follower = Follower(connection, target, found.subject.uid, wish.timeout)
+def _request(found: Examination, serial: int, wish: Wish) -> None:
     if found.status.last_restored_serial == serial:
-        _forget(connection, found, follower)
+        # A serial is restored once for each request.
+        click.echo(
+            "That serial was restored, or failed, on an earlier request: that request is withdrawn first."
+        )
+        change(found, {keys.RESTORE_STATE: None})
+        if follow(found, wish.timeout, lambda now: None if now.status.last_restored_serial else "") is None:
+            raise click.ClickException("the object is gone")
     earlier = frozenset(view.name for view in found.jobs.views if view.op == "restore")
     before = found.conditions.get(types.RESTORE_JOB_SUCCEEDED)
-    _annotate(connection, found, str(serial))
+    change(found, {keys.RESTORE_STATE: str(serial)})
     click.echo(f"{keys.RESTORE_STATE}={serial} is set.")
     if not wish.wait:
         return
-    answer = follower.until(lambda now: _outcome(now, serial, earlier, before))
+    answer = follow(found, wish.timeout, lambda now: _outcome(now, serial, earlier, before))
     if answer is None:
         click.echo("The object is gone: it was deleted, which follows a restore during a deletion.")
     elif answer:
@@ -350,7 +307,7 @@ def _sets(found: Examination) -> Sequence[BackupSet]:
     return found.backups
 
 
-def _chosen(connection: Connection, found: Examination, serial: int) -> BackupSet:
+def _chosen(found: Examination, serial: int) -> BackupSet:
     sets = _sets(found)
     listed = ", ".join(map(str, found.complete_serials)) or "none"
     same = [item for item in sets if item.serial == serial]
@@ -359,7 +316,7 @@ def _chosen(connection: Connection, found: Examination, serial: int) -> BackupSe
         why = "the backup of that serial is not complete" if same else "there is no backup of that serial"
         raise click.ClickException(f"serial {serial}: {why}; complete backups: {listed}")
     for item in complete:
-        if verify_backup(connection.client, found.subject.namespace, item):
+        if verify_backup(found.client, found.namespace, item):
             return item
     raise click.ClickException(
         f"serial {serial}: the backup does not have the digest that it was taken with; complete backups: {listed}"
@@ -367,11 +324,9 @@ def _chosen(connection: Connection, found: Examination, serial: int) -> BackupSe
 
 
 def _refuse(found: Examination) -> None:
-    subject = found.subject
-    name = f"{subject.kind.lower()} {subject.name}"
-    if keys.MANAGED_BY in annotations_of(found.obj):
+    name, facts = found.short, found.facts
+    if found.external:
         raise click.ClickException(f"{name} is externally managed ({keys.MANAGED_BY}): no restore starts")
-    facts = found.facts
     if facts is None:
         return
     if facts.retained_by:
@@ -395,12 +350,10 @@ def _refuse(found: Examination) -> None:
         )
 
 
-def _preview(connection: Connection, found: Examination, what: str, then: Sequence[str] | None) -> None:
-    subject, reading = found.subject, found.reading
-    name = f"{subject.kind} {subject.namespace}/{subject.name}"
-    click.echo(f"{name}: its state becomes {what}.")
-    now = inventory.of_state(connection.client, found) if reading is not None and reading.state else None
-    if reading is not None and reading.state is None:
+def _preview(found: Examination, what: str, then: Sequence[str] | None) -> None:
+    click.echo(f"{found.title}: its state becomes {what}.")
+    now = inventory.of_state(found.client, found) if found.state else None
+    if (reading := found.reading) and not found.state:
         click.echo(
             "There is no state that reads now." if reading.no_state else "The state does not read now."
         )
@@ -420,23 +373,6 @@ def _difference(what: str, addresses: set[str]) -> None:
         click.echo(f"    {address}")
     if len(addresses) > SHOWN:
         click.echo(f"    … and {len(addresses) - SHOWN} more")
-
-
-def _forget(connection: Connection, found: Examination, follower: Follower) -> None:
-    """A serial is restored once for each request: withdraw the old one, so that a new one counts."""
-    click.echo("That serial was restored, or failed, on an earlier request: that request is withdrawn first.")
-    _annotate(connection, found, None)
-    if follower.until(lambda now: None if now.status.last_restored_serial else "forgotten") is None:
-        raise click.ClickException("the object is gone")
-
-
-def _annotate(
-    connection: Connection, found: Examination, value: str | None, key: str = keys.RESTORE_STATE
-) -> None:
-    patch: Object = {"metadata": {"uid": found.subject.uid, "annotations": {key: value}}}
-    connection.client.patch(
-        workload_kind(found.subject.kind), found.subject.name, patch, found.subject.namespace
-    )
 
 
 def _outcome(now: Examination, serial: int, earlier: frozenset[str], before: Condition | None) -> str | None:

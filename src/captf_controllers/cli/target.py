@@ -36,12 +36,8 @@ class Target:
         return f"{_NAMES[self.kind][1]}/{self.name}"
 
 
-def parse_kind(text: str) -> str:
-    """The kind that a resource argument names: singular, plural or short, with or without its group.
-
-    Raises:
-        click.UsageError: it names none of the three kinds.
-    """
+def _kind(text: str) -> str:
+    """The kind that a resource argument names: singular, plural or short, with or without its group."""
     resource, _, rest = text.strip().lower().partition(".")
     kind = _KINDS.get(resource)
     group = rest.removeprefix("v1alpha1.")
@@ -66,4 +62,4 @@ def parse_target(arguments: Sequence[str]) -> Target:
             raise click.UsageError("name one object, as KIND NAME or KIND/NAME")
     if not name:
         raise click.UsageError("the name of the object is empty: name one object, as KIND NAME or KIND/NAME")
-    return Target(parse_kind(kind), name)
+    return Target(_kind(kind), name)

@@ -7,21 +7,20 @@ and the lock add to them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from dataclasses import replace
+from collections.abc import Iterator
 from datetime import datetime, timedelta
 from typing import Literal
 
+from msgspec.structs import replace
+
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
-from captf_controllers.api import labels, reasons
-from captf_controllers.api.conditions import FALSE, NEGATIVE_POLARITY, TRUE
+from captf_controllers.api import labels, names, reasons
+from captf_controllers.api.conditions import FALSE, TRUE
 from captf_controllers.cli import exits
-from captf_controllers.cli.connection import Connection
 from captf_controllers.cli.diagnosis import Diagnosis, Exit, Finding, age, when
-from captf_controllers.cli.examination import Examination, ManagerLease, examine, manager_leases
-from captf_controllers.cli.explanations import EXPLANATIONS, Explanation
-from captf_controllers.cli.target import Target
+from captf_controllers.cli.examination import Examination
+from captf_controllers.cli.explanations import CREDENTIALS, EXPLANATIONS, Meaning, concerns
 from captf_controllers.deletion import messages
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step, Wait, at_obstacle, decide
 from captf_controllers.deletion.facts import (
@@ -40,9 +39,9 @@ from captf_controllers.jobs.reporting import RETAIN_HINT
 from captf_controllers.jobs.views import JobView
 from captf_controllers.observability.observation import Observation
 from captf_controllers.state.lock import LockKind
+from captf_runtime.client.errors import Forbidden
 from captf_runtime.objects import (
-    annotations_of,
-    creation_timestamp_of,
+    LEASE,
     deletion_timestamp_of,
     finalizers_of,
     format_time,
@@ -52,8 +51,6 @@ from captf_runtime.objects import (
     parse_time,
 )
 
-Managers = Callable[[], "tuple[ManagerLease, ...] | None"]
-
 #: How long after its deletion, or its creation, an object that nobody looked at counts as unattended.
 ATTENTION = timedelta(seconds=30)
 #: How long something that is due at once may take before a manager is suspected not to run.
@@ -61,69 +58,24 @@ PATIENCE = timedelta(minutes=3)
 #: How old the renewal of an election Lease may be while its holder lives.
 LEASE_AGE = timedelta(seconds=30)
 
-#: The conditions of a live object in the order in which they stop it.
-_SCANNED = (
-    types.DEPENDENCIES_READY,
-    types.IDENTITY_ALLOWED,
-    types.CREDENTIALS_MIRRORED,
-    types.RUNNER_RBAC_READY,
-    types.STATE_READABLE,
-    types.RESTORE_JOB_SUCCEEDED,
-    types.APPLY_JOB_SUCCEEDED,
-    types.OUTPUTS_VALID,
-    types.INFRASTRUCTURE_HEALTHY,
-    types.DRIFT_JOB_SUCCEEDED,
-    types.DRIFT_DETECTED,
-    types.ENDPOINT_AVAILABLE,
-    types.OUTPUTS_PUBLISHED,
-    types.AUTOSCALING_ACTIVE,
-)
-_CREDENTIALS = (types.IDENTITY_ALLOWED, types.CREDENTIALS_MIRRORED, types.RUNNER_RBAC_READY)
-#: Reasons that are no problem at all.
-_HARMLESS = frozenset(
-    {
-        reasons.STATE_NOT_FOUND,
-        reasons.MIRROR_PENDING,
-        reasons.DRIFT_NOT_CHECKED,
-        reasons.DRIFT_JOB_RUNNING,
-        reasons.AUTOSCALING_DISABLED,
-        reasons.REPLICAS_MANAGED_EXTERNALLY,
-    }
-)
 #: Reasons that follow from others: worth a word only when nothing else is wrong.
 _CONSEQUENCES = frozenset(
-    {
-        reasons.NO_APPLY_YET,
-        reasons.OUTPUTS_PENDING,
-        reasons.PROVISIONING,
-        reasons.WAITING_FOR_PROVISIONING,
-    }
+    {reasons.NO_APPLY_YET, reasons.OUTPUTS_PENDING, reasons.PROVISIONING, reasons.WAITING_FOR_PROVISIONING}
 )
 #: Operations whose running Job is what an object waits for; the others run beside.
 _AWAITED = frozenset({"apply", "plan", "destroy", "restore"})
-_RETRIED: dict[str, tuple[str, ...]] = {
-    types.APPLY_JOB_SUCCEEDED: ("apply", "plan", "destroy"),
-    types.DRIFT_JOB_SUCCEEDED: ("drift", "refresh"),
-}
 
 
-def ask(connection: Connection, target: Target) -> Diagnosis:
-    """Examine one object and say what it waits for. Only reads."""
-    found = examine(connection, connection.get(target))
-    return diagnose(found, lambda: manager_leases(connection.client))
-
-
-def diagnose(found: Examination, managers: Managers) -> Diagnosis:
-    """What an examined object waits for. ``managers`` is asked only when nobody seems to look at the object."""
+def diagnose(found: Examination) -> Diagnosis:
+    """What an examined object waits for. Only reads."""
     findings = list(_deleting(found) if found.deleting else _live(found))
-    unattended = _unattended(found, findings, managers)
-    if unattended is not None:
-        findings = [unattended, *(item for item in findings if item.code != unattended.code)]
+    if unattended := _unattended(found, findings):
+        findings.insert(0, unattended)
     return Diagnosis(
         kind=found.subject.kind,
-        namespace=found.subject.namespace,
-        name=found.subject.name,
-        uid=found.subject.uid,
+        namespace=found.namespace,
+        name=found.name,
+        uid=found.uid,
         now=found.now,
         deleting_since=deletion_timestamp_of(found.obj),
         summary=findings[0].title if findings else _all_well(found),
@@ -144,9 +96,9 @@ def _deleting(found: Examination) -> Iterator[Finding]:
             "CAPTF has let it go, others have not",
             f"Finalizers that are left: {left}. None of them is CAPTF's.",
             ends="their controllers take them off",
-            exits=(exits.remaining_finalizers(found.subject),),
+            exits=tuple(exits.remaining_finalizers(found)),
         )
-    elif found.paused and keys.MANAGED_BY not in annotations_of(found.obj):
+    elif found.paused and not found.external:
         yield _paused(found)
         if found.active is not None:
             yield _job_running(found, found.active)
@@ -155,7 +107,7 @@ def _deleting(found: Examination) -> Iterator[Finding]:
         told = found.said.get(condition_type(job.op)) if job.op else None
         if told and told.reason in (reasons.JOB_CANNOT_START, reasons.IMAGE_PULL_FAILED):
             yield _explained(found, told)
-    elif keys.MANAGED_BY in annotations_of(found.obj):
+    elif found.external:
         yield _external_release(found)
     elif found.facts is None:
         waits = list(_deletion_from_conditions(found))
@@ -189,8 +141,7 @@ def next_step(found: Examination, facts: Facts) -> Step:
 
 
 def _decided(found: Examination, facts: Facts) -> Iterator[Finding]:
-    step = next_step(found, facts)
-    match step:
+    match step := next_step(found, facts):
         case Cleanup():
             yield _cleanup(found, step)
         case AdoptRetained(uid):
@@ -221,19 +172,19 @@ def _decided(found: Examination, facts: Facts) -> Iterator[Finding]:
 
 #: Waits of a deletion that the reason of their condition does not explain.
 _WAITS = {
-    NO_CREDENTIALS: Explanation(
+    NO_CREDENTIALS: Meaning(
         "the Job waits for its credentials",
         "they are ready (looked at every 30 seconds)",
         exits.show_identity,
     ),
-    TERMINATING: Explanation(
+    TERMINATING: Meaning(
         "the Job cannot be created: the namespace is being deleted",
         "one of these ways is taken; a namespace that is being deleted takes no new object",
     ),
-    reasons.LEFT_BEHIND: Explanation(
+    reasons.LEFT_BEHIND: Meaning(
         "the deletion is held: a move may have left it behind", "one of these ways is taken"
     ),
-    reasons.DESTROY_FAILED: Explanation(
+    reasons.DESTROY_FAILED: Meaning(
         "the destroy has nothing to render", "one of the inputs Secrets is there again"
     ),
 }
@@ -245,7 +196,7 @@ def _waiting(found: Examination, facts: Facts, step: Wait) -> Iterator[Finding]:
     message = _without_ways(first.message, step.ways)
     if step.reason == "DeletionHeld":
         ends = "a state can be read again (looked at every minute), or one of these ways is taken"
-        explained = Explanation(f"the deletion is held: {explained.title}", ends)
+        explained = Meaning(f"the deletion is held: {explained.title}", ends)
         if facts.restore.consumed:
             message += (
                 f" {keys.RESTORE_STATE} names serial {found.status.last_restored_serial}, which was restored or "
@@ -294,7 +245,7 @@ def _obstacle(found: Examination, operation: Literal["destroy", "restore"]) -> O
     if waiting and found.namespace_terminating:
         return Obstacle(TERMINATING, waiting.detail)
     if waiting or said.reason == reasons.IDENTITY_NOT_ALLOWED:
-        for type_ in _CREDENTIALS:
+        for type_ in CREDENTIALS:
             if (seen := found.said.get(type_)) and seen.status != TRUE:
                 return no_credentials(seen)
     if said.reason in (reasons.WAITING_FOR_JOB_SLOT, TOO_LARGE):
@@ -351,7 +302,7 @@ def _with_ways(found: Examination, seen: Observation, ways: tuple[Way, ...]) -> 
 
 
 def _live(found: Examination) -> Iterator[Finding]:
-    if keys.MANAGED_BY in annotations_of(found.obj):
+    if found.external:
         yield Finding(
             "ExternallyManaged",
             "CAPTF leaves it alone: somebody else manages it",
@@ -364,42 +315,16 @@ def _live(found: Examination) -> Iterator[Finding]:
         yield _paused(found)
     if found.active is not None and found.active.op in _AWAITED:
         yield _job_running(found, found.active)
-    causes = list(_scan(found))
-    plain = [item for item in causes if item.code not in _CONSEQUENCES]
-    yield from plain
-    nothing_else = not plain and not found.paused and found.active is None
-    if not nothing_else:
-        return
-    if causes:
-        yield causes[0]
-        return
-    applied = found.conditions.get(types.INPUTS_APPLIED)
-    if applied is not None and applied.reason == reasons.APPLY_PENDING:
-        yield Finding(
-            applied.reason,
-            "an apply of the changed inputs is due",
-            applied.message,
-            since=applied.last_transition_time,
-            ends="the next pass starts it",
-        )
+    causes = list(concerns(found.conditions, found.active.op if found.active else "", deleting=False))
+    shown = [one.type for one in causes if one.reason not in _CONSEQUENCES]
+    if not (shown or found.paused or found.active):
+        pending = found.conditions.reason(types.INPUTS_APPLIED) == reasons.APPLY_PENDING
+        shown = [causes[0].type] if causes else [types.INPUTS_APPLIED] if pending else []
+    yield from (_explained(found, found.said[type_]) for type_ in shown)
 
 
-def _scan(found: Examination) -> Iterator[Finding]:
-    for type_ in _SCANNED:
-        condition = found.said.get(type_)
-        if condition is None or condition.reason in _HARMLESS:
-            continue
-        good = FALSE if type_ in NEGATIVE_POLARITY else TRUE
-        if type_ == types.OUTPUTS_VALID and condition.reason == reasons.INSTANCE_TERMINATED:
-            continue  # InfrastructureHealthy tells it
-        if condition.reason == reasons.NO_APPLY_YET and found.conditions.is_true(types.INPUTS_APPLIED):
-            continue  # its state was adopted, or came with a move
-        if condition.status != good:
-            yield _explained(found, condition)
-
-
-def _explanation(seen: Observation) -> Explanation:
-    return EXPLANATIONS.get(seen.reason) or Explanation(f"{seen.type} is {seen.status} ({seen.reason})", "")
+def _explanation(seen: Observation) -> Meaning:
+    return EXPLANATIONS.get(seen.reason) or Meaning(f"{seen.type} is {seen.status} ({seen.reason})", "")
 
 
 def _explained(found: Examination, seen: Observation) -> Finding:
@@ -419,12 +344,13 @@ def _explained(found: Examination, seen: Observation) -> Finding:
 
 
 def _next_attempt(found: Examination, seen: Observation) -> datetime | None:
-    """When a failed operation is tried again: the end of its backoff, None when there is none."""
-    if seen.status != FALSE or found.active is not None or seen.reason == reasons.JOB_CANNOT_START:
+    """The end of the backoff after the failed Job that a condition tells of, unless something else is waited for."""
+    if seen.status != FALSE or found.active or found.paused or seen.reason == reasons.JOB_CANNOT_START:
         return None
     if not found.deleting and found.conditions.reason(types.STATE_READABLE) in reasons.STATE_HOLDS:
         return None
-    return next(filter(None, (_retry_time(found, op) for op in _RETRIED.get(seen.type, ()))), None)
+    failed = (job.op for job in found.jobs.finished if job.name == seen.job and job.counts_as_failure)
+    return next((_retry_time(found, op) for op in failed if op != "restore"), None)
 
 
 def _retry_time(found: Examination, op: str) -> datetime | None:
@@ -435,7 +361,6 @@ def _retry_time(found: Examination, op: str) -> datetime | None:
 
 
 def _paused(found: Examination) -> Finding:
-    paused = found.conditions.get(types.PAUSED)
     cluster = found.owners.pausing_cluster
     sources = [f"Cluster {name_of(cluster)} has spec.paused: true"] if cluster else []
     if found.annotation(keys.PAUSED) is not None:
@@ -447,7 +372,7 @@ def _paused(found: Examination) -> Finding:
         what,
         f"{said[:1].upper()}{said[1:]}. A paused object starts no Job"
         + (" and is neither destroyed, retained nor abandoned." if found.deleting else "."),
-        since=paused.last_transition_time if paused is not None and paused.status == TRUE else None,
+        since=_since(found, Observation(types.PAUSED, TRUE, reasons.PAUSED)),
         ends="it is unpaused",
         exits=tuple(exits.unpause(found)),
     )
@@ -464,6 +389,8 @@ def _job_running(found: Examination, job: JobView) -> Finding:
         for container in found.pod.waiting:
             detail = f": {container.message}" if container.message else ""
             message += f" Container {container.name} waits: {container.reason}{detail}."
+    if (told := found.records.progress_of(job.name)) and told.since:
+        message += f" Its step: {told.step}."
     if last := found.last_words(job):
         message += f" It last said: {last}."
     if found.lock is not None and found.lock.kind is LockKind.FOREIGN:
@@ -480,9 +407,9 @@ def _job_running(found: Examination, job: JobView) -> Finding:
     )
 
 
-def _unattended(found: Examination, findings: list[Finding], managers: Managers) -> Finding | None:
+def _unattended(found: Examination, findings: list[Finding]) -> Finding | None:
     """The finding that no manager looks at the object, when everything speaks for it."""
-    if keys.MANAGED_BY in annotations_of(found.obj) or (found.deleting and not found.held_by_captf):
+    if found.external or (found.deleting and not found.held_by_captf):
         return None
     deleted = deletion_timestamp_of(found.obj)
     if deleted is not None:
@@ -494,7 +421,7 @@ def _unattended(found: Examination, findings: list[Finding], managers: Managers)
             return None
         what = "no manager has looked at the deletion" if not taken_up else "what is due does not happen"
     elif not found.conditions.items:
-        if found.now - (creation_timestamp_of(found.obj) or found.now) < ATTENTION:
+        if found.now - found.created < ATTENTION:
             return None
         what = "no manager has looked at it"
     elif generation_of(found.obj) > (found.status.observed_generation or 0):
@@ -504,7 +431,7 @@ def _unattended(found: Examination, findings: list[Finding], managers: Managers)
     wanted = labels_of(found.obj).get(labels.WATCH_FILTER)
     label = f"{labels.WATCH_FILTER}={wanted}" if wanted else f"no label {labels.WATCH_FILTER}"
     message = (
-        f"{_manager_state(managers(), found.now)} A manager that was started with --watch-filter looks only at "
+        f"{_managers(found)} A manager that was started with --watch-filter looks only at "
         f"objects with that value, one with --namespace only at that namespace; this object has {label}."
     )
     return Finding("NotReconciled", what, message, ends="a manager looks at it", exits=(exits.FIND_MANAGER,))
@@ -522,39 +449,41 @@ def _due_since(found: Examination, deleted: datetime) -> datetime:
     return max(*times, _retry_time(found, "destroy") or deleted)
 
 
-def _manager_state(leases: tuple[ManagerLease, ...] | None, now: datetime) -> str:
-    if leases is None:
+def _managers(found: Examination) -> str:
+    """What the election Leases of the cluster say."""
+    try:
+        leases = found.client.list(LEASE, field_selector=f"metadata.name={names.ELECTION_LEASE}")
+    except Forbidden:
         return "Whether a manager runs could not be looked at."
-    if not leases:
-        return "No manager with leader election was found."
     told = []
     for lease in leases:
-        if not lease.holder:
-            told.append(f"the one in namespace {lease.namespace} has no leader")
-        elif lease.renewed is None or now - lease.renewed > LEASE_AGE:
-            silent = f" for {age(now - lease.renewed)}" if lease.renewed is not None else ""
-            told.append(f"{lease.holder} in namespace {lease.namespace} has been silent{silent}")
+        spec, where = lease.get("spec") or {}, f"in namespace {lease['metadata']['namespace']}"
+        silent = found.now - parse_time(spec.get("renewTime") or lease["metadata"]["creationTimestamp"])
+        if not (holder := spec.get("holderIdentity")):
+            told.append(f"the one {where} has no leader")
+        elif silent > LEASE_AGE:
+            told.append(f"{holder} {where} has been silent for {age(silent)}")
         else:
-            told.append(f"{lease.holder} leads in namespace {lease.namespace}")
-    return f"Managers: {'; '.join(told)}."
+            told.append(f"{holder} leads {where}")
+    return f"Managers: {'; '.join(told)}." if told else "No manager with leader election was found."
 
 
 def _notes(found: Examination) -> Iterator[str]:
-    abandon = annotations_of(found.obj).get(keys.ABANDON_INFRASTRUCTURE)
+    abandon = found.annotation(keys.ABANDON_INFRASTRUCTURE)
     held = found.hold is not None
-    if abandon == found.subject.uid and not found.deleting:
+    if abandon == found.uid and not found.deleting:
         yield (
             f"{keys.ABANDON_INFRASTRUCTURE} is set: a deletion of this object that is held, or whose destroy "
             "fails, leaves the infrastructure running"
         )
-    elif abandon == found.subject.uid and found.facts is not None and found.active is None:
+    elif abandon == found.uid and found.facts is not None and found.active is None:
         if isinstance(next_step(found, found.facts), Start):
             yield f"{keys.ABANDON_INFRASTRUCTURE} is set and acts only once a destroy failed or cannot start"
-    elif abandon is not None and abandon != found.subject.uid and not held:
-        yield f"{keys.ABANDON_INFRASTRUCTURE} is ignored: its value is not this object's UID {found.subject.uid}"
+    elif abandon is not None and abandon != found.uid and not held:
+        yield f"{keys.ABANDON_INFRASTRUCTURE} is ignored: its value is not this object's UID {found.uid}"
     if not found.deleting and found.config.deletion_policy == "Retain":
         yield "a deletion keeps the infrastructure and its state: the effective deletionPolicy is Retain"
-    restore = annotations_of(found.obj).get(keys.RESTORE_STATE)
+    restore = found.annotation(keys.RESTORE_STATE)
     if restore and found.deleting and found.facts is not None and not held:
         yield f"{keys.RESTORE_STATE} is ignored while the object is deleted and its deletion is not held"
     if found.active is not None and found.active.op not in _AWAITED:

@@ -12,8 +12,6 @@ from pathlib import Path
 NAME = "captf-runner"
 VERSION = "0.2.0"
 
-_MODE = 0o755
-
 
 def is_frozen() -> bool:
     """Whether this process was started from a self-contained executable."""
@@ -38,13 +36,11 @@ def copy_to(destination: str, environ: Mapping[str, str]) -> None:
     target = Path(destination)
     temporary = target.with_name(f".{target.name}.{os.getpid()}")
     try:
-        with temporary.open("wb") as output:
-            if is_frozen():
-                with open(environ.get("STATICX_PROG_PATH") or sys.executable, "rb") as file:
-                    shutil.copyfileobj(file, output)
-            else:
-                output.write(_launcher().encode())
-            os.fchmod(output.fileno(), _MODE)
+        if is_frozen():
+            shutil.copyfile(environ.get("STATICX_PROG_PATH") or sys.executable, temporary)
+        else:
+            temporary.write_bytes(_launcher().encode())
+        temporary.chmod(0o755)
         # Renamed into place, so that nobody ever executes half a file.
         temporary.replace(target)
     except OSError:

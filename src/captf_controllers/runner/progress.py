@@ -60,14 +60,12 @@ class Progress:
     def begin(self) -> None:
         """Record that the apply begins. Raises `ApiError` when that is not certain: then nothing may begin."""
         self._since = _now()
-        for remaining in reversed(range(_ATTEMPTS)):
+        for _ in range(_ATTEMPTS - 1):
             try:
-                self._write()
-                return
+                return self._write()
             except ApiError:
-                if not remaining:
-                    raise
                 time.sleep(_PAUSE)
+        self._write()
 
     def creating(self, address: str, replaces: bool) -> None:
         """Take in that a resource is being created, which `replaces` one that the state may list at its address."""

@@ -142,8 +142,8 @@ class Run:
             self._compare(claimed, before=True)
         if self.settings.op == "restore":
             self._put_backup_in_place()
-        elif lock and not claimed:
-            self._release_first_lock()
+        elif lock and self._secrets and not claimed:
+            self._release_first_lock(self._secrets)
         backend = (f"-backend-config={value}" for value in self.settings.backend_config)
         self.runtime.step("init", "init", *self.locking, *backend)
         drop_checksums(self.root)
@@ -312,15 +312,14 @@ class Run:
         except ApiError as error:
             raise Failure("step", "init", f"{error}; nothing was changed") from None
 
-    def _release_first_lock(self) -> None:
+    def _release_first_lock(self, secrets: StateSecrets) -> None:
         """Releases a stale lock on a state that does not exist yet.
 
         An `init` that is killed while it makes the first state leaves one. The next `init` would wait for it, and no
         runtime releases a lock before it is initialised.
         """
         try:
-            if self._secrets is not None:
-                self._secrets.release_lock(self.settings.force_unlock)
+            secrets.release_lock(self.settings.force_unlock)
         except ApiError as error:
             self.log.warning("the lock on the missing state is left as it is", reason=str(error))
 

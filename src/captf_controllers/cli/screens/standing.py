@@ -13,7 +13,7 @@ from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.workspace import Condition, WorkspaceStatus
-from captf_controllers.cli.explanations import EXPLANATIONS
+from captf_controllers.cli.explanations import EXPLANATIONS, concerns
 from captf_controllers.cli.screens.canvas import Tone
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.observability.conditions import Conditions
@@ -33,27 +33,6 @@ STATES: Final[dict[State, Tone]] = {
 }
 URGENCY: Final = {state: place for place, state in enumerate(STATES)}
 
-#: The conditions that hold up a deletion, and a live object; causes before their consequences.
-_OF_DELETING: Final = (
-    types.DELETION_BLOCKED,
-    types.IDENTITY_ALLOWED,
-    types.CREDENTIALS_MIRRORED,
-    types.RUNNER_RBAC_READY,
-    types.STATE_READABLE,
-    types.RESTORE_JOB_SUCCEEDED,
-    types.APPLY_JOB_SUCCEEDED,
-)
-_OF_LIVE: Final = (
-    types.DEPENDENCIES_READY,
-    *_OF_DELETING,
-    types.OUTPUTS_VALID,
-    types.INFRASTRUCTURE_HEALTHY,
-    types.DRIFT_JOB_SUCCEEDED,
-    types.DRIFT_DETECTED,
-    types.ENDPOINT_AVAILABLE,
-    types.OUTPUTS_PUBLISHED,
-    types.AUTOSCALING_ACTIVE,
-)
 _RETRIED: Final = {
     reasons.APPLY_FAILED,
     reasons.DESTROY_FAILED,
@@ -95,7 +74,7 @@ def standing(obj: Object) -> Standing:
     if (paused := conditions.get(types.PAUSED)) and paused.status == types.TRUE:
         state: State = "attention" if is_deleting(obj) else "paused"
         return Standing(state, paused.reason, paused.message, paused.last_transition_time)
-    if found := list(_findings(status, conditions, _OF_DELETING if is_deleting(obj) else _OF_LIVE)):
+    if found := list(_findings(status, conditions, is_deleting(obj))):
         return min(found, key=lambda one: URGENCY[one.state])
     if (deleting := conditions.get(types.DELETING)) and deleting.status == types.TRUE:
         # A deletion with neither a Job nor a wait is held, or a step of it is refused.
@@ -108,21 +87,12 @@ def standing(obj: Object) -> Standing:
     return Standing("ready", ready.reason, since=ready.last_transition_time)
 
 
-def _findings(
-    status: WorkspaceStatus, conditions: Conditions, scanned: tuple[str, ...]
-) -> Iterator[Standing]:
+def _findings(status: WorkspaceStatus, conditions: Conditions, deleting: bool) -> Iterator[Standing]:
     if job := status.active_job:
         summary = f"{job.operation}: {job.progress}" if job.progress else job.operation
         yield Standing("running", "JobRunning", summary, job.start_time, job.name, job.progress)
-    for type_ in scanned:
-        condition = conditions.get(type_)
-        if condition is None or condition.reason == reasons.REPLICAS_MANAGED_EXTERNALLY:
-            continue
-        if condition.reason not in EXPLANATIONS and not is_bad(condition):
-            continue
-        # While a Job runs, its condition still tells of the one before.
-        outdated = condition.reason in _RETRIED or condition.reason in reasons.APPROVAL_WAITS
-        if not (outdated and job and condition_type(job.operation) == type_):
+    for condition in concerns(conditions, job.operation if job else "", deleting=deleting):
+        if not (condition.reason in _RETRIED and job and condition_type(job.operation) == condition.type):
             yield _finding(status, condition)
 
 

@@ -95,10 +95,8 @@ def show(connection: Connection, target: Target, since: float | None, output: st
     if output == "json":
         click.echo(json.dumps(msgspec.to_builtins(timeline), indent=2))
     else:
-        draw(
-            screen(timeline, PAGE if output == "svg" else shutil.get_terminal_size((PAGE, 24)).columns),
-            output,
-        )
+        width = PAGE if output == "svg" else shutil.get_terminal_size((PAGE, 24)).columns
+        draw(screen(timeline, width), output)
 
 
 def read(connection: Connection, target: Target, since: float | None) -> Timeline:
@@ -257,4 +255,11 @@ def screen(timeline: Timeline, width: int) -> list[Line]:
     title = Span(f"{timeline.kind} {timeline.namespace}/{timeline.name}", "strong")
     period = Span(f"  {format_time(start)} to {format_time(timeline.end)}", "faint")
     notes = [[Span(line, "faint")] for note in timeline.missing for line in textwrap.wrap(note, width)]
-    return [[title, period], [], *table(rows), [], *notes]
+    return [[title, period], [], *(line for row in table(rows) for line in _wrapped(row, width)), [], *notes]
+
+
+def _wrapped(row: Line, width: int) -> list[Line]:
+    """A report needs all of an error: the last column goes on below."""
+    left = sum(len(span.text) for span in row[:-1])
+    first, *rest = textwrap.wrap(row[-1].text, max(width - left, 20), break_on_hyphens=False) or [""]
+    return [[*row[:-1], Span(first)], *([Span(" " * left + text)] for text in rest)]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import sys
 import threading
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
@@ -23,8 +24,10 @@ from captf_controllers.cli.target import Target
 from captf_runtime.cache import Cache, Deleted, Event
 from captf_runtime.objects import Object, format_time, labels_of, name_of, namespace_of
 
-#: So many objects of a cluster that say the same go before less urgent ones, when the screen is too small for all.
+#: So many clusters that say the same go before less urgent ones, when the screen is too small for all.
 _ALIKE: Final = 3
+#: On a narrower screen, what is wrong with an object gets a line of its own.
+_WIDE: Final = 110
 
 
 class Row(NamedTuple):
@@ -52,7 +55,8 @@ def show(connection: Connection, namespace: str, output: str, *, once: bool) -> 
     elif output == "text" and on_terminal() and not once:
         follow(connection, namespace)
     else:
-        draw(screen(read(connection, namespace), connection.clock.now()), output)
+        width = shutil.get_terminal_size().columns if output == "text" and on_terminal() else _WIDE
+        draw(screen(read(connection, namespace), connection.clock.now(), width=width), output)
 
 
 def read(connection: Connection, namespace: str) -> Iterator[Row]:
@@ -87,11 +91,14 @@ def follow(connection: Connection, namespace: str) -> None:
         click.echo("\n" * shutil.get_terminal_size().lines, nl=False)
         while True:
             width, height = shutil.get_terminal_size()
-            lines = [*screen(rows.copy().values(), connection.clock.now(), height - 2), _footer(cache)]
-            frame = "".join(f"\x1b[2K{as_text(line, width, colour=in_colour())}\n" for line in lines)
+            footer, begun = _footer(cache), rows or cache.has_synced()
+            lines = screen(rows.copy().values(), connection.clock.now(), height - 2, width) if begun else []
+            frame = "".join(
+                f"\x1b[2K{as_text(line, width, colour=in_colour())}\n" for line in (*lines, footer)
+            )
             # From the top and without wrapping. No mode outlasts a frame, so no end leaves the terminal changed.
             click.echo(f"\x1b[H\x1b[?7l{frame}\x1b[?7h\x1b[J", nl=False, color=True)
-            connection.pause(1.0)
+            connection.pause(1.0 if begun else 0.2)
     except KeyboardInterrupt:
         pass
     finally:
@@ -107,7 +114,7 @@ def _footer(cache: Cache) -> Line:
     return [Span("captf why KIND/NAME -n NAMESPACE names the way on. Ctrl-C ends.", "faint")]
 
 
-def screen(rows: Iterable[Row], now: datetime, height: int | None = None) -> list[Line]:
+def screen(rows: Iterable[Row], now: datetime, height: int = sys.maxsize, width: int = _WIDE) -> list[Line]:
     """A line for each cluster and for each object that is not ready; of these the most urgent that fit ``height``."""
     counts: defaultdict[tuple[str, str], Counter[State]] = defaultdict(Counter)
     listed = []
@@ -116,22 +123,16 @@ def screen(rows: Iterable[Row], now: datetime, height: int | None = None) -> lis
         if row.standing.state != "ready":
             listed.append(row)
     listed.sort(key=Row.order)
-    total = sum(counts.values(), Counter[State]())
-    lines: list[Line] = [
-        [
-            Span(format_time(now), "faint"),
-            *(_counts(total) or [Span("  no objects (-A looks at every namespace)")]),
-        ],
-        [],
+    total = _counts(sum(counts.values(), Counter[State]())) or [
+        Span("  no objects (-A looks at every namespace)")
     ]
-    needed = len(listed) + len(counts)
-    room = needed if height is None else max(height - 4, 0)
-    shown = listed if needed <= room else _fitting(listed, room)
+    room, tall = max(height - 4, 0), ("attention", "failed") if width < _WIDE else ()
+    shown = _fitting(listed, room, tall)
     heads = [Span(head, "faint") for head in ("  OBJECT", "STATE", "FOR", "RETRY", "WHAT")]
     head, *cells = table([heads, *(_cells(row, now) for row in shown)])
-    under: dict[tuple[str, str], list[Line]] = {}
+    under: defaultdict[tuple[str, str], list[Line]] = defaultdict(list)
     for row, line in zip(shown, cells, strict=True):
-        under.setdefault(row.cluster, []).append(line)
+        under[row.cluster] += [line[:-1], [Span("    "), line[-1]]] if row.standing.state in tall else [line]
     others = sorted(
         counts.keys() - under, key=lambda key: (min(URGENCY[state] for state in counts[key]), key)
     )
@@ -141,25 +142,29 @@ def screen(rows: Iterable[Row], now: datetime, height: int | None = None) -> lis
             [Span(f"{cluster[0]}/{cluster[1] or '(no cluster)'}", "strong"), *_counts(counts[cluster])]
         )
         body += under.get(cluster, ())
-    lines += [head, *body[:room]] if shown else body[:room]
-    if needed > room:
-        lines.append([Span(f"… and {needed - len(body[:room])} more lines: --once prints all", "faint")])
+    time = f"{now:%H:%M:%S} UTC" if tall else format_time(now)
+    lines = [[Span(time, "faint"), *total], [], *([head] if shown else []), *body[:room]]
+    hidden = {"object": len(listed) - len(shown), "cluster": len(body[room:])}
+    if more := ", ".join(f"{n} more {what}{'s' if n > 1 else ''}" for what, n in hidden.items() if n):
+        lines.append([Span(f"… and {more}: --once prints all", "faint")])
     return lines
 
 
-def _fitting(rows: list[Row], room: int) -> list[Row]:
-    """Clusters and reasons take turns, so that a thousand machines with one fault hide no other."""
+def _fitting(rows: list[Row], room: int, tall: tuple[str, ...]) -> list[Row]:
+    """Clusters and reasons take turns, so that one fault of a thousand machines, or of all clusters, hides no other."""
     seen: Counter[object] = Counter()
     ranked = []
     for place, row in enumerate(rows):
-        alike = row.cluster, row.standing.reason
-        seen[alike] += 1
-        ranked.append((seen[alike] > _ALIKE, URGENCY[row.standing.state], seen[alike], place))
+        reason = row.standing.reason
+        turn = seen[row.cluster, reason] = seen[row.cluster, reason] + 1
+        seen[reason] += turn == 1
+        ranked.append((turn, turn == 1 and seen[reason] > _ALIKE, place))
     clusters: set[tuple[str, str]] = set()
     taken: list[int] = []
     for *_, place in sorted(ranked):
         clusters.add(rows[place].cluster)
-        if len(taken) + len(clusters) >= room:
+        room -= 2 if rows[place].standing.state in tall else 1
+        if len(clusters) > room:
             break
         taken.append(place)
     return [rows[place] for place in sorted(taken)]
@@ -177,7 +182,7 @@ def _cells(row: Row, now: datetime) -> Line:
         Span(found.state, STATES[found.state]),
         Span(age(now - found.since) if found.since else ""),
         Span(retry or ""),
-        Span(found.summary),
+        Span(found.summary.removeprefix("the next Job waits ").removeprefix("it waits ")),
     ]
 
 
