@@ -16,13 +16,13 @@ from captf_runtime.client.config import ClientConfig, load_config
 from captf_runtime.client.discovery import Discovery
 from captf_runtime.client.errors import ApiError, RequestTimeout, TransportError, error_from_answer
 from captf_runtime.client.observe import NO_ANSWER, SILENT, RequestObserver
+from captf_runtime.client.pool import Pool
 from captf_runtime.client.protocols import CallContext
 from captf_runtime.client.retry import repeat as repeat_attempts
 from captf_runtime.client.transport import (
     READ_TIMEOUT,
     Answer,
     Cancellation,
-    Pool,
     Request,
     Transport,
     program_name,
@@ -40,7 +40,6 @@ T = TypeVar("T")
 POOL_SIZE = 52
 """Connections of the API pool by default: 44 workers and eight to spare."""
 
-_WATCH_CONNECTIONS = 1024
 _STOP_PERIOD = 0.5
 
 
@@ -134,11 +133,11 @@ class Client(Verbs):
         self.config = config
         self._clock = clock
         self._stop = stop
-        self._closed = threading.Event()
         self._dedicated: weakref.WeakSet[Client] = weakref.WeakSet()
-        self._transport = Transport(config, agent=agent, stop=self._closed, observer=observer, clock=clock)
+        self._transport = Transport(config, agent=agent, observer=observer, clock=clock)
+        self._closed = self._transport.stop
         self._pool = Pool(config, pool_size, clock=clock)
-        self._watch_pool = Pool(config, _WATCH_CONNECTIONS, bounded=False, clock=clock)
+        self._watch_pool = Pool(config, None, clock=clock)
         self._discovery = Discovery(self.raw, clock=clock)
         if stop is not None:
             start_thread("client", lambda: self._close_on(stop), metrics=Metrics(), clock=clock)
@@ -171,7 +170,6 @@ class Client(Verbs):
 
     def close(self) -> None:
         """End every request and watch that is running and close all connections. May be called twice."""
-        self._closed.set()
         self._transport.abort()
         self._pool.close()
         self._watch_pool.close()

@@ -149,7 +149,7 @@ class PluginCredentials:
         self._fetch = fetch
         self._clock = clock
         self._lock = threading.Lock()
-        self._fetching: Errand[None] | None = None
+        self._fetching: Errand | None = None
         self._fetched = False
         self._token: str | None = None
         self._certificate: tuple[str, str] | None = None
@@ -167,7 +167,7 @@ class PluginCredentials:
             if refused != self._header():
                 return True
             fetching = self._begin()
-        fetching.outcome()
+        fetching.wait()
         return True
 
     def certificate(self) -> tuple[str, str] | None:
@@ -185,9 +185,9 @@ class PluginCredentials:
             if self._fetched and not due:
                 return
             fetching = self._begin()
-        fetching.outcome()
+        fetching.wait()
 
-    def _begin(self) -> Errand[None]:
+    def _begin(self) -> Errand:
         if self._fetching is None:
             self._fetching = Errand(self._refresh, "credential-plugin", "the credential plugin")
         return self._fetching

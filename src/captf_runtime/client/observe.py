@@ -5,6 +5,7 @@ The client counts nothing itself: whoever builds it passes an observer, such as 
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Protocol
 
 from captf_runtime.metrics import Metrics
@@ -52,13 +53,16 @@ class RequestMetrics:
     """Counts requests in the series `rest_client_*`."""
 
     def __init__(self, metrics: Metrics) -> None:
-        self._metrics = metrics
+        # To find a series by its labels costs more than to count in it.
+        self._requests = cache(metrics.rest_requests.labels)
+        self._duration = cache(metrics.rest_duration.labels)
+        self._retries = metrics.rest_retries.labels
 
     def request(self, *, method: str, verb: str, host: str, code: str, seconds: float) -> None:
         """Count the attempt and observe its duration."""
-        self._metrics.rest_requests.labels(code, method, host).inc()
-        self._metrics.rest_duration.labels(verb, host).observe(seconds)
+        self._requests(code, method, host).inc()
+        self._duration(verb, host).observe(seconds)
 
     def retry(self, *, verb: str, host: str, code: str) -> None:
         """Count the repetition."""
-        self._metrics.rest_retries.labels(code, verb, host).inc()
+        self._retries(code, verb, host).inc()

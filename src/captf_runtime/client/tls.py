@@ -10,7 +10,6 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from captf_runtime.client.config import ClientCertificate, ClientConfig, ConfigError, read_text
-from captf_runtime.client.limits import BoundedTlsSocket
 
 Fingerprint = tuple[object, ...]
 """Changes when a new connection should trust other authorities or present another client certificate."""
@@ -55,7 +54,6 @@ def build_context(config: ClientConfig, given: Pair | None) -> ssl.SSLContext:
     # Python 3.13 and newer refuse an authority without a key identifier. Older clusters have such, and kubectl
     # trusts them.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    context.sslsocket_class = BoundedTlsSocket
     if not config.verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

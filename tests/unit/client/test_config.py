@@ -304,7 +304,7 @@ def test_the_generated_models_are_never_imported(tmp_path: Path) -> None:
         "import sys\n"
         "from captf_runtime.client import Client\n"
         f"client = Client.from_config(kubeconfig={str(path)!r})\n"
-        "client._pool.manager()\n"
+        "client._pool.take(1)\n"
         "generated = ('kubernetes.aio', 'kubernetes.client.api.', 'kubernetes.client.models.', 'aiohttp')\n"
         "loaded = [name for name in sys.modules if name.startswith(generated)]\n"
         "assert not loaded, loaded\n"
