@@ -92,7 +92,7 @@ def test_a_failure_shows_and_holds_a_deletion(client: Client, start_operator: St
         "False ReconcileFailed ValueError: see": lambda run: int("s3cret"),
         "reads=[...]": lambda run: run.get(SECRET, "a"),
         "owns=[...]": lambda run: run.apply(SECRET, "a", {}),
-        "is forbidden": lambda run: run.client.list(SECRET),
+        "on secrets, name the kind in reconcile(..., writes=[...])": lambda run: run.client.list(SECRET),
         "CamelCase": lambda run: run.condition("Ready", False, "two words"),
         "False Deleting": lambda run: run.again(3600),
         "True": lambda run: run.client.list(CONFIG_MAP),
@@ -109,7 +109,7 @@ def test_a_failure_shows_and_holds_a_deletion(client: Client, start_operator: St
     NOTE.create(client, "a", "default", spec=Note(first))
     eventually(lambda: first in told(client, "a"))
     assert "s3cret" not in f"{told(client, 'a')} {[*eventually(lambda: client.list(EVENTS_V1, 'default'))]}"
-    client.delete(NOTE, "a", "default", propagation_policy="Background")
+    NOTE.delete(client, "a", "default")
     for expected in others:
         client.patch(NOTE, "a", {"spec": {"text": expected}}, "default")
         eventually(lambda expected=expected: expected in told(client, "a"))

@@ -127,6 +127,8 @@ class DutyReconciler:
             )
             memory.written = self._write(run, obj, after)
         except Exception as error:
+            if type(error) is Forbidden:
+                error.message += self._duty.advice(error)
             if outcome_of(error, stopping=ctx.stopping, conflicts=0).label == "error":
                 memory.written = self._failed(run, obj, error)
             raise

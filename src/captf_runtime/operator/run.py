@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from ..cache import Cache
-from ..client import Client, NotFound
+from ..client import Client, Forbidden, NotFound
 from ..controller import Context, Result, TerminalError
 from ..events import Recorder
 from ..objects import (
@@ -49,6 +49,14 @@ class Duty:
     def reports(self) -> bool:
         """Whether it writes a status."""
         return isinstance(self.kind, Resource) and self.kind.status is not None
+
+    def advice(self, refusal: Forbidden) -> str:
+        """What to add to a refusal; nothing where the right is declared, as then a quota or a policy refused."""
+        group, plural = refusal.details.get("group", ""), refusal.details.get("kind")
+        declared = self.writes if refusal.method == "PUT" else (*self.writes, *self.owns)
+        if not plural or any((kind.group, kind.plural) == (group, plural) for kind in declared):
+            return ""
+        return f"; to use run.client on {plural}, name the kind in reconcile(..., writes=[...]) and apply the manifests"
 
 
 @dataclass(frozen=True, slots=True)

@@ -172,6 +172,11 @@ class Resource(Kind, Generic[Spec, Status]):
         after = self.changed(read.object, spec=spec, status=status)
         return self.typed(patch_object(client, self, read.object, after, optimistic_lock=optimistic_lock))
 
+    def delete(self, client: Writer, name: str, namespace: str = "", **options: Any) -> None:
+        """Delete an object, and in the background what it owns; `options` are those of the client's `delete`."""
+        options.setdefault("propagation_policy", "Background")
+        client.delete(self, name, namespace, **options)
+
     def check_field(self, path: str) -> None:
         """Raises ValueError for a path such as `spec.teamName` that the types do not have."""
         _schema_at(self._schema(), path, self.kind)
