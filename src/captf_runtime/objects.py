@@ -187,31 +187,8 @@ LOCAL_SUBJECT_ACCESS_REVIEW = Kind(
     "authorization.k8s.io", "v1", "LocalSubjectAccessReview", "localsubjectaccessreviews"
 )
 
-WELL_KNOWN_KINDS: tuple[Kind, ...] = (
-    NAMESPACE,
-    NODE,
-    SECRET,
-    CONFIG_MAP,
-    POD,
-    SERVICE,
-    SERVICE_ACCOUNT,
-    EVENT,
-    EVENTS_V1,
-    LEASE,
-    JOB,
-    DEPLOYMENT,
-    ROLE,
-    ROLE_BINDING,
-    CLUSTER_ROLE,
-    CLUSTER_ROLE_BINDING,
-    CUSTOM_RESOURCE_DEFINITION,
-    VALIDATING_WEBHOOK_CONFIGURATION,
-    TOKEN_REVIEW,
-    SUBJECT_ACCESS_REVIEW,
-    SELF_SUBJECT_ACCESS_REVIEW,
-    SELF_SUBJECT_RULES_REVIEW,
-    LOCAL_SUBJECT_ACCESS_REVIEW,
-)
+WELL_KNOWN_KINDS = tuple(kind for kind in globals().values() if isinstance(kind, Kind))
+"""All of the above."""
 
 
 def group_of(api_version: str) -> str:
@@ -519,7 +496,14 @@ class Selector:
 
 EVERYTHING = Selector()
 
-_TOKEN = re.compile(r"\s*(==|!=|[=!<>(),]|[^\s=!<>(),]+)")
+_WORD = r"[^\s=!<>(),]"
+_REQUIREMENT = re.compile(
+    rf"""\s*+ (?: !\s*+ (?P<absent>{_WORD}++)
+                | (?P<key>{_WORD}++) \s*+ (?: (?P<sign>==|!=|[=<>]) \s*+ (?P<value>{_WORD}*+)
+                                            | (?P<set>in|notin) \s*+ \( (?P<values>[^()]*+) \) )? ) \s*+ ,""",
+    re.VERBOSE,
+)
+_SIGNS = {"=": "in", "==": "in", "!=": "notin", ">": "gt", "<": "lt"}
 
 
 def parse_label_selector(text: str) -> Selector:
@@ -531,82 +515,30 @@ def parse_label_selector(text: str) -> Selector:
     Raises:
         ValueError: the text is not a selector; the message names the part.
     """
-    tokens = _tokens(text)
-    if not tokens:
-        return EVERYTHING
-    requirements: list[Requirement] = []
-    position = 0
-    while True:
-        requirement, position = _requirement(tokens, position, text)
-        requirements.append(requirement)
-        if position == len(tokens):
-            return Selector(tuple(requirements))
-        if tokens[position] != ",":
-            raise ValueError(f"label selector {text!r}: expected ',' before {tokens[position]!r}")
-        position += 1
+    requirements = []
+    rest = f"{text}," if text.strip() else ""
+    while rest:
+        found = _REQUIREMENT.match(rest)
+        if found is None:
+            raise ValueError(
+                f"label selector {text!r}: cannot read {rest[:-1]!r}: write such as a=b,!c,d in (e,f)"
+            )
+        requirements.append(_requirement(found))
+        rest = rest[found.end() :]
+    return Selector(tuple(requirements))
 
 
-def _tokens(text: str) -> list[str]:
-    found: list[str] = []
-    position, end = 0, len(text.rstrip())
-    while position < end:
-        match = _TOKEN.match(text, position)
-        if match is None:
-            raise ValueError(f"label selector {text!r}: cannot read {text[position:]!r}")
-        found.append(match.group(1))
-        position = match.end()
-    return found
-
-
-def _requirement(tokens: list[str], position: int, text: str) -> tuple[Requirement, int]:
-    def token(at: int) -> str:
-        return tokens[at] if at < len(tokens) else ""
-
-    if token(position) == "!":
-        return Requirement(token(position + 1), "absent"), position + 2
-    key, operator = token(position), token(position + 1)
-    if operator in ("", ","):
-        return Requirement(key, "exists"), position + 1
-    if operator in ("=", "==", "!="):
-        value = token(position + 2)
-        name = "notin" if operator == "!=" else "in"
-        if value in ("", ","):  # "a=" asks for the empty value
-            return Requirement(key, name, ("",)), position + 2
-        return Requirement(key, name, (value,)), position + 3
-    if operator in ("<", ">"):
-        value = token(position + 2)
-        if _integer(value) is None:
-            raise ValueError(f"label selector {text!r}: {operator} needs an integer, not {value!r}")
-        return Requirement(key, "gt" if operator == ">" else "lt", (value,)), position + 3
-    if operator in ("in", "notin"):
-        values, position = _value_list(tokens, position + 2, text)
-        return Requirement(key, operator, values), position
-    raise ValueError(f"label selector {text!r}: unknown operator {operator!r} after {key!r}")
-
-
-def _value_list(tokens: list[str], position: int, text: str) -> tuple[tuple[str, ...], int]:
-    def token(at: int) -> str:
-        return tokens[at] if at < len(tokens) else ""
-
-    if token(position) != "(":
-        raise ValueError(f"label selector {text!r}: expected '(' and a list of values")
-    position += 1
-    values: list[str] = []
-    while True:
-        value = token(position)
-        if value in (",", ")"):
-            values.append("")
-        elif value == "":
-            raise ValueError(f"label selector {text!r}: the list of values is not closed")
-        else:
-            values.append(value)
-            position += 1
-        separator = token(position)
-        position += 1
-        if separator == ")":
-            return tuple(dict.fromkeys(values)), position
-        if separator != ",":
-            raise ValueError(f"label selector {text!r}: expected ',' or ')' in the list of values")
+def _requirement(found: re.Match[str]) -> Requirement:
+    key, sign, value = found.group("key", "sign", "value")
+    if sign in ("<", ">") and _integer(value) is None:
+        raise ValueError(f"label selector: {key}{sign} needs an integer, not {value!r}")
+    if sign:
+        return Requirement(key, _SIGNS[sign], (value,))
+    if found["set"]:
+        return Requirement(
+            key, found["set"], tuple(dict.fromkeys(map(str.strip, found["values"].split(","))))
+        )
+    return Requirement(key, "exists") if key else Requirement(found["absent"], "absent")
 
 
 _EXPRESSION_OPERATORS = {"In": "in", "NotIn": "notin", "Exists": "exists", "DoesNotExist": "absent"}
@@ -665,9 +597,8 @@ def compare_resource_versions(left: str, right: str) -> int | None:
     if not (_is_decimal(left) and _is_decimal(right)):
         return None
     # Longer without leading zeros is larger: no conversion, so no limit on the number of digits.
-    a, b = left.lstrip("0"), right.lstrip("0")
-    if len(a) != len(b):
-        return 1 if len(a) > len(b) else -1
+    left, right = left.lstrip("0"), right.lstrip("0")
+    a, b = (len(left), left), (len(right), right)
     return (a > b) - (a < b)
 
 

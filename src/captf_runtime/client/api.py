@@ -6,8 +6,9 @@ import importlib.metadata
 import threading
 import weakref
 from collections.abc import Callable, Mapping
+from contextlib import closing
 from pathlib import Path
-from typing import TypeVar, Unpack
+from typing import Any, TypeVar
 from urllib.parse import urlencode
 
 import msgspec
@@ -20,15 +21,15 @@ from captf_runtime.client.pool import Pool
 from captf_runtime.client.protocols import CallContext
 from captf_runtime.client.retry import repeat as repeat_attempts
 from captf_runtime.client.transport import (
-    READ_TIMEOUT,
     Answer,
     Cancellation,
     Request,
+    Stream,
     Transport,
     program_name,
     user_agent,
 )
-from captf_runtime.client.verbs import METADATA_ONLY, CallOptions, Verbs, collection_path, selector_query
+from captf_runtime.client.verbs import METADATA_ONLY, Verbs, collection_path, selector_query
 from captf_runtime.client.watch import WatchStream
 from captf_runtime.clock import SYSTEM_CLOCK, Clock
 from captf_runtime.metrics import Metrics
@@ -74,7 +75,8 @@ class Client(Verbs):
         clock: Clock = SYSTEM_CLOCK,
     ) -> None:
         agent = user_agent(program or program_name(), version or _package_version())
-        self._setup(config, agent, pool_size, stop, observer, clock)
+        self.config, self._clock, self._stop = config, clock, stop
+        self._connect(agent, pool_size, observer)
 
     @classmethod
     def from_config(
@@ -117,22 +119,13 @@ class Client(Verbs):
         """
         agent = f"{self._transport.agent} {suffix}" if suffix else self._transport.agent
         client = Client.__new__(Client)
-        client._setup(self.config, agent, pool_size, self._stop, self._transport.observer, self._clock)
+        client.config, client._clock, client._stop = self.config, self._clock, self._stop
+        client._connect(agent, pool_size, self._transport.observer)
         self._dedicated.add(client)
         return client
 
-    def _setup(
-        self,
-        config: ClientConfig,
-        agent: str,
-        pool_size: int,
-        stop: threading.Event | None,
-        observer: RequestObserver,
-        clock: Clock,
-    ) -> None:
-        self.config = config
-        self._clock = clock
-        self._stop = stop
+    def _connect(self, agent: str, pool_size: int, observer: RequestObserver) -> None:
+        config, clock, stop = self.config, self._clock, self._stop
         self._dedicated: weakref.WeakSet[Client] = weakref.WeakSet()
         self._transport = Transport(config, agent=agent, observer=observer, clock=clock)
         self._closed = self._transport.stop
@@ -242,13 +235,8 @@ class Client(Verbs):
         stream = self._transport.stream(self._watch_pool, request)
         if stream.status == 200:
             return WatchStream(stream, kind, path, metadata_only=metadata_only)
-        try:
-            body = stream.read_all()
-        finally:
-            stream.close()
-        raise error_from_answer(
-            stream.status, body, retry_after=stream.headers.get("Retry-After"), method="GET", path=path
-        )
+        with closing(stream):
+            raise _refusal(request, stream, stream.read_all())
 
     def raw(
         self,
@@ -269,96 +257,62 @@ class Client(Verbs):
         Raises:
             TransportError: there was no answer.
         """
-        request = Request(
-            method,
-            f"{path}?{urlencode(query)}" if query else path,
-            verb=method.lower(),
-            body=body,
-            headers=headers or {},
-            read_timeout=READ_TIMEOUT if timeout is None else timeout,
-            deadline=None if timeout is None else self._clock.monotonic() + timeout,
-        )
+        target = f"{path}?{urlencode(query)}" if query else path
+        request = Request(method, target, method.lower(), body, headers or {})
+        if timeout is not None:
+            request.read_timeout, request.deadline = timeout, self._clock.monotonic() + timeout
         return self._transport.send(self._pool, request)
-
-    def _monotonic(self) -> float:
-        return self._clock.monotonic()
 
     def _call(
         self,
         method: str,
         target: str,
         *,
-        verb: str,
-        body: bytes | None = None,
-        headers: Mapping[str, str] | None = None,
-        timeout: float | None = None,
-        attempt_timeout: float = READ_TIMEOUT,
-        repeat: bool = True,
-        cancellation: Cancellation | None = None,
         decode: Callable[[bytes], T],
-        pause: Callable[[float], bool] | None = None,
-        before_attempt: Callable[[], None] | None = None,
+        timeout: float | None = None,
+        repeat: bool = True,
+        ctx: CallContext | None = None,
+        **fields: Any,
     ) -> T:
-        path = target.partition("?")[0]
-        deadline = None if timeout is None else self._clock.monotonic() + timeout
+        request = Request(method, target, **fields)
+        if ctx is not None:
+            # Asked again then: a free connection, or new credentials, may have been long in coming.
+            request.before_sending = ctx.check
+            if (left := ctx.remaining()) is not None:
+                timeout = left if timeout is None else min(timeout, left)
+        if timeout is not None:
+            request.deadline = self._clock.monotonic() + timeout
 
-        def remaining() -> float | None:
-            return None if deadline is None else deadline - self._clock.monotonic()
+        def remaining() -> float:
+            return request.deadline - self._clock.monotonic()
 
         def attempt() -> T:
-            if before_attempt is not None:
-                before_attempt()
-            left = remaining()
-            if left is not None and left <= 0:
-                raise RequestTimeout(
-                    "the time for this call is used up", ambiguous=False, method=method, path=path
-                )
-            request = Request(
-                method,
-                target,
-                verb=verb,
-                body=body,
-                headers=headers or {},
-                read_timeout=attempt_timeout if left is None else min(attempt_timeout, left),
-                deadline=deadline,
-                cancellation=cancellation,
-                # Asked again: a free connection, or new credentials, may have been long in coming.
-                before_sending=before_attempt,
-            )
+            if ctx is not None:
+                ctx.check()
+            if remaining() <= 0:
+                raise RequestTimeout("the time for this call is used up", ambiguous=False, **request.where)
             answer = self._transport.send(self._pool, request)
             if not 200 <= answer.status < 300:
-                raise error_from_answer(
-                    answer.status,
-                    answer.data,
-                    retry_after=answer.headers.get("Retry-After"),
-                    method=method,
-                    path=path,
-                )
+                raise _refusal(request, answer, answer.data)
             try:
                 return decode(answer.data)
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
                 raise TransportError(
-                    "the answer is not the JSON that was asked for", ambiguous=True, method=method, path=path
+                    "the answer is not the JSON that was asked for", ambiguous=True, **request.where
                 ) from error
+
+        def pause(seconds: float, error: ApiError) -> bool:
+            self._transport.observer.retry(
+                verb=request.verb, host=self.host, code=str(error.code or NO_ANSWER)
+            )
+            if ctx is None:
+                return self._clock.sleep(seconds, self._closed)
+            ctx.sleep(seconds)
+            return ctx.stopping
 
         if not repeat:
             return attempt()
-
-        def before_retry(error: ApiError) -> None:
-            self._transport.observer.retry(
-                verb=verb, host=self.host, code=str(error.code) if error.code else NO_ANSWER
-            )
-
-        return repeat_attempts(
-            attempt,
-            write=method != "GET",
-            pause=pause or self._pause,
-            remaining=remaining,
-            before_retry=before_retry,
-        )
-
-    def _pause(self, seconds: float) -> bool:
-        return self._clock.sleep(seconds, self._closed)
+        return repeat_attempts(attempt, write=method != "GET", pause=pause, remaining=remaining)
 
 
 class ContextClient(Verbs):
@@ -373,35 +327,17 @@ class ContextClient(Verbs):
 
     def __init__(self, client: Client, ctx: CallContext) -> None:
         self._client = client
+        self._clock = client.clock
         self._ctx = ctx
 
-    def _monotonic(self) -> float:
-        return self._client._monotonic()
+    def _call(self, method: str, target: str, *, decode: Callable[[bytes], T], **options: Any) -> T:
+        return self._client._call(method, target, decode=decode, ctx=self._ctx, **options)
 
-    def _call(
-        self,
-        method: str,
-        target: str,
-        *,
-        verb: str,
-        decode: Callable[[bytes], T],
-        **options: Unpack[CallOptions],
-    ) -> T:
-        limits = (options.get("timeout"), self._ctx.remaining())
-        options["timeout"] = min((limit for limit in limits if limit is not None), default=None)
-        return self._client._call(
-            method,
-            target,
-            verb=verb,
-            decode=decode,
-            pause=self._pause,
-            before_attempt=self._ctx.check,
-            **options,
-        )
 
-    def _pause(self, seconds: float) -> bool:
-        self._ctx.sleep(seconds)
-        return self._ctx.stopping
+def _refusal(request: Request, answer: Answer | Stream, body: bytes) -> ApiError:
+    return error_from_answer(
+        answer.status, body, retry_after=answer.headers.get("Retry-After"), **request.where
+    )
 
 
 def _package_version() -> str:

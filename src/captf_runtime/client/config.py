@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import binascii
 import importlib
 import os
 import re
@@ -119,8 +118,9 @@ def load_config(
         if not any(path.is_file() for path in paths):
             raise ConfigError(f"$KUBECONFIG names {listed}, and no such file exists: correct or unset it")
         return from_kubeconfig(os.pathsep.join(map(str, paths)), context=context, clock=clock)
-    if environment.get("KUBERNETES_SERVICE_HOST") and environment.get("KUBERNETES_SERVICE_PORT"):
-        return in_cluster(clock=clock, environ=environment, service_account=service_account)
+    host, port = environment.get("KUBERNETES_SERVICE_HOST"), environment.get("KUBERNETES_SERVICE_PORT")
+    if host and port:
+        return _in_cluster(host, port, service_account, clock)
     home = Path(environment.get("HOME", "")) / ".kube" / "config"
     if environment.get("HOME") and home.is_file():
         return from_kubeconfig(str(home), context=context, clock=clock)
@@ -129,21 +129,7 @@ def load_config(
     )
 
 
-def in_cluster(
-    *,
-    clock: Clock = SYSTEM_CLOCK,
-    environ: Mapping[str, str] | None = None,
-    service_account: Path = SERVICE_ACCOUNT_DIRECTORY,
-) -> ClientConfig:
-    """Read the configuration that every pod gets.
-
-    Raises:
-        ConfigError: not in a pod, or the ServiceAccount's files are missing.
-    """
-    environment = os.environ if environ is None else environ
-    host, port = environment.get("KUBERNETES_SERVICE_HOST"), environment.get("KUBERNETES_SERVICE_PORT")
-    if not host or not port:
-        raise ConfigError("not in a cluster: KUBERNETES_SERVICE_HOST and _PORT are not set")
+def _in_cluster(host: str, port: str, service_account: Path, clock: Clock) -> ClientConfig:
     credentials = TokenFile(service_account / "token", clock=clock)
     if credentials.authorization() is None:
         raise ConfigError(f"in-cluster configuration: no token in {service_account / 'token'}")
@@ -250,9 +236,10 @@ class _Kubeconfig:
         self._cluster = merged["clusters"].get_with_name(selected["cluster"])["cluster"]
         user_name = selected.safe_get("user")
         users = merged.safe_get("users")
-        self._user: Any = None
+        self._user = official("config.kube_config").ConfigNode("user", {})
         if user_name and users:
-            self._user = merged["users"].get_with_name(user_name)["user"]
+            named = merged["users"].get_with_name(user_name)["user"]
+            self._user = self._user if named is None else named
         self._merged = merged
         self._context = name
 
@@ -274,7 +261,7 @@ class _Kubeconfig:
         )
 
     def _impersonation(self) -> tuple[tuple[str, str], ...]:
-        user = {} if self._user is None else self._user.value or {}
+        user = self._user.value or {}
         lists = {"Group": user.get("as-groups") or []}
         lists |= {
             f"Extra-{quote(key, safe='')}": each for key, each in (user.get("as-user-extra") or {}).items()
@@ -308,8 +295,6 @@ class _Kubeconfig:
 
     def _certificate(self) -> ClientCertificate | None:
         user = self._user
-        if user is None:
-            return None
         data, key = user.safe_get("client-certificate-data"), user.safe_get("client-key-data")
         if data and key:
             return ClientCertificate(
@@ -332,8 +317,6 @@ class _Kubeconfig:
 
     def _credentials(self) -> Credentials:
         user = self._user
-        if user is None:
-            return StaticCredentials(None)
         token, token_file = str(user.safe_get("token") or ""), user.safe_get("tokenFile")
         if token_file:
             path = self._beside(user, token_file)
@@ -399,7 +382,7 @@ class _Kubeconfig:
     def _decoded(self, data: str, name: str) -> bytes:
         try:
             return base64.b64decode(data, validate=False)
-        except (binascii.Error, ValueError) as error:
+        except ValueError as error:
             raise ConfigError(f"kubeconfig {self._paths}: {name} is not base64") from error
 
 

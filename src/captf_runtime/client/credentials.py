@@ -25,6 +25,10 @@ def fits_header(text: str) -> bool:
     return text.isascii() and text.isprintable()
 
 
+def _bearer(token: str | None) -> str | None:
+    return f"Bearer {token}" if token else None
+
+
 class Credentials(Protocol):
     """A source of the `Authorization` header. Implementations are thread-safe."""
 
@@ -37,14 +41,14 @@ class Credentials(Protocol):
 
         When another thread has replaced the refused value already, nothing is fetched.
         """
-        ...
+        return False
 
     def certificate(self) -> tuple[str, str] | None:
         """A client certificate and its key in PEM that the source provides, if it does."""
-        ...
+        return None
 
 
-class StaticCredentials:
+class StaticCredentials(Credentials):
     """A header value that never changes; None stands for anonymous requests."""
 
     def __init__(self, authorization: str | None) -> None:
@@ -53,14 +57,6 @@ class StaticCredentials:
     def authorization(self) -> str | None:
         """The value given at construction."""
         return self._authorization
-
-    def reload(self, refused: str | None) -> bool:
-        """Nothing to fetch."""
-        return False
-
-    def certificate(self) -> tuple[str, str] | None:
-        """None: certificates of a kubeconfig are configured apart."""
-        return None
 
     @classmethod
     def bearer(cls, token: str) -> StaticCredentials:
@@ -74,7 +70,7 @@ class StaticCredentials:
         return cls(f"Basic {encoded}")
 
 
-class TokenFile:
+class TokenFile(Credentials):
     """A bearer token in a file that something else rewrites, such as a projected ServiceAccount token.
 
     Guarantees: a changed file is noticed within a minute; surrounding whitespace is trimmed; while the file
@@ -95,21 +91,14 @@ class TokenFile:
         with self._lock:
             if self._clock.monotonic() - self._read_at >= _FILE_PERIOD:
                 self._read()
-            return self._header()
+            return _bearer(self._token)
 
     def reload(self, refused: str | None) -> bool:
         """Read the file now, unless the refused token was replaced already."""
         with self._lock:
-            if refused == self._header():
+            if refused == _bearer(self._token):
                 self._read()
             return True
-
-    def certificate(self) -> tuple[str, str] | None:
-        """None."""
-        return None
-
-    def _header(self) -> str | None:
-        return f"Bearer {self._token}" if self._token else None
 
     def _read(self) -> None:
         now = self._clock.monotonic()
@@ -150,21 +139,20 @@ class PluginCredentials:
         self._clock = clock
         self._lock = threading.Lock()
         self._fetching: Errand | None = None
-        self._fetched = False
         self._token: str | None = None
         self._certificate: tuple[str, str] | None = None
-        self._renew_at: float | None = None
+        self._renew_at = float("-inf")
 
     def authorization(self) -> str | None:
         """The bearer header, fetched first when there is none yet or it is about to expire."""
         self._ensure()
         with self._lock:
-            return self._header()
+            return _bearer(self._token)
 
     def reload(self, refused: str | None) -> bool:
         """Fetch now, unless the refused token was replaced already."""
         with self._lock:
-            if refused != self._header():
+            if refused != _bearer(self._token):
                 return True
             fetching = self._begin()
         fetching.wait()
@@ -176,13 +164,9 @@ class PluginCredentials:
         with self._lock:
             return self._certificate
 
-    def _header(self) -> str | None:
-        return f"Bearer {self._token}" if self._token else None
-
     def _ensure(self) -> None:
         with self._lock:
-            due = self._renew_at is not None and self._clock.monotonic() >= self._renew_at
-            if self._fetched and not due:
+            if self._clock.monotonic() < self._renew_at:
                 return
             fetching = self._begin()
         fetching.wait()
@@ -209,10 +193,10 @@ class PluginCredentials:
         self._certificate = (
             (certificate, key) if isinstance(certificate, str) and isinstance(key, str) else None
         )
-        self._renew_at = None
         expiry = status.get("expirationTimestamp")
         if isinstance(expiry, str) and expiry:
             lifetime = (parse_time(expiry) - self._clock.now()).total_seconds()
             margin = min(_EXPIRY_MARGIN, max(lifetime, 0.0) / 10)
             self._renew_at = self._clock.monotonic() + max(lifetime - margin, 0.0)
-        self._fetched = True
+        else:
+            self._renew_at = float("inf")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from typing import Protocol
+from collections.abc import Callable
 
 import msgspec
 from cachetools import TTLCache
@@ -15,10 +15,6 @@ from captf_runtime.objects import WELL_KNOWN_KINDS, Kind
 
 LIFETIME = 600.0
 _GROUP_VERSIONS = 256
-
-
-class _Get(Protocol):
-    def __call__(self, method: str, path: str, /) -> Answer: ...
 
 
 class _Resource(msgspec.Struct):
@@ -42,7 +38,7 @@ class Discovery:
         clock: decides when an answer is too old (after ten minutes).
     """
 
-    def __init__(self, get: _Get, *, clock: Clock = SYSTEM_CLOCK) -> None:
+    def __init__(self, get: Callable[[str, str], Answer], *, clock: Clock = SYSTEM_CLOCK) -> None:
         self._get = get
         self._lock = threading.Lock()
         self._registered = {(kind.api_version, kind.kind): kind for kind in WELL_KNOWN_KINDS}

@@ -16,8 +16,6 @@ import msgspec
 ConflictKind = Literal["resource-version", "precondition", "apply", "other"]
 
 _MESSAGE_LIMIT = 256
-_TERMINATING = "NamespaceTerminating"
-_TOO_LARGE = "ResourceVersionTooLarge"
 
 
 @dataclass(frozen=True, slots=True)
@@ -218,25 +216,14 @@ class _StatusDetails(msgspec.Struct, rename="camel"):
     retry_after_seconds: int | None = None
 
 
-class _StatusMeta(msgspec.Struct):
-    continue_: str | None = msgspec.field(default=None, name="continue")
-
-
 class _Status(msgspec.Struct):
     kind: str | None = None
     code: int | None = None
     reason: str | None = None
     message: str | None = None
-    details: _StatusDetails | None = None
-    metadata: _StatusMeta | None = None
-
-
-class _RawDetails(msgspec.Struct):
     details: dict[str, Any] | None = None
+    metadata: dict[str, Any] | None = None
 
-
-_decode_status = msgspec.json.Decoder(_Status).decode
-_decode_details = msgspec.json.Decoder(_RawDetails).decode
 
 _BY_CODE: dict[int, type[ApiError]] = {
     400: BadRequest,
@@ -269,22 +256,19 @@ def error_from_answer(
             characters.
         retry_after: value of the `Retry-After` header, if the answer had one.
     """
-    status = _status(body)
-    if status is None:
-        message = " ".join(body[: 4 * _MESSAGE_LIMIT].decode("utf-8", "replace").split())[:_MESSAGE_LIMIT]
-        if code == 404 and path.startswith("/apis/") and message == "404 page not found":
-            message = (
+    try:
+        status = msgspec.json.decode(body, type=_Status)
+        details = msgspec.convert(status.details or {}, _StatusDetails)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        status = _Status()
+    if status.kind != "Status":
+        text = " ".join(body[: 4 * _MESSAGE_LIMIT].decode("utf-8", "replace").split())[:_MESSAGE_LIMIT]
+        if code == 404 and path.startswith("/apis/") and text == "404 page not found":
+            text = (
                 "the server does not serve this kind: install its CRD, or correct group, version and plural"
             )
-        return _BY_CODE.get(code, ApiError)(
-            message or f"the server answered {code}",
-            code=code,
-            retry_after=_whole_seconds(retry_after),
-            method=method,
-            path=path,
-        )
+        status, details = _Status(message=text), _StatusDetails()
     code = code or status.code or 0
-    details = status.details or _StatusDetails()
     causes = tuple(
         Cause(cause.reason or "", cause.message or "", cause.field or "") for cause in details.causes or ()
     )
@@ -295,37 +279,20 @@ def error_from_answer(
         status.message or f"the server answered {code}",
         code=code,
         reason=status.reason or "",
-        details=_details(body),
+        details=status.details,
         causes=causes,
         retry_after=seconds,
         method=method,
         path=path,
     )
     if isinstance(error, Gone) and status.metadata is not None:
-        error.continue_token = status.metadata.continue_ or ""
+        error.continue_token = str(status.metadata.get("continue") or "")
     return error
 
 
-def _status(body: bytes) -> _Status | None:
-    try:
-        status = _decode_status(body)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return None
-    return status if status.kind == "Status" else None
-
-
-def _details(body: bytes) -> dict[str, Any] | None:
-    try:
-        return _decode_details(body).details
-    except RecursionError:
-        return None  # nested deeper than anything that a server has to say
-
-
 def _class_of(code: int, reason: str, causes: tuple[Cause, ...]) -> type[ApiError]:
-    def has_cause(name: str) -> bool:
-        return any(cause.reason == name for cause in causes)
-
-    if code == 403 and has_cause(_TERMINATING):
+    named = {cause.reason for cause in causes}
+    if code == 403 and "NamespaceTerminating" in named:
         return NamespaceTerminating
     if code == 409 and reason == "AlreadyExists":
         return AlreadyExists
@@ -333,7 +300,7 @@ def _class_of(code: int, reason: str, causes: tuple[Cause, ...]) -> type[ApiErro
         return Gone
     if code == 500 and reason == "ServerTimeout":
         return ServerTimeout
-    if code == 504 and has_cause(_TOO_LARGE):
+    if code == 504 and "ResourceVersionTooLarge" in named:
         return ResourceVersionTooLarge
     return _BY_CODE.get(code, ApiError)
 

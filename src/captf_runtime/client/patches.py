@@ -11,7 +11,6 @@ from captf_runtime.objects import (
     Object,
     finalizers_of,
     is_deleting,
-    metadata,
     name_of,
     namespace_of,
     resource_version_of,
@@ -57,7 +56,7 @@ def _difference(before: Object, after: Object) -> Object:
             if inner:
                 patch[key] = inner
         else:
-            patch[key] = _without_nulls(new) if isinstance(new, dict) else new
+            patch[key] = _difference({}, new) if isinstance(new, dict) else new
     return patch
 
 
@@ -70,15 +69,6 @@ def _same(old: Any, new: Any) -> bool:
     if isinstance(old, dict) and isinstance(new, dict):
         return old.keys() == new.keys() and all(_same(old[key], new[key]) for key in old)
     return bool(old == new)
-
-
-def _without_nulls(value: Object) -> Object:
-    """Drop nulls from a dictionary that is new: a merge patch would drop them too."""
-    return {
-        key: _without_nulls(inner) if isinstance(inner, dict) else inner
-        for key, inner in value.items()
-        if inner is not None
-    }
 
 
 def _lock(patch: Object, resource_version: str) -> None:
@@ -117,9 +107,7 @@ def patch_object(
     main_before, main_after = _outside_status(before), _outside_status(after)
     finalizers_changed = finalizers_of(before) != finalizers_of(after)
     main = merge_from(main_before, main_after, optimistic_lock=bool(optimistic_lock) or finalizers_changed)
-    status = merge_from(
-        {"status": before.get("status") or {}}, {"status": after.get("status") or {}}, optimistic_lock=False
-    )
+    status = merge_from({"status": before.get("status") or {}}, {"status": after.get("status") or {}})
     stored = before
     if main:
         stored = client.patch(kind, name, main, namespace, field_manager=field_manager)
@@ -168,5 +156,5 @@ def remove_finalizer(client: Writer, kind: Kind, obj: Object, finalizer: str) ->
 
 def _set_finalizers(client: Writer, kind: Kind, obj: Object, finalizers: list[str]) -> Object:
     patch: Object = {"metadata": {"finalizers": finalizers or None}}
-    _lock(patch, str(metadata(obj).get("resourceVersion") or ""))
+    _lock(patch, resource_version_of(obj))
     return client.patch(kind, name_of(obj), patch, namespace_of(obj))

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from tenacity import RetryCallState, Retrying, retry_if_exception
 
@@ -62,17 +62,14 @@ def repeat(
     attempt: Callable[[], T],
     *,
     write: bool,
-    pause: Callable[[float], bool],
-    remaining: Callable[[], float | None],
-    before_retry: Callable[[ApiError], None],
-    draw: Callable[[float, float], float] = random.uniform,
+    pause: Callable[[float, ApiError], bool],
+    remaining: Callable[[], float],
 ) -> T:
     """Call `attempt` up to five times.
 
     Args:
-        pause: waits so many seconds; True when a stop ended the wait.
-        remaining: seconds left for the whole call, None without limit.
-        before_retry: told the error that is about to be retried.
+        pause: waits so many seconds after an error; True when a stop ended the wait.
+        remaining: seconds left for the whole call.
 
     Raises:
         The last error: when it may not be repeated, when the tries or the time are used up, and when the
@@ -85,41 +82,27 @@ def repeat(
         if not may_repeat(error, write=write):
             raise
         first = [error]
-    last: list[ApiError] = []
 
     def counted() -> T:
         if first:
             raise first.pop()
         return attempt()
 
-    def error_of(state: RetryCallState) -> BaseException | None:
-        return state.outcome.exception() if state.outcome is not None else None
-
     def wait(state: RetryCallState) -> float:
-        return delay_before(state.attempt_number, error_of(state), draw)
+        return delay_before(
+            state.attempt_number, state.outcome.exception() if state.outcome else None, random.uniform
+        )
 
     def stop(state: RetryCallState) -> bool:
-        left = remaining()
-        return state.attempt_number >= ATTEMPTS or (left is not None and state.upcoming_sleep >= left)
+        return state.attempt_number >= ATTEMPTS or state.upcoming_sleep >= remaining()
 
-    def note(state: RetryCallState) -> None:
-        error = error_of(state)
-        if isinstance(error, ApiError):
-            last[:] = [error]
-            before_retry(error)
+    def rest(state: RetryCallState) -> None:
+        error = cast(ApiError, state.outcome and state.outcome.exception())
+        if pause(state.upcoming_sleep, error):
+            raise error
 
-    def sleep(seconds: float) -> None:
-        if pause(seconds):
-            raise last[0]
-
-    retrying = Retrying(
-        stop=stop,
-        wait=wait,
-        retry=retry_if_exception(lambda error: may_repeat(error, write=write)),
-        before_sleep=note,
-        sleep=sleep,
-        reraise=True,
-    )
+    repeatable = retry_if_exception(lambda error: may_repeat(error, write=write))
+    retrying = Retrying(lambda _: None, stop, wait, repeatable, before_sleep=rest, reraise=True)
     return retrying(counted)
 
 

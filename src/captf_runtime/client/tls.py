@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import ssl
-import tempfile
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from captf_runtime.client.config import ClientCertificate, ClientConfig, ConfigError, read_text
+from captf_runtime import pem
+from captf_runtime.client.config import ClientConfig, ConfigError, read_text
 
 Fingerprint = tuple[object, ...]
 """Changes when a new connection should trust other authorities or present another client certificate."""
@@ -24,14 +21,6 @@ def fingerprint(config: ClientConfig, given: Pair | None) -> Fingerprint:
     if given is None and config.certificate is not None:
         files += [config.certificate.certificate_file, config.certificate.key_file]
     return (given, *(None if file is None else _state(file) for file in files))
-
-
-def _state(path: Path) -> tuple[int, int, int] | None:
-    try:
-        found = path.stat()
-    except OSError:
-        return None
-    return (found.st_mtime_ns, found.st_size, found.st_ino)
 
 
 def build_context(config: ClientConfig, given: Pair | None) -> ssl.SSLContext:
@@ -57,48 +46,22 @@ def build_context(config: ClientConfig, given: Pair | None) -> ssl.SSLContext:
     if not config.verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
-    certificate = (
-        ClientCertificate(certificate_data=given[0].encode(), key_data=given[1].encode())
-        if given is not None
-        else config.certificate
-    )
-    if certificate is not None:
-        _load_certificate(context, certificate, config.source)
+    own = config.certificate
+    try:
+        if given is not None:
+            pem.load(context, "\n".join(given).encode())
+        elif own and own.certificate_file and own.key_file:
+            context.load_cert_chain(own.certificate_file, own.key_file)
+        elif own:
+            pem.load(context, own.certificate_data + b"\n" + own.key_data)
+    except OSError as error:
+        raise ConfigError(f"{config.source}: the client certificate or its key cannot be used") from error
     return context
 
 
-def _load_certificate(context: ssl.SSLContext, certificate: ClientCertificate, source: str) -> None:
+def _state(path: Path) -> tuple[int, int, int] | None:
     try:
-        if certificate.certificate_file is not None and certificate.key_file is not None:
-            context.load_cert_chain(certificate.certificate_file, certificate.key_file)
-            return
-        with ExitStack() as stack:
-            chain = stack.enter_context(_readable(certificate.certificate_data))
-            key = stack.enter_context(_readable(certificate.key_data))
-            context.load_cert_chain(chain, key)
-    except (ssl.SSLError, OSError) as error:
-        raise ConfigError(f"{source}: the client certificate or its key cannot be used") from error
-
-
-@contextmanager
-def _readable(data: bytes) -> Iterator[str]:
-    """Give the data a path for OpenSSL, which only reads files.
-
-    On Linux the file lives in memory alone and ends with the process; elsewhere it is a private file that is
-    removed at once.
-    """
-    if hasattr(os, "memfd_create"):
-        descriptor = os.memfd_create("client-certificate", os.MFD_CLOEXEC)
-        try:
-            os.write(descriptor, data)
-            yield f"/proc/self/fd/{descriptor}"
-        finally:
-            os.close(descriptor)
-        return
-    descriptor, path = tempfile.mkstemp()
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(data)
-        yield path
-    finally:
-        os.unlink(path)
+        found = path.stat()
+    except OSError:
+        return None
+    return (found.st_mtime_ns, found.st_size, found.st_ino)

@@ -10,13 +10,14 @@ Invariants:
 
 from __future__ import annotations
 
+import math
 import platform
 import re
 import ssl
 import sys
 import threading
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from http.client import HTTPException
 from pathlib import Path
 from typing import Any, TypeVar
@@ -58,7 +59,7 @@ class Request:
         cancellation: lets another thread end the request.
         deadline: second on the monotonic clock at which it is given up whatever it waits for then, also
             although bytes still arrive: a server that sends one now and then would hold its caller for ever.
-            Without one that is five minutes after the start.
+            At the latest that is five minutes after the start.
         before_sending: called on the connection that the request is about to be written to, however long that
             took to get; what it raises ends the request unsent.
     """
@@ -66,11 +67,11 @@ class Request:
     method: str
     target: str
     verb: str
-    body: bytes | None
-    headers: Mapping[str, str]
-    read_timeout: float
+    body: bytes | None = None
+    headers: Mapping[str, str] = field(default_factory=dict)
+    read_timeout: float = READ_TIMEOUT
     cancellation: Cancellation | None = None
-    deadline: float | None = None
+    deadline: float = math.inf
     before_sending: Callable[[], None] | None = None
 
     @property
@@ -307,8 +308,6 @@ class Transport:
         def left() -> float:
             if self._stopped(request):
                 return 0.0
-            if request.deadline is None:
-                return longest_left()
             return min(longest_left(), request.deadline - self.clock.monotonic())
 
         return left

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping
-from typing import Protocol, TypedDict, TypeVar, Unpack, cast
+from collections.abc import Callable, Iterator
+from typing import Any, TypedDict, TypeVar, Unpack, cast
 from urllib.parse import quote, urlencode
 
 import msgspec
@@ -13,6 +13,7 @@ from captf_runtime.client.errors import Gone
 from captf_runtime.client.lists import ObjectList, RawPage, decode_page, fill_kind, split_page
 from captf_runtime.client.protocols import JsonPatch, PatchType, PropagationPolicy
 from captf_runtime.client.transport import LIST_TIMEOUT, READ_TIMEOUT, Cancellation
+from captf_runtime.clock import Clock
 from captf_runtime.objects import Kind, Object, check_kind, metadata, name_of, namespace_of
 
 PAGE_SIZE = 500
@@ -29,13 +30,7 @@ _PATCH_TYPES: dict[str, str] = {
 }
 
 _JSON = "application/json"
-_METHODS = {
-    "create": "POST",
-    "update": "PUT",
-    "patch": "PATCH",
-    "delete": "DELETE",
-    "deletecollection": "DELETE",
-}
+_METHODS = {"create": "POST", "update": "PUT", "deletecollection": "DELETE"}  # others: their own name
 
 _encode = msgspec.json.Encoder().encode
 _decode = cast("Callable[[bytes], Object]", msgspec.json.Decoder(dict).decode)
@@ -43,13 +38,8 @@ _decode = cast("Callable[[bytes], Object]", msgspec.json.Decoder(dict).decode)
 Query = list[tuple[str, str]]
 
 
-class _Page(Protocol):
-    @property
-    def continue_token(self) -> str: ...
-
-
 T = TypeVar("T")
-P = TypeVar("P", bound=_Page)
+P = TypeVar("P", ObjectList, RawPage)
 
 
 class ListOptions(TypedDict, total=False):
@@ -61,17 +51,6 @@ class ListOptions(TypedDict, total=False):
     metadata_only: bool
     resource_version: str | None
     timeout: float | None
-
-
-class CallOptions(TypedDict, total=False):
-    """What a verb may say of its request."""
-
-    body: bytes | None
-    headers: Mapping[str, str] | None
-    timeout: float | None
-    attempt_timeout: float
-    repeat: bool
-    cancellation: Cancellation | None
 
 
 def object_path(kind: Kind, namespace: str, name: str, subresource: str = "") -> str:
@@ -115,21 +94,14 @@ class Verbs(ABC):
         ValueError: an argument cannot be right; nothing was sent.
     """
 
-    @abstractmethod
-    def _call(
-        self,
-        method: str,
-        target: str,
-        *,
-        verb: str,
-        decode: Callable[[bytes], T],
-        **options: Unpack[CallOptions],
-    ) -> T:
-        """Send a request, repeated where that is safe, and return its decoded answer; raise otherwise."""
+    _clock: Clock
 
     @abstractmethod
-    def _monotonic(self) -> float:
-        """The clock that deadlines are measured on."""
+    def _call(self, method: str, target: str, *, decode: Callable[[bytes], T], **options: Any) -> T:
+        """Send a request, repeated where that is safe, and return its decoded answer; raise otherwise.
+
+        The options are `timeout`, `repeat` and the fields of a `Request`.
+        """
 
     # Reads ------------------------------------------------------------------------------------------
 
@@ -145,14 +117,13 @@ class Verbs(ABC):
         timeout: float | None = None,
     ) -> Object:
         """Read one object. With `metadata_only` the server sends nothing but its metadata."""
-        query: Query = []
-        if resource_version is not None:
-            query.append(("resourceVersion", resource_version))
         found = self._call(
             "GET",
-            _target(object_path(kind, namespace, name, subresource), query),
+            _target(
+                object_path(kind, namespace, name, subresource), _given(resourceVersion=resource_version)
+            ),
             verb="get",
-            headers={"Accept": METADATA_ONLY} if metadata_only else None,
+            headers={"Accept": METADATA_ONLY} if metadata_only else {},
             timeout=timeout,
             decode=_decode,
         )
@@ -239,16 +210,16 @@ class Verbs(ABC):
     ) -> Iterator[P]:
         path = collection_path(kind, namespace)
         selectors = selector_query(label_selector, field_selector)
-        deadline = None if timeout is None else self._monotonic() + timeout
+        deadline = None if timeout is None else self._clock.monotonic() + timeout
 
         def fetch(query: Query, *, restarted: bool = False) -> P:
             return self._call(
                 "GET",
                 _target(path, selectors + query),
                 verb="list",
-                headers={"Accept": _METADATA_ONLY_LIST} if metadata_only else None,
-                timeout=None if deadline is None else max(deadline - self._monotonic(), 0.0),
-                attempt_timeout=LIST_TIMEOUT,
+                headers={"Accept": _METADATA_ONLY_LIST} if metadata_only else {},
+                timeout=None if deadline is None else max(deadline - self._clock.monotonic(), 0.0),
+                read_timeout=LIST_TIMEOUT,
                 repeat=repeat,
                 cancellation=cancellation,
                 decode=lambda data: decode(data, restarted),
@@ -295,9 +266,8 @@ class Verbs(ABC):
             )
         body = _typed(kind, obj)
         if "resourceVersion" in metadata(body):
-            body["metadata"] = {
-                key: value for key, value in body["metadata"].items() if key != "resourceVersion"
-            }
+            body["metadata"] = dict(body["metadata"])
+            del body["metadata"]["resourceVersion"]
         path = collection_path(kind, namespace if kind.namespaced else "")
         target = _target(path, _write_options(dry_run, field_manager, field_validation))
         return fill_kind(self._write("create", target, body, timeout), kind)
@@ -401,9 +371,8 @@ class Verbs(ABC):
             uid, resource_version: refuse (`Conflict`) to delete anything else.
         """
         options = _delete_options(propagation_policy, dry_run)
-        for field, value in (("uid", uid), ("resourceVersion", resource_version)):
-            if value:
-                options.setdefault("preconditions", {})[field] = value
+        if preconditions := _given(uid=uid, resourceVersion=resource_version):
+            options["preconditions"] = dict(preconditions)
         if grace_period_seconds is not None:
             options["gracePeriodSeconds"] = grace_period_seconds
         return self._write("delete", object_path(kind, namespace, name), options, timeout)
@@ -429,13 +398,13 @@ class Verbs(ABC):
         self, verb: str, target: str, body: object, timeout: float | None, media: str = _JSON
     ) -> Object:
         return self._call(
-            _METHODS[verb],
+            _METHODS.get(verb) or verb.upper(),
             target,
             verb=verb,
             body=_encode(body),
             headers={"Content-Type": media},
             timeout=timeout,
-            attempt_timeout=LIST_TIMEOUT if verb == "deletecollection" else READ_TIMEOUT,
+            read_timeout=LIST_TIMEOUT if verb == "deletecollection" else READ_TIMEOUT,
             decode=_decode,
         )
 

@@ -30,8 +30,6 @@ from ..threads import ManagedThread, short_turns, start_thread
 from .fence import Fence
 from .record import Observation, holder_of, new_lease, released, renewed, taken_over
 
-__all__ = ["ElectionTimes", "LeaderElector", "LeadershipLost", "LeaseClient", "default_identity"]
-
 _TRY_SPREAD: Final = (0.6, 0.9)
 _logger = get_logger(__name__)
 
@@ -131,6 +129,7 @@ class LeaderElector:
         self._client = client
         self._namespace = namespace
         self._name = name
+        self._where = f"{namespace}/{name}"
         self.identity: Final = identity or default_identity()
         self._times = times if times is not None else ElectionTimes()
         self._on_started = on_started
@@ -185,18 +184,12 @@ class LeaderElector:
     def abandon(self) -> None:
         """Stop acting as the leader without releasing: something of the leader's may still be running."""
         with self._lock:
-            self.fence.close()
-            self._leading = False
+            self._step_down()
             self._over.set()
-        self._metrics.leader.labels(self._name).set(0)
 
     def announce_end(self) -> None:
         """Announce that this process stops leading; before the release, while announcements still get out."""
         self._tell(f"{self.identity} stopped leading")
-
-    @property
-    def _where(self) -> str:
-        return f"{self._namespace}/{self._name}"
 
     # Becoming the leader
 
@@ -209,7 +202,7 @@ class LeaderElector:
                 acquired = False  # another candidate was faster
             except Exception as error:  # noqa: BLE001 - any failure is one failed try
                 acquired = False
-                self._report_failure("cannot take part in the election", error)
+                _logger.warning("cannot take part in the election", lease=self._where, err=error)
             if acquired:
                 self._won(sent)
                 return True
@@ -269,18 +262,13 @@ class LeaderElector:
         leader_stop = threading.Event()
         failures: list[BaseException] = []
         work = start_thread(
-            "leader",
-            lambda: self._on_started(leader_stop),
-            metrics=self._metrics,
-            on_failure=failures.append,
-            clock=self._clock,
+            "leader", lambda: self._on_started(leader_stop), metrics=self._metrics, on_failure=failures.append
         )
         watchdog = start_thread(
             "leader-election-watchdog",
             self._watch_over,
             metrics=self._metrics,
             on_failure=lambda _: self._lose("the watch over the renewals failed"),
-            clock=self._clock,
         )
         try:
             self._renew_until(work, stop, leader_stop)
@@ -323,7 +311,7 @@ class LeaderElector:
         except LeadershipLost as error:
             self._lose(str(error))
         except Exception as error:  # noqa: BLE001 - any failure is one failed try
-            self._report_failure("cannot renew leadership", error)
+            _logger.warning("cannot renew leadership", lease=self._where, err=error)
         else:
             with self._lock:
                 # A renewal that comes back when it is over already changes nothing.
@@ -360,12 +348,10 @@ class LeaderElector:
         with self._lock:
             if self._lost.is_set() or self._over.is_set():
                 return
-            self.fence.close()
-            self._leading = False
+            self._step_down()
             self._lost.set()
-        self._metrics.leader.labels(self._name).set(0)
         _logger.error("leader election lost", lease=self._where, identity=self.identity, reason=why)
-        self._tell(f"{self.identity} stopped leading")
+        self.announce_end()
         if self._on_lost is not None:
             self._on_lost()
 
@@ -374,9 +360,7 @@ class LeaderElector:
     def _release(self) -> None:
         with self._lock:
             # Before the request: from the moment at which the server has it another may lead.
-            self.fence.close()
-            self._leading = False
-        self._metrics.leader.labels(self._name).set(0)
+            self._step_down()
         while not self._lost.is_set():
             left = self._deadline - self._clock.monotonic()
             if left <= 0:
@@ -392,15 +376,17 @@ class LeaderElector:
             except Conflict:
                 continue
             except ApiError as error:
-                self._report_failure("cannot release the Lease", error)
+                _logger.warning("cannot release the Lease", lease=self._where, err=error)
                 self._clock.sleep(min(0.2, left), self._lost)
             else:
                 _logger.info("released the Lease", lease=self._where)
                 break
 
+    def _step_down(self) -> None:
+        self.fence.close()
+        self._leading = False
+        self._metrics.leader.labels(self._name).set(0)
+
     def _tell(self, note: str) -> None:
         if self._announce is not None and self._lease is not None:
             self._announce(self._lease, note)
-
-    def _report_failure(self, message: str, error: BaseException) -> None:
-        _logger.warning(message, lease=self._where, err=error)

@@ -6,8 +6,6 @@ import math
 
 from ..clock import SYSTEM_CLOCK, Clock
 
-__all__ = ["Fence", "NotLeader"]
-
 
 class NotLeader(Exception):
     """This process is not, or no longer, the leader; what it was about to do is the leader's to do."""

@@ -10,12 +10,15 @@ from typing import Any
 
 from ..objects import LEASE, Object, format_micro_time
 
-__all__ = ["Observation", "holder_of", "new_lease", "released", "renewed", "taken_over"]
-
 
 def _spec(lease: Object) -> dict[str, Any]:
     spec = lease.get("spec")
     return spec if isinstance(spec, dict) else {}
+
+
+def _with(lease: Object, **fields: object) -> Object:
+    """Everything else survives: unknown fields, labels, annotations."""
+    return {**lease, "spec": {**_spec(lease), **fields}}
 
 
 def holder_of(lease: Object) -> str:
@@ -24,65 +27,34 @@ def holder_of(lease: Object) -> str:
     return holder if isinstance(holder, str) else ""
 
 
-def transitions_of(lease: Object) -> int:
-    """How often the record says that the holder has changed."""
-    transitions = _spec(lease).get("leaseTransitions")
-    return transitions if isinstance(transitions, int) else 0
-
-
 def new_lease(namespace: str, name: str, identity: str, lease_duration: float, now: datetime) -> Object:
     """The Lease that a candidate creates where there is none."""
-    time = format_micro_time(now)
-    return {
+    empty = {
         "apiVersion": LEASE.api_version,
         "kind": LEASE.kind,
         "metadata": {"namespace": namespace, "name": name},
-        "spec": {
-            "holderIdentity": identity,
-            "leaseDurationSeconds": math.ceil(lease_duration),
-            "acquireTime": time,
-            "renewTime": time,
-            "leaseTransitions": 0,
-        },
     }
+    return _with(taken_over(empty, identity, lease_duration, now), leaseTransitions=0)
 
 
 def taken_over(lease: Object, identity: str, lease_duration: float, now: datetime) -> Object:
-    """The Lease as a candidate writes it when it becomes the holder, or comes back as the same one.
-
-    Everything that is not part of taking over survives: unknown fields, labels, annotations.
-    """
-    time = format_micro_time(now)
-    changed = copy.deepcopy(lease)
-    spec = changed["spec"] = dict(_spec(changed))
+    """The Lease as a candidate writes it when it becomes the holder, or comes back as the same one."""
     if holder_of(lease) != identity:
-        spec["acquireTime"] = time
-        spec["leaseTransitions"] = transitions_of(lease) + 1
-    spec["holderIdentity"] = identity
-    spec["leaseDurationSeconds"] = math.ceil(lease_duration)
-    spec["renewTime"] = time
-    return changed
+        before = _spec(lease).get("leaseTransitions")
+        transitions = before + 1 if isinstance(before, int) else 1
+        lease = _with(lease, acquireTime=format_micro_time(now), leaseTransitions=transitions)
+    return _with(renewed(lease, now), holderIdentity=identity, leaseDurationSeconds=math.ceil(lease_duration))
 
 
 def renewed(lease: Object, now: datetime) -> Object:
-    """The Lease as its holder writes it to stay the holder: nothing but the time of renewal changes."""
-    changed = copy.deepcopy(lease)
-    changed["spec"] = {**_spec(changed), "renewTime": format_micro_time(now)}
-    return changed
+    """The Lease as its holder writes it to stay the holder."""
+    return _with(lease, renewTime=format_micro_time(now))
 
 
 def released(lease: Object, now: datetime) -> Object:
     """The Lease as its holder leaves it for the next one to take at once."""
     time = format_micro_time(now)
-    changed = copy.deepcopy(lease)
-    changed["spec"] = {
-        **_spec(changed),
-        "holderIdentity": "",
-        "leaseDurationSeconds": 1,
-        "acquireTime": time,
-        "renewTime": time,
-    }
-    return changed
+    return _with(lease, holderIdentity="", leaseDurationSeconds=1, acquireTime=time, renewTime=time)
 
 
 @dataclass(slots=True)

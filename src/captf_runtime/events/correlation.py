@@ -12,27 +12,11 @@ It is asked with the time and touches neither clock nor network, so every rule c
 from __future__ import annotations
 
 from collections import OrderedDict
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Final, NamedTuple, TypeAlias
 
 from cachetools import LRUCache
-
-__all__ = [
-    "BURST",
-    "COMBINED_PREFIX",
-    "DIFFERENT_NOTES",
-    "MAX_ENTRIES",
-    "NOTES_SECONDS",
-    "REFILL_SECONDS",
-    "SERIES_SECONDS",
-    "SERIES_WRITE_SECONDS",
-    "Correlator",
-    "Decision",
-    "Occurrence",
-    "Reference",
-    "Series",
-]
 
 SERIES_SECONDS: Final = 360.0
 SERIES_WRITE_SECONDS: Final = 30.0
@@ -70,7 +54,7 @@ class Occurrence:
     important: bool = False
 
 
-_Key: TypeAlias = tuple[str, str, str, str, str, Reference, Reference | None, str | None]
+_Key: TypeAlias = tuple[object, ...]
 
 
 @dataclass(slots=True)
@@ -82,7 +66,6 @@ class Series:
         count: observations, the first one included.
         last: when the last observation happened, as wall time.
         name, namespace: of the Event object; set by whoever creates it.
-        written: count in the cluster; less than `count` while an update is outstanding.
     """
 
     occurrence: Occurrence
@@ -90,7 +73,6 @@ class Series:
     last: datetime = field(default=datetime.min)
     name: str = ""
     namespace: str = ""
-    written: int = 0
     seen_at: float = 0.0
     updated_at: float | None = None
 
@@ -117,26 +99,25 @@ class Correlator:
         self._max_entries = max_entries
         self._series: OrderedDict[_Key, Series] = OrderedDict()  # least recently observed first
         self._outstanding: dict[_Key, float] = {}  # when a series is to be written
-        self._notes: LRUCache[tuple[str, str, Reference, str, str], OrderedDict[str, float]]
-        self._notes = LRUCache(max_entries)
+        self._notes: LRUCache[_Key, OrderedDict[str, float]] = LRUCache(max_entries)
         self._budgets: LRUCache[tuple[str, str, Reference], tuple[float, float]] = LRUCache(max_entries)
 
     def observe(self, occurrence: Occurrence, now: float) -> Decision:
         """Take note of an occurrence and say what follows from it."""
         key = _key(occurrence, occurrence.note)
+        others = self._remember_note(occurrence, now)
         continued = self._continue(key, occurrence, now)
         if continued is not None:
-            self._remember_note(occurrence, now)
             return Decision(updates=continued)
-        if self._remember_note(occurrence, now) >= DIFFERENT_NOTES:
+        if others >= DIFFERENT_NOTES:
             key = _key(occurrence, None)
             continued = self._continue(key, occurrence, now)
             if continued is not None:
                 return Decision(updates=continued)
-            occurrence = _combined(occurrence)
+            occurrence = replace(occurrence, note=COMBINED_PREFIX + occurrence.note)
         if not self._spend(occurrence, now) and not occurrence.important:
             return Decision(dropped="rate_limited")
-        series = Series(occurrence, last=occurrence.time, written=1, seen_at=now)
+        series = Series(occurrence, last=occurrence.time, seen_at=now)
         evicted = self._store(key, series)
         return Decision(create=series, updates=evicted)
 
@@ -174,30 +155,16 @@ class Correlator:
         return series
 
     def _store(self, key: _Key, series: Series) -> tuple[Series, ...]:
-        evicted: list[Series] = []
-        for old_key in (key, None):
-            if old_key is None:
-                if len(self._series) < self._max_entries:
-                    continue
-                old_key = next(iter(self._series))
-            old = self._series.pop(old_key, None)
-            if old is not None and self._outstanding.pop(old_key, None) is not None:
-                evicted.append(old)
+        """Returns the series that had to make room, if something of it is still to be written."""
+        full = key not in self._series and len(self._series) >= self._max_entries
+        leaving = next(iter(self._series)) if full else key
+        old = self._series.pop(leaving, None)
         self._series[key] = series
-        return tuple(evicted)
+        return (old,) if old and self._outstanding.pop(leaving, None) is not None else ()
 
     def _remember_note(self, occurrence: Occurrence, now: float) -> int:
         """Record the note; how many others there were within the window."""
-        source = (
-            occurrence.controller,
-            occurrence.instance,
-            occurrence.regarding,
-            occurrence.type,
-            occurrence.reason,
-        )
-        notes = self._notes.get(source)
-        if notes is None:
-            notes = self._notes[source] = OrderedDict()
+        notes = self._notes.setdefault(_topic(occurrence), OrderedDict())
         notes.pop(occurrence.note, None)
         while notes and now - next(iter(notes.values())) > NOTES_SECONDS:
             notes.popitem(last=False)
@@ -217,29 +184,9 @@ class Correlator:
         return enough
 
 
-def _key(occurrence: Occurrence, note: str | None) -> _Key:
-    return (
-        occurrence.type,
-        occurrence.action,
-        occurrence.reason,
-        occurrence.controller,
-        occurrence.instance,
-        occurrence.regarding,
-        occurrence.related,
-        note,
-    )
+def _topic(of: Occurrence) -> _Key:
+    return (of.controller, of.instance, of.regarding, of.type, of.reason)
 
 
-def _combined(occurrence: Occurrence) -> Occurrence:
-    return Occurrence(
-        type=occurrence.type,
-        reason=occurrence.reason,
-        action=occurrence.action,
-        note=COMBINED_PREFIX + occurrence.note,
-        controller=occurrence.controller,
-        instance=occurrence.instance,
-        regarding=occurrence.regarding,
-        related=occurrence.related,
-        time=occurrence.time,
-        important=occurrence.important,
-    )
+def _key(of: Occurrence, note: str | None) -> _Key:
+    return (*_topic(of), of.action, of.related, note)

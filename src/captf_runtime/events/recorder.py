@@ -14,27 +14,15 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, Literal, Protocol
 
-from ..client.errors import (
-    AlreadyExists,
-    ApiError,
-    InternalError,
-    Invalid,
-    NotFound,
-    ServiceUnavailable,
-    Stopped,
-    Timeout,
-    TooManyRequests,
-    TransportError,
-)
+from ..client.errors import AlreadyExists, ApiError, Invalid, NotFound, Stopped
+from ..client.retry import may_repeat
 from ..clock import SYSTEM_CLOCK, Clock
 from ..log import get_logger
 from ..metrics import Metrics
-from ..objects import EVENT, EVENTS_V1, Kind, Object, name_of, namespace_of, uid_of
+from ..objects import EVENT, EVENTS_V1, Kind, Object, api_version_of, key_of, kind_name_of, uid_of
 from ..threads import start_thread
 from .correlation import Correlator, Occurrence, Reference, Series
 from .rendering import MAX_NOTE_BYTES, core_event, cut, event_name, events_v1_event, series_of
-
-__all__ = ["DROP_REASONS", "EventClient", "EventType", "NamedRecorder", "Recorder"]
 
 EventType = Literal["Normal", "Warning"]
 
@@ -51,7 +39,6 @@ OLD_CLUSTER_NAMESPACE: Final = "kube-system"
 DROP_REASONS: Final = ("queue_full", "rate_limited", "invalid", "rejected", "unavailable", "stopped")
 """Values of the label `reason` of `captf_runtime_events_dropped_total`."""
 
-_TRANSIENT: Final = (TransportError, TooManyRequests, InternalError, ServiceUnavailable, Timeout)
 _logger = get_logger(__name__)
 
 
@@ -65,15 +52,6 @@ class EventClient(Protocol):
     def patch(
         self, kind: Kind, name: str, patch: Object, namespace: str = "", *, timeout: float | None = None
     ) -> Object: ...
-
-
-class _Unwritable(Exception):
-    """The event will not be written; the reason is one of `DROP_REASONS`."""
-
-    def __init__(self, reason: str, error: BaseException | None = None) -> None:
-        super().__init__(reason)
-        self.reason = reason
-        self.error = error
 
 
 class Recorder:
@@ -115,7 +93,6 @@ class Recorder:
         self._correlator = Correlator()
         self._core = False
         self._cluster_namespace = CLUSTER_NAMESPACE
-        self._stopping = False
         self._flush_until = 0.0
         for reason in DROP_REASONS:
             self._metrics.events_dropped.labels(reason)
@@ -165,9 +142,7 @@ class Recorder:
             if type not in ("Normal", "Warning") or not reason or not action:
                 raise ValueError(f"type, reason, action: got {type!r}, {reason!r}, {action!r}")
         except Exception as error:  # noqa: BLE001 - reporting must never fail the one who reports
-            self._drop("invalid")
-            _logger.warning("an event was not valid", err=error, reason=reason)
-            return
+            return self._invalid(reason, error)
         with self._changed:
             if self._closed:
                 dropped = "stopped"
@@ -181,15 +156,13 @@ class Recorder:
 
     def run(self, stop: threading.Event) -> None:
         """Write until `stop` is set, then write what is left, for at most `FLUSH_SECONDS`."""
-        watcher = start_thread(
-            "event-recorder-stop", lambda: self._wake_at(stop), metrics=self._metrics, clock=self._clock
-        )
+        watcher = start_thread("event-recorder-stop", lambda: self._wake_at(stop), metrics=self._metrics)
         while not stop.is_set():
             occurrence = self._next(stop)
             if occurrence is not None:
                 self._observe(occurrence, stop)
             for series in self._correlator.due(self._clock.monotonic()):
-                self._update(series, stop)
+                self._write(self._update, series, stop)
         self._flush(stop)
         watcher.join()
 
@@ -213,11 +186,10 @@ class Recorder:
             return self._queue.popleft()
 
     def _flush(self, stop: threading.Event) -> None:
-        self._flush_until = self._clock.monotonic() + FLUSH_SECONDS
         while True:
             with self._changed:
                 # Whoever goes on reporting must not keep the process from ending.
-                if not self._queue or self._clock.monotonic() >= self._flush_until:
+                if not self._queue or self._time_to_flush() <= 0:
                     self._closed = True
                     break
                 occurrence = self._queue.popleft()
@@ -226,25 +198,20 @@ class Recorder:
             self._drop("stopped")
         self._queue.clear()
         for series in self._correlator.outstanding(self._clock.monotonic()):
-            self._update(series, stop)
+            self._write(self._update, series, stop)
 
     def _observe(self, occurrence: Occurrence, stop: threading.Event) -> None:
         try:
             decision = self._correlator.observe(occurrence, self._clock.monotonic())
         except TypeError as error:  # a name that is a list, say: it cannot be told from others
-            self._drop("invalid")
-            _logger.warning("an event was not valid", err=error, reason=occurrence.reason)
-            return
+            return self._invalid(occurrence.reason, error)
         if decision.dropped:
             self._drop(decision.dropped)
         if decision.create is not None:
-            self._create(decision.create, stop)
+            self._name(decision.create)
+            self._write(self._create_once, decision.create, stop)
         for series in decision.updates:
-            self._update(series, stop)
-
-    def _create(self, series: Series, stop: threading.Event) -> None:
-        self._name(series)
-        self._write(lambda timeout: self._create_once(series, timeout), series, stop)
+            self._write(self._update, series, stop)
 
     def _name(self, series: Series) -> None:
         regarding = series.occurrence.regarding
@@ -277,64 +244,49 @@ class Recorder:
                 _logger.info("the server has no events.k8s.io/v1, events are written as core v1")
         self._client.create(EVENT, core_event(series), series.namespace, timeout=timeout)
 
-    def _update(self, series: Series, stop: threading.Event) -> None:
-        def write(timeout: float) -> None:
-            kind = EVENT if self._core else EVENTS_V1
-            patch: Object = {"series": series_of(series)}
-            if self._core:
-                patch["lastTimestamp"] = core_event(series)["lastTimestamp"]
-            try:
-                self._client.patch(kind, series.name, patch, series.namespace, timeout=timeout)
-            except NotFound:
-                # The cluster has forgotten the Event (they live for an hour): the series goes on in a new
-                # one.
-                self._name(series)
-                self._create_once(series, timeout)
-
-        self._write(write, series, stop)
-
-    def _write(self, write: Callable[[float], None], series: Series, stop: threading.Event) -> None:
+    def _update(self, series: Series, timeout: float) -> None:
+        kind = EVENT if self._core else EVENTS_V1
+        patch: Object = {"series": series_of(series)}
+        if self._core:
+            patch["lastTimestamp"] = core_event(series)["lastTimestamp"]
         try:
-            self._with_tries(write, stop)
-            series.written = series.count
-        except _Unwritable as unwritable:
-            self._drop(unwritable.reason)
-            _logger.debug("an event was not written", err=unwritable.error, why=unwritable.reason)
-        except Exception as error:  # noqa: BLE001 - one event that makes no sense must not end all reporting
-            self._drop("invalid")
-            _logger.warning("an event was not valid", err=error, reason=series.occurrence.reason)
+            self._client.patch(kind, series.name, patch, series.namespace, timeout=timeout)
+        except NotFound:
+            # The cluster has forgotten the Event (they live for an hour): the series goes on in a new one.
+            self._name(series)
+            self._create_once(series, timeout)
 
-    def _with_tries(self, write: Callable[[float], None], stop: threading.Event) -> None:
+    def _write(self, write: Callable[[Series, float], None], series: Series, stop: threading.Event) -> None:
         for number in range(1, TRIES + 1):
-            timeout = WRITE_TIMEOUT
-            if stop.is_set():
-                timeout = self._time_to_flush()
+            timeout = self._time_to_flush() if stop.is_set() else WRITE_TIMEOUT
+            if timeout <= 0:
+                return self._drop("stopped")
             try:
-                write(timeout)
-                return
+                return write(series, timeout)
             except Stopped as error:
-                raise _Unwritable("stopped", error) from error
-            except _TRANSIENT as error:
-                if number == TRIES:
-                    raise _Unwritable("unavailable", error) from error
+                return self._drop("stopped", error)
             except ApiError as error:
-                raise _Unwritable("rejected", error) from error
-            pause = PAUSE_SECONDS * (1.0 + PAUSE_SPREAD * (2.0 * self._draw() - 1.0))
-            if stop.is_set():
-                # No time for a pause that long: one more try at the end of what is left is not worth a wait.
-                raise _Unwritable("stopped")
-            self._clock.sleep(pause, stop)
+                if not may_repeat(error, write=False):  # to write an event twice does no more than once
+                    return self._drop("rejected", error)
+                if number == TRIES or stop.is_set():
+                    return self._drop("unavailable" if number == TRIES else "stopped", error)
+            except Exception as error:  # noqa: BLE001 - one event that makes no sense must not end all reporting
+                return self._invalid(series.occurrence.reason, error)
+            self._clock.sleep(PAUSE_SECONDS * (1.0 + PAUSE_SPREAD * (2.0 * self._draw() - 1.0)), stop)
 
     def _time_to_flush(self) -> float:
         if self._flush_until == 0.0:
             self._flush_until = self._clock.monotonic() + FLUSH_SECONDS
-        left = self._flush_until - self._clock.monotonic()
-        if left <= 0:
-            raise _Unwritable("stopped")
-        return min(WRITE_TIMEOUT, left)
+        return self._flush_until - self._clock.monotonic()
 
-    def _drop(self, reason: str) -> None:
-        self._metrics.events_dropped.labels(reason).inc()
+    def _drop(self, why: str, error: ApiError | None = None) -> None:
+        self._metrics.events_dropped.labels(why).inc()
+        if error is not None:
+            _logger.debug("an event was not written", err=error, why=why)
+
+    def _invalid(self, reason: str, error: Exception) -> None:
+        self._drop("invalid")
+        _logger.warning("an event was not valid", err=error, reason=reason)
 
 
 class NamedRecorder:
@@ -371,13 +323,7 @@ class NamedRecorder:
 
 
 def _refer(obj: Object) -> Reference:
-    reference = Reference(
-        api_version=str(obj.get("apiVersion", "")),
-        kind=str(obj.get("kind", "")),
-        namespace=namespace_of(obj),
-        name=name_of(obj),
-        uid=uid_of(obj),
-    )
+    reference = Reference(api_version_of(obj), kind_name_of(obj), *key_of(obj), uid_of(obj))
     if not reference.kind or not reference.name:
         raise ValueError("obj: an event needs an object with kind and metadata.name")
     return reference

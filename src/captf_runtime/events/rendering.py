@@ -7,17 +7,13 @@ from typing import Final
 from ..objects import EVENT, EVENTS_V1, Object, format_micro_time, format_time
 from .correlation import Reference, Series
 
-__all__ = [
-    "MAX_NOTE_BYTES",
-    "core_event",
-    "cut",
-    "event_name",
-    "events_v1_event",
-    "series_of",
-]
-
 MAX_NOTE_BYTES: Final = 1024
 _MAX_NAME: Final = 253
+_CORE_NAMES: Final = {
+    "reportingController": "reportingComponent",
+    "note": "message",
+    "regarding": "involvedObject",
+}
 
 
 def cut(text: str, limit: int) -> str:
@@ -64,36 +60,14 @@ def events_v1_event(series: Series) -> Object:
 
 def core_event(series: Series) -> Object:
     """The Event as core `v1` has it, for servers that know no other."""
-    occurrence = series.occurrence
-    event: Object = {
+    return {_CORE_NAMES.get(name, name): value for name, value in events_v1_event(series).items()} | {
         "apiVersion": EVENT.api_version,
-        "kind": EVENT.kind,
-        "metadata": {"name": series.name, "namespace": series.namespace},
-        "eventTime": format_micro_time(occurrence.time),
-        "firstTimestamp": format_time(occurrence.time),
+        "firstTimestamp": format_time(series.occurrence.time),
         "lastTimestamp": format_time(series.last),
-        "reportingComponent": occurrence.controller,
-        "reportingInstance": occurrence.instance,
-        "source": {"component": occurrence.controller},
-        "action": occurrence.action,
-        "reason": occurrence.reason,
-        "type": occurrence.type,
-        "message": cut(occurrence.note, MAX_NOTE_BYTES),
-        "involvedObject": _reference(occurrence.regarding),
+        "source": {"component": series.occurrence.controller},
     }
-    if occurrence.related is not None:
-        event["related"] = _reference(occurrence.related)
-    if series.count > 1:
-        event["series"] = series_of(series)
-    return event
 
 
 def _reference(reference: Reference) -> Object:
-    fields = {
-        "apiVersion": reference.api_version,
-        "kind": reference.kind,
-        "namespace": reference.namespace,
-        "name": reference.name,
-        "uid": reference.uid,
-    }
-    return {name: value for name, value in fields.items() if value}
+    names = ("apiVersion", "kind", "namespace", "name", "uid")
+    return {name: value for name, value in zip(names, reference, strict=True) if value}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import threading
-from dataclasses import dataclass
 from enum import Enum
 from typing import Final, Protocol
 
@@ -12,8 +11,6 @@ from cachetools import TTLCache
 
 from ..clock import SYSTEM_CLOCK, Clock
 from ..objects import SUBJECT_ACCESS_REVIEW, TOKEN_REVIEW, Kind, Object
-
-__all__ = ["AccessReviews", "Decision", "Reviewer"]
 
 REVIEW_TIMEOUT: Final = 10.0
 AUTHENTICATION_TTL: Final = 60.0
@@ -40,14 +37,6 @@ class Reviewer(Protocol):
     ) -> Object: ...
 
 
-@dataclass(frozen=True, slots=True)
-class _User:
-    name: str
-    uid: str
-    groups: tuple[str, ...]
-    extra: tuple[tuple[str, tuple[str, ...]], ...]
-
-
 class AccessReviews:
     """Decides on requests by TokenReview and SubjectAccessReview.
 
@@ -60,9 +49,9 @@ class AccessReviews:
         self._reviewer = reviewer
         self._lock = threading.Lock()
         timer = clock.monotonic
-        self._users: TTLCache[bytes, _User] = TTLCache(_REMEMBERED, AUTHENTICATION_TTL, timer)
-        self._allowed: TTLCache[tuple[_User, str, str], bool] = TTLCache(_REMEMBERED, ALLOW_TTL, timer)
-        self._denied: TTLCache[tuple[_User, str, str], bool] = TTLCache(_REMEMBERED, DENY_TTL, timer)
+        self._users: TTLCache[bytes, Object] = TTLCache(_REMEMBERED, AUTHENTICATION_TTL, timer)
+        self._allowed: TTLCache[tuple[str, str, str], bool] = TTLCache(_REMEMBERED, ALLOW_TTL, timer)
+        self._denied: TTLCache[tuple[str, str, str], bool] = TTLCache(_REMEMBERED, DENY_TTL, timer)
 
     def decide(self, authorization: str, method: str, path: str) -> Decision:
         """Decide on a request.
@@ -84,46 +73,32 @@ class AccessReviews:
             return Decision.UNKNOWN_USER
         return Decision.ALLOWED if self._may(user, method.lower(), path) else Decision.FORBIDDEN
 
-    def _user_of(self, token: str) -> _User | None:
+    def _user_of(self, token: str) -> Object | None:
         key = hashlib.sha256(token.encode()).digest()
         with self._lock:
             known = self._users.get(key)
         if known is not None:
             return known
         answer = self._create(TOKEN_REVIEW, {"token": token})
-        found = answer.get("user") or {}
-        user = _User(
-            str(found.get("username") or ""),
-            str(found.get("uid") or ""),
-            tuple(found.get("groups") or ()),
-            tuple(sorted((name, tuple(values)) for name, values in (found.get("extra") or {}).items())),
+        user: Object = answer.get("user") or {}
+        nobody = user.get("username") in (None, "", _ANONYMOUS) or _UNAUTHENTICATED in (
+            user.get("groups") or ()
         )
-        if (
-            not answer.get("authenticated")
-            or user.name in ("", _ANONYMOUS)
-            or _UNAUTHENTICATED in user.groups
-        ):
+        if nobody or not answer.get("authenticated"):
             return None
         with self._lock:
             self._users[key] = user
         return user
 
-    def _may(self, user: _User, verb: str, path: str) -> bool:
-        key = (user, verb, path)
+    def _may(self, user: Object, verb: str, path: str) -> bool:
+        key = (repr(user), verb, path)
         with self._lock:
             if key in self._allowed:
                 return True
             if key in self._denied:
                 return False
-        spec: Object = {
-            "user": user.name,
-            "groups": list(user.groups),
-            "nonResourceAttributes": {"path": path, "verb": verb},
-        }
-        if user.uid:
-            spec["uid"] = user.uid
-        if user.extra:
-            spec["extra"] = {name: list(values) for name, values in user.extra}
+        spec = {name: user[name] for name in ("uid", "groups", "extra") if user.get(name)}
+        spec |= {"user": user["username"], "nonResourceAttributes": {"path": path, "verb": verb}}
         answer = self._create(SUBJECT_ACCESS_REVIEW, spec)
         allowed = answer.get("allowed") is True and answer.get("denied") is not True
         with self._lock:

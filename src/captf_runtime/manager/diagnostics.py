@@ -12,16 +12,14 @@ from pathlib import Path
 from typing import Any, Final
 from wsgiref.types import StartResponse, WSGIApplication
 
-from ..client.errors import ApiError, TransportError
+from ..client.errors import ApiError
 from ..clock import SYSTEM_CLOCK, Clock
 from ..log import LEVELS, get_logger, set_level
 from ..metrics import Metrics
 from ..serving import CertificateFiles, ContextSource, HttpServer, SelfSigned, TlsOptions
-from ..serving.server import text_answer
+from ..serving.server import say
 from .access import AccessReviews, Decision, Reviewer
 from .profiler import PREFIX, Profiler
-
-__all__ = ["Diagnostics", "serving_certificate"]
 
 _MAX_LEVEL_BYTES: Final = 64
 _logger = get_logger(__name__)
@@ -94,47 +92,31 @@ class Diagnostics:
         method, path = str(environ.get("REQUEST_METHOD", "")), str(environ.get("PATH_INFO", ""))
         try:
             decision = self._reviews.decide(str(environ.get("HTTP_AUTHORIZATION", "")), method, path)
-        except (ApiError, TransportError) as error:
+        except ApiError as error:
             _logger.warning("a request for diagnostics could not be reviewed", path=path, err=error)
-            return text_answer(
-                start_response, "500 Internal Server Error", b"the request could not be reviewed\n"
-            )
+            return say(start_response, 500, "the request could not be reviewed")
         if decision is Decision.UNKNOWN_USER:
-            return text_answer(
-                start_response,
-                "401 Unauthorized",
-                b"unauthorized\n",
-                headers=[("WWW-Authenticate", "Bearer")],
-            )
+            return say(start_response, 401, "unauthorized", ("WWW-Authenticate", "Bearer"))
         if decision is Decision.FORBIDDEN:
-            return text_answer(start_response, "403 Forbidden", b"forbidden\n")
+            return say(start_response, 403, "forbidden")
         if path == "/metrics":
             if method not in ("GET", "HEAD"):
-                return _wrong_method(start_response, "GET")
+                return say(start_response, 405, "only GET", ("Allow", "GET"))
             return self._metrics_app(environ, start_response)
         if path == "/debug/log-level":
             return _change_level(environ, start_response)
         if path.startswith(PREFIX) or path == PREFIX.rstrip("/"):
             return self._profiler(environ, start_response)
-        return text_answer(start_response, "404 Not Found", b"not found\n")
+        return say(start_response, 404, "not found")
 
 
 def _change_level(environ: dict[str, Any], start_response: StartResponse) -> Iterable[bytes]:
     if environ.get("REQUEST_METHOD") != "PUT":
-        return _wrong_method(start_response, "PUT")
+        return say(start_response, 405, "only PUT", ("Allow", "PUT"))
     level = environ["wsgi.input"].read(_MAX_LEVEL_BYTES).decode(errors="replace").strip()
     if level not in LEVELS:
         known = ", ".join(LEVELS)
-        return text_answer(start_response, "400 Bad Request", f"the body must be one of {known}\n".encode())
+        return say(start_response, 400, f"the body must be one of {known}")
     set_level(level)
     _logger.warning("the log level was changed", level_now=level)
-    return text_answer(start_response, "200 OK", f"log level is {level}\n".encode())
-
-
-def _wrong_method(start_response: StartResponse, allowed: str) -> Iterable[bytes]:
-    return text_answer(
-        start_response,
-        "405 Method Not Allowed",
-        f"only {allowed}\n".encode(),
-        headers=[("Allow", allowed)],
-    )
+    return say(start_response, 200, f"log level is {level}")

@@ -16,10 +16,11 @@ import signal
 import socket
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
-from wsgiref.types import StartResponse
+from wsgiref.types import StartResponse, WSGIApplication
 
 from prometheus_client import CollectorRegistry
 
@@ -31,12 +32,10 @@ from ..log import get_logger
 from ..metrics import CONTENT_TYPE, Metrics
 from ..objects import Object
 from ..serving import HttpServer, parse_bind_address
-from ..serving.server import text_answer
+from ..serving.server import say, text_answer
 from ..threads import ManagedThread, stack_of, start_thread
 from .probes import Check, Probes
 from .runnables import Group, Runnable, Running
-
-__all__ = ["GRACE_PERIOD", "LeaderElectionConfig", "Manager"]
 
 GRACE_PERIOD: Final = 20.0
 CACHE_SYNC_TIMEOUT: Final = 120.0
@@ -45,6 +44,7 @@ _ELECTION_CONNECTIONS: Final = 2
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 #: Seconds within which a signal is the first one again: a terminal sends it to all, and a wrapper passes it on.
 _ECHO: Final = 0.25
+_LATE: Final = "did not end within the grace period"
 _logger = get_logger(__name__)
 
 
@@ -123,12 +123,8 @@ class Manager:
             else {f"cache-{number}": cache for number, cache in enumerate(caches)}
         )
         self.metrics: Final = metrics if metrics is not None else Metrics(registry, process=registry is None)
-        self.identity: Final = (
-            leader_election.identity if leader_election is not None else ""
-        ) or default_identity()
+        self.identity: Final = (leader_election.identity if leader_election else "") or default_identity()
         self.probes: Final = Probes(metrics=self.metrics, clock=clock)
-        self.health_server: HttpServer | None = None
-        self.metrics_server: HttpServer | None = None
         self._clock = clock
         self._grace_period = grace_period
         self._sync_timeout = cache_sync_timeout
@@ -144,27 +140,25 @@ class Manager:
         self._wake = threading.Event()  # stop asked for, or something failed
         self._failures: list[tuple[str, BaseException]] = []
         self._hard_exit: Callable[[int], object] | None = None
-        self._elector: LeaderElector | None = None
         self._elector_thread: ManagedThread | None = None
         self._elector_stop = threading.Event()
-        self._election = leader_election
         self._close_connections: Callable[[], object] | None = None
         self._work_ended = threading.Event()
-        self.fence: Final[Fence] = Fence.open() if leader_election is None else self._make_elector().fence
-        if parse_bind_address(health_probe_bind_address) is not None:
-            self.health_server = HttpServer(
-                self.probes, health_probe_bind_address, component="health", metrics=self.metrics
-            )
-            self.add(self.health_server, group=Group.HTTP, name="health")
-        if parse_bind_address(metrics_bind_address) is not None:
-            self.metrics_server = HttpServer(
-                self.serve_metrics, metrics_bind_address, component="metrics", metrics=self.metrics
-            )
-            self.add(self.metrics_server, group=Group.HTTP, name="metrics")
+        self._elector = self._make_elector(leader_election) if leader_election else None
+        self.fence: Final[Fence] = self._elector.fence if self._elector else Fence.open()
+        self.health_server = self._listen("health", self.probes, health_probe_bind_address)
+        self.metrics_server = self._listen("metrics", self.serve_metrics, metrics_bind_address)
         if recorder is not None:
             self.add(recorder, group=Group.OTHERS, name="event-recorder")
 
     # Building
+
+    def _listen(self, name: str, app: WSGIApplication, address: str) -> HttpServer | None:
+        if parse_bind_address(address) is None:
+            return None
+        server = HttpServer(app, address, component=name, metrics=self.metrics)
+        self.add(server, group=Group.HTTP, name=name)
+        return server
 
     def add(
         self,
@@ -250,10 +244,8 @@ class Manager:
             self._ran = True
         self._hard_exit = hard_exit
         if stop is None:
-            if hard_exit is None:
-                self._hard_exit = os._exit
-            stop = threading.Event()
-            with _Signals(stop, self._second_signal, self.metrics):
+            self._hard_exit = hard_exit or os._exit
+            with _signals(self._hard_exit, self.metrics) as stop:
                 return self._run(stop)
         return self._run(stop)
 
@@ -293,27 +285,22 @@ class Manager:
             continue
         self._wake.set()
 
-    def _second_signal(self) -> None:
-        _logger.error("second signal, exiting at once")
-        if self._hard_exit is not None:
-            self._hard_exit(1)
-
     def _start(self) -> None:
-        for group in (Group.HTTP, Group.WEBHOOKS):
-            if not self._start_group(group):
+        for group in (Group.HTTP, Group.WEBHOOKS, Group.CACHES, Group.OTHERS):
+            if (group is Group.CACHES and not self._start_caches()) or not self._start_group(group):
                 return
-        if not self._start_caches() or not self._start_group(Group.CACHES):
-            return
-        if not self._start_group(Group.OTHERS):
-            return
-        if self._elector is None:
+        if (elector := self._elector) is None:
             self._start_group(Group.LEADERS)
             return
+
+        def elect() -> None:
+            with suppress(LeadershipLost):  # reported by on_lost already
+                elector.run(self._elector_stop)
+
         self._elector_thread = start_thread(
             "leader-election",
-            self._elect,
+            elect,
             metrics=self.metrics,
-            clock=self._clock,
             on_failure=lambda error: self._failed("leader-election", error),
         )
 
@@ -325,22 +312,21 @@ class Manager:
             self._started.add(group)
             waiting, self._waiting[group] = self._waiting[group], []
             started = [self._start_one(name, runnable, group) for name, runnable in waiting]
-        while not all(running.is_ready for running in started):
-            if self._wake.wait(_READY_POLL):
-                return False
+        return self._await(lambda: all(running.is_ready for running in started))
+
+    def _await(self, ready: Callable[[], bool]) -> bool:
+        while not (ready() or self._wake.wait(_READY_POLL)):
+            continue
         return not self._wake.is_set()
 
     def _start_one(self, name: str, runnable: Runnable, group: Group) -> Running:
-        running = Running(
-            runnable, name, group, metrics=self.metrics, clock=self._clock, on_failure=self._failed
-        )
+        running = Running(runnable, name, group, self.metrics, lambda error: self._failed(name, error))
         self._running.append(running)
         return running
 
     def _start_caches(self) -> bool:
         for cache in self.caches.values():
             cache.start(self._cache_stop)
-        finished = threading.Event()
 
         def sync() -> None:
             for name, cache in self.caches.items():
@@ -351,15 +337,8 @@ class Manager:
                         self._failed(name, error)
                         _logger.exception("a cache did not fill", cache=name)
                     break
-            finished.set()
 
-        if not self.caches:
-            return True
-        start_thread("cache-sync", sync, metrics=self.metrics, clock=self._clock)
-        while not finished.wait(_READY_POLL):
-            if self._wake.is_set():
-                return False
-        return not self._wake.is_set()
+        return self._await(start_thread("cache-sync", sync, metrics=self.metrics).ended.is_set)
 
     def _failed(self, name: str, error: BaseException) -> None:
         with self._lock:
@@ -368,9 +347,7 @@ class Manager:
 
     # The leader's part
 
-    def _make_elector(self) -> LeaderElector:
-        config = self._election
-        assert config is not None
+    def _make_elector(self, config: LeaderElectionConfig) -> LeaderElector:
         client = config.client if config.client is not None else self.client
         if client is None:
             raise ValueError("leader_election: needs a client, its own or the manager's")
@@ -378,36 +355,25 @@ class Manager:
             # Workers that use up all connections must not cost the leadership.
             client = client.dedicated(pool_size=_ELECTION_CONNECTIONS, suffix="leader-election")
             self._close_connections = client.close
-        self._elector = LeaderElector(
+        return LeaderElector(
             client,
             namespace=config.namespace,
             name=config.name,
             identity=self.identity,
             times=config.times,
             on_started=self._lead,
-            on_lost=self._leadership_lost,
+            on_lost=lambda: self._failed("leader-election", LeadershipLost("leader election lost")),
             announce=self._announce,
             hard_exit=lambda code: self._hard_exit(code) if self._hard_exit is not None else None,
             metrics=self.metrics,
             clock=self._clock,
         )
-        return self._elector
-
-    def _elect(self) -> None:
-        assert self._elector is not None
-        try:
-            self._elector.run(self._elector_stop)
-        except LeadershipLost:
-            return  # reported by on_lost already
 
     def _lead(self, stop: threading.Event) -> None:
         # Runs while this process is the leader. It returns only when everything of the manager has ended, so
         # that the Lease is released after all else.
         self._start_group(Group.LEADERS)
         self._clock.wait(self._work_ended, None)
-
-    def _leadership_lost(self) -> None:
-        self._failed("leader-election", LeadershipLost("leader election lost"))
 
     def _announce(self, lease: Object, note: str) -> None:
         if self._recorder is not None:
@@ -435,9 +401,7 @@ class Manager:
                 late = shutdown(max(0.0, deadline - self._clock.monotonic()))
                 for thread in late or ():
                     ended = False
-                    _logger.error(
-                        "did not end within the grace period", runnable=name, stack=stack_of(thread)
-                    )
+                    _logger.error(_LATE, runnable=name, stack=stack_of(thread))
         for group in (Group.WEBHOOKS, Group.HTTP):
             ended = self._stop_group(group, deadline) and ended
         if self._elector is not None:
@@ -472,9 +436,7 @@ class Manager:
             left = max(0.0, deadline - self._clock.monotonic())
             if not self._clock.wait(running.thread.ended, left):
                 ended = False
-                _logger.error(
-                    "did not end within the grace period", runnable=running.name, stack=running.stacks()
-                )
+                _logger.error(_LATE, runnable=running.name, stack=running.stacks())
         return ended
 
     def _unique(self, name: str) -> str:
@@ -487,49 +449,38 @@ class Manager:
     def serve_metrics(self, environ: dict[str, Any], start_response: StartResponse) -> Iterable[bytes]:
         """Answer `/metrics` (WSGI), for a server that decides itself who may read it."""
         if environ.get("PATH_INFO") != "/metrics":
-            return text_answer(start_response, "404 Not Found", b"not found\n")
+            return say(start_response, 404, "not found")
         return text_answer(start_response, "200 OK", self.metrics.exposition(), CONTENT_TYPE)
 
 
-class _Signals:
+@contextmanager
+def _signals(hard_exit: Callable[[int], object], metrics: Metrics) -> Iterator[threading.Event]:
     """Turns SIGTERM and SIGINT into an event while the block lasts; the second one exits at once.
 
     A handler in Python runs only when the main thread gets to it, and one that is just falling asleep in a lock
     does not until it wakes. So the signal's number goes through a socket to a thread that waits for nothing else.
     """
+    if threading.current_thread() is not threading.main_thread():
+        raise RuntimeError("signals are handled in the main thread only: pass a stop event elsewhere")
+    stop = threading.Event()
+    reader, writer = socket.socketpair()
 
-    def __init__(self, stop: threading.Event, on_second: Callable[[], None], metrics: Metrics) -> None:
-        self._stop = stop
-        self._on_second = on_second
-        self._metrics = metrics
-        self._old: dict[int, Any] = {}
-
-    def __enter__(self) -> None:
-        if threading.current_thread() is not threading.main_thread():
-            raise RuntimeError("signals are handled in the main thread only: pass a stop event elsewhere")
-        self._reader, self._writer = socket.socketpair()
-        self._writer.setblocking(False)
-        self._thread = start_thread("manager-signals", self._read, metrics=self._metrics)
-        self._old_fd = signal.set_wakeup_fd(self._writer.fileno(), warn_on_full_buffer=False)
-        for number in _SIGNALS:
-            self._old[number] = signal.signal(number, lambda *_: None)
-
-    def __exit__(self, *_: object) -> None:
-        for number, handler in self._old.items():
-            signal.signal(number, handler)
-        signal.set_wakeup_fd(self._old_fd)
-        self._writer.close()
-        self._thread.join()
-        self._reader.close()
-
-    def _read(self) -> None:
+    def read() -> None:
         first, since = 0, 0.0
-        while numbers := self._reader.recv(16):
-            for number in numbers:
-                if number not in _SIGNALS:
-                    continue
-                if not self._stop.is_set():
-                    first, since = number, time.monotonic()
-                    self._stop.set()
-                elif number != first or time.monotonic() - since > _ECHO:
-                    self._on_second()
+        for (number,) in iter(lambda: reader.recv(1), b""):
+            if number not in _SIGNALS:
+                continue
+            if not stop.is_set():
+                first, since = number, time.monotonic()
+                stop.set()
+            elif number != first or time.monotonic() - since > _ECHO:
+                _logger.error("second signal, exiting at once")
+                hard_exit(1)
+
+    with reader, ExitStack() as undo:
+        undo.callback(start_thread("manager-signals", read, metrics=metrics).join)
+        undo.enter_context(writer).setblocking(False)
+        undo.callback(signal.set_wakeup_fd, signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False))
+        for each in _SIGNALS:
+            undo.callback(signal.signal, each, signal.signal(each, lambda *_: None))
+        yield stop

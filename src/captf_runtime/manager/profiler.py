@@ -13,10 +13,8 @@ from typing import Any, Final
 from urllib.parse import parse_qs
 from wsgiref.types import StartResponse
 
-from ..serving.server import text_answer
+from ..serving.server import say, text_answer
 from ..threads import stack_of
-
-__all__ = ["Profiler"]
 
 PREFIX: Final = "/debug/pprof/"
 INTERVAL: Final = 0.01
@@ -28,10 +26,6 @@ _INDEX: Final = f"""\
 {PREFIX}heap                objects by type; ?seconds=N: what was allocated in N seconds and is still there
 {PREFIX}profile?seconds=N   where the threads were in N seconds (default {DEFAULT_SECONDS:g}), as folded stacks
 """
-
-
-class _BadQuery(Exception):
-    """A query that cannot be answered."""
 
 
 class Profiler:
@@ -48,9 +42,7 @@ class Profiler:
     def __call__(self, environ: dict[str, Any], start_response: StartResponse) -> Iterable[bytes]:
         """Answer a request."""
         if environ.get("REQUEST_METHOD") not in ("GET", "HEAD"):
-            return text_answer(
-                start_response, "405 Method Not Allowed", b"only GET\n", headers=[("Allow", "GET")]
-            )
+            return say(start_response, 405, "only GET", ("Allow", "GET"))
         path = str(environ.get("PATH_INFO", ""))
         query = parse_qs(str(environ.get("QUERY_STRING", "")))
         text: str | None
@@ -67,11 +59,11 @@ class Profiler:
                 case "profile":
                     text = self._alone(lambda: self._profile(_seconds(query)))
                 case _:
-                    return text_answer(start_response, "404 Not Found", b"no such profile\n")
-        except _BadQuery as error:
-            return text_answer(start_response, "400 Bad Request", f"{error}\n".encode())
+                    return say(start_response, 404, "no such profile")
+        except ValueError as error:
+            return say(start_response, 400, str(error))
         if text is None:
-            return text_answer(start_response, "409 Conflict", b"another measurement is running\n")
+            return say(start_response, 409, "another measurement is running")
         return text_answer(start_response, "200 OK", text.encode())
 
     def _alone(self, measure: Callable[[], str]) -> str | None:
@@ -115,15 +107,13 @@ def _seconds(query: dict[str, list[str]]) -> float:
     except ValueError:
         seconds = 0.0
     if not 0 < seconds <= MAX_SECONDS:
-        raise _BadQuery(f"seconds: must be a number above 0 and at most {MAX_SECONDS:g}")
+        raise ValueError(f"seconds: must be a number above 0 and at most {MAX_SECONDS:g}")
     return seconds
 
 
 def _stacks() -> str:
-    parts = []
-    for thread in sorted(threading.enumerate(), key=lambda thread: thread.name):
-        parts.append(f"{thread.name} (daemon: {thread.daemon})\n{stack_of(thread)}\n")
-    return "\n".join(parts)
+    threads = sorted(threading.enumerate(), key=lambda thread: thread.name)
+    return "\n".join(f"{thread.name} (daemon: {thread.daemon})\n{stack_of(thread)}\n" for thread in threads)
 
 
 def _folded(frame: FrameType | None) -> str:

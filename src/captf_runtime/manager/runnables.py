@@ -7,14 +7,8 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Protocol, runtime_checkable
 
-from ..clock import Clock
-from ..log import get_logger
 from ..metrics import Metrics
 from ..threads import ManagedThread, stack_of, start_thread
-
-__all__ = ["Group", "Runnable", "Running"]
-
-_logger = get_logger(__name__)
 
 
 class Group(enum.IntEnum):
@@ -52,21 +46,18 @@ class Running:
         runnable: Runnable,
         name: str,
         group: Group,
-        *,
         metrics: Metrics,
-        clock: Clock,
-        on_failure: Callable[[str, BaseException], None],
+        failed: Callable[[BaseException], None],
     ) -> None:
         self.runnable = runnable
         self.name = name
         self.group = group
         self.stop = threading.Event()
-        self.thread: ManagedThread = start_thread(
+        self.thread = start_thread(
             "runnable",
             lambda: runnable.run(self.stop),
             metrics=metrics,
-            clock=clock,
-            on_failure=lambda error: on_failure(name, error),
+            on_failure=failed,
             name=f"runnable-{name}",
         )
 

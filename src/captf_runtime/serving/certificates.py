@@ -12,8 +12,6 @@ from typing import Final
 from ..clock import SYSTEM_CLOCK, Clock
 from ..log import get_logger
 
-__all__ = ["CertificateFiles"]
-
 _LOOK_EVERY: Final = 1.0
 _LOG_EVERY: Final = 60.0
 _logger = get_logger(__name__)

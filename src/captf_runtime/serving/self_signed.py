@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import ssl
-import tempfile
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from typing import Final
 
-__all__ = ["SelfSigned"]
+from ..pem import load
 
 _LIFE: Final = timedelta(days=365)
 _BACKDATED: Final = timedelta(hours=1)
@@ -83,19 +81,3 @@ def issue(hosts: Sequence[str], now: datetime) -> bytes:
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     ) + certificate.public_bytes(serialization.Encoding.PEM)
-
-
-def load(context: ssl.SSLContext, pem: bytes) -> None:
-    """Have a context serve a key and its certificate."""
-    # `ssl` reads certificates from files only. One in memory needs no writable folder, and leaves nothing.
-    if hasattr(os, "memfd_create"):
-        descriptor = os.memfd_create("certificate")
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(pem)
-            file.flush()
-            context.load_cert_chain(f"/proc/self/fd/{descriptor}")
-        return
-    with tempfile.NamedTemporaryFile() as file:
-        file.write(pem)
-        file.flush()
-        context.load_cert_chain(file.name)

@@ -8,6 +8,7 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Iterable
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final, Protocol
 from wsgiref.types import WSGIApplication
 
@@ -18,7 +19,6 @@ from ..threads import short_turns, start_thread
 if TYPE_CHECKING:
     from cheroot.wsgi import Server
 
-__all__ = ["ContextSource", "HttpServer", "parse_bind_address"]
 
 MAX_HEADER_BYTES: Final = 64 * 1024
 # Clients written in Go keep an idle connection for 90 seconds. Whoever closes first may cut off a request that is just
@@ -157,48 +157,26 @@ class HttpServer:
                 break
         stopping.join()
 
-    def _answered(self) -> None:
-        self._last_request = time.monotonic()
-
     def _failed(self, error: BaseException) -> None:
         self.failure = error
 
     def _serve(self) -> None:
-        self._server = _make_server(
-            self._app,
-            self._bind,
-            tls=self._tls,
-            component=self._component,
-            threads=self._threads,
-            timeout=self._timeout,
-            max_body=self._max_body,
-            stop_timeout=self._stop_timeout,
-            answered=self._answered,
-        )
+        self._server = _make_server(self)
         self._server.prepare()
         self.ready.set()
         _logger.info("listening", component=self._component, address="{}:{}".format(*self.address))
         self._server.serve()
 
 
-def _make_server(
-    app: WSGIApplication,
-    bind: tuple[str, int],
-    *,
-    tls: ContextSource | None,
-    component: str,
-    threads: int,
-    timeout: float,
-    max_body: int,
-    stop_timeout: float,
-    answered: Callable[[], None],
-) -> Server:
+def _make_server(owner: HttpServer) -> Server:
     # Imported here: a program without servers does not pay for them.
     from cheroot import wsgi
     from cheroot.errors import FatalSSLAlert
     from cheroot.makefile import MakeFile
     from cheroot.server import HTTPConnection
     from cheroot.ssl import Adapter
+
+    tls, component = owner._tls, owner._component
 
     class Connection(HTTPConnection):
         shaken = False
@@ -208,10 +186,10 @@ def _make_server(
                 with short_turns():
                     return self._communicate()
             finally:
-                answered()
+                owner._last_request = time.monotonic()
 
         def _communicate(self) -> bool:
-            self.socket.settimeout(timeout)
+            self.socket.settimeout(owner._timeout)
             if tls is not None and not self.shaken:
                 try:
                     self.socket.do_handshake()
@@ -268,17 +246,13 @@ def _make_server(
                 _logger.debug(msg, component=component)
 
     server = LoggingServer(
-        bind,
-        app,
-        numthreads=threads,
-        server_name="captf",
-        request_queue_size=128,
+        owner._bind, owner._app, owner._threads, server_name="captf", request_queue_size=128
     )
     # Set here: the stubs of the constructor know whole seconds only.
     server.timeout = IDLE_TIMEOUT
-    server.shutdown_timeout = stop_timeout
+    server.shutdown_timeout = owner._stop_timeout
     server.max_request_header_size = MAX_HEADER_BYTES
-    server.max_request_body_size = max_body
+    server.max_request_body_size = owner._max_body
     server.expiration_interval = 0.25
     if tls is not None:
         server.ssl_adapter = LazyHandshake(tls)
@@ -303,3 +277,12 @@ def text_answer(
         ],
     )
     return [body]
+
+
+def say(
+    start_response: Callable[..., object], code: int, line: str, *headers: tuple[str, str]
+) -> list[bytes]:
+    """Answer a request with a line of text."""
+    return text_answer(
+        start_response, f"{code} {HTTPStatus(code).phrase}", f"{line}\n".encode(), headers=headers
+    )

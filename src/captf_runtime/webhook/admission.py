@@ -13,18 +13,6 @@ import msgspec
 
 from ..objects import Object
 
-__all__ = [
-    "API_VERSION",
-    "AdmissionRequest",
-    "AdmissionResponse",
-    "ReviewError",
-    "Validator",
-    "Violation",
-    "ViolationType",
-    "read_review",
-    "render_review",
-]
-
 API_VERSION: Final = "admission.k8s.io/v1"
 
 ViolationType = Literal[

@@ -24,7 +24,8 @@ from ..client.protocols import ReadWriter
 from ..clock import SYSTEM_CLOCK, Clock
 from ..log import get_logger
 from ..objects import MUTATING_WEBHOOK_CONFIGURATION, SECRET, VALIDATING_WEBHOOK_CONFIGURATION, Kind, Object
-from ..serving.self_signed import issue, load
+from ..pem import load
+from ..serving.self_signed import issue
 
 CONFIGURATIONS: Final = (MUTATING_WEBHOOK_CONFIGURATION, VALIDATING_WEBHOOK_CONFIGURATION)
 PERIOD: Final = 10.0

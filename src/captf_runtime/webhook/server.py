@@ -15,10 +15,8 @@ from ..clock import SYSTEM_CLOCK, Clock
 from ..log import bound, get_logger
 from ..metrics import Metrics
 from ..serving import CertificateFiles, ContextSource, HttpServer
-from ..serving.server import text_answer
-from .admission import AdmissionRequest, AdmissionResponse, ReviewError, Validator, read_review, render_review
-
-__all__ = ["WebhookServer"]
+from ..serving.server import say, text_answer
+from .admission import AdmissionResponse, ReviewError, Validator, read_review, render_review
 
 MAX_BODY: Final = 7 * 1024 * 1024
 """Bytes: an object of the largest size that the API server takes, twice, and the rest of a review."""
@@ -132,12 +130,10 @@ class WebhookServer:
         path = str(environ.get("PATH_INFO", ""))
         validator = self._validators.get(path)
         if validator is None:
-            return text_answer(start_response, "404 Not Found", b"no webhook at this path\n")
+            return say(start_response, 404, "no webhook at this path")
         if environ.get("REQUEST_METHOD") != "POST":
             self._metrics.webhook_requests.labels(path, "405").inc()
-            return text_answer(
-                start_response, "405 Method Not Allowed", b"only POST\n", headers=[("Allow", "POST")]
-            )
+            return say(start_response, 405, "only POST", ("Allow", "POST"))
         start = self._clock.monotonic()
         in_flight = self._metrics.webhook_in_flight.labels(path)
         in_flight.inc()
@@ -145,7 +141,7 @@ class WebhookServer:
             body = _read(environ)
             if body is None:
                 self._metrics.webhook_requests.labels(path, "413").inc()
-                return text_answer(start_response, "413 Content Too Large", b"the body is too large\n")
+                return say(start_response, 413, "the body is too large")
             answer = self._review(path, validator, body)
             self._metrics.webhook_requests.labels(path, "200").inc()
             return text_answer(start_response, "200 OK", answer, "application/json")
@@ -172,19 +168,15 @@ class WebhookServer:
                 response = AdmissionResponse.failed("the check failed, see the log of the webhook server")
                 answer = render_review(response, request.uid, request)
             if not response.allowed:
-                _log_denial(request, response)
+                _logger.info(
+                    "admission denied",
+                    operation=request.operation,
+                    user=request.user.username,
+                    code=response.code,
+                    reason=response.reason,
+                    violations=[f"{violation.field} ({violation.type})" for violation in response.violations],
+                )
         return answer
-
-
-def _log_denial(request: AdmissionRequest, response: AdmissionResponse) -> None:
-    _logger.info(
-        "admission denied",
-        operation=request.operation,
-        user=request.user.username,
-        code=response.code,
-        reason=response.reason,
-        violations=[f"{violation.field} ({violation.type})" for violation in response.violations],
-    )
 
 
 def _read(environ: dict[str, Any]) -> bytes | None:

@@ -157,10 +157,14 @@ def test_a_read_is_repeated_and_a_write_that_may_have_been_executed_is_not(rig: 
 
 
 @pytest.mark.requirement("CL15", "MX3")
-def test_a_read_gives_up_after_five_tries_and_each_is_counted(rig: Rig) -> None:
+def test_a_read_gives_up_after_five_tries_and_each_is_counted(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("random.uniform", max)
     metrics = Metrics()
     client = rig.client(b"", (500, status(500, message="broken")), observer=RequestMetrics(metrics))
     assert fails(InternalError, get, client).message == "broken"
+    assert rig.pauses == [0.2, 0.4, 0.8, 1.6]
 
     def counted(name: str, **labels: str) -> float | None:
         return metrics.registry.get_sample_value(f"rest_client_{name}", {"host": client.host, **labels})

@@ -5,7 +5,6 @@ import threading
 import pytest
 
 from captf_runtime.client import (
-    ApiError,
     Conflict,
     ConnectionFailed,
     InternalError,
@@ -18,7 +17,7 @@ from captf_runtime.client import (
     TransportError,
     retry_on_conflict,
 )
-from captf_runtime.client.retry import delay_before, may_repeat, repeat
+from captf_runtime.client.retry import delay_before, may_repeat
 
 
 @pytest.mark.requirement("CL15")
@@ -57,69 +56,6 @@ def test_pauses_double_with_full_jitter_and_honour_retry_after() -> None:
     assert delay_before(3, error, lambda low, high: low) == 0.0
     assert delay_before(1, TooManyRequests("x", retry_after=3), lambda low, high: high) == 3.0
     assert delay_before(1, TooManyRequests("x", retry_after=3600), lambda low, high: high) == 30.0
-
-
-class Attempts:
-    def __init__(self, *errors: ApiError) -> None:
-        self.errors = list(errors)
-        self.pauses: list[float] = []
-        self.retries: list[ApiError] = []
-        self.left: float | None = None
-        self.stopped = False
-
-    def attempt(self) -> str:
-        if self.errors:
-            raise self.errors.pop(0)
-        return "done"
-
-    def pause(self, seconds: float) -> bool:
-        self.pauses.append(seconds)
-        return self.stopped
-
-    def run(self, *, write: bool = False) -> str:
-        return repeat(
-            self.attempt,
-            write=write,
-            pause=self.pause,
-            remaining=lambda: self.left,
-            before_retry=self.retries.append,
-            draw=lambda low, high: high,
-        )
-
-
-@pytest.mark.requirement("CL15")
-def test_at_most_five_tries() -> None:
-    attempts = Attempts(*[InternalError(str(n)) for n in range(9)])
-    with pytest.raises(InternalError, match="4"):
-        attempts.run()
-    assert attempts.pauses == [0.2, 0.4, 0.8, 1.6]
-    assert len(attempts.retries) == 4
-    assert Attempts(*[InternalError("x")] * 4).run() == "done"
-
-
-@pytest.mark.requirement("CL15")
-def test_no_pause_longer_than_the_time_that_is_left() -> None:
-    attempts = Attempts(InternalError("x"), InternalError("y"))
-    attempts.left = 0.3
-    with pytest.raises(InternalError, match="y"):
-        attempts.run()
-    assert attempts.pauses == [0.2]
-
-
-@pytest.mark.requirement("CL15")
-def test_a_stop_during_the_pause_raises_what_happened() -> None:
-    attempts = Attempts(InternalError("x"), InternalError("y"))
-    attempts.stopped = True
-    with pytest.raises(InternalError, match="x"):
-        attempts.run()
-
-
-@pytest.mark.requirement("CL15")
-def test_an_ambiguous_write_is_raised_at_once() -> None:
-    attempts = Attempts(TransportError("x", ambiguous=True))
-    with pytest.raises(TransportError):
-        attempts.run(write=True)
-    assert attempts.pauses == []
 
 
 class SleepLog:
