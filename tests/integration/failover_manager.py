@@ -8,7 +8,9 @@ what a manager writes is accepted only while nobody else has written in between.
 from __future__ import annotations
 
 import sys
+import threading
 from datetime import datetime, timedelta
+from typing import Any
 
 from captf_runtime import Cache, Client, Context, Controller, LeaderElectionConfig, Manager, Request, Result
 from captf_runtime.clock import SystemClock
@@ -17,23 +19,28 @@ from captf_runtime.objects import CONFIG_MAP
 
 RECORD = "fencing-record"
 LEASE_NAME = "failover"
-TIMES = ElectionTimes(lease_duration=2.0, renew_deadline=1.4, retry_period=0.2)
+TIMES = ElectionTimes(lease_duration=3600.0, renew_deadline=2400.0, retry_period=1200.0)
 PAUSE = 0.01
 
 
-class ShiftedClock(SystemClock):
-    """A system clock whose wall time is wrong; its monotonic time is right, as on a machine with a bad clock.
+class SharedClock(SystemClock):
+    """The election's clock: the test moves `elapsed`, in shared memory; the wall time is wrong by `hours`."""
 
-    Args:
-        seconds: how far it is ahead.
-    """
-
-    def __init__(self, seconds: float) -> None:
-        self._shift = timedelta(seconds=seconds)
+    def __init__(self, elapsed: Any, hours: int) -> None:
+        self._elapsed, self._hours = elapsed, hours
 
     def now(self) -> datetime:
-        """The wrong time."""
-        return super().now() + self._shift
+        return super().now() + timedelta(hours=self._hours)
+
+    def monotonic(self) -> float:
+        return self._elapsed.value
+
+    def wait(self, event: threading.Event, timeout: float | None) -> bool:
+        """Ends early, so that an elector looks at the time again."""
+        return event.wait(timeout and 0.05)
+
+    def sleep(self, seconds: float, stop: threading.Event | None = None) -> bool:
+        return self.wait(stop or threading.Event(), seconds)
 
 
 class Work:
@@ -54,19 +61,14 @@ class Work:
         return Result(requeue_after=PAUSE)
 
 
-def run(kubeconfig: str, namespace: str, identity: str, shift: float) -> None:
-    """Run the manager until it is stopped or loses leadership; ends the process with its status.
-
-    Args:
-        shift: seconds by which the clock of this process is ahead.
-    """
-    clock = ShiftedClock(shift)
-    with Client.from_config(kubeconfig=kubeconfig, user_agent="failover", clock=clock) as client:
-        cache = Cache(client, clock=clock)
+def run(kubeconfig: str, namespace: str, identity: str, clock: SharedClock) -> None:
+    """Run the manager until it is stopped or loses leadership; ends the process with its status."""
+    with Client.from_config(kubeconfig=kubeconfig, user_agent="failover") as client:
+        cache = Cache(client)
         cache.informer(CONFIG_MAP, namespace=namespace)
         election = LeaderElectionConfig(namespace, LEASE_NAME, identity=identity, times=TIMES)
         manager = Manager(client=client, caches=[cache], leader_election=election, clock=clock)
         work = Work(client, identity)
-        manager.add(Controller("failover", for_=CONFIG_MAP, reconciler=work, cache=cache, clock=clock))
+        manager.add(Controller("failover", for_=CONFIG_MAP, reconciler=work, cache=cache))
         status = manager.run()
     sys.exit(status)

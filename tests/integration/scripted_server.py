@@ -114,7 +114,6 @@ class ScriptedServer:
         self.stopped = threading.Event()
         self.changed = threading.Condition()
         self.connections = 0
-        self.most_open = 0
         self._open: dict[int, socket.socket] = {}
         self._listener = socket.create_server(("127.0.0.1", 0))
         self._threads = [threading.Thread(target=self._accept, daemon=True)]
@@ -171,7 +170,6 @@ class ScriptedServer:
             self.connections += 1
             number = self.connections
             self._open[number] = connection
-            self.most_open = max(self.most_open, len(self._open))
             self.changed.notify_all()
         try:
             if self.tls is not None:

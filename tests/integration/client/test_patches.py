@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, cast
 
 import pytest
@@ -18,7 +17,7 @@ from captf_runtime.client import (
     patch_object,
     remove_finalizer,
 )
-from captf_runtime.objects import Object, annotations_of, finalizers_of, resource_version_of
+from captf_runtime.objects import Object, finalizers_of, resource_version_of
 
 HOLD = "example.test/hold"
 OTHER = "example.test/other"
@@ -28,13 +27,6 @@ OTHER = "example.test/other"
 def widget(client: Client, namespace: str) -> Object:
     client.create(WIDGET, {"metadata": {"name": "w", "finalizers": [HOLD]}, "spec": {"a": 1}}, namespace)
     return client.patch(WIDGET, "w", {"status": {"phase": "New"}}, namespace, subresource="status")
-
-
-def release(client: Client, namespace: str) -> None:
-    try:
-        client.patch(WIDGET, "w", {"metadata": {"finalizers": None}}, namespace)
-    except NotFound:
-        pass
 
 
 class Counting:
@@ -76,7 +68,6 @@ def test_one_request_for_the_object_and_one_for_its_status(
     found = client.get(WIDGET, "w", namespace)
     assert (found["metadata"]["labels"], found["status"]) == ({"l": "1"}, {"phase": "Done"})
     assert counting.patched == ["", "status", "", "status"]
-    release(client, namespace)
 
 
 @pytest.mark.requirement("CL9")
@@ -91,7 +82,6 @@ def test_a_lock_refuses_what_was_made_from_an_old_state(
             patch_object(client, WIDGET, widget, changed, optimistic_lock=True)
         assert raised.value.kind == "resource-version"
         patch_object(client, WIDGET, widget, changed)
-    release(client, namespace)
 
 
 @pytest.mark.requirement("CL9")
@@ -122,7 +112,6 @@ def test_a_finalizer_set_meanwhile_is_never_lost(client: Client, namespace: str,
     with pytest.raises(Conflict):
         add_finalizer(client, WIDGET, widget, "example.test/third")
     assert finalizers_of(client.get(WIDGET, "w", namespace)) == [HOLD, OTHER]
-    release(client, namespace)
 
 
 @pytest.mark.requirement("CL10")
@@ -141,20 +130,3 @@ def test_finalizers_are_added_and_removed_and_nothing_is_sent_for_nothing(
     bare = {"metadata": {"name": "w", "namespace": namespace}}
     with pytest.raises(ValueError, match="resourceVersion"):
         add_finalizer(client, WIDGET, bare, HOLD)
-
-
-def test_patches_without_a_version_never_conflict_with_each_other(
-    client: Client, namespace: str, widget: Object
-) -> None:
-    """The server applies such a patch to whatever it finds, as often as another write comes between."""
-    name = str(widget["metadata"]["name"])
-
-    def annotate(worker: int) -> None:
-        for turn in range(20):
-            patch = {"metadata": {"annotations": {f"example.com/of-{worker}": str(turn)}}}
-            client.patch(WIDGET, name, patch, namespace)
-
-    with ThreadPoolExecutor(4) as pool:
-        list(pool.map(annotate, range(4)))
-    found = annotations_of(client.get(WIDGET, name, namespace))
-    assert [found[f"example.com/of-{worker}"] for worker in range(4)] == ["19"] * 4

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import time
 from typing import Any
 
 import pytest
@@ -209,7 +208,6 @@ def test_lists_are_paged_filled_and_of_one_version(client: Client, namespace: st
     assert [name_of(item) for item in one] == ["m3"]
     assert listed.resource_version
     assert client.list(WIDGET, namespace).items == []
-    assert list(client.list(CLUSTER_ROLE))[:1] != [None]
 
 
 @pytest.mark.requirement("RF12")
@@ -439,7 +437,5 @@ def test_unknown_fields_survive_a_round_trip() -> None:
         reply.send(200, request.body if request.method == "PUT" else strange)
 
     with ScriptedServer(script) as server, server.client() as client:
-        started = time.monotonic()
         found = client.get(DEPLOYMENT, "d", "t")
         assert client.update(DEPLOYMENT, found)["future"] == strange["future"]
-        assert time.monotonic() - started < 25

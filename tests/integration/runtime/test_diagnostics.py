@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.client
 import ssl
-import threading
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -12,6 +11,7 @@ from wsgiref.types import StartResponse
 
 import pytest
 import trustme
+from tests.unit.runtime.running import Running
 
 from captf_runtime import log
 from captf_runtime.client import Client
@@ -43,15 +43,10 @@ class Serving:
             certificate=serving_certificate(directory, "manager-0", tls or TlsOptions()),
             clock=self.clock,
         )
-        self._stop = threading.Event()
-        self._thread = threading.Thread(target=self.diagnostics.run, args=(self._stop,), daemon=True)
-        self._thread.start()
-        assert self.diagnostics.ready.wait(60)
+        self._running = Running(self.diagnostics)
 
     def close(self) -> None:
-        self._stop.set()
-        self._thread.join(60)
-        assert not self._thread.is_alive()
+        self._running.end()
         self.client.close()
 
     def connect(self, context: ssl.SSLContext | None = None) -> http.client.HTTPSConnection:

@@ -9,23 +9,23 @@ import time
 import urllib.error
 import urllib.request
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
 import pytest
 from tests.integration.targets import WIDGET
 from tests.unit.runtime.fakes import DEADLINE, eventually
+from tests.unit.runtime.running import Running
 
 from captf_runtime.cache import Cache
 from captf_runtime.client import AlreadyExists, Client, NotFound
 from captf_runtime.controller import Channel, Context, Controller, Request, Result
 from captf_runtime.events import Recorder
 from captf_runtime.manager import ElectionTimes, LeaderElectionConfig, Manager
-from captf_runtime.objects import CONFIG_MAP, EVENTS_V1, LEASE, Object, is_deleting
+from captf_runtime.objects import CONFIG_MAP, EVENTS_V1, LEASE, is_deleting, owner_reference_to
 from captf_runtime.serving import HttpServer, parse_bind_address
 from captf_runtime.serving.server import text_answer
-from captf_runtime.testing.apiserver import ApiServer
 
 FAST = ElectionTimes(lease_duration=60.0, renew_deadline=40.0, retry_period=0.25)
 
@@ -36,21 +36,6 @@ def fetch(url: str) -> tuple[int, str]:
             return answer.status, answer.read().decode()
     except urllib.error.HTTPError as error:
         return error.code, error.read().decode()
-
-
-class Runner:
-    def __init__(self, manager: Manager) -> None:
-        self.manager = manager
-        self.stop = threading.Event()
-        self.codes: list[int] = []
-        self.thread = threading.Thread(target=lambda: self.codes.append(manager.run(self.stop)), daemon=True)
-        self.thread.start()
-
-    def end(self) -> int:
-        self.stop.set()
-        self.thread.join(DEADLINE)
-        assert not self.thread.is_alive()
-        return self.codes[0]
 
 
 @pytest.mark.parametrize(
@@ -84,10 +69,8 @@ def test_probes_and_metrics_are_served() -> None:
         raise OSError("not yet")
 
     managers[0].add_ready_check("broken", broken)
-    runners = [Runner(manager) for manager in managers]
+    runners = [Running(manager) for manager in managers]
     for manager in managers:
-        assert manager.health_server is not None
-        assert manager.metrics_server is not None
         assert manager.health_server.ready.wait(DEADLINE)
         assert manager.metrics_server.ready.wait(DEADLINE)
         assert fetch(f"{manager.health_server.url}/healthz") == (200, "ok")
@@ -95,12 +78,10 @@ def test_probes_and_metrics_are_served() -> None:
         assert code == 200
         assert "process_resident_memory_bytes" in text
         assert fetch(f"{manager.metrics_server.url}/debug")[0] == 404
-    assert managers[0].health_server is not None
     code, text = fetch(f"{managers[0].health_server.url}/readyz?verbose")
     assert (code, text) == (500, "[-]broken failed: reason withheld\nreadyz check failed\n")
     assert [runner.end() for runner in runners] == [0, 0]
     for manager in managers:
-        assert manager.health_server is not None
         with pytest.raises(OSError):
             fetch(f"{manager.health_server.url}/healthz")
 
@@ -111,15 +92,10 @@ def test_an_address_that_is_taken_stops_the_manager() -> None:
         return text_answer(start_response, "200 OK", b"first")
 
     first = HttpServer(app, "127.0.0.1:0", component="first", timeout=2)
-    stop = threading.Event()
-    thread = threading.Thread(target=lambda: first.run(stop), daemon=True)
-    thread.start()
-    assert first.ready.wait(DEADLINE)
+    serving = Running(first)
     host, port = first.address
     manager = Manager(health_probe_bind_address=f"{host}:{port}")
-    runner = Runner(manager)
-    runner.thread.join(DEADLINE)
-    assert runner.codes == [1]
+    assert Running(manager).wait() == 1
     assert [name for name, _ in manager.failures] == ["health"]
     assert fetch(first.url) == (200, "first")
     # The client decides how long a connection may be idle, whatever time a request may take.
@@ -129,16 +105,13 @@ def test_an_address_that_is_taken_stops_the_manager() -> None:
         connection.request("GET", "/")
         assert connection.getresponse().read() == b"first"
     connection.close()
-    stop.set()
-    thread.join(DEADLINE)
+    serving.end()
 
 
 class Widgets:
-    """Makes a ConfigMap for every widget, repairs it, and takes it away before the widget goes."""
+    """Makes a ConfigMap for every widget, and repairs it."""
 
-    FINALIZER = "example.test/config"
-
-    def __init__(self, client: Client, cache: Cache, recorder: Recorder | None = None) -> None:
+    def __init__(self, client: Client, cache: Cache, recorder: Recorder) -> None:
         self.client = client
         self.cache = cache
         self.recorder = recorder
@@ -151,31 +124,18 @@ class Widgets:
         if widget is None or is_deleting(widget):
             return None
         ctx.check()
-        wanted: Object = {
-            "metadata": {
-                "name": request.name,
-                "ownerReferences": [
-                    {
-                        "apiVersion": WIDGET.api_version,
-                        "kind": WIDGET.kind,
-                        "name": request.name,
-                        "uid": widget["metadata"]["uid"],
-                        "controller": True,
-                    }
-                ],
-            },
+        owners = [owner_reference_to(widget, controller=True).to_dict()]
+        wanted = {
+            "metadata": {"name": request.name, "ownerReferences": owners},
             "data": {"size": str(widget["spec"]["size"])},
         }
         maps = {obj["metadata"]["name"]: obj for obj in self.cache.list(CONFIG_MAP, request.namespace)}
         current = maps.get(request.name)
         if current is None:
-            try:
+            with suppress(
+                AlreadyExists
+            ):  # The cache is behind; the ConfigMap's own event brings the request back.
                 self.client.create(CONFIG_MAP, wanted, request.namespace)
-            except AlreadyExists:
-                return (
-                    None  # The cache is a moment behind; the ConfigMap's own event brings the request back.
-                )
-            if self.recorder is not None:
                 self.recorder.emit(widget, "Normal", "Configured", "Create", f"made {request.name}")
         elif current.get("data") != wanted["data"]:
             patch = {"data": wanted["data"]}
@@ -184,80 +144,36 @@ class Widgets:
         return None
 
 
-@pytest.fixture
-def second_client(target: ApiServer) -> Iterator[Client]:
-    with Client.from_config(kubeconfig=target.kubeconfig()) as made:
-        yield made
-
-
-def widget(name: str, size: int = 1) -> Object:
-    return {
-        "apiVersion": WIDGET.api_version,
-        "kind": WIDGET.kind,
-        "metadata": {"name": name},
-        "spec": {"size": size},
-    }
-
-
 def sizes(client: Client, namespace: str) -> dict[str, str]:
     items = client.list(CONFIG_MAP, namespace).items
     return {obj["metadata"]["name"]: obj["data"]["size"] for obj in items if "size" in obj.get("data", {})}
 
 
-@pytest.mark.requirement("CT1", "CT2", "MG1", "EV1")
-def test_a_controller_from_create_to_repair(client: Client, second_client: Client, namespace: str) -> None:
-    for number in range(20):
-        client.create(WIDGET, widget(f"early-{number}", number), namespace)
-    cache = Cache(second_client)
-    cache.informer(WIDGET, namespace=namespace)
-    cache.informer(CONFIG_MAP, namespace=namespace)
-    recorder = Recorder(second_client, controller="widgets", instance="test")
-    manager = Manager(client=second_client, caches=[cache], recorder=recorder)
-    reconciler = Widgets(second_client, cache, recorder)
-    controller = Controller(
-        "widgets", for_=WIDGET, reconciler=reconciler, cache=cache, owns=[CONFIG_MAP], concurrency=4
-    )
-    manager.add(controller)
-    runner = Runner(manager)
-    eventually(lambda: len(sizes(client, namespace)) == 20)
-    client.create(WIDGET, widget("late", 7), namespace)
-    eventually(lambda: sizes(client, namespace).get("late") == "7")
-    client.patch(WIDGET, "late", {"spec": {"size": 8}}, namespace)
-    eventually(lambda: sizes(client, namespace).get("late") == "8")
-    client.delete(CONFIG_MAP, "late", namespace, propagation_policy="Background")
-    eventually(lambda: sizes(client, namespace).get("late") == "8")
-    # Before the stop, which waits a few seconds for events and no longer.
-    notes = {f"made early-{number}" for number in range(20)} | {"made late"}
-    eventually(lambda: notes <= {event["note"] for event in client.list(EVENTS_V1, namespace).items})
-    assert runner.end() == 0
-    value = manager.metrics.registry.get_sample_value
-    assert value("controller_runtime_reconcile_errors_total", {"controller": "widgets"}) == 0
-
-
-@pytest.mark.requirement("LE9", "LE2", "MG4")
-def test_a_standby_takes_over_after_a_clean_stop(
-    client: Client, second_client: Client, namespace: str
+@pytest.mark.requirement("LE9", "LE2", "MG4", "CT1", "CT2", "MG1", "EV1")
+def test_a_leader_creates_and_repairs_and_a_standby_takes_over_after_a_clean_stop(
+    client: Client, namespace: str
 ) -> None:
     def manager_for(own: Client) -> tuple[Manager, Widgets]:
         cache = Cache(own)
         cache.informer(WIDGET, namespace=namespace)
         cache.informer(CONFIG_MAP, namespace=namespace)
-        manager = Manager(
-            client=own,
-            caches=[cache],
-            leader_election=LeaderElectionConfig(namespace, "widgets", times=FAST),
-        )
-        reconciler = Widgets(own, cache)
+        recorder = Recorder(own, controller="widgets", instance="test")
+        election = LeaderElectionConfig(namespace, "widgets", times=FAST)
+        manager = Manager(client=own, caches=[cache], leader_election=election, recorder=recorder)
+        reconciler = Widgets(own, cache, recorder)
         manager.add(Controller("widgets", for_=WIDGET, reconciler=reconciler, cache=cache, owns=[CONFIG_MAP]))
         return manager, reconciler
 
     first, _ = manager_for(client)
-    leader = Runner(first)
+    leader = Running(first)
     eventually(lambda: first.is_leader)
-    second, standby_reconciler = manager_for(second_client)
-    standby = Runner(second)
-    client.create(WIDGET, widget("one", 1), namespace)
+    second, standby_reconciler = manager_for(client)
+    standby = Running(second)
+    client.create(WIDGET, {"metadata": {"name": "one"}, "spec": {"size": 1}}, namespace)
     eventually(lambda: sizes(client, namespace) == {"one": "1"})
+    client.delete(CONFIG_MAP, "one", namespace, propagation_policy="Background")
+    eventually(lambda: sizes(client, namespace) == {"one": "1"})
+    eventually(lambda: "made one" in [event["note"] for event in client.list(EVENTS_V1, namespace)])
     assert standby_reconciler.runs == []
     assert leader.end() == 0
     eventually(lambda: second.is_leader)
@@ -293,9 +209,8 @@ def test_nothing_is_left_of_a_manager_that_has_ended(client: Client, namespace: 
         manager.add(
             Controller("brief", for_=CONFIG_MAP, reconciler=reconcile, cache=cache, channels=[channel])
         )
-        runner = Runner(manager)
+        runner = Running(manager)
         assert seen.wait(DEADLINE)
-        assert manager.health_server is not None
         assert fetch(f"{manager.health_server.url}/healthz") == (200, "ok")
         assert runner.end() == 0
         return weakref.ref(manager)

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 import pytest
 import trustme
+from tests.unit.runtime.running import Running
 
 from captf_runtime import log
 from captf_runtime.client import ApiError, Client, Invalid
@@ -29,7 +30,7 @@ DEADLINE = 60.0
 PATH = "/validate-configmaps"
 
 
-class Running:
+class Webhook:
     """A webhook server with a certificate authority of its own."""
 
     def __init__(self, folder: Path) -> None:
@@ -42,10 +43,7 @@ class Running:
         self.issue()
         self.server = WebhookServer("127.0.0.1:0", folder, metrics=self.metrics, clock=self.clock)
         self.server.register(PATH, self._validate)
-        self.stop = threading.Event()
-        self.thread = threading.Thread(target=lambda: self.server.run(self.stop), daemon=True)
-        self.thread.start()
-        assert self.server.ready.wait(DEADLINE)
+        self.running = Running(self.server)
 
     def issue(self) -> None:
         certificate = self.authority.issue_cert("localhost", "127.0.0.1")
@@ -79,19 +77,10 @@ class Running:
     def review(self, body: bytes) -> dict[str, Any]:
         status, answer = self.ask(body)
         assert status == 200
-        response = json.loads(answer)["response"]
-        assert isinstance(response, dict)
-        return response
+        return json.loads(answer)["response"]
 
-    def serial(self) -> str:
-        host, port = "127.0.0.1", urlsplit(self.server.url).port
-        with (
-            socket.create_connection((host, port), timeout=DEADLINE) as raw,
-            self.context().wrap_socket(raw, server_hostname="localhost") as wrapped,
-        ):
-            certificate = wrapped.getpeercert()
-            assert certificate is not None
-            return str(certificate["serialNumber"])
+    def served(self) -> str:
+        return ssl.get_server_certificate(("127.0.0.1", urlsplit(self.server.url).port))
 
     def requests(self, code: str) -> float | None:
         name = "controller_runtime_webhook_requests_total"
@@ -99,18 +88,15 @@ class Running:
 
 
 @pytest.fixture
-def webhook(tmp_path: Path) -> Iterator[Running]:
-    running = Running(tmp_path)
-    yield running
-    running.stop.set()
-    running.thread.join(DEADLINE)
-    assert not running.thread.is_alive()
+def webhook(tmp_path: Path) -> Iterator[Webhook]:
+    yield (made := Webhook(tmp_path))
+    made.running.end()
 
 
 REVIEW = json.dumps({"request": {"uid": "u", "operation": "CREATE", "object": {}}}).encode()
 
 
-def test_reviews_are_answered_with_their_uid_and_counted(webhook: Running) -> None:
+def test_reviews_are_answered_with_their_uid_and_counted(webhook: Webhook) -> None:
     assert webhook.requests("200") == 0
     assert webhook.review(REVIEW) == {"uid": "u", "allowed": True}
     webhook.answer = AdmissionResponse.deny("no")
@@ -122,7 +108,7 @@ def test_reviews_are_answered_with_their_uid_and_counted(webhook: Running) -> No
 
 
 @pytest.mark.parametrize("body", [b"", b"{", b"{}"])
-def test_what_is_no_review_is_refused(webhook: Running, body: bytes) -> None:
+def test_what_is_no_review_is_refused(webhook: Webhook, body: bytes) -> None:
     answer = webhook.review(body)
     assert answer["allowed"] is False
     assert answer["status"]["code"] == 400
@@ -140,7 +126,7 @@ def test_what_is_no_review_is_refused(webhook: Running, body: bytes) -> None:
         AdmissionResponse.deny("half a character: \udce9"),
     ],
 )
-def test_a_validator_that_raises_or_returns_nonsense_refuses(webhook: Running, error: Any) -> None:
+def test_a_validator_that_raises_or_returns_nonsense_refuses(webhook: Webhook, error: Any) -> None:
     webhook.answer = error
     answer = webhook.review(REVIEW)
     assert answer["uid"] == "u"
@@ -151,14 +137,14 @@ def test_a_validator_that_raises_or_returns_nonsense_refuses(webhook: Running, e
     assert webhook.review(REVIEW)["allowed"] is True
 
 
-def test_other_paths_and_methods(webhook: Running) -> None:
+def test_other_paths_and_methods(webhook: Webhook) -> None:
     assert webhook.ask(REVIEW, path="/other")[0] == 404
     assert webhook.ask(b"", method="GET")[0] == 405
     with pytest.raises(ValueError, match="has a validator already"):
         webhook.server.register(PATH, webhook._validate)
 
 
-def test_a_body_that_is_too_large_is_not_read(webhook: Running) -> None:
+def test_a_body_that_is_too_large_is_not_read(webhook: Webhook) -> None:
     connection = webhook.connection()
     connection.putrequest("POST", PATH)
     connection.putheader("Content-Length", str(10**9))
@@ -167,22 +153,22 @@ def test_a_body_that_is_too_large_is_not_read(webhook: Running) -> None:
     connection.close()
 
 
-def test_a_renewed_certificate_is_served_without_a_restart(webhook: Running) -> None:
-    first = webhook.serial()
+def test_a_renewed_certificate_is_served_without_a_restart(webhook: Webhook) -> None:
+    first = webhook.served()
     webhook.issue()
-    assert webhook.serial() == first  # files are looked at once a second at most
+    assert webhook.served() == first  # files are looked at once a second at most
     webhook.clock.advance(1)
-    second = webhook.serial()
+    second = webhook.served()
     assert second != first
     (webhook.folder / "tls.crt").write_text("half written")
     webhook.clock.advance(1)
-    assert webhook.serial() == second
+    assert webhook.served() == second
     (webhook.folder / "tls.key").unlink()
     webhook.clock.advance(1)
-    assert webhook.serial() == second
+    assert webhook.served() == second
     webhook.issue()
     webhook.clock.advance(1)
-    assert webhook.serial() not in (first, second)
+    assert webhook.served() not in (first, second)
 
 
 def test_a_missing_certificate_is_an_error_at_start(tmp_path: Path) -> None:
@@ -190,24 +176,19 @@ def test_a_missing_certificate_is_an_error_at_start(tmp_path: Path) -> None:
         WebhookServer("127.0.0.1:0", tmp_path)
 
 
-def test_old_protocol_versions_are_refused(webhook: Running) -> None:
+def test_old_protocol_versions_are_refused(webhook: Webhook) -> None:
     server = WebhookServer("127.0.0.1:0", webhook.folder, minimum_version=ssl.TLSVersion.TLSv1_3)
-    stop = threading.Event()
-    thread = threading.Thread(target=lambda: server.run(stop), daemon=True)
-    thread.start()
-    assert server.ready.wait(DEADLINE)
+    running = Running(server)
     context = webhook.context()
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     address = ("127.0.0.1", urlsplit(server.url).port)
     with socket.create_connection(address) as raw, pytest.raises((ssl.SSLError, OSError)):
         context.wrap_socket(raw, server_hostname="localhost")
     server.check_serving()
-    stop.set()
-    thread.join(DEADLINE)
-    assert not thread.is_alive()
+    running.end()
 
 
-def test_clients_that_never_finish_a_handshake_hold_up_nobody(webhook: Running) -> None:
+def test_clients_that_never_finish_a_handshake_hold_up_nobody(webhook: Webhook) -> None:
     port = urlsplit(webhook.server.url).port
     silent = [socket.create_connection(("127.0.0.1", port)) for _ in range(4)]
     plain = socket.create_connection(("127.0.0.1", port), timeout=DEADLINE)
@@ -218,14 +199,14 @@ def test_clients_that_never_finish_a_handshake_hold_up_nobody(webhook: Running) 
         connection.close()
 
 
-def test_the_readiness_check_dials_the_own_listener(webhook: Running, tmp_path: Path) -> None:
+def test_the_readiness_check_dials_the_own_listener(webhook: Webhook, tmp_path: Path) -> None:
     webhook.server.check_serving()
     idle = WebhookServer("127.0.0.1:0", tmp_path)
     with pytest.raises(RuntimeError, match="does not listen yet"):
         idle.check_serving()
 
 
-def test_denials_are_logged_without_values(webhook: Running, capsys: pytest.CaptureFixture[str]) -> None:
+def test_denials_are_logged_without_values(webhook: Webhook, capsys: pytest.CaptureFixture[str]) -> None:
     level = log.get_level()
     log.configure("info", "text")
     try:
@@ -245,30 +226,17 @@ def test_denials_are_logged_without_values(webhook: Running, capsys: pytest.Capt
     assert "hunter2" not in text
 
 
-def test_an_api_server_asks_it(webhook: Running) -> None:
-    configuration = {
-        "metadata": {"name": "configmaps"},
-        "webhooks": [
-            {
-                "name": "configmaps.example.test",
-                "clientConfig": {
-                    "url": f"{webhook.server.url}{PATH}",
-                    "caBundle": _base64(webhook.authority.cert_pem.bytes()),
-                },
-                "rules": [
-                    {
-                        "apiGroups": [""],
-                        "apiVersions": ["v1"],
-                        "operations": ["CREATE"],
-                        "resources": ["configmaps"],
-                    }
-                ],
-                "sideEffects": "None",
-                "admissionReviewVersions": ["v1"],
-                "failurePolicy": "Fail",
-            }
-        ],
+def test_an_api_server_asks_it(webhook: Webhook) -> None:
+    trusted = base64.b64encode(webhook.authority.cert_pem.bytes()).decode()
+    rule = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]}
+    hook = {
+        "name": "configmaps.example.test",
+        "clientConfig": {"url": f"{webhook.server.url}{PATH}", "caBundle": trusted},
+        "rules": [rule],
+        "sideEffects": "None",
+        "admissionReviewVersions": ["v1"],
     }
+    configuration = {"metadata": {"name": "configmaps"}, "webhooks": [hook]}
     with ApiServer() as server, Client.from_config(kubeconfig=str(server.kubeconfig())) as client:
         client.create(VALIDATING_WEBHOOK_CONFIGURATION, configuration)
         good = {"metadata": {"generateName": "good-"}, "data": {"a": "b"}}
@@ -286,8 +254,11 @@ def test_an_api_server_asks_it(webhook: Running) -> None:
         assert failed.value.code == 500
 
 
-def test_a_server_that_stops_answers_what_was_sent(webhook: Running) -> None:
+def test_a_server_that_stops_answers_what_was_sent(webhook: Webhook, monkeypatch: pytest.MonkeyPatch) -> None:
     """A client that always has a request under way is told to go, and never cut off."""
+    # However slow the clients are, the server waits for them until this is undone.
+    monkeypatch.setattr("captf_runtime.serving.server.QUIET", 600)
+    monkeypatch.setattr(webhook.server._server, "_stop_timeout", 600)
     ended: list[str] = []
 
     def ask() -> None:
@@ -306,11 +277,8 @@ def test_a_server_that_stops_answers_what_was_sent(webhook: Running) -> None:
     for client in clients:
         client.start()
     eventually(lambda: len(webhook.seen) > 50)
-    webhook.stop.set()
+    webhook.running.stop.set()
     for client in clients:
         client.join(DEADLINE)
+    monkeypatch.undo()
     assert ended == ["200"] * len(clients)
-
-
-def _base64(data: bytes) -> str:
-    return base64.b64encode(data).decode()

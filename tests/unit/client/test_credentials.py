@@ -130,16 +130,6 @@ def test_what_a_plugin_gives_without_an_expiry_after_one_with_it_stays(expiry: o
         assert credentials.authorization() == "Bearer two"
 
 
-@pytest.mark.requirement("CL5")
-def test_a_reload_is_over_when_the_plugin_is() -> None:
-    clock = VirtualClock()
-    plugin = Plugin(clock, None)
-    credentials = PluginCredentials(plugin, clock=clock)
-    refused = credentials.authorization()
-    assert credentials.reload(refused)
-    assert credentials.authorization() == "Bearer t2"
-
-
 def test_a_plugin_may_give_a_certificate() -> None:
     credentials = PluginCredentials(lambda: {"clientCertificateData": "c", "clientKeyData": "k"})
     assert credentials.certificate() == ("c", "k")

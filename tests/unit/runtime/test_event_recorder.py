@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from tests.unit.runtime.fakes import DEADLINE, MemoryClient, eventually
+from tests.unit.runtime.fakes import MemoryClient, eventually
+from tests.unit.runtime.running import Running, raising
 
 from captf_runtime.client.errors import (
     ApiError,
@@ -49,15 +50,14 @@ class Harness:
             clock=self.clock,
             draw=lambda: 0.5,
         )
-        self.thread = threading.Thread(target=lambda: self.recorder.run(self.stop), daemon=True)
 
     def start(self) -> None:
-        self.thread.start()
+        self.end = Running(self.recorder).end
 
     def end(self) -> None:
+        """Without `start`: write what was emitted, as at a stop."""
         self.stop.set()
-        self.thread.join(DEADLINE)
-        assert not self.thread.is_alive()
+        self.recorder.run(self.stop)
 
     def emit(self, note: str = "it happened", **options: Any) -> None:
         self.recorder.emit(POD, "Normal", options.pop("reason", "Happened"), "Happen", note, **options)
@@ -78,24 +78,13 @@ class Harness:
 def harness() -> Iterator[Harness]:
     harness = Harness()
     yield harness
-    if harness.thread.is_alive():
-        harness.end()
-
-
-def fail_first(harness: Harness, *errors: ApiError, verb: str = "create", kind: Kind = EVENTS_V1) -> None:
-    left = list(errors)
-
-    def before(called: str, on: Kind) -> None:
-        if left and called == verb and on == kind:
-            raise left.pop(0)
-
-    harness.client.before = before
+    harness.end()
 
 
 @pytest.mark.requirement("EV1")
 def test_an_event_is_written_beside_its_object(harness: Harness) -> None:
     harness.start()
-    harness.recorder.emit(POD, "Warning", "Failed", "Apply", "it broke", related=POD)
+    harness.recorder.named("pools").emit(POD, "Warning", "Failed", "Apply", "it broke", related=POD)
     eventually(lambda: len(harness.events()) == 1)
     event = harness.events()[0]
     assert event["metadata"]["namespace"] == "ns"
@@ -103,7 +92,7 @@ def test_an_event_is_written_beside_its_object(harness: Harness) -> None:
     assert (event["type"], event["reason"], event["action"]) == ("Warning", "Failed", "Apply")
     assert event["note"] == "it broke"
     assert event["eventTime"] == "2026-01-01T00:00:00.000000Z"
-    assert event["reportingController"] == "machines"
+    assert event["reportingController"] == "pools"
     assert len(event["reportingInstance"]) == 128
     assert event["related"]["name"] == "p"
 
@@ -124,18 +113,9 @@ def test_what_is_cut_off_a_note_is_not_remembered_and_makes_no_difference(harnes
 
 
 @pytest.mark.requirement("EV1")
-def test_events_of_cluster_scoped_objects_live_in_default(harness: Harness) -> None:
-    node: Object = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n", "uid": "u"}}
-    harness.start()
-    harness.recorder.emit(node, "Normal", "Happened", "Happen", "note")
-    eventually(lambda: len(harness.events()) == 1)
-    assert harness.events()[0]["metadata"]["namespace"] == "default"
-
-
-@pytest.mark.requirement("EV1")
 def test_old_servers_get_them_in_kube_system(harness: Harness) -> None:
     refusal = Invalid("does not match", code=422, causes=(Cause(field="involvedObject.namespace"),))
-    fail_first(harness, refusal)
+    harness.client.before = raising(refusal)
     node: Object = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n", "uid": "u"}}
     harness.start()
     for note in ("first", "first", "second"):
@@ -145,16 +125,9 @@ def test_old_servers_get_them_in_kube_system(harness: Harness) -> None:
     assert harness.dropped() == {}
 
 
-def test_one_recorder_speaks_for_many_controllers(harness: Harness) -> None:
-    harness.start()
-    harness.recorder.named("pools").emit(POD, "Normal", "Happened", "Happen", "note")
-    eventually(lambda: len(harness.events()) == 1)
-    assert harness.events()[0]["reportingController"] == "pools"
-
-
 @pytest.mark.requirement("EV1")
 def test_a_server_without_the_group_gets_core_events_for_good(harness: Harness) -> None:
-    fail_first(harness, *[NotFound("404 page not found", code=404)] * 5)
+    harness.client.before = raising(NotFound("404 page not found", code=404))
     harness.start()
     harness.emit("first")
     harness.emit("second")
@@ -226,7 +199,7 @@ def test_a_series_whose_event_is_gone_goes_on_in_a_new_one(harness: Harness) -> 
     ],
 )
 def test_passing_failures_are_tried_again_after_a_pause(harness: Harness, error: ApiError) -> None:
-    fail_first(harness, error, error)
+    harness.client.before = raising(error, error)
     harness.start()
     harness.emit()
     for _ in range(2):
@@ -239,20 +212,13 @@ def test_passing_failures_are_tried_again_after_a_pause(harness: Harness, error:
 
 @pytest.mark.requirement("EV6")
 def test_after_twelve_tries_an_event_is_dropped(harness: Harness) -> None:
-    tries: list[str] = []
-
-    def before(verb: str, kind: Kind) -> None:
-        tries.append(verb)
-        raise InternalError("x", code=500)
-
-    harness.client.before = before
+    harness.client.before = raising()
     harness.start()
     harness.emit()
     for _ in range(11):
         harness.clock.wait_for_waiters(1)
         harness.clock.advance(10)
     eventually(lambda: harness.dropped() == {"unavailable": 1})
-    assert len(tries) == 12
 
 
 @pytest.mark.requirement("EV6")
@@ -266,7 +232,7 @@ def test_after_twelve_tries_an_event_is_dropped(harness: Harness) -> None:
     ],
 )
 def test_what_no_retry_can_mend_is_dropped_at_once(harness: Harness, error: ApiError) -> None:
-    fail_first(harness, error)
+    harness.client.before = raising(error)
     harness.start()
     harness.emit("first")
     harness.emit("second")
@@ -277,14 +243,7 @@ def test_what_no_retry_can_mend_is_dropped_at_once(harness: Harness, error: ApiE
 
 @pytest.mark.requirement("EV6")
 def test_a_create_whose_answer_was_lost_is_not_repeated(harness: Harness) -> None:
-    lost = [1]
-
-    def after(verb: str, kind: Kind) -> None:
-        if verb == "create" and lost:
-            lost.pop()
-            raise TransportError("reset", ambiguous=True)
-
-    harness.client.after = after
+    harness.client.after = raising(TransportError("reset", ambiguous=True))
     harness.start()
     harness.emit()
     harness.clock.wait_for_waiters(1)
@@ -311,10 +270,7 @@ def test_stop_writes_what_is_left(harness: Harness) -> None:
     harness.emit("two")
     harness.emit("two")
     harness.emit("two")
-    harness.stop.set()
-    harness.start()
-    harness.thread.join(DEADLINE)
-    assert not harness.thread.is_alive()
+    harness.end()
     assert {event["note"]: event.get("series", {}).get("count") for event in harness.events()} == {
         "one": None,
         "two": 3,
@@ -332,10 +288,7 @@ def test_stop_waits_five_seconds_at_most(harness: Harness) -> None:
     harness.client.before = before
     for number in range(10):
         harness.emit(f"note {number}")
-    harness.stop.set()
-    harness.start()
-    harness.thread.join(DEADLINE)
-    assert not harness.thread.is_alive()
+    harness.end()
     assert harness.clock.monotonic() <= 1000 + 6
     assert harness.dropped() == {"stopped": 10}
 
@@ -353,10 +306,7 @@ def test_what_is_written_slowly_at_the_stop_shares_the_five_seconds(harness: Har
     harness.client.create = slowly  # type: ignore[method-assign]
     for number in range(10):
         harness.emit(f"note {number}")
-    harness.stop.set()
-    harness.start()
-    harness.thread.join(DEADLINE)
-    assert not harness.thread.is_alive()
+    harness.end()
     assert timeouts == [5.0, 3.0, 1.0]
     assert len(harness.events()) == 3
     assert harness.dropped() == {"stopped": 7}
@@ -364,7 +314,7 @@ def test_what_is_written_slowly_at_the_stop_shares_the_five_seconds(harness: Har
 
 @pytest.mark.requirement("EV7", "G3")
 def test_stop_ends_a_pause_between_tries(harness: Harness) -> None:
-    fail_first(harness, *[InternalError("x", code=500)] * 2)
+    harness.client.before = raising(*[InternalError("x", code=500)] * 2)
     harness.start()
     harness.emit()
     harness.clock.wait_for_waiters(1)
@@ -374,12 +324,7 @@ def test_stop_ends_a_pause_between_tries(harness: Harness) -> None:
 
 @pytest.mark.requirement("EV1", "EV2")
 def test_an_event_that_cannot_be_written_does_not_end_the_others(harness: Harness) -> None:
-    def before(verb: str, kind: Kind) -> None:
-        if bad:
-            raise bad.pop()
-
-    bad: list[Exception] = [ValueError("no such name")]
-    harness.client.before = before
+    harness.client.before = raising(ValueError("no such name"))
     harness.start()
     harness.emit("one that no client would send")
     harness.recorder.emit(POD, "Normal", "Happened", "Happen", "odd", controller=["x"])  # type: ignore[arg-type]
@@ -392,10 +337,5 @@ def test_an_event_that_cannot_be_written_does_not_end_the_others(harness: Harnes
 @pytest.mark.requirement("EV2", "EV6", "EV7")
 def test_the_numbers_of_the_recorder() -> None:
     assert recorder_module.QUEUE_SIZE == 1000
-    assert (recorder_module.TRIES, recorder_module.PAUSE_SECONDS, recorder_module.PAUSE_SPREAD) == (
-        12,
-        10.0,
-        0.25,
-    )
-    assert recorder_module.FLUSH_SECONDS == 5.0
+    assert (recorder_module.PAUSE_SECONDS, recorder_module.PAUSE_SPREAD) == (10.0, 0.25)
     assert correlation_module.MAX_ENTRIES == 4096

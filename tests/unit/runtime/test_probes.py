@@ -1,26 +1,16 @@
 from __future__ import annotations
 
-import io
-import json
+import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from tests.unit.runtime.fakes import DEADLINE
+from tests.unit.runtime.fakes import eventually
 
-from captf_runtime import log
 from captf_runtime.manager.probes import Probes
 from captf_runtime.testing.clock import VirtualClock
-
-
-@pytest.fixture
-def logs() -> Iterator[Callable[[], list[dict[str, Any]]]]:
-    level = log.get_level()
-    stream = io.StringIO()
-    log.configure("info", "json", stream)
-    yield lambda: [json.loads(line) for line in stream.getvalue().splitlines()]
-    log.configure(level, "text", None)
 
 
 def ask(probes: Probes, target: str, method: str = "GET") -> tuple[int, str]:
@@ -69,31 +59,6 @@ def test_a_failed_check_withholds_its_reason_but_logs_it(logs: Callable[[], list
     assert (line["check"], line["err"]) == ("readyz/webhook", "OSError: the secret reason")
 
 
-@pytest.mark.requirement("MG5")
-def test_a_check_that_hangs_fails_after_ten_seconds() -> None:
-    clock = VirtualClock()
-    probes = Probes(clock=clock)
-    release = threading.Event()
-    started: list[int] = []
-
-    def hang() -> None:
-        started.append(1)
-        release.wait(DEADLINE)
-
-    probes.add_ready("slow", hang)
-    answers: list[tuple[int, str]] = []
-    asker = threading.Thread(target=lambda: answers.append(ask(probes, "/readyz")))
-    asker.start()
-    clock.wait_for_waiters(1)
-    clock.advance(10)
-    asker.join(DEADLINE)
-    assert answers[0][0] == 500
-    # While it hangs it fails at once, and no further threads pile up.
-    assert ask(probes, "/readyz")[0] == 500
-    assert started == [1]
-    release.set()
-
-
 def test_other_paths_and_methods() -> None:
     probes = Probes()
     assert ask(probes, "/")[0] == 404
@@ -108,37 +73,23 @@ def test_other_paths_and_methods() -> None:
 
 
 @pytest.mark.requirement("MG5")
-def test_whoever_asks_while_a_check_runs_gets_the_answer_of_that_run() -> None:
-    clock = VirtualClock()
+def test_all_who_ask_share_one_run_of_a_check_which_fails_after_ten_seconds() -> None:
+    clock, release, runs = VirtualClock(), threading.Semaphore(0), []
     probes = Probes(clock=clock)
-    release = threading.Event()
-    started: list[int] = []
-
-    def slow() -> None:
-        started.append(1)
-        release.wait(DEADLINE)
-
-    probes.add_ready("slow", slow)
-    answers: list[tuple[int, str]] = []
-    askers = [threading.Thread(target=lambda: answers.append(ask(probes, "/readyz"))) for _ in range(3)]
-    for asker in askers:
-        asker.start()
-    clock.wait_for_waiters(3)
-    release.set()
-    for asker in askers:
-        asker.join(DEADLINE)
-    assert answers == [(200, "ok")] * 3
-    assert started == [1]
-    assert ask(probes, "/readyz") == (200, "ok")
-    assert started == [1, 1]
+    probes.add_ready("slow", lambda: (runs.append(1), release.acquire()))
+    with ThreadPoolExecutor(3) as pool:
+        for end, code in ((release.release, 200), (lambda: clock.advance(10), 500)):
+            answers = [pool.submit(ask, probes, "/readyz") for _ in range(3)]
+            clock.wait_for_waiters(3)
+            end()
+            assert [answer.result()[0] for answer in answers] == [code] * 3
+    assert ask(probes, "/readyz")[0] == 500  # at once, and no further threads pile up
+    eventually(lambda: len(runs) == 2)
+    release.release()
 
 
 @pytest.mark.requirement("MG5")
 def test_a_check_that_wants_to_end_the_process_fails() -> None:
     probes = Probes()
-
-    def leave() -> None:
-        raise SystemExit(0)
-
-    probes.add_ready("leave", leave)
+    probes.add_ready("leave", sys.exit)
     assert ask(probes, "/readyz")[0] == 500

@@ -1,24 +1,13 @@
 from __future__ import annotations
 
-import io
 import threading
-from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
-from captf_runtime import log
 from captf_runtime.metrics import Metrics
 from captf_runtime.testing.clock import VirtualClock
 from captf_runtime.threads import join_all, stack_of, start_thread
-
-
-@pytest.fixture
-def logs() -> Iterator[io.StringIO]:
-    level = log.get_level()
-    stream = io.StringIO()
-    log.configure("info", "json", stream)
-    yield stream
-    log.configure(level, "text", None)
 
 
 def failures(metrics: Metrics, component: str) -> float | None:
@@ -36,7 +25,7 @@ def test_threads_are_numbered_daemons() -> None:
 
 
 @pytest.mark.requirement("G4")
-def test_a_failed_worker_is_logged_counted_and_restarted(logs: io.StringIO) -> None:
+def test_a_failed_worker_is_logged_counted_and_restarted(logs: Any) -> None:
     metrics = Metrics()
     clock = VirtualClock()
     runs: list[int] = []
@@ -52,12 +41,11 @@ def test_a_failed_worker_is_logged_counted_and_restarted(logs: io.StringIO) -> N
     assert join_all([thread], 30) == []
     assert len(runs) == 2
     assert failures(metrics, "worker") == 1
-    assert "SystemExit: broken" in logs.getvalue()
-    assert '"stack"' in logs.getvalue()
+    assert "SystemExit: broken" in "".join(line.get("stack", "") for line in logs())
 
 
 @pytest.mark.requirement("G4")
-def test_another_failed_thread_is_reported(logs: io.StringIO) -> None:
+def test_another_failed_thread_is_reported() -> None:
     reported: list[BaseException] = []
 
     def main() -> None:
@@ -71,7 +59,7 @@ def test_another_failed_thread_is_reported(logs: io.StringIO) -> None:
 
 
 @pytest.mark.requirement("G3")
-def test_stop_ends_the_pause_before_a_restart(logs: io.StringIO) -> None:
+def test_stop_ends_the_pause_before_a_restart() -> None:
     stop = threading.Event()
 
     def main() -> None:
