@@ -255,7 +255,11 @@ class Reflector:
 
     def _list(self) -> None:
         objects: list[StoredObject] = []
-        version = ""
+        version, earlier_pages = "", 0
+
+        def take(items: list[msgspec.Raw]) -> None:
+            objects.extend(filter(None, map(self._convert, items)))
+
         self._pace()
         pages = self._client.raw_pages(
             self._scope.kind,
@@ -264,14 +268,14 @@ class Reflector:
             field_selector=self._scope.field_selector,
             metadata_only=self._scope.metadata_only,
             resource_version=self._list_version,
-            repeat=False,
+            early=take,
             cancellation=self._cancellation,
         )
         for page in pages:
             if page.restarted:
-                objects.clear()
-            version = page.resource_version
-            objects.extend(filter(None, map(self._convert, page.items)))
+                del objects[:earlier_pages]
+            take(page.items)
+            version, earlier_pages = page.resource_version, len(objects)
             if page.continue_token and not page.items:
                 self._pace()
             del page  # nothing of a page may stay while the next one arrives

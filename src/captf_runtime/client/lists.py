@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import re
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, cast
 
 import msgspec
 
+from captf_runtime.client.limits import countdown
 from captf_runtime.client.nesting import TooDeep, cut, is_deep
 from captf_runtime.objects import Kind, Object
+
+TakeItems = Callable[[list[msgspec.Raw]], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +86,13 @@ _LIST_LEVELS = 2
 """Levels above the items of a list."""
 _METADATA_LEVELS = 4
 """Levels of an object down to the fields of its owner references."""
+_SIFT_BYTES = 1 << 17
+_SIFT_SECONDS = 20.0
+"""After so long the rest of a list is read without pauses: a server ends an answer that takes a minute."""
+_FIRST_ITEM = re.compile(rb'\{(?:[^\[{}]|\{[^{}]*\})*?(?<=[{,])"items":\[(\{[^{]*\{)')
+"""A list as API servers write it, up to the text that each item begins with, such as `{"metadata":{`."""
 
+_decode_items = msgspec.json.Decoder(list[msgspec.Raw]).decode
 _decode_list = msgspec.json.Decoder(_DecodedList).decode
 _decode_skeleton = msgspec.json.Decoder(_Skeleton).decode
 _decode_item = cast("Callable[[bytes], Object]", msgspec.json.Decoder(dict).decode)
@@ -139,6 +149,32 @@ def split_page(data: bytes, restarted: bool) -> RawPage:
         meta, parts = _items_apart(data)
         items = [msgspec.Raw(part) for part in parts]
     return RawPage(items, meta.resource_version or "", meta.continue_ or "", restarted)
+
+
+def sift(pieces: Iterable[bytes], take: TakeItems) -> bytes:
+    """Read a list answer, handing items to `take` while the server writes on; return the answer without those.
+
+    Where an item begins is guessed from how the first one does, and proved by decoding all before it. So a wrong
+    guess, or an answer of another shape, only leaves more items in what is returned.
+    """
+    text, enough, left = bytearray(), _SIFT_BYTES, countdown(_SIFT_SECONDS)
+    for piece in pieces:
+        text += piece
+        if len(text) < enough:
+            continue
+        enough = 2 * len(text)  # vain tries take linear time in all
+        if left() > 0 and (first := _FIRST_ITEM.match(text[:4096])):
+            start = first.start(1)
+            end = text.rfind(b"," + first[1], start)
+            try:
+                items = _decode_items(b"[%b]" % text[start:end]) if end > 0 else []
+            except (msgspec.DecodeError, RecursionError):
+                continue
+            if items:
+                take(items)
+                del text[start : end + 1]
+                enough = len(text) + _SIFT_BYTES
+    return bytes(text)
 
 
 def _items_apart(data: bytes) -> tuple[_ListMeta, list[bytes]]:

@@ -16,8 +16,9 @@ import re
 import ssl
 import sys
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from http.client import HTTPException
 from pathlib import Path
 from typing import Any, TypeVar
@@ -62,6 +63,7 @@ class Request:
             At the latest that is five minutes after the start.
         before_sending: called on the connection that the request is about to be written to, however long that
             took to get; what it raises ends the request unsent.
+        gather: makes the body of an answer with status 200 of its pieces, as they arrive.
     """
 
     method: str
@@ -73,6 +75,7 @@ class Request:
     cancellation: Cancellation | None = None
     deadline: float = math.inf
     before_sending: Callable[[], None] | None = None
+    gather: Callable[[Iterable[bytes]], bytes] | None = None
 
     @property
     def where(self) -> dict[str, Any]:
@@ -272,7 +275,10 @@ class Transport:
                 request.cancellation._watch(connection)
             connection.patience, sent = request.read_timeout, True
             connection.ask(data)
-            body = connection.read(whole=True) if whole else b""
+            if request.gather is not None and connection.status == 200:
+                body = request.gather(iter(partial(connection.read, whole=False), b""))
+            else:
+                body = connection.read(whole=True) if whole else b""
             code = str(connection.status)
             return connection, body
         except ConfigError as error:

@@ -4,13 +4,22 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, TypedDict, TypeVar, Unpack, cast
 from urllib.parse import quote, urlencode
 
 import msgspec
 
 from captf_runtime.client.errors import Gone
-from captf_runtime.client.lists import ObjectList, RawPage, decode_page, fill_kind, split_page
+from captf_runtime.client.lists import (
+    ObjectList,
+    RawPage,
+    TakeItems,
+    decode_page,
+    fill_kind,
+    sift,
+    split_page,
+)
 from captf_runtime.client.protocols import JsonPatch, PatchType, PropagationPolicy
 from captf_runtime.client.transport import LIST_TIMEOUT, READ_TIMEOUT, Cancellation
 from captf_runtime.clock import Clock
@@ -183,6 +192,7 @@ class Verbs(ABC):
         *,
         repeat: bool = True,
         cancellation: Cancellation | None = None,
+        early: TakeItems | None = None,
         **options: Unpack[ListOptions],
     ) -> Iterator[RawPage]:
         """Read a list page by page without decoding the items.
@@ -190,14 +200,24 @@ class Verbs(ABC):
         Args:
             repeat: False when no request should be repeated.
             cancellation: lets another thread end the requests.
+            early: is handed items while a long page arrives, which then comes without them. Nothing is repeated.
         """
-        return self._pages(kind, namespace, split_page, repeat=repeat, cancellation=cancellation, **options)
+        return self._pages(
+            kind,
+            namespace,
+            split_page,
+            early,
+            repeat=repeat and not early,
+            cancellation=cancellation,
+            **options,
+        )
 
     def _pages(
         self,
         kind: Kind,
         namespace: str,
         decode: Callable[[bytes, bool], P],
+        early: TakeItems | None = None,
         *,
         label_selector: str = "",
         field_selector: str = "",
@@ -222,6 +242,7 @@ class Verbs(ABC):
                 read_timeout=LIST_TIMEOUT,
                 repeat=repeat,
                 cancellation=cancellation,
+                gather=partial(sift, take=early) if early else None,
                 decode=lambda data: decode(data, restarted),
             )
 
