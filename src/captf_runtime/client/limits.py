@@ -63,10 +63,9 @@ class Errand:
     """
 
     def __init__(self, call: Callable[[], None], component: str, what: str) -> None:
-        self._call = call
         self._what = what
         self._failure: Exception | None = None
-        self._thread = ManagedThread(self._run, f"{component}-{next(_numbers)}")
+        self._thread = ManagedThread(lambda: self._run(call), f"{component}-{next(_numbers)}")
         self._thread.start()
 
     @property
@@ -87,8 +86,8 @@ class Errand:
         if self._failure is not None:
             raise self._failure
 
-    def _run(self) -> None:
+    def _run(self, call: Callable[[], None]) -> None:
         try:
-            self._call()
+            call()
         except Exception as error:  # noqa: BLE001 - raised where it is waited for
             self._failure = error

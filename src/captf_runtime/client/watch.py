@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import cast
@@ -51,33 +52,6 @@ class WatchEvent:
         return fill_kind(cast(Object, _decode_object(self.raw)), self.kind, metadata_only=self.metadata_only)
 
 
-class LineBuffer:
-    """Cuts a stream of bytes at newlines, wherever the pieces end, also inside a character.
-
-    There is no limit to the length of a line, and a long one costs no more than its length.
-    """
-
-    def __init__(self) -> None:
-        self._parts: list[bytes] = []
-
-    def feed(self, data: bytes) -> list[bytes]:
-        """Take the next piece and return the lines that it completes, without empty ones."""
-        if b"\n" not in data:
-            if data:
-                self._parts.append(data)
-            return []
-        first, *lines = data.split(b"\n")
-        self._parts.append(first)
-        complete = [b"".join(self._parts), *lines[:-1]]
-        self._parts = [lines[-1]] if lines[-1] else []
-        return [line for line in complete if line.strip()]
-
-    def rest(self) -> bytes:
-        """Return and forget what came after the last newline."""
-        data, self._parts = b"".join(self._parts), []
-        return data
-
-
 class WatchStream:
     """The events of one watch request, in the order of the server.
 
@@ -97,15 +71,26 @@ class WatchStream:
         self._kind = kind
         self._path = path
         self._metadata_only = metadata_only
-        self._buffer = LineBuffer()
-        self._lines: Iterator[bytes] = iter(())
-        self._ended = False
+        self._lines: deque[bytes] = deque()
+        self._begun: list[bytes] = []  # the pieces of a line, joined once: its length has no limit
 
     def __iter__(self) -> Iterator[WatchEvent]:
         return self
 
     def __next__(self) -> WatchEvent:
-        return self._event(self._next_line())
+        while not self._stream.closed:
+            if self._lines:
+                return self._event(self._lines.popleft())
+            data = self._stream.read_some()
+            if not data and not any(self._begun):
+                self.close()
+            # A last line without its newline is still an event, if it is complete.
+            *lines, rest = (data or b"\n").split(b"\n")
+            if lines:
+                lines[0], self._begun = b"".join([*self._begun, lines[0]]), []
+                self._lines.extend(filter(bytes.strip, lines))
+            self._begun.append(rest)
+        raise StopIteration
 
     def set_read_timeout(self, seconds: float) -> None:
         """Change how long the stream may be silent. To be called by the thread that iterates."""
@@ -120,25 +105,6 @@ class WatchStream:
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-    def _next_line(self) -> bytes:
-        while True:
-            if self._stream.closed:
-                raise StopIteration
-            line = next(self._lines, None)
-            if line is not None:
-                return line
-            if self._ended:
-                self.close()
-                raise StopIteration
-            data = self._stream.read_some()
-            if data:
-                self._lines = iter(self._buffer.feed(data))
-                continue
-            # The end. A last line without its newline is still an event, if it is complete.
-            self._ended = True
-            rest = self._buffer.rest()
-            self._lines = iter([rest] if rest.strip() else [])
 
     def _event(self, line: bytes) -> WatchEvent:
         try:

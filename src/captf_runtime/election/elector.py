@@ -18,6 +18,7 @@ import socket
 import threading
 import uuid
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -148,7 +149,6 @@ class LeaderElector:
         self._lost = threading.Event()
         self._over = threading.Event()
         self._deadline = 0.0
-        self._expiry = 0.0
         self._reported_holder = ""
         self._metrics.leader.labels(name).set(0)
 
@@ -179,7 +179,7 @@ class LeaderElector:
     @property
     def gone_by(self) -> float:
         """The moment (monotonic) by which a process that lost leadership has to be gone."""
-        return self._expiry - 1.0
+        return self._deadline - self._times.renew_deadline + self._times.lease_duration - 1.0
 
     def abandon(self) -> None:
         """Stop acting as the leader without releasing: something of the leader's may still be running."""
@@ -196,12 +196,11 @@ class LeaderElector:
     def _acquire(self, stop: threading.Event) -> bool:
         while not stop.is_set():
             sent = self._clock.monotonic()
+            acquired = False
             try:
-                acquired = self._try_to_acquire()
-            except (AlreadyExists, Conflict):
-                acquired = False  # another candidate was faster
+                with suppress(AlreadyExists, Conflict):  # another candidate was faster
+                    acquired = self._try_to_acquire()
             except Exception as error:  # noqa: BLE001 - any failure is one failed try
-                acquired = False
                 _logger.warning("cannot take part in the election", lease=self._where, err=error)
             if acquired:
                 self._won(sent)
@@ -252,7 +251,6 @@ class LeaderElector:
         self._tell(f"{self.identity} became leader")
 
     def _extend(self, sent: float) -> None:
-        self._expiry = sent + self._times.lease_duration
         self._deadline = sent + self._times.renew_deadline
         self.fence.extend(self._deadline)
 

@@ -12,6 +12,7 @@ import secrets
 import threading
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Literal, Protocol
 
 from ..client.errors import AlreadyExists, ApiError, Invalid, NotFound, Stopped
@@ -219,8 +220,15 @@ class Recorder:
         series.namespace = regarding.namespace or self._cluster_namespace
 
     def _create_once(self, series: Series, timeout: float) -> None:
+        kind, render = (EVENT, core_event) if self._core else (EVENTS_V1, events_v1_event)
         try:
-            self._create_in_group(series, timeout)
+            self._client.create(kind, render(series), series.namespace, timeout=timeout)
+        except NotFound as error:
+            if self._core or error.details.get("kind") == "namespaces":
+                raise
+            self._core = True
+            _logger.info("the server has no events.k8s.io/v1, events are written as core v1")
+            self._create_once(series, timeout)
         except AlreadyExists:
             return  # an earlier try got through, though its answer did not
         except Invalid as error:
@@ -231,18 +239,6 @@ class Recorder:
                 raise
             self._cluster_namespace = series.namespace = OLD_CLUSTER_NAMESPACE
             self._create_once(series, timeout)
-
-    def _create_in_group(self, series: Series, timeout: float) -> None:
-        if not self._core:
-            try:
-                self._client.create(EVENTS_V1, events_v1_event(series), series.namespace, timeout=timeout)
-                return
-            except NotFound as error:
-                if error.details.get("kind") == "namespaces":
-                    raise
-                self._core = True
-                _logger.info("the server has no events.k8s.io/v1, events are written as core v1")
-        self._client.create(EVENT, core_event(series), series.namespace, timeout=timeout)
 
     def _update(self, series: Series, timeout: float) -> None:
         kind = EVENT if self._core else EVENTS_V1
@@ -292,11 +288,8 @@ class Recorder:
 class NamedRecorder:
     """A recorder that speaks for one controller; all of them write through one `Recorder`."""
 
-    __slots__ = ("_controller", "_recorder")
-
     def __init__(self, recorder: Recorder, controller: str) -> None:
-        self._recorder = recorder
-        self._controller = controller
+        self._emit = partial(recorder.emit, controller=controller)
 
     def emit(
         self,
@@ -310,16 +303,7 @@ class NamedRecorder:
         important: bool = False,
     ) -> None:
         """Report that something happened to an object; see `Recorder.emit`."""
-        self._recorder.emit(
-            obj,
-            type,
-            reason,
-            action,
-            note,
-            related=related,
-            important=important,
-            controller=self._controller,
-        )
+        self._emit(obj, type, reason, action, note, related=related, important=important)
 
 
 def _refer(obj: Object) -> Reference:

@@ -16,6 +16,7 @@ import signal
 import socket
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
@@ -135,7 +136,7 @@ class Manager:
         self._started: set[Group] = set()
         self._stopping = False
         self._ran = False
-        self._names: set[str] = set()
+        self._names: Counter[str] = Counter()
         self._cache_stop = threading.Event()
         self._wake = threading.Event()  # stop asked for, or something failed
         self._failures: list[tuple[str, BaseException]] = []
@@ -194,7 +195,10 @@ class Manager:
                 runnable.attach(
                     metrics=self.metrics, fence=self.fence if group is Group.LEADERS else Fence.open()
                 )
-            name = self._unique(name or getattr(runnable, "name", "") or type(runnable).__name__)
+            name = name or getattr(runnable, "name", "") or type(runnable).__name__
+            self._names[name] += 1
+            if self._names[name] > 1:
+                name = f"{name}-{self._names[name]}"
             if group in self._started:
                 self._start_one(name, runnable, group)
             else:
@@ -396,10 +400,8 @@ class Manager:
         self._cache_stop.set()
         for name, cache in self.caches.items():
             # The stop event alone would leave its threads behind for a moment, after this has returned.
-            shutdown = getattr(cache, "shutdown", None)
-            if shutdown is not None:
-                late = shutdown(max(0.0, deadline - self._clock.monotonic()))
-                for thread in late or ():
+            if shutdown := getattr(cache, "shutdown", None):
+                for thread in shutdown(max(0.0, deadline - self._clock.monotonic())) or ():
                     ended = False
                     _logger.error(_LATE, runnable=name, stack=stack_of(thread))
         for group in (Group.WEBHOOKS, Group.HTTP):
@@ -438,13 +440,6 @@ class Manager:
                 ended = False
                 _logger.error(_LATE, runnable=running.name, stack=running.stacks())
         return ended
-
-    def _unique(self, name: str) -> str:
-        candidate, number = name, 2
-        while candidate in self._names:
-            candidate, number = f"{name}-{number}", number + 1
-        self._names.add(candidate)
-        return candidate
 
     def serve_metrics(self, environ: dict[str, Any], start_response: StartResponse) -> Iterable[bytes]:
         """Answer `/metrics` (WSGI), for a server that decides itself who may read it."""

@@ -103,27 +103,24 @@ class TlsOptions:
         for name in self.cipher_suites:
             if name not in known:
                 found.append(("cipher-suites", name, "is not a known cipher suite"))
-            elif name in CIPHER_SUITES and not self._works(cipher_suites=(name,)):
+            elif name in CIPHER_SUITES and not TlsOptions(cipher_suites=(name,))._works():
                 found.append(("cipher-suites", name, "is not built into this TLS library"))
         for number in self.groups:
             if number not in GROUPS:
                 known_groups = ", ".join(map(str, GROUPS))
                 found.append(("curve-preferences", str(number), f"must be one of {known_groups}"))
-            elif not self._works(groups=(number,)):
+            elif not TlsOptions(groups=(number,))._works():
                 found.append(("curve-preferences", str(number), "is not built into this TLS library"))
-        if not found and len(self.groups) > 1 and not self._works(groups=self.groups):
+        if not found and len(self.groups) > 1 and not self._works():
             listed = ",".join(map(str, self.groups))
             found.append(
                 ("curve-preferences", listed, "this version of Python can be restricted to one group only")
             )
         return found
 
-    @staticmethod
-    def _works(*, cipher_suites: Sequence[str] = (), groups: Sequence[int] = ()) -> bool:
+    def _works(self) -> bool:
         try:
-            TlsOptions(cipher_suites=cipher_suites, groups=groups).configure(
-                ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-            )
+            self.configure(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
         except (ssl.SSLError, ValueError):
             return False
         return True

@@ -138,8 +138,9 @@ class WebhookServer:
         in_flight = self._metrics.webhook_in_flight.labels(path)
         in_flight.inc()
         try:
-            body = _read(environ)
-            if body is None:
+            # The server refuses what says that it is too long; of a chunked body one byte more tells.
+            body = bytes(environ["wsgi.input"].read(MAX_BODY + 1))
+            if len(body) > MAX_BODY:
                 self._metrics.webhook_requests.labels(path, "413").inc()
                 return say(start_response, 413, "the body is too large")
             answer = self._review(path, validator, body)
@@ -177,14 +178,3 @@ class WebhookServer:
                     violations=[f"{violation.field} ({violation.type})" for violation in response.violations],
                 )
         return answer
-
-
-def _read(environ: dict[str, Any]) -> bytes | None:
-    """The body of a request; None when it is longer than `MAX_BODY`."""
-    length = str(environ.get("CONTENT_LENGTH") or "")
-    stream = environ["wsgi.input"]
-    if length.isdigit():
-        return None if int(length) > MAX_BODY else bytes(stream.read(int(length)))
-    # A chunked body has no length; one byte more than allowed tells whether it is too long.
-    body = bytes(stream.read(MAX_BODY + 1))
-    return None if len(body) > MAX_BODY else body

@@ -9,7 +9,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from captf_runtime.client import ApiError, Gone, WatchDecodeError, WatchStream
-from captf_runtime.client.watch import LineBuffer
 from captf_runtime.objects import CONFIG_MAP
 
 
@@ -53,17 +52,13 @@ def test_events_come_out_whatever_the_borders_of_the_pieces(data: st.DataObject)
 
 @pytest.mark.requirement("RF9")
 def test_a_line_has_no_limit_and_costs_no_more_than_its_length() -> None:
-    buffer = LineBuffer()
-    piece = b"x" * 65536
+    stream = watch(b'{"type":"ADDED","object":{"a":"', *[b"x" * 65536] * 512, b'"}}\n')
     tracemalloc.start()
-    for _ in range(512):
-        assert buffer.feed(piece) == []
-    lines = buffer.feed(b"\nrest")
+    event = next(stream)
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
-    assert [len(line) for line in lines] == [512 * 65536]
+    assert len(event.raw) == 512 * 65536 + 8
     assert peak < 2.5 * 512 * 65536
-    assert buffer.rest() == b"rest"
 
 
 @pytest.mark.requirement("RF9")
