@@ -10,6 +10,7 @@ counted up and down beside the queue drifts as soon as one path forgets it.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from copy import copy
 from dataclasses import dataclass
 from itertools import accumulate
 from typing import Final, Literal
@@ -135,6 +136,18 @@ class QueueStats:
     work_duration: DurationCounts
 
 
+@dataclass(slots=True)
+class Tally:
+    """The reconciles of one worker that succeeded within the first of `RECONCILE_TIME_BUCKETS`.
+
+    The client library's locks would be a sixth of such a reconcile, so they join their series at the scrape.
+    """
+
+    controller: str
+    count: int = 0
+    seconds: float = 0.0
+
+
 class Metrics:
     """The series of one manager, ready to be counted on; thread-safe.
 
@@ -255,6 +268,10 @@ class Metrics:
         self.informer_decode_errors = counter(
             "captf_runtime_informer_decode_errors_total", ["kind"], "Watch lines that were no event."
         )
+        self.tallies: list[Tally] = []
+        for series in (self.reconciles, self.reconcile_time):
+            self.registry.unregister(series)
+            self.registry.register(_WithTallies(series, self.tallies))
         self._queues = _QueueCollector()
         self.registry.register(self._queues)
         if process:
@@ -309,6 +326,24 @@ class _WithoutCreated(CollectorRegistry):
             if metric.type in ("counter", "histogram", "summary"):
                 metric.samples = [sample for sample in metric.samples if not sample.name.endswith("_created")]
             yield metric
+
+
+class _WithTallies(Collector):
+    def __init__(self, series: Collector, tallies: list[Tally]) -> None:
+        self._series = series
+        self._tallies = tallies
+
+    def collect(self) -> Iterator[Metric]:
+        (family,) = self._series.collect()
+        for tally in map(copy, self._tallies):
+            for place, sample in enumerate(family.samples):
+                labels = (sample.labels["controller"], sample.labels.get("result", "success"))
+                if labels == (tally.controller, "success") and not sample.name.endswith("_created"):
+                    more = tally.seconds if sample.name.endswith("_sum") else tally.count
+                    family.samples[place] = sample._replace(value=sample.value + more)
+        yield family
+
+    describe = collect
 
 
 class _QueueCollector(Collector):

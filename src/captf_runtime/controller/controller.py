@@ -24,7 +24,7 @@ from ..clock import SYSTEM_CLOCK, Clock
 from ..election.fence import Fence
 from ..locks import YieldingLock
 from ..log import bound_pairs, get_level, get_logger
-from ..metrics import RESULTS, Metrics
+from ..metrics import RECONCILE_TIME_BUCKETS, RESULTS, Metrics, Tally
 from ..objects import Kind, check_kind
 from ..queue import DEFAULT, LOW, Item, RateLimits, WorkQueue
 from ..threads import ManagedThread, stack_of, start_thread
@@ -352,17 +352,17 @@ class Controller:
     def _work(self, stop: threading.Event) -> None:
         # Nothing here blocks while requests are ready: one worker goes through quick ones in a row, and the
         # others have the interpreter as soon as a reconcile waits for something.
-        me = threading.current_thread()
-        while (item := self.queue.get()) is not None:
-            try:
-                # The stop signal may be a moment ahead of the queue's shutdown.
-                if stop.is_set():
-                    return
-                self._handle(item, stop, me)
-            finally:
+        me, tally, item = threading.current_thread(), Tally(self.name), None
+        self._known_metrics.tallies.append(tally)
+        try:
+            # The stop signal may be a moment ahead of the queue's shutdown.
+            while (item := self.queue.get(item)) and not stop.is_set():
+                self._handle(item, stop, me, tally)
+        finally:
+            if item is not None:
                 self.queue.done(item.key)
 
-    def _handle(self, item: Item[Request], stop: threading.Event, me: threading.Thread) -> None:
+    def _handle(self, item: Item[Request], stop: threading.Event, me: threading.Thread, tally: Tally) -> None:
         request = item.key
         assert self._series is not None
         assert self._fence is not None
@@ -383,8 +383,9 @@ class Controller:
         except BaseException as error:  # noqa: BLE001 - whatever a reconciler raises, its worker goes on
             end = error
         del self._running[me]
-        seconds = self._clock.monotonic() - run.since
-        if ctx.timed_out or ctx.remaining() == 0:
+        ended = self._clock.monotonic()
+        seconds = ended - run.since
+        if ctx.timed_out or (ctx.deadline is not None and ended >= ctx.deadline):
             self._series.timeouts.inc()
         outcome = outcome_of(end, stopping=stop.is_set(), conflicts=self._conflicts.get(request, 0))
         if isinstance(end, BaseException):
@@ -392,7 +393,11 @@ class Controller:
         elif get_level() == "debug":
             ctx.logger.debug("reconciled", result=outcome.label, requeue_after=outcome.delay or None)
         bound_pairs.reset(token)
-        self._series.count(outcome, seconds)
+        if outcome.label == "success" and seconds <= RECONCILE_TIME_BUCKETS[0]:
+            tally.count += 1
+            tally.seconds += seconds
+        else:
+            self._series.count(outcome, seconds)
         self._requeue(outcome, item, end)
 
     def _requeue(self, outcome: Outcome, item: Item[Request], end: Result | BaseException | None) -> None:

@@ -49,36 +49,33 @@ class RateLimiter(Generic[K]):
     def __init__(self, limits: RateLimits) -> None:
         self._limits = limits
         # Failures and the time of the last one; in the order of that time.
-        self._failures: OrderedDict[K, tuple[int, float]] = OrderedDict()
+        self.failing: OrderedDict[K, tuple[int, float]] = OrderedDict()
         self._tokens = float(limits.burst)
         self._refilled: float | None = None
-
-    def __contains__(self, key: K) -> bool:
-        return key in self._failures
 
     def when(self, key: K, now: float) -> float:
         """Count a failure of `key`; seconds until it may be tried again."""
         self._expire(now)
-        failures = self._failures.pop(key, (0, 0.0))[0]
-        self._failures[key] = (failures + 1, now)
+        failures = self.failing.pop(key, (0, 0.0))[0]
+        self.failing[key] = (failures + 1, now)
         delay = exponential(failures, base=self._limits.base, cap=self._limits.cap)
         return max(delay, self._reserve(now))
 
     def forget(self, key: K) -> None:
         """Drop the failures of `key`."""
-        self._failures.pop(key, None)
+        self.failing.pop(key, None)
 
     def failures(self, key: K, now: float) -> int:
         """Failures of `key` in a row."""
         self._expire(now)
-        return self._failures.get(key, (0, 0.0))[0]
+        return self.failing.get(key, (0, 0.0))[0]
 
     def _expire(self, now: float) -> None:
-        while self._failures:
-            key, (_, last) = next(iter(self._failures.items()))
+        while self.failing:
+            key, (_, last) = next(iter(self.failing.items()))
             if now - last <= self._limits.forget_after:
                 return
-            del self._failures[key]
+            del self.failing[key]
 
     def _reserve(self, now: float) -> float:
         # A token bucket that may go into debt: whoever finds it empty waits for the token it has been

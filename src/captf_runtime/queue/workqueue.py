@@ -162,7 +162,7 @@ class WorkQueue(Generic[K]):
 
     def forget(self, key: K) -> None:
         """Forget the failures of `key`; what waits is not touched."""
-        if key in self._limiter:  # seldom, so the lock is spared
+        if key in self._limiter.failing:  # seldom, so the lock is spared
             with self._lock:
                 self._limiter.forget(key)
 
@@ -173,16 +173,18 @@ class WorkQueue(Generic[K]):
 
     # Working
 
-    def get(self) -> Item[K] | None:
-        """Block until a key is ready and take it; None when the queue is shut down."""
+    def get(self, done: Item[K] | None = None) -> Item[K] | None:
+        """Block until a key is ready and take it; None when the queue is shut down. `done` is given back first."""
         with self._lock:
-            while True:
-                now = self._catch_up()
-                if self._ready:
-                    return self._take(now)
+            now = self._catch_up()
+            if done is not None:
+                self._give_back(done.key, now)
+            while not self._ready:
                 if not self._accepting:
                     return None
                 self._sleep(now)
+                now = self._catch_up()
+            return self._take(now)
 
     def done(self, key: K) -> None:
         """Give a key back; if it was added meanwhile it is ready again.
@@ -191,14 +193,7 @@ class WorkQueue(Generic[K]):
             ValueError: the key is not in process.
         """
         with self._lock:
-            if key not in self._running:
-                raise ValueError(f"key: {key!r} is not in process")
-            now = self._catch_up()
-            self._work_durations.observe(now - self._running.pop(key)[0])
-            if key in self._marked:
-                self._make_ready(key, self._marked.pop(key), now)
-            if not self._accepting:
-                self._drained.notify_all()
+            self._give_back(key, self._catch_up())
 
     @contextmanager
     def process(self) -> Iterator[Item[K] | None]:
@@ -342,6 +337,16 @@ class WorkQueue(Generic[K]):
         if self._watch is None and self._delayed:
             self._wake_one()  # someone has to keep the time while this thread works
         return Item(key, entry.priority)
+
+    def _give_back(self, key: K, now: float) -> None:
+        running = self._running.pop(key, None)
+        if running is None:
+            raise ValueError(f"key: {key!r} is not in process")
+        self._work_durations.observe(now - running[0])
+        if key in self._marked:
+            self._make_ready(key, self._marked.pop(key), now)
+        if not self._accepting:
+            self._drained.notify_all()
 
     def _delay(self, key: K, due: float, priority: int) -> None:
         if self._merged(key, priority):

@@ -399,6 +399,19 @@ def test_lines_of_a_reconcile_name_their_object(logs: Logs) -> None:
     assert line["reconcileID"] == line["id"] == str(uuid.UUID(line["id"], version=4))
 
 
+@pytest.mark.requirement("MX1")
+def test_quick_and_slow_reconciles_meet_in_the_same_series() -> None:
+    with Harness(lambda ctx, request: harness.clock.advance(float(request.name)), concurrency=2) as harness:
+        harness.metrics.reconciles.labels("other", "success")
+        for runs, seconds in enumerate(("0.001", "0.002", "0.5"), 1):
+            harness.finish(Request("", seconds), runs=runs)
+    time = "controller_runtime_reconcile_time_seconds"
+    assert [harness.value(f"{time}_bucket", le=le) for le in ("0.005", "0.45", "0.6", "+Inf")] == [2, 2, 3, 3]
+    assert harness.value(f"{time}_sum") == pytest.approx(0.503)
+    assert harness.value(f"{time}_count") == harness.results()["success"] == 3
+    assert harness.value("controller_runtime_reconcile_total", controller="other", result="success") == 0
+
+
 @pytest.mark.requirement("MX1", "G4")
 def test_series_exist_from_the_start_and_workers_are_named_daemons() -> None:
     harness = Harness(ends()[0], concurrency=3)
