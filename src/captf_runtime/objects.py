@@ -12,6 +12,7 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import Any, NamedTuple, TypeAlias, cast
 
 Object: TypeAlias = dict[str, Any]
@@ -506,6 +507,7 @@ _REQUIREMENT = re.compile(
 _SIGNS = {"=": "in", "==": "in", "!=": "notin", ">": "gt", "<": "lt"}
 
 
+@lru_cache(256)
 def parse_label_selector(text: str) -> Selector:
     """Read a label selector as query parameters and kubectl write it.
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import threading
+from contextlib import suppress
 from dataclasses import fields
 from functools import partial
 from pathlib import Path
@@ -62,6 +63,9 @@ CONTAINER = "manager"
 
 #: There is no flag for it.
 DIAGNOSTICS_CERTIFICATES = Path("/tmp/k8s-metrics-server/serving-certs")
+
+#: Options of glibc's `mallopt`.
+M_MMAP_THRESHOLD, M_ARENA_MAX = -3, -8
 
 
 class SetupError(Exception):
@@ -258,6 +262,12 @@ def _serve_diagnostics(manager: Manager, options: ManagerOptions, client: Client
 
 def run_manager(options: ManagerOptions, stop: threading.Event | None = None) -> int:
     """Build the manager and run it until it stops; the exit status of the process."""
+    # Else glibc keeps a heap for each thread, and in each the room of the largest page of metrics that it served.
+    with suppress(AttributeError, ImportError, OSError):
+        import ctypes
+
+        for option, value in ((M_ARENA_MAX, 1), (M_MMAP_THRESHOLD, 2**20)):
+            ctypes.CDLL(None).mallopt(option, value)
     return build_manager(options).run(stop)
 
 

@@ -238,10 +238,12 @@ class Store:
         if index is None:
             fewest = self.count(namespace)
             for wanted in selector.requirements:
-                if wanted.operator == "in" and len(wanted.values) == 1:
+                if fewest > 1 and wanted.operator == "in" and len(wanted.values) == 1:
                     entry = (f"label {wanted.key}", wanted.values[0])
                     if self.has_index(entry[0]) and (size := len(self._bucket(entry))) < fewest:
                         index, fewest = entry, size
+            if not fewest:
+                return []
         return self.select(namespace, index=index, matches=lambda header: selector.matches(header.labels))
 
     def snapshot(self) -> list[StoredObject]:
