@@ -51,8 +51,14 @@ SCRAPE_SECONDS = 30
 #: The servers share the processor with the manager: they collect less garbage, and queue nobody.
 SERVER_ENVIRONMENT = {"GOGC": "400", "GOMEMLIMIT": "10GiB", "ETCD_QUOTA_BACKEND_BYTES": str(8 * 2**30)}
 SERVER_FLAGS = ("--enable-priority-and-fairness=false", "--profiling=false")
-#: Drift checks are work, not rest.
-MANAGER_FLAGS = ("--drift-default-interval=24h", "--leader-elect", "--log-format=json")
+#: Drift checks are work, not rest. A server that stalls is to show in the figures, not to end the manager.
+MANAGER_FLAGS = (
+    "--drift-default-interval=24h",
+    "--leader-elect",
+    "--leader-elect-lease-duration=90s",
+    "--leader-elect-renew-deadline=60s",
+    "--log-format=json",
+)
 SERIES = re.compile(
     r"\n(?:rest_client_request_duration_seconds_count\S*verb=\"(\w+)\""
     r"|(?:controller_runtime|workqueue)_(reconcile_total|depth|active_workers))\S* (\S+)"
@@ -298,12 +304,12 @@ def grow(fleet: Fleet, clusters: int, machines: int, steps: int, minutes: float)
             if time.monotonic() > deadline:
                 break
             new = [f"c{number}" for number in range(len(namespaces), size)]
-            with meter.row(f"to {size * machines:,} machines in {size} clusters") as used:
+            with meter.row(f"to {size * machines:,} machines in {size} of {clusters} clusters") as used:
                 fleet.grow(new, machines)
             namespaces += new
             costs.append(used["processor"] / len(new))
     meter.hold("clusters left out for want of time", clusters - len(namespaces), 0)
-    meter.hold("requests for each object to Ready", up["requests"] / len(fleet.present), 90)
+    meter.hold("requests for each object to Ready", up["requests"] / len(fleet.present), 55)
     third = max(1, len(costs) // 3)
     meter.hold(
         "times the processor in the last steps as in the first", sum(costs[-third:]) / sum(costs[:third]), 1.5
@@ -352,7 +358,7 @@ def shrink(fleet: Fleet, machines: Sequence[ObjectKey]) -> None:
         doomed = fleet.delete(machines)
         meter.wait("machines not gone", lambda: len(doomed & fleet.present))
         meter.drain()
-    meter.hold("requests for each deletion", down["requests"] / len(doomed), 90)
+    meter.hold("requests for each deletion", down["requests"] / len(doomed), 60)
     meter.hold("MiB at the peak of either manager", meter.peak, 512)
     jobs, ever = Counter(fleet.jobs.values()), len(fleet.ready | fleet.present)
     odd = abs(jobs["apply"] - ever) + abs(jobs["destroy"] - (ever - len(fleet.present)))
@@ -367,7 +373,7 @@ def shrink(fleet: Fleet, machines: Sequence[ObjectKey]) -> None:
 @click.option("--idle", type=click.IntRange(1), default=600, help="Seconds of rest; the sync period is 600.")
 @click.option("--log", type=Path, help="Keep the managers' log in this file.")
 def main(clusters: int, machines: int, steps: int, minutes: float, idle: int, log: Path | None) -> None:
-    os.environ.update(SERVER_ENVIRONMENT | dict(os.environ))
+    os.environ.update(SERVER_ENVIRONMENT)
     gc.set_threshold(50_000)
     with (
         Plane(arguments=SERVER_FLAGS) as plane,
