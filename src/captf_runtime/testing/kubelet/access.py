@@ -7,87 +7,70 @@ with a file that leads to the same server with the same identity.
 
 from __future__ import annotations
 
-import base64
-import json
-from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from captf_runtime.client import Client
-from captf_runtime.client.errors import NotFound
+from captf_runtime.client import Client, NotFound
 from captf_runtime.objects import SERVICE_ACCOUNT, Object, name_of, namespace_of, uid_of
+from captf_runtime.testing.front import kubeconfig
 
-from .volumes import NotReady
-
-__all__ = ["SERVICE_ACCOUNT_PATH", "TOKEN_SECONDS", "ApiServerAddress", "kubeconfig", "request_token"]
+from .filesystem import local_path, mounts_of
+from .sources import NotReady
 
 SERVICE_ACCOUNT_PATH = "/var/run/secrets/kubernetes.io/serviceaccount"
 TOKEN_SECONDS = 3600
-"""Validity asked for; tokens are renewed when four fifths of it have passed."""
+AUTHORITY = "kube-root-ca.crt"
+_NAMESPACE = {"path": "namespace", "fieldRef": {"fieldPath": "metadata.namespace"}}
+_ACCOUNT = [
+    {"serviceAccountToken": {"path": "token"}},
+    {"configMap": {"name": AUTHORITY}},
+    {"downwardAPI": {"items": [_NAMESPACE]}},
+]
+ACCOUNT_VOLUME = {"name": ".account", "projected": {"sources": _ACCOUNT}}
 
 
-@dataclass(frozen=True, slots=True)
-class ApiServerAddress:
-    """Where pods reach the API server.
-
-    Args:
-        server: its URL.
-        ca_data: certificate authorities in PEM, None for those of the system.
-        verify: False switches off the check of its certificate.
-        tls_server_name: name to check the certificate against, "" for the host of the URL.
-    """
-
-    server: str
-    ca_data: str | None = field(default=None, repr=False)
-    verify: bool = True
-    tls_server_name: str = ""
-
-    def environment(self) -> dict[str, str]:
-        """Return the variables that lead a pod to the API server."""
-        url = urlsplit(self.server)
-        port = url.port or (443 if url.scheme == "https" else 80)
-        return {"KUBERNETES_SERVICE_HOST": url.hostname or "", "KUBERNETES_SERVICE_PORT": str(port)}
+def mount_account(spec: Object) -> None:
+    """Add to a pod's spec what the server's admission of ServiceAccounts would, where that is switched off."""
+    containers = [*spec["containers"], *spec.get("initContainers", ())]
+    mounted = {mount.path for container in containers for mount in mounts_of(container)}
+    if spec.get("automountServiceAccountToken", True) and SERVICE_ACCOUNT_PATH not in mounted:
+        spec.setdefault("volumes", []).append(ACCOUNT_VOLUME)
+        mount = {"name": ACCOUNT_VOLUME["name"], "mountPath": SERVICE_ACCOUNT_PATH}
+        for container in containers:
+            container.setdefault("volumeMounts", []).append(mount)
 
 
-def kubeconfig(address: ApiServerAddress, namespace: str, token_file: Path) -> str:
-    """Return a kubeconfig with the identity of a token file, as JSON (which YAML readers accept)."""
-    cluster: Object = {"server": address.server}
-    if address.ca_data is not None:
-        cluster["certificate-authority-data"] = base64.b64encode(address.ca_data.encode()).decode()
-    if not address.verify:
-        cluster["insecure-skip-tls-verify"] = True
-    if address.tls_server_name:
-        cluster["tls-server-name"] = address.tls_server_name
-    document = {
-        "apiVersion": "v1",
-        "kind": "Config",
-        "clusters": [{"name": "cluster", "cluster": cluster}],
-        "users": [{"name": "pod", "user": {"tokenFile": str(token_file)}}],
-        "contexts": [
-            {"name": "pod", "context": {"cluster": "cluster", "user": "pod", "namespace": namespace}}
-        ],
-        "current-context": "pod",
-    }
-    return json.dumps(document, indent=2)
+def way_to_server(client: Client, namespace: str, root: Path) -> dict[str, str]:
+    """The variables that lead the container of this root to the client's server; writes its kubeconfig."""
+    config, url = client.config, urlsplit(client.config.server)
+    port = url.port or (443 if url.scheme == "https" else 80)
+    variables = {"KUBERNETES_SERVICE_HOST": url.hostname or "", "KUBERNETES_SERVICE_PORT": str(port)}
+    if (token := local_path(root, SERVICE_ACCOUNT_PATH) / "token").exists():
+        authority = config.ca_data.encode() if config.ca_data else None
+        content = kubeconfig.content(config.server, "", authority=authority, user="pod", namespace=namespace)
+        content["users"][0]["user"] = {"tokenFile": str(token)}
+        tls = {"insecure-skip-tls-verify": not config.verify, "tls-server-name": config.tls_server_name}
+        content["clusters"][0]["cluster"] |= {key: value for key, value in tls.items() if value}
+        variables["KUBECONFIG"] = f"{root}.kubeconfig"
+        kubeconfig.write(Path(variables["KUBECONFIG"]), content)
+    return variables
 
 
-def request_token(client: Client, pod: Object, audience: str = "", seconds: int = TOKEN_SECONDS) -> str:
-    """Ask the API server for a token of the pod's ServiceAccount, bound to the pod.
+def account_of(pod: Object) -> str:
+    return pod["spec"].get("serviceAccountName") or "default"
 
-    Raises:
-        NotReady: the ServiceAccount does not exist.
-        ApiError: any other answer.
-    """
-    account = (pod.get("spec") or {}).get("serviceAccountName") or "default"
-    spec: Object = {
-        "expirationSeconds": max(seconds, 600),
+
+def request_token(client: Client, pod: Object, projection: Object) -> str:
+    """A token of the pod's ServiceAccount, bound to the pod. Raises `NotReady` when there is no such account."""
+    spec = {
+        "audiences": [projection["audience"]] if projection.get("audience") else [],
+        "expirationSeconds": projection.get("expirationSeconds", TOKEN_SECONDS),
         "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": name_of(pod), "uid": uid_of(pod)},
     }
-    if audience:
-        spec["audiences"] = [audience]
+    account = account_of(pod)
     request = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec}
     try:
         answer = client.create_subresource(SERVICE_ACCOUNT, account, "token", request, namespace_of(pod))
     except NotFound as error:
         raise NotReady(f'serviceaccount "{account}" not found') from error
-    return str((answer.get("status") or {}).get("token", ""))
+    return str(answer["status"]["token"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -84,14 +85,4 @@ class LocalNode:
 
     def _log(self, namespace: str, name: str, options: LogOptions) -> Iterator[bytes] | None:
         kubelet = self._kubelet
-        if kubelet is None:
-            return None
-        return kubelet.log(
-            namespace,
-            name,
-            options.container,
-            tail_lines=options.tail_lines,
-            limit_bytes=options.limit_bytes,
-            follow=options.follow,
-            previous=options.previous,
-        )
+        return kubelet.log(namespace, name, **asdict(options)) if kubelet else None

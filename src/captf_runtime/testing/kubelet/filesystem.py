@@ -22,8 +22,6 @@ from captf_runtime.objects import Object
 
 from .images import Image
 
-__all__ = ["ContainerPaths", "Mount", "build_root", "local_path", "mounts_of", "place_volumes"]
-
 # Where a path may begin within a text: `--config=/etc/app`, `/a:/b`, `["/a"]`. Two slashes begin no path.
 _PATH = re.compile(r"(?:(?<=[\s=:,;\"'(\[{])|^)/(?!/)[^\s=:,;\"'()\[\]{}]*")
 _MACHINE_DIRECTORIES = frozenset({"/dev", "/proc", "/sys"})
@@ -106,10 +104,9 @@ class ContainerPaths:
         return local + "/" if path.endswith("/") and normal != "/" else local
 
     def _belongs(self, path: str) -> bool:
-        parents = [str(parent) for parent in PurePosixPath(path).parents]
-        if path in self.mounted or any(parent in self.mounted for parent in parents):
+        if _is_below(path, self.mounted):
             return True
-        if path == "/" or any(parent in _MACHINE_DIRECTORIES for parent in (path, *parents)):
+        if path == "/" or _is_below(path, _MACHINE_DIRECTORIES):
             return False
         local = local_path(self.root, path)
         return os.path.lexists(local) or (local.parent != self.root and local.parent.is_dir())

@@ -2,43 +2,31 @@
 
 from __future__ import annotations
 
+import itertools
 import shutil
 import tempfile
 import threading
-from collections import OrderedDict
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
+from captf_runtime.cache import Cache
 from captf_runtime.client import Client
-from captf_runtime.client.errors import AlreadyExists, ApiError, Conflict, NotFound
+from captf_runtime.client.errors import AlreadyExists, ApiError, NotFound
 from captf_runtime.clock import SYSTEM_CLOCK, Clock
 from captf_runtime.log import get_logger
-from captf_runtime.objects import (
-    EVENT,
-    LEASE,
-    NODE,
-    POD,
-    Object,
-    ObjectKey,
-    format_micro_time,
-    format_time,
-    is_deleting,
-    metadata,
-    name_of,
-    namespace_of,
-    uid_of,
-)
+from captf_runtime.objects import LEASE, NODE, POD, Object, ObjectKey, format_micro_time, format_time, uid_of
+from captf_runtime.queue import WorkQueue
 
-from .access import ApiServerAddress
 from .images import Image, ImageResolver, resolver_for
-from .logs import LogDirectory
-from .mirror import Mirror
-from .pod import NodeServices, PodWorker, remove_pod
+from .logs import find_logs, read_log
+from .pod import NodeServices, PodWorker, write_status
+from .status import lost_status
 
-__all__ = ["Kubelet"]
-
-_FINAL_PHASES = ("Succeeded", "Failed")
 _HEARTBEAT_SECONDS = 10.0
+_RETRY_SECONDS = 0.5
+_FORCED_GRACE = 2.0
 _LEASE_NAMESPACE = "kube-node-lease"
 
 _logger = get_logger(__name__)
@@ -93,20 +81,15 @@ class Kubelet:
         self._wanted_root = root
         self._wanted_logs = log_dir
         self._services: NodeServices | None = None
-        self._changed = threading.Condition()
         self._stop = threading.Event()
-        self._touched: OrderedDict[ObjectKey, None] = OrderedDict()
-        self._waiting: OrderedDict[ObjectKey, None] = OrderedDict()
-        self._workers: dict[str, PodWorker] = {}
-        self._uids: dict[ObjectKey, str] = {}
-        self._done: set[str] = set()
-        self._serial = 0
-        self._node_made = False
-        self._pods = Mirror(client, POD, self._pod_changed)
-        self._threads = [
-            threading.Thread(target=self._run, name="kubelet", daemon=True),
-            threading.Thread(target=self._keep_node, name="kubelet-node", daemon=True),
-        ]
+        self._pods = Cache(client)
+        self._queue: WorkQueue[ObjectKey] = WorkQueue()
+        #: Of each pod that was taken on and still exists; and those that have not ended, whatever became of their pod.
+        self._workers: dict[ObjectKey, PodWorker] = {}
+        self._running: set[PodWorker] = set()
+        #: Pods' directories have short names, since the paths of sockets are limited.
+        self._serials = map(str, itertools.count(1))
+        self._threads, self._traces = ExitStack(), ExitStack()
 
     def __enter__(self) -> Kubelet:
         self.start()
@@ -124,57 +107,40 @@ class Kubelet:
         """
         if self._services is None:
             raise RuntimeError("the kubelet has not been started")
-        return self._services.logs.directory
+        return self._services.logs
 
     def start(self) -> None:
         """Register the node and begin to run pods, in background. A kubelet starts only once."""
-        self._services = self._prepare()
+        root = self._wanted_root or Path(tempfile.mkdtemp(prefix="pods-"))
+        logs = self._wanted_logs or root / "logs"
+        for folder, wanted in ((root, self._wanted_root), (logs, self._wanted_logs)):
+            folder.mkdir(parents=True, exist_ok=True)
+            if wanted is None:
+                self._traces.callback(shutil.rmtree, folder, ignore_errors=True)
+        self._services = NodeServices(self._client, self._clock, self._resolve, logs, self._environment)
         self._register_node()
-        self._pods.start()
-        for thread in self._threads:
-            thread.start()
+        self._pods.informer(POD).add_handler(lambda event: self._queue.add(event.obj.key), name="kubelet")
+        self._pods.start(self._stop)
+        self._spawn(partial(self._run, self._services, root))
 
     def stop(self, grace: float = 5.0) -> None:
-        """End all pods and threads and remove all files.
-
-        Args:
-            grace: seconds between SIGTERM and SIGKILL.
-        """
+        """End all pods and threads and remove all files; `grace` is the seconds between SIGTERM and SIGKILL."""
         self._stop.set()
-        with self._changed:
-            self._changed.notify_all()
-        self._pods.stop()
-        for thread in self._threads:
-            if thread.is_alive():
-                thread.join()
-        with self._changed:
-            workers = list(self._workers.values())
+        self._queue.shutdown()
+        self._pods.shutdown()
+        self._threads.close()
+        workers = self._running.union(self._workers.values())
         for worker in workers:
-            worker.stop(grace)
+            worker.end("stopped", grace)
         for worker in workers:
             worker.join()
-        if self._services is None:
-            return
-        self._unregister_node()
-        if self._wanted_logs is None:
-            shutil.rmtree(self._services.logs.directory, ignore_errors=True)
-        if self._wanted_root is None:
-            shutil.rmtree(self._services.directory, ignore_errors=True)
+        with suppress(ApiError):
+            self._traces.close()
 
-    def _prepare(self) -> NodeServices:
-        root = self._wanted_root or Path(tempfile.mkdtemp(prefix="pods-"))
-        root.mkdir(parents=True, exist_ok=True)
-        config = self._client.config
-        return NodeServices(
-            client=self._client,
-            clock=self._clock,
-            resolve=self._resolve,
-            directory=root,
-            logs=LogDirectory(self._wanted_logs or root / "logs"),
-            environment=self._environment,
-            address=ApiServerAddress(config.server, config.ca_data, config.verify, config.tls_server_name),
-            report=self._report,
-        )
+    def _spawn(self, target: Callable[[], None]) -> None:
+        thread = threading.Thread(target=target, name="kubelet", daemon=True)
+        thread.start()
+        self._threads.callback(thread.join)
 
     def log(
         self,
@@ -198,227 +164,76 @@ class Kubelet:
             follow: go on while the container runs.
             previous: the run before the last restart.
         """
-        if self._services is None:
+        runs = find_logs(self.log_directory, namespace, name, container) if self._services else []
+        if len(runs) <= previous:
             return None
-        logs = self._services.logs
-        path = logs.latest(namespace, name, container, previous=previous)
-        if path is None:
-            return None
-        uid = path.parent.parent.name.rpartition("_")[2]
-        running = path.parent.name
 
         def growing() -> bool:
-            with self._changed:
-                worker = self._workers.get(uid)
-            return follow and not previous and worker is not None and worker.is_running(running)
+            return follow and any(worker.writes(runs[previous]) for worker in self._running.copy())
 
-        return logs.read(
-            path, tail_lines=tail_lines, limit_bytes=limit_bytes, growing=growing, stop=self._stop
-        )
+        return read_log(runs[previous], tail_lines, limit_bytes, growing)
 
-    # Pods -------------------------------------------------------------------------------------------
+    # Pods
 
-    def _pod_changed(self, key: ObjectKey) -> None:
-        with self._changed:
-            self._touched[key] = None
-            self._changed.notify_all()
-
-    def _run(self) -> None:
-        while (key := self._next()) is not None:
+    def _run(self, services: NodeServices, root: Path) -> None:
+        while (item := self._queue.get()) is not None:
             try:
-                self._attend(key)
+                if pod := self._attend(item.key):
+                    worker = PodWorker(pod, services, root / next(self._serials), self._worker_done)
+                    self._workers[item.key] = worker
+                    self._running.add(worker)
+                    worker.start()
             except ApiError as error:
-                _logger.debug("the pod will be looked at again", pod=str(key), err=error)
-                if self._clock.sleep(0.5, self._stop):
-                    return
-                self._pod_changed(key)
+                _logger.debug("the pod will be looked at again", pod=str(item.key), err=error)
+                self._queue.add_after(item.key, _RETRY_SECONDS)
+            self._queue.done(item.key)
 
-    def _next(self) -> ObjectKey | None:
-        with self._changed:
-            while not self._stop.is_set():
-                if self._touched:
-                    return self._touched.popitem(last=False)[0]
-                if self._waiting and len(self._workers) < self._max_pods:
-                    return self._waiting.popitem(last=False)[0]
-                self._clock.wait_condition(self._changed, None)
+    def _attend(self, key: ObjectKey) -> Object | None:
+        """Do what a pod needs of its node; returns it when it is to be started."""
+        (namespace, name), pod = key, None
+        with suppress(NotFound):
+            pod = self._pods.get(POD, name, namespace)
+        if key in self._workers and (pod is None or uid_of(pod) != self._workers[key].uid):
+            self._workers.pop(key).end("vanished", _FORCED_GRACE)
+        if pod is None or pod["spec"].get("nodeName", self._node_name) != self._node_name:
+            return None
+        worker, status = self._workers.get(key), pod["status"]
+        if (grace := pod["metadata"].get("deletionGracePeriodSeconds")) is not None:
+            if worker is not None and worker in self._running:
+                worker.end("deleted", grace)
+            elif grace:
+                # As on a node: nothing of the pod is left when its object goes.
+                remove = partial(self._client.delete, propagation_policy="Background", grace_period_seconds=0)
+                remove(POD, name, namespace, uid=uid_of(pod))
+        elif worker is not None or status["phase"] in ("Succeeded", "Failed"):
+            return None
+        elif "startTime" in status:
+            write_status(self._client, pod, lost_status(status, format_time(self._clock.now())))
+        elif "nodeName" in pod["spec"]:
+            return pod
+        elif len(self._running) >= self._max_pods:
+            self._queue.add_after(key, _RETRY_SECONDS)
+        else:
+            binding = {"metadata": {"name": name, "uid": uid_of(pod)}, "target": {"name": self._node_name}}
+            self._client.create_subresource(POD, name, "binding", binding, namespace)
+            pod["spec"]["nodeName"] = self._node_name
+            return pod
         return None
 
-    def _attend(self, key: ObjectKey) -> None:
-        pod = self._pods.get(key)
-        former = self._uids.get(key)
-        if former is not None and (pod is None or uid_of(pod) != former):
-            del self._uids[key]
-            self._done.discard(former)
-            with self._changed:
-                worker = self._workers.get(former)
-            if worker is not None:
-                worker.vanish()
-        if pod is None:
-            return
-        node = (pod.get("spec") or {}).get("nodeName") or ""
-        if node not in ("", self._node_name):
-            return
-        self._attend_pod(key, pod, bound=bool(node))
-
-    def _attend_pod(self, key: ObjectKey, pod: Object, *, bound: bool) -> None:
-        uid = uid_of(pod)
-        status = pod.get("status") or {}
-        finished = status.get("phase") in _FINAL_PHASES
-        with self._changed:
-            worker = self._workers.get(uid)
-        if worker is not None:
-            if is_deleting(pod):
-                grace = metadata(pod).get("deletionGracePeriodSeconds")
-                worker.delete(30.0 if grace is None else float(grace))
-            return
-        if is_deleting(pod):
-            if bound or uid in self._done:
-                self._remove(pod)
-            return
-        if finished or uid in self._done:
-            return
-        if status.get("startTime") and uid not in self._done and self._uids.get(key) != uid:
-            self._report_lost(pod)
-            return
-        self._admit(key, pod, bound=bound)
-
-    def _admit(self, key: ObjectKey, pod: Object, *, bound: bool) -> None:
-        with self._changed:
-            if len(self._workers) >= self._max_pods and not bound:
-                self._waiting[key] = None
-                return
-        if self._services is None or (not bound and not self._bind(pod)):
-            return
-        self._serial += 1
-        worker = PodWorker(pod, self._services, self._serial, self._worker_done)
-        with self._changed:
-            self._workers[worker.uid] = worker
-        self._uids[key] = worker.uid
-        worker.start()
-
-    def _bind(self, pod: Object) -> bool:
-        """Bind the pod to this node; False when another was faster or the pod is gone."""
-        binding: Object = {
-            "apiVersion": "v1",
-            "kind": "Binding",
-            "metadata": {"name": name_of(pod), "namespace": namespace_of(pod), "uid": uid_of(pod)},
-            "target": {"apiVersion": "v1", "kind": "Node", "name": self._node_name},
-        }
-        try:
-            self._client.create_subresource(POD, name_of(pod), "binding", binding, namespace_of(pod))
-        except Conflict:
-            found = self._live(pod)
-            if found is not None and not is_deleting(found):
-                node = (found.get("spec") or {}).get("nodeName") or ""
-                if not node:
-                    raise  # for another reason: it is tried again
-                return bool(node == self._node_name)
-            return False
-        except NotFound:
-            return False
-        return True
-
-    def _live(self, pod: Object) -> Object | None:
-        """Read the pod anew; None when it is gone, even if another has its name."""
-        try:
-            found = self._client.get(POD, name_of(pod), namespace_of(pod))
-        except NotFound:
-            return None
-        return found if uid_of(found) == uid_of(pod) else None
-
     def _worker_done(self, worker: PodWorker) -> None:
-        with self._changed:
-            del self._workers[worker.uid]
-            self._done.add(worker.uid)
-            # A deletion may have come while the worker ended; looked at once more it is carried out.
-            self._touched[ObjectKey(worker.namespace, worker.name)] = None
-            self._changed.notify_all()
+        self._running.remove(worker)
+        self._queue.add(worker.key)
 
-    def _remove(self, pod: Object) -> None:
-        try:
-            remove_pod(self._client, pod)
-        except (NotFound, Conflict):
-            pass
-
-    def _report_lost(self, pod: Object) -> None:
-        """Report a pod Failed that a former kubelet started: its processes ended with that one."""
-        now = format_time(self._clock.now())
-        lost = {
-            "terminated": {
-                "exitCode": 137,
-                "reason": "ContainerStatusUnknown",
-                "message": "The container could not be located when the pod was terminated",
-                "startedAt": None,
-                "finishedAt": None,
-            }
-        }
-        status: Object = dict(pod.get("status") or {})
-        for field in ("initContainerStatuses", "containerStatuses"):
-            if status.get(field):
-                status[field] = [
-                    container
-                    if "terminated" in (container.get("state") or {})
-                    else {**container, "state": lost, "ready": False, "started": False}
-                    for container in status[field]
-                ]
-        status.update(phase="Failed", reason="NodeLost", message=f"The kubelet was restarted at {now}")
-        patch: Object = {"metadata": {"uid": uid_of(pod)}, "status": status}
-        try:
-            self._client.patch(POD, name_of(pod), patch, namespace_of(pod), subresource="status")
-        except (NotFound, Conflict):
-            pass
-
-    def _report(self, pod: Object, reason: str, message: str) -> None:
-        now = format_time(self._clock.now())
-        event: Object = {
-            "apiVersion": "v1",
-            "kind": "Event",
-            "metadata": {"generateName": f"{name_of(pod)[:200]}.", "namespace": namespace_of(pod)},
-            "involvedObject": {
-                "apiVersion": "v1",
-                "kind": "Pod",
-                "namespace": namespace_of(pod),
-                "name": name_of(pod),
-                "uid": uid_of(pod),
-            },
-            "type": "Warning",
-            "reason": reason,
-            "message": message[:1024],
-            "source": {"component": "kubelet", "host": self._node_name},
-            "firstTimestamp": now,
-            "lastTimestamp": now,
-            "count": 1,
-        }
-        try:
-            self._client.create(EVENT, event, namespace_of(pod))
-        except ApiError as error:
-            _logger.debug("an event of the pod was not written", pod=name_of(pod), err=error)
-
-    # Node -------------------------------------------------------------------------------------------
+    # Node
 
     def _register_node(self) -> None:
-        node: Object = {
-            "apiVersion": "v1",
-            "kind": "Node",
-            "metadata": {"name": self._node_name, "labels": {"kubernetes.io/hostname": self._node_name}},
-            "spec": {},
-        }
-        try:
-            self._client.create(NODE, node)
-            self._node_made = True
-        except AlreadyExists:
-            pass
-        self._report_ready()
-
-    def _unregister_node(self) -> None:
-        if not self._node_made:
-            return
-        try:
-            self._client.delete(NODE, self._node_name, propagation_policy="Background")
-        except ApiError as error:
-            _logger.debug("the node was not removed", node=self._node_name, err=error)
-
-    def _report_ready(self) -> None:
+        name = self._node_name
+        with suppress(AlreadyExists):
+            self._client.create(
+                NODE, {"metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}}
+            )
+            self._traces.callback(self._client.delete, NODE, name, propagation_policy="Background")
+            self._spawn(self._keep_node)
         now = format_time(self._clock.now())
         condition = {
             "type": "Ready",
@@ -434,7 +249,7 @@ class Kubelet:
 
     def _keep_node(self) -> None:
         """Renew the node's lease, so that a node lifecycle controller does not take it for dead."""
-        while self._node_made and not self._stop.is_set():
+        while not self._stop.is_set():
             try:
                 self._renew_lease()
             except ApiError as error:
@@ -450,10 +265,6 @@ class Kubelet:
         try:
             self._client.patch(LEASE, self._node_name, {"spec": spec}, _LEASE_NAMESPACE)
         except NotFound:
-            lease: Object = {
-                "apiVersion": "coordination.k8s.io/v1",
-                "kind": "Lease",
-                "metadata": {"name": self._node_name, "namespace": _LEASE_NAMESPACE},
-                "spec": spec,
-            }
-            self._client.create(LEASE, lease, _LEASE_NAMESPACE)
+            self._client.create(
+                LEASE, {"metadata": {"name": self._node_name}, "spec": spec}, _LEASE_NAMESPACE
+            )

@@ -1,710 +1,370 @@
 """The life of one pod on this machine, in a thread of its own.
 
 Order of events: volumes, init containers one after the other, containers together, end. Whatever ends a pod
-early (its deletion, an exceeded deadline, the stop of the kubelet) is noted by `PodWorker`'s methods and
+early (its deletion, an exceeded deadline, the stop of the kubelet) is noted by `PodWorker.end` and
 raised as `_Ending` where the thread waits; then the containers get SIGTERM, the grace period, and SIGKILL.
 When the thread ends no process and no file of the pod is left; its logs stay.
 """
 
 from __future__ import annotations
 
-import json
+import math
 import os
 import shutil
 import threading
 import uuid
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
-from datetime import datetime
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+from typing import Literal
 
 from captf_runtime.client import Client
-from captf_runtime.client.errors import ApiError, Conflict, NotFound, error_from_answer
+from captf_runtime.client.errors import ApiError, NotFound
 from captf_runtime.clock import Clock
 from captf_runtime.log import get_logger
-from captf_runtime.objects import CONFIG_MAP, POD, SECRET, Kind, Object, name_of, namespace_of, uid_of
+from captf_runtime.objects import CONFIG_MAP, EVENT, POD, Kind, Object, format_time, key_of, uid_of
 
-from .access import SERVICE_ACCOUNT_PATH, TOKEN_SECONDS, ApiServerAddress, kubeconfig, request_token
-from .environment import container_environment, expand
+from . import access
 from .filesystem import ContainerPaths, build_root, local_path, mounts_of, place_volumes
-from .images import ImageResolver, is_valid_reference, repository_of
-from .logs import LogDirectory
+from .images import Image, ImageResolver, is_valid_reference, repository_of
+from .logs import read_log
 from .process import ContainerProcess, StartError
-from .status import ContainerRecord, pod_status, running, terminated, waiting
-from .volumes import NotReady, VolumeFile, volume_files, write_files
+from .sources import NotReady, Sources, expand, write_files
+from .status import Container, pod_status
 
-__all__ = ["NodeServices", "PodWorker", "remove_pod"]
-
-TERMINATION_LOG = "/dev/termination-log"
 _MESSAGE_BYTES = 4096
-_LOG_MESSAGE_BYTES = 2048
-_LOG_MESSAGE_LINES = 80
-_DEFAULT_GRACE = 30.0
-_FORCED_GRACE = 2.0
+_LOG_MESSAGE_BYTES, _LOG_MESSAGE_LINES = 2048, 80
 _FIRST_RETRY, _LONGEST_RETRY = 0.25, 2.0
-_FIRST_PULL_RETRY, _LONGEST_PULL_RETRY = 1.0, 30.0
+_LONGEST_PULL_RETRY = 30.0
 _FIRST_RESTART, _LONGEST_RESTART = 10.0, 300.0
-_INHERITED = ("PATH", "LANG", "LC_ALL")
-_DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_RENEWAL = access.TOKEN_SECONDS * 0.8
 
 _logger = get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class NodeServices:
-    """What pods share: how to reach the API server, images, directories."""
+    """What the pods of a node share."""
 
     client: Client
     clock: Clock
     resolve: ImageResolver
-    directory: Path
-    logs: LogDirectory
+    logs: Path
     environment: Mapping[str, str]
-    address: ApiServerAddress
-    report: Callable[[Object, str, str], None]
-    """Writes a Warning event on a pod: pod, reason, message."""
 
 
-@dataclass(slots=True)
 class _Ending(Exception):
     """The pod has to end now."""
 
-    kind: str
 
-
-@dataclass(slots=True)
-class _Container:
-    spec: Object
-    record: ContainerRecord
-    init: bool
-    process: ContainerProcess | None = None
-    started: datetime | None = None
-    due: float = 0.0
-    attempts: int = 0
-    finished: bool = False
-    paths: ContainerPaths | None = None
-
-    @property
-    def name(self) -> str:
-        return self.record.name
-
-
-@dataclass(slots=True)
-class _Renewal:
-    due: float
-    renew: Callable[[], None]
-
-
-@dataclass(slots=True)
-class _Requests:
-    """What others asked of the worker; guarded by its condition."""
-
-    deleted: bool = False
-    vanished: bool = False
-    stopped: bool = False
-    grace: float = field(default=float("inf"))
-
-    @property
-    def ending(self) -> str:
-        if self.vanished:
-            return "vanished"
-        if self.deleted:
-            return "deleted"
-        return "stopped" if self.stopped else ""
-
-
-def remove_pod(client: Client, pod: Object) -> None:
-    """Delete a pod's object for good, as a node does when the containers have ended.
-
-    Raises:
-        NotFound, Conflict: there is no such pod, or the one of this name is another.
-        ApiError: any other answer.
-    """
-    options: Object = {
-        "apiVersion": "v1",
-        "kind": "DeleteOptions",
-        "gracePeriodSeconds": 0,
-        "preconditions": {"uid": uid_of(pod)},
-    }
-    path = POD.path(namespace_of(pod), name_of(pod))
-    answer = client.raw(
-        "DELETE",
-        path,
-        body=json.dumps(options).encode(),
-        headers={"Content-Type": "application/json"},
-    )
-    if answer.status >= 400:
-        raise error_from_answer(answer.status, answer.data, method="DELETE", path=path)
-
-
-class PodWorker:
-    """Runs one pod to its end.
-
-    Args:
-        pod: the object as it was taken on.
-        services: of the node.
-        serial: unique among the workers; names the directory (short, since paths of sockets are limited).
-        on_done: called at the very end from the worker's thread.
-    """
+class PodWorker(threading.Thread):
+    """Runs one pod to its end in `directory`, and then calls `on_done`."""
 
     def __init__(
-        self, pod: Object, services: NodeServices, serial: int, on_done: Callable[[PodWorker], None]
+        self, pod: Object, node: NodeServices, directory: Path, on_done: Callable[[PodWorker], None]
     ) -> None:
-        self.uid = uid_of(pod)
-        self.namespace = namespace_of(pod)
-        self.name = name_of(pod)
-        self._pod = pod
-        self._services = services
-        self._clock = services.clock
-        self._directory = services.directory / str(serial)
-        self._on_done = on_done
-        self._changed = threading.Condition()
-        self._touched = False
-        self._requests = _Requests()
-        self._renewals: list[_Renewal] = []
-        self._reported: set[tuple[str, str]] = set()
-        self._started = self._clock.now()
-        self._status: Object = dict(pod.get("status") or {})
-        self._published: Object = {}
-        self._lost = False
-        spec = pod.get("spec") or {}
-        self._policy = spec.get("restartPolicy", "Always")
-        deadline = spec.get("activeDeadlineSeconds")
-        self._deadline = None if deadline is None else self._clock.monotonic() + float(deadline)
-        reason = "PodInitializing" if spec.get("initContainers") else "ContainerCreating"
-        self._init = [self._container(found, reason, init=True) for found in spec.get("initContainers") or ()]
-        self._main = [self._container(found, reason, init=False) for found in spec.get("containers") or ()]
-        self._places: dict[str, Path] = {}
-        self._thread = threading.Thread(target=self._run, name=f"pod-{self.name}", daemon=True)
+        self.key, self.uid = key_of(pod), uid_of(pod)
+        super().__init__(name=f"pod-{self.key.name}", daemon=True)
+        self._pod, self._node, self._clock = pod, node, node.clock
+        self._directory, self._on_done = directory, on_done
+        self._sources = Sources(pod, self._fetch, partial(access.request_token, node.client, pod))
+        self._spec = spec = pod["spec"]
+        access.mount_account(spec)
+        self._init = [Container(each, init=True) for each in spec.get("initContainers", ())]
+        self._main = [Container(each, init=False) for each in spec["containers"]]
+        self._all = [*self._main, *self._init]
+        roots = {each.name: directory / each.name for each in self._all}
+        self._volumes = {volume["name"]: volume for volume in spec.get("volumes", ())}
+        containers = [each.spec for each in self._all]
+        self._places = place_volumes(self._volumes, containers, roots, directory / ".volumes")
+        self._status: Object = pod["status"]
+        self._reported: set[str] = set()
+        self._deadline = self._clock.monotonic() + spec.get("activeDeadlineSeconds", math.inf)
+        self._renewal = self._grace = math.inf
+        self._endings: set[str] = set()
+        self._changed = threading.Event()
 
-    @staticmethod
-    def _container(spec: Object, reason: str, *, init: bool) -> _Container:
-        record = ContainerRecord(spec.get("name", ""), spec.get("image", ""), waiting(reason))
-        return _Container(spec, record, init)
+    def end(self, why: Literal["deleted", "vanished", "stopped"], grace: float) -> None:
+        """From another thread: end what runs within `grace` seconds. Only a deleted pod reports its end."""
+        self._grace = min(self._grace, grace)
+        self._endings |= {why}
+        self._changed.set()
 
-    # From other threads -----------------------------------------------------------------------------
+    def writes(self, log: Path) -> bool:
+        """Whether a container that runs has this log."""
+        return any("running" in each.state and self._log(each) == log for each in self._all)
 
-    def start(self) -> None:
-        """Take the pod on."""
-        self._thread.start()
-
-    def delete(self, grace: float) -> None:
-        """The pod is being deleted: end it within `grace` seconds, then remove the object."""
-        with self._changed:
-            self._requests.deleted = True
-            self._requests.grace = min(self._requests.grace, grace)
-            self._touch()
-
-    def vanish(self) -> None:
-        """The object is gone: end what runs, soon."""
-        with self._changed:
-            self._requests.vanished = True
-            self._requests.grace = min(self._requests.grace, _FORCED_GRACE)
-            self._touch()
-
-    def stop(self, grace: float) -> None:
-        """The kubelet stops: end what runs within `grace` seconds; the object stays as it is."""
-        with self._changed:
-            self._requests.stopped = True
-            self._requests.grace = min(self._requests.grace, grace)
-            self._touch()
-
-    def join(self) -> None:
-        """Wait for the worker's end, which `stop`, `delete` or `vanish` bring about."""
-        self._thread.join()
-
-    def is_running(self, container: str) -> bool:
-        """Say whether the container's process runs, for readers of its log."""
-        return any(
-            found.name == container and found.record.is_running for found in (*self._init, *self._main)
-        )
-
-    def _touch(self) -> None:
-        self._touched = True
-        self._changed.notify_all()
-
-    def _process_ended(self) -> None:
-        with self._changed:
-            self._touch()
-
-    # The thread -------------------------------------------------------------------------------------
-
-    def _run(self) -> None:
+    def run(self) -> None:
         try:
             try:
                 self._live()
-            except _Ending as ending:
-                self._end(ending.kind)
+            except _Ending:
+                self._end()
         except Exception as error:
-            _logger.exception("the pod failed inside the kubelet", pod=f"{self.namespace}/{self.name}")
+            _logger.exception("the pod failed inside the kubelet", pod=str(self.key))
             self._kill_all()
             self._publish(phase="Failed", reason="KubeletError", message=type(error).__name__)
         finally:
-            self._kill_all()
             shutil.rmtree(self._directory, ignore_errors=True)
             self._on_done(self)
 
     def _live(self) -> None:
-        self._publish()
-        self._until_ready(self._prepare, "FailedMount")
+        self._await_volumes("")
+        pause = _FIRST_RETRY
+        while not self._mounted():
+            self._pause(self._clock.monotonic() + pause)
+            pause = min(pause * 2, _LONGEST_RETRY)
+        self._renewal = self._clock.monotonic() + _RENEWAL
         for container in self._init:
             self._run_group([container])
-            if container.record.exit_code != 0:
-                self._publish()
+            if container.exit_code:
                 return
-        if self._init:
-            for container in self._main:
-                container.record.state = waiting("PodInitializing")
         self._run_group(self._main)
+
+    def _wait(self, until: float) -> None:
+        """For that time, the end of a process or a call of `end`; the caller looks at all of them afterwards."""
+        self._clock.wait(self._changed, max(0.0, until - self._clock.monotonic()))
+        self._changed.clear()
+
+    def _pause(self, until: float) -> None:
+        if not self._endings:
+            self._wait(min(until, self._deadline, self._renewal))
+        now = self._clock.monotonic()
+        if self._endings or now >= self._deadline:
+            raise _Ending
+        if now >= self._renewal:
+            self._renewal = now + (_RENEWAL if self._renewed() else 10.0)
+
+    # Volumes
+
+    def _await_volumes(self, message: str) -> None:
+        for container in self._all:
+            container.wait("PodInitializing" if self._init else "ContainerCreating", message)
         self._publish()
 
-    def _until_ready(self, step: Callable[[], None], reason: str) -> None:
-        pause = _FIRST_RETRY
-        while True:
-            try:
-                step()
-                return
-            except NotReady as error:
-                message = str(error)
-                for container in (*self._init, *self._main):
-                    container.record.state = waiting(container.record.state["waiting"]["reason"], message)
-                self._report(reason, message)
-                self._publish()
-            except ApiError as error:
-                _logger.debug("the pod waits for the API server", pod=self.name, err=error)
-            self._pause(pause)
-            pause = min(pause * 2, _LONGEST_RETRY)
-
-    # Waiting ----------------------------------------------------------------------------------------
-
-    def _check(self) -> None:
-        """Raise when the pod has to end."""
-        ending = self._requests.ending
-        if ending:
-            raise _Ending(ending)
-        if self._deadline is not None and self._clock.monotonic() >= self._deadline:
-            raise _Ending("deadline")
-
-    def _pause(self, seconds: float | None) -> None:
-        """Wait for a change, at most `seconds`; renew what is due meanwhile.
-
-        Raises:
-            _Ending: the pod has to end.
-        """
-        end = None if seconds is None else self._clock.monotonic() + seconds
-        while True:
-            self._renew()
-            with self._changed:
-                self._check()
-                if self._touched:
-                    self._touched = False
-                    return
-                now = self._clock.monotonic()
-                if end is not None and now >= end:
-                    return
-                moments = [end, self._deadline, *(renewal.due for renewal in self._renewals)]
-                soonest = min((moment for moment in moments if moment is not None), default=None)
-                self._clock.wait_condition(
-                    self._changed, None if soonest is None else max(0.0, soonest - now)
-                )
-
-    def _renew(self) -> None:
-        for renewal in self._renewals:
-            now = self._clock.monotonic()
-            if now < renewal.due:
-                continue
-            try:
-                renewal.renew()
-                renewal.due = now + TOKEN_SECONDS * 0.8
-            except (ApiError, NotReady, OSError) as error:
-                _logger.warning("a token was not renewed", pod=self.name, err=error)
-                renewal.due = now + 10.0
-
-    # Volumes and roots ------------------------------------------------------------------------------
-
-    def _prepare(self) -> None:
-        self._renewals.clear()
+    def _mounted(self) -> bool:
         shutil.rmtree(self._directory, ignore_errors=True)
         self._directory.mkdir(parents=True, mode=0o700)
-        spec = self._pod.get("spec") or {}
-        volumes: list[Object] = spec.get("volumes") or []
-        containers = [container.spec for container in (*self._main, *self._init)]
-        roots = {container["name"]: self._root(container["name"]) for container in containers}
-        names = [volume["name"] for volume in volumes]
-        self._places = place_volumes(names, containers, roots, self._directory / ".volumes")
-        unknown = sorted(set(self._places) - set(names))
-        if unknown:
-            raise NotReady(f'volume "{unknown[0]}" is mounted but not defined')
-        for volume in volumes:
-            self._fill_volume(volume, self._places[volume["name"]])
-        self._prepare_service_account(containers)
-
-    def _root(self, container: str) -> Path:
-        return self._directory / container
-
-    def _fill_volume(self, volume: Object, place: Path) -> None:
-        try:
-            files = volume_files(volume, self._pod, self, self._token)
-        except NotReady as error:
-            raise NotReady(f'MountVolume.SetUp failed for volume "{volume["name"]}" : {error}') from error
-        place.mkdir(parents=True, exist_ok=True)
-        if files is None:
-            place.chmod(0o777)
-            return
-        write_files(place, files)
-        sources = (volume.get("projected") or {}).get("sources") or ()
-        if any("serviceAccountToken" in source for source in sources):
-            self._renew_later(lambda: self._rewrite_volume(volume, place))
-
-    def _rewrite_volume(self, volume: Object, place: Path) -> None:
-        files = volume_files(volume, self._pod, self, self._token)
-        if files is not None:
-            write_files(place, files)
-
-    def _renew_later(self, renew: Callable[[], None]) -> None:
-        self._renewals.append(_Renewal(self._clock.monotonic() + TOKEN_SECONDS * 0.8, renew))
-
-    def _token(self, audience: str, seconds: int) -> str:
-        return request_token(self._services.client, self._pod, audience, seconds)
-
-    def _prepare_service_account(self, containers: list[Object]) -> None:
-        """Give every container the files of its ServiceAccount and a kubeconfig that names them."""
-        own = self._directory / ".service-account"
-        if self._needs_service_account(containers):
+        for name, volume in self._volumes.items():
+            self._places[name].mkdir(parents=True, exist_ok=True)
             try:
-                self._write_service_account(own)
-                self._renew_later(lambda: self._write_service_account(own))
-            except NotReady:
-                if (self._pod.get("spec") or {}).get("serviceAccountName", "default") != "default":
-                    raise
-                # Without the controller that makes it no namespace has a default ServiceAccount.
-        for container in containers:
-            directory = local_path(self._root(container["name"]), SERVICE_ACCOUNT_PATH)
-            mounted = any(mount.path == SERVICE_ACCOUNT_PATH for mount in mounts_of(container))
-            if not mounted and own.is_dir():
-                directory.parent.mkdir(parents=True, exist_ok=True)
-                directory.symlink_to(own)
-            if mounted or own.is_dir():
-                text = kubeconfig(self._services.address, self.namespace, directory / "token")
-                self._kubeconfig(container["name"]).write_text(text, encoding="utf-8")
+                if "emptyDir" not in volume:
+                    write_files(self._places[name], self._sources.files(volume))
+            except NotReady as error:
+                if volume is access.ACCOUNT_VOLUME and access.account_of(self._pod) == "default":
+                    continue  # Without the controller that makes it no namespace has one.
+                message = f'MountVolume.SetUp failed for volume "{name}" : {error}'
+                self._report("FailedMount", message)
+                self._await_volumes(message)
+                return False
+            except ApiError as error:
+                _logger.debug("the pod waits for the API server", pod=str(self.key), err=error)
+                return False
+        self._await_volumes("")
+        return True
 
-    def _needs_service_account(self, containers: list[Object]) -> bool:
-        if (self._pod.get("spec") or {}).get("automountServiceAccountToken") is False:
+    def _renewed(self) -> bool:
+        try:
+            for name, volume in self._volumes.items():
+                if any(
+                    "serviceAccountToken" in part for part in volume.get("projected", {}).get("sources") or ()
+                ):
+                    write_files(self._places[name], self._sources.files(volume))
+        except (ApiError, NotReady, OSError) as error:
+            _logger.warning("a token was not renewed", pod=str(self.key), err=error)
             return False
-        return not any(
-            mount.path == SERVICE_ACCOUNT_PATH for found in containers for mount in mounts_of(found)
-        )
-
-    def _write_service_account(self, directory: Path) -> None:
-        files = {
-            "token": VolumeFile(self._token("", TOKEN_SECONDS).encode(), 0o600),
-            "namespace": VolumeFile(self.namespace.encode()),
-        }
-        if self._services.address.ca_data is not None:
-            files["ca.crt"] = VolumeFile(self._services.address.ca_data.encode())
-        write_files(directory, files)
-
-    def _kubeconfig(self, container: str) -> Path:
-        return self._directory / f".kubeconfig-{container}"
-
-    def secret(self, name: str) -> Object | None:
-        """Fetch a Secret of the pod's namespace."""
-        return self._fetch(SECRET, name)
-
-    def config_map(self, name: str) -> Object | None:
-        """Fetch a ConfigMap of the pod's namespace."""
-        if name == "kube-root-ca.crt":
-            # Pods reach the server as this kubelet does, which may be through a proxy with an authority of its own.
-            return {"data": {"ca.crt": self._services.address.ca_data or ""}}
-        return self._fetch(CONFIG_MAP, name)
+        return True
 
     def _fetch(self, kind: Kind, name: str) -> Object | None:
-        try:
-            return self._services.client.get(kind, name, self.namespace)
-        except NotFound:
-            return None
+        if (kind, name) == (CONFIG_MAP, access.AUTHORITY):
+            # Pods reach the server as this kubelet does, which may be through a proxy with an authority of its own.
+            return {"data": {"ca.crt": self._node.client.config.ca_data or ""}}
+        with suppress(NotFound):
+            return self._node.client.get(kind, name, self.key.namespace)
+        return None
 
-    # Containers -------------------------------------------------------------------------------------
+    # Containers
 
-    def _run_group(self, group: list[_Container]) -> None:
+    def _run_group(self, group: list[Container]) -> None:
         """Run containers until each has come to its end."""
         while True:
             for container in group:
-                if not container.finished:
-                    self._advance(container)
+                if container.process is None and self._clock.monotonic() >= container.due:
+                    self._try_start(container)
+                elif container.process is not None and container.process.exit_code is not None:
+                    self._conclude(container, container.process)
+                if container.exit_code is not None:
+                    self._decide_restart(container)
             self._publish()
-            if all(container.finished for container in group):
+            if not (group := [each for each in group if each.exit_code is None]):
                 return
-            now = self._clock.monotonic()
-            waits = [
-                max(0.0, found.due - now) for found in group if not found.finished and found.process is None
-            ]
-            self._pause(min(waits, default=None))
+            self._pause(min(math.inf if each.process else each.due for each in group))
 
-    def _advance(self, container: _Container) -> None:
-        if container.process is not None:
-            if container.process.exit_code is not None:
-                self._conclude(container)
-                self._decide_restart(container)
-        elif self._clock.monotonic() >= container.due:
-            self._try_start(container)
+    def _decide_restart(self, container: Container) -> None:
+        policy = self._spec["restartPolicy"]
+        if (policy == "Always" and not container.init) or (policy != "Never" and container.exit_code):
+            delay = min(_FIRST_RESTART * 2 ** min(container.restarts, 10), _LONGEST_RESTART)
+            container.last_state, container.due = container.state, self._clock.monotonic() + delay
+            container.restarts += 1
+            which = f"container={container.name} pod={self.key.name}"
+            container.wait("CrashLoopBackOff", f"back-off {delay:.0f}s restarting failed {which}")
 
-    def _decide_restart(self, container: _Container) -> None:
-        record = container.record
-        succeeded = record.exit_code == 0
-        again = self._policy == "Always" and not container.init
-        if not (again or (self._policy != "Never" and not succeeded)):
-            container.finished = True
-            return
-        delay = min(_FIRST_RESTART * 2.0 ** min(record.restart_count, 10), _LONGEST_RESTART)
-        record.last_state = record.state
-        message = f"back-off {delay:.0f}s restarting failed container={record.name} pod={self.name}"
-        record.state = waiting("CrashLoopBackOff", message)
-        record.restart_count += 1
-        container.due = self._clock.monotonic() + delay
-
-    def _try_start(self, container: _Container) -> None:
-        record = container.record
-        image = self._services.resolve(record.image) if is_valid_reference(record.image) else None
-        if image is None:
-            self._image_missing(container)
-            return
-        record.image_id = f"{repository_of(record.image)}@{image.digest}"
-        try:
-            values = container_environment(container.spec, self._pod, self)
-        except NotReady as error:
-            self._hold(container, "CreateContainerConfigError", str(error))
-            return
-        except ApiError as error:
-            _logger.debug("a container waits for the API server", pod=self.name, err=error)
-            container.due = self._clock.monotonic() + _LONGEST_RETRY
-            return
-        root = self._root(container.name)
-        mounts = mounts_of(container.spec)
-        build_root(root, image, mounts, self._places)
-        message_path = container.spec.get("terminationMessagePath") or TERMINATION_LOG
-        message_file = local_path(root, message_path)
-        message_file.parent.mkdir(parents=True, exist_ok=True)
-        message_file.write_bytes(b"")
-        special = {message_path, SERVICE_ACCOUNT_PATH, *(mount.path for mount in mounts)}
-        paths = container.paths = ContainerPaths(root, frozenset(special))
-        environment = self._environment(container, paths, values)
-        command = list(container.spec.get("command") or image.command)
-        arguments = [*command, *(container.spec.get("args") or ())]
-        translated = [paths.translate(expand(argument, values)) for argument in arguments]
-        working = container.spec.get("workingDir")
-        directory = Path(paths.translate(working)) if working else root
-        directory.mkdir(parents=True, exist_ok=True)
-        log_file = self._services.logs.file(
-            self.namespace, self.name, self.uid, container.name, record.restart_count
-        )
-        mark = uuid.uuid4().hex
-        record.container_id = f"process://{mark}"
-        container.started = self._clock.now()
-        container.attempts = 0
-        try:
-            container.process = ContainerProcess(
-                translated,
-                environment,
-                directory=directory,
-                log_file=log_file,
-                mark=mark,
-                host_name=self.name[:63],
-                on_exit=self._process_ended,
-            )
-            record.state = running(container.started)
-        except StartError as error:
-            record.state = terminated(
-                128,
-                started=container.started,
-                finished=self._clock.now(),
-                container_id=record.container_id,
-                message=f"failed to start container: {error}",
-                reason="StartError",
-            )
-            self._decide_restart(container)
-
-    def _image_missing(self, container: _Container) -> None:
-        reference = container.record.image
+    def _try_start(self, container: Container) -> None:
+        reference, hold = container.spec["image"], partial(self._hold, container)
         if not is_valid_reference(reference):
-            message = f'Failed to apply default image tag "{reference}": invalid reference format'
-            self._hold(container, "InvalidImageName", message)
-            return
-        if container.spec.get("imagePullPolicy") == "Never":
-            message = f'Container image "{reference}" is not present with pull policy of Never'
-            self._hold(container, "ErrImageNeverPull", message)
-            return
-        if container.attempts == 0:
-            self._hold(container, "ErrImagePull", f'failed to pull image "{reference}": not found')
+            hold(
+                "InvalidImageName",
+                f'Failed to apply default image tag "{reference}": invalid reference format',
+            )
+        elif image := self._node.resolve(reference):
+            container.image_id = f"{repository_of(reference)}@{image.digest}"
+            try:
+                self._start(container, image, self._sources.environment(container.spec))
+            except NotReady as error:
+                hold("CreateContainerConfigError", str(error))
+            except StartError as error:
+                container.end(128, self._now(), f"failed to start container: {error}", "StartError")
+            except ApiError as error:
+                _logger.debug("a container waits for the API server", pod=str(self.key), err=error)
+                container.due = self._clock.monotonic() + _LONGEST_RETRY
+        elif container.spec["imagePullPolicy"] == "Never":
+            hold(
+                "ErrImageNeverPull", f'Container image "{reference}" is not present with pull policy of Never'
+            )
+        elif container.attempts:
+            hold("ImagePullBackOff", f'Back-off pulling image "{reference}"')
         else:
-            self._hold(container, "ImagePullBackOff", f'Back-off pulling image "{reference}"')
+            hold("ErrImagePull", f'failed to pull image "{reference}": not found')
 
-    def _hold(self, container: _Container, reason: str, message: str) -> None:
-        container.record.state = waiting(reason, message)
-        retry = _FIRST_PULL_RETRY * 2.0 ** min(container.attempts, 10)
-        container.due = self._clock.monotonic() + min(retry, _LONGEST_PULL_RETRY)
+    def _hold(self, container: Container, reason: str, message: str) -> None:
+        container.wait(reason, message)
+        container.due = self._clock.monotonic() + min(2**container.attempts, _LONGEST_PULL_RETRY)
         container.attempts += 1
         self._report("Failed", f"Error: {reason}: {message}")
 
-    def _environment(
-        self, container: _Container, paths: ContainerPaths, values: Mapping[str, str]
-    ) -> dict[str, str]:
-        environment = {name: os.environ[name] for name in _INHERITED if name in os.environ}
-        environment.setdefault("PATH", _DEFAULT_PATH)
-        temporary = paths.root / "tmp"
-        temporary.mkdir(exist_ok=True)
-        environment.update(
-            HOME=str(paths.root),
-            TMPDIR=str(temporary),
-            HOSTNAME=self.name,
-            **self._services.address.environment(),
+    def _start(self, container: Container, image: Image, values: Mapping[str, str]) -> None:
+        spec, root, mounts = container.spec, self._directory / container.name, mounts_of(container.spec)
+        build_root(root, image, mounts, self._places)
+        special = spec["terminationMessagePath"], access.SERVICE_ACCOUNT_PATH
+        paths = ContainerPaths(root, frozenset({*special, *(mount.path for mount in mounts)}))
+        message, log = self._message_file(container), self._log(container)
+        for folder in (message.parent, log.parent, root / "tmp"):
+            folder.mkdir(parents=True, exist_ok=True)
+        message.write_bytes(b"")
+        working = Path(paths.translate(spec["workingDir"])) if "workingDir" in spec else root
+        working.mkdir(parents=True, exist_ok=True)
+        arguments, mark = [*(spec.get("command") or image.command), *spec.get("args", ())], uuid.uuid4().hex
+        container.container_id, container.attempts = f"process://{mark}", 0
+        container.state = {"running": {"startedAt": self._now()}}
+        container.process = ContainerProcess(
+            [paths.translate(expand(argument, values)) for argument in arguments],
+            self._environment(paths, values),
+            directory=working,
+            log_file=log,
+            mark=mark,
+            host_name=self.key.name[:63],
+            on_exit=self._changed.set,
         )
-        config = self._kubeconfig(container.name)
-        if config.is_file():
-            environment["KUBECONFIG"] = str(config)
-        for source in (self._services.environment, values):
-            environment.update({name: paths.translate(value) for name, value in source.items()})
-        if "PATH" in self._services.environment and "PATH" not in values:
+
+    def _environment(self, paths: ContainerPaths, values: Mapping[str, str]) -> dict[str, str]:
+        return {
+            **{name: os.environ[name] for name in ("LANG", "LC_ALL") if name in os.environ},
+            "HOME": str(paths.root),
+            "TMPDIR": str(paths.root / "tmp"),
+            "HOSTNAME": self.key.name,
+            **access.way_to_server(self._node.client, self.key.namespace, paths.root),
+            **{name: paths.translate(value) for name, value in self._node.environment.items()},
             # Folders of this machine, also those below a path that the pod mounts something at.
-            environment["PATH"] = self._services.environment["PATH"]
-        return environment
+            "PATH": self._node.environment.get("PATH", os.environ.get("PATH", os.defpath)),
+            **{name: paths.translate(value) for name, value in values.items()},
+        }
 
-    def _conclude(self, container: _Container) -> None:
-        """Record the end of a container's process, and end what it left behind."""
-        process, record = container.process, container.record
-        if process is None or container.started is None:
-            return
+    def _log(self, container: Container) -> Path:
+        return (
+            self._node.logs / "_".join((*self.key, self.uid)) / container.name / f"{container.restarts}.log"
+        )
+
+    def _message_file(self, container: Container) -> Path:
+        return local_path(self._directory / container.name, container.spec["terminationMessagePath"])
+
+    def _conclude(self, container: Container, process: ContainerProcess) -> None:
+        """End what is left of a container, and record how its main process ended."""
         process.kill()
-        code = process.exit_code
-        record.state = terminated(
-            137 if code is None else code,
-            started=container.started,
-            finished=self._clock.now(),
-            container_id=record.container_id,
-            message=self._termination_message(container, failed=code != 0),
-        )
-        container.process = None
+        code, message = 137 if process.exit_code is None else process.exit_code, b""
+        with suppress(OSError), open(self._message_file(container), "rb") as stream:
+            message = stream.read(_MESSAGE_BYTES)
+        if code and not message and container.spec["terminationMessagePolicy"] == "FallbackToLogsOnError":
+            message = b"".join(read_log(self._log(container), _LOG_MESSAGE_LINES))[-_LOG_MESSAGE_BYTES:]
+        container.end(code, self._now(), message.decode("utf-8", "replace"))
 
-    def _termination_message(self, container: _Container, *, failed: bool) -> str:
-        path = container.spec.get("terminationMessagePath") or TERMINATION_LOG
-        try:
-            with open(local_path(self._root(container.name), path), "rb") as stream:
-                content = stream.read(_MESSAGE_BYTES)
-        except OSError:
-            content = b""
-        policy = container.spec.get("terminationMessagePolicy")
-        if not content and failed and policy == "FallbackToLogsOnError":
-            content = self._log_tail(container)
-        return content.decode("utf-8", "replace")
+    # End
 
-    def _log_tail(self, container: _Container) -> bytes:
-        file = self._services.logs.file(
-            self.namespace, self.name, self.uid, container.name, container.record.restart_count
-        )
-        tail = b"".join(self._services.logs.read(file, tail_lines=_LOG_MESSAGE_LINES))
-        return tail[-_LOG_MESSAGE_BYTES:]
-
-    # End --------------------------------------------------------------------------------------------
-
-    def _end(self, kind: str) -> None:
-        self._terminate(kind)
-        if kind == "deadline":
+    def _end(self) -> None:
+        since, overdue = self._clock.monotonic(), not self._endings
+        if overdue:
+            self._grace = min(self._grace, self._spec["terminationGracePeriodSeconds"])
+        live = [each.process for each in self._all if each.process]
+        for process in live:
+            process.terminate()
+        while any(each.exit_code is None for each in live) and self._clock.monotonic() < since + self._grace:
+            self._wait(since + self._grace)
+        self._kill_all()
+        if overdue:
             message = "Pod was active on the node longer than the specified deadline"
             self._publish(phase="Failed", reason="DeadlineExceeded", message=message)
-        elif self._requests.vanished or kind == "stopped":
-            return
-        else:
-            self._publish(phase="" if self._has_ended() else "Failed")
-            # As on a node: nothing of the pod is left when its object goes.
-            shutil.rmtree(self._directory, ignore_errors=True)
-            self._insist(lambda: remove_pod(self._services.client, self._pod))
-
-    def _has_ended(self) -> bool:
-        return all(container.record.exit_code is not None for container in self._main)
-
-    def _terminate(self, kind: str) -> None:
-        """SIGTERM to the containers, SIGKILL to what is left after the grace period."""
-        since = self._clock.monotonic()
-        live = [found for found in (*self._init, *self._main) if found.process is not None]
-        for container in live:
-            if container.process is not None:
-                container.process.terminate()
-        with self._changed:
-            while any(found.process is not None and found.process.exit_code is None for found in live):
-                grace = self._requests.grace
-                if kind == "deadline" and grace == float("inf"):
-                    grace = self._spec_grace()
-                left = since + grace - self._clock.monotonic()
-                if left <= 0:
-                    break
-                self._clock.wait_condition(self._changed, left)
-        for container in live:
-            if container.process is not None:
-                container.process.kill()
-                self._conclude(container)
-                container.finished = True
-
-    def _spec_grace(self) -> float:
-        grace = (self._pod.get("spec") or {}).get("terminationGracePeriodSeconds")
-        return _DEFAULT_GRACE if grace is None else float(grace)
+        elif "deleted" in self._endings:
+            self._publish(phase="Failed" if any(each.exit_code is None for each in self._main) else "")
 
     def _kill_all(self) -> None:
-        for container in (*self._init, *self._main):
-            if container.process is not None:
-                container.process.kill()
+        for container in self._all:
+            if container.process:
+                self._conclude(container, container.process)
 
-    # Reports ----------------------------------------------------------------------------------------
+    # Reports
 
-    def _publish(self, *, phase: str = "", reason: str = "", message: str = "") -> None:
-        status = pod_status(
-            self._status,
-            [container.record for container in self._init],
-            [container.record for container in self._main],
-            restart_policy=self._policy,
-            started=self._started,
-            now=self._clock.now(),
-            phase=phase,
-            reason=reason,
-            message=message,
-        )
-        if status == self._published:
-            return
-        patch: Object = {"metadata": {"uid": self.uid}, "status": status}
-        self._insist(
-            lambda: self._services.client.patch(POD, self.name, patch, self.namespace, subresource="status")
-        )
-        self._status = self._published = status
+    def _now(self) -> str:
+        return format_time(self._clock.now())
 
-    def _insist(self, request: Callable[[], object]) -> None:
-        """Make a request until the API server has taken it; not once the pod's object is gone."""
-        pause = _FIRST_RETRY
-        while not self._requests.vanished:
+    def _publish(self, **ending: str) -> None:
+        """Write the status until the API server has taken it, the object is gone or the kubelet stops."""
+        status, pause = pod_status(self._status, self._all, self._now(), **ending), _FIRST_RETRY
+        while status != self._status and "vanished" not in self._endings:
             try:
-                request()
-                return
-            except NotFound:
-                return
-            except Conflict:
-                if not self._is_current():
-                    return
+                write_status(self._node.client, self._pod, status)
+                self._status = status
             except ApiError as error:
-                _logger.debug("a write of the kubelet failed", pod=self.name, err=error)
-            if self._requests.stopped:
-                return
-            with self._changed:
-                self._clock.wait_condition(self._changed, pause)
-            pause = min(pause * 2, _LONGEST_RETRY)
-
-    def _is_current(self) -> bool:
-        """Say whether the object of this name is still this pod; when it cannot be known, it is."""
-        try:
-            return uid_of(self._services.client.get(POD, self.name, self.namespace)) == self.uid
-        except NotFound:
-            return False
-        except ApiError:
-            return True
+                _logger.debug("a write of the kubelet failed", pod=str(self.key), err=error)
+                if "stopped" in self._endings:
+                    break
+                self._wait(self._clock.monotonic() + pause)
+                pause = min(pause * 2, _LONGEST_RETRY)
+        if pause > _FIRST_RETRY:
+            self._changed.set()  # A wait here may have taken the news of a process's end.
 
     def _report(self, reason: str, message: str) -> None:
-        if (reason, message) not in self._reported:
-            self._reported.add((reason, message))
-            self._services.report(self._pod, reason, message)
+        """A Warning event, once."""
+        if message in self._reported:
+            return
+        self._reported.add(message)
+        event = {
+            "metadata": {"generateName": f"{self.key.name[:200]}."},
+            "involvedObject": {"apiVersion": "v1", "kind": "Pod", "uid": self.uid, **self.key._asdict()},
+            "type": "Warning",
+            "reason": reason,
+            "message": message[:1024],
+            "source": {"component": "kubelet", "host": self._spec["nodeName"]},
+            "firstTimestamp": self._now(),
+            "lastTimestamp": self._now(),
+            "count": 1,
+        }
+        with suppress(ApiError):
+            self._node.client.create(EVENT, event, self.key.namespace)
+
+
+def write_status(client: Client, pod: Object, status: Object) -> None:
+    """To this pod, never to another of its name."""
+    namespace, name = key_of(pod)
+    patch = {"metadata": {"uid": uid_of(pod)}, "status": status}
+    client.patch(POD, name, patch, namespace, subresource="status")

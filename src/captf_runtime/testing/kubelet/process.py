@@ -17,9 +17,8 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
-
-__all__ = ["MARK", "ContainerProcess", "StartError", "find_executable"]
 
 MARK = "LOCAL_KUBELET_CONTAINER"
 """Environment variable whose value is unique to one run of one container."""
@@ -75,18 +74,10 @@ def _separate_name() -> tuple[str, ...] | None:
     show = [sys.executable, sys.executable, "-c", "import socket; print(socket.gethostname())"]
     for options in (["--uts"], ["--user", "--map-root-user", "--uts"]):
         prefix = (unshare, *options, "--")
-        try:
-            probe = subprocess.run(
-                [*prefix, *_enter(), _PROBED_NAME, *show],
-                capture_output=True,
-                text=True,
-                timeout=10,
-                check=False,
-            )
-        except (OSError, subprocess.SubprocessError):
-            continue
-        if probe.returncode == 0 and probe.stdout.strip() == _PROBED_NAME:
-            return prefix
+        probe = [*prefix, *_enter(), _PROBED_NAME, *show]
+        with suppress(OSError, subprocess.SubprocessError):
+            if subprocess.check_output(probe, stderr=subprocess.DEVNULL, text=True).strip() == _PROBED_NAME:
+                return prefix
     return None
 
 
@@ -154,11 +145,6 @@ class ContainerProcess:
         self._waiter.start()
 
     @property
-    def pid(self) -> int:
-        """Process id of the main process."""
-        return self._process.pid
-
-    @property
     def exit_code(self) -> int | None:
         """None while the main process runs; 128 + n when signal n ended it."""
         code = self._process.poll()
@@ -172,59 +158,28 @@ class ContainerProcess:
     def kill(self) -> None:
         """End every process of the container at once and wait until none is left (at most some seconds)."""
         deadline = time.monotonic() + _KILL_SECONDS
-        while True:
-            self._signal_group()
-            rest = _marked(self._mark)
+        # Once its leader has ended, the group's id may have been given to another; the marks find what is left.
+        if self._process.poll() is None or not _PROC.is_dir():
+            with suppress(OSError):
+                os.killpg(self._process.pid, signal.SIGKILL)
+        while (rest := _marked(self._mark)) and time.monotonic() < deadline:
             for pid in rest:
-                _kill(pid)
-            if self._process.poll() is not None and not rest:
-                break
-            if time.monotonic() > deadline:
-                break
-            try:
-                self._process.wait(0.02)
-            except subprocess.TimeoutExpired:
-                pass
-            else:
-                if rest:
-                    time.sleep(0.01)  # the killed ones vanish when their parent or init collects them
+                with suppress(OSError):
+                    os.kill(pid, signal.SIGKILL)
+            time.sleep(0.01)
         self._waiter.join(_KILL_SECONDS)
-
-    def _signal_group(self) -> None:
-        if self._process.poll() is not None and _PROC.is_dir():
-            return  # the group's id may have been given to another by now; the marks find what is left
-        try:
-            os.killpg(self._process.pid, signal.SIGKILL)
-        except (ProcessLookupError, PermissionError):
-            pass
 
     def _wait(self) -> None:
         self._process.wait()
         self._on_exit()
 
 
-def _kill(pid: int) -> None:
-    try:
-        os.kill(pid, signal.SIGKILL)
-    except (ProcessLookupError, PermissionError):
-        pass
-
-
 def _marked(mark: str) -> list[int]:
     """Return the processes (zombies excepted) that bear the mark; empty where environments are not shown."""
     wanted = f"{MARK}={mark}".encode()
     found: list[int] = []
-    if not _PROC.is_dir():
-        return found
-    own = os.getpid()
-    for entry in os.scandir(_PROC):
-        if not entry.name.isdigit() or int(entry.name) == own:
-            continue
-        try:
-            with open(f"/proc/{entry.name}/environ", "rb") as stream:
-                environment = stream.read()
-        except OSError:
-            continue  # ended meanwhile, or of another user
-        if wanted in environment.split(b"\0"):
-            found.append(int(entry.name))
+    for entry in _PROC.glob("[0-9]*"):
+        with suppress(OSError):  # ended meanwhile, or of another user
+            if wanted in (entry / "environ").read_bytes().split(b"\0"):
+                found.append(int(entry.name))
     return found

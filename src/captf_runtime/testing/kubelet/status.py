@@ -4,188 +4,120 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from datetime import datetime
 
-from captf_runtime.objects import Object, format_time
+from captf_runtime.objects import Object
 
-__all__ = ["ContainerRecord", "pod_phase", "pod_status", "running", "terminated", "waiting"]
+from .process import ContainerProcess
 
 
 @dataclass(slots=True)
-class ContainerRecord:
-    """What is known of one container of a pod."""
+class Container:
+    """One container of a pod. While it waits, `due` is the time of the next try and `attempts` counts those before."""
 
-    name: str
-    image: str
-    state: Object
+    spec: Object
+    init: bool
+    state: Object = field(default_factory=dict)
     last_state: Object = field(default_factory=dict)
     image_id: str = ""
     container_id: str = ""
-    restart_count: int = 0
+    restarts: int = 0
+    process: ContainerProcess | None = None
+    due: float = 0.0
+    attempts: int = 0
 
     @property
-    def is_running(self) -> bool:
-        """True while the main process runs."""
-        return "running" in self.state
+    def name(self) -> str:
+        return str(self.spec["name"])
 
     @property
     def exit_code(self) -> int | None:
-        """Exit code of the finished container, None while it has not ended."""
-        ended = self.state.get("terminated")
-        return int(ended["exitCode"]) if ended else None
+        """None until it has ended and will not be restarted."""
+        return int(self.state["terminated"]["exitCode"]) if "terminated" in self.state else None
 
-    def to_status(self, *, init: bool) -> Object:
-        """Return the entry of `containerStatuses` or `initContainerStatuses`."""
-        status: Object = {
+    @property
+    def ready(self) -> bool:
+        return self.exit_code == 0 if self.init else "running" in self.state
+
+    def wait(self, reason: str, message: str = "") -> None:
+        self.state = {"waiting": {"reason": reason, "message": message}}
+
+    def end(self, code: int, now: str, message: str, reason: str = "") -> None:
+        how = {"exitCode": code, "reason": reason or ("Error" if code else "Completed"), "message": message}
+        run = self.state["running"] | {"finishedAt": now, "containerID": self.container_id}
+        self.state, self.process = {"terminated": how | run}, None
+
+    def status(self) -> Object:
+        return {
             "name": self.name,
             "state": self.state,
             "lastState": self.last_state,
-            "ready": self.exit_code == 0 if init else self.is_running,
-            "restartCount": self.restart_count,
-            "image": self.image,
+            "ready": self.ready,
+            "started": "running" in self.state,
+            "restartCount": self.restarts,
+            "image": self.spec["image"],
             "imageID": self.image_id,
+            "containerID": self.container_id,
         }
-        if self.container_id:
-            status["containerID"] = self.container_id
-        if not init:
-            status["started"] = self.is_running
-        return status
 
 
-def waiting(reason: str, message: str = "") -> Object:
-    """Return a waiting state."""
-    return {"waiting": {"reason": reason, "message": message} if message else {"reason": reason}}
+def _phase(init: Sequence[Container], main: Sequence[Container]) -> str:
+    if any(each.exit_code for each in init):
+        return "Failed"
+    if all(each.exit_code is not None for each in main):
+        return "Failed" if any(each.exit_code for each in main) else "Succeeded"
+    return "Running" if any(each.container_id for each in main) else "Pending"
 
 
-def running(started: datetime) -> Object:
-    """Return a running state."""
-    return {"running": {"startedAt": format_time(started)}}
-
-
-def terminated(
-    exit_code: int,
-    *,
-    started: datetime,
-    finished: datetime,
-    container_id: str = "",
-    message: str = "",
-    reason: str = "",
-) -> Object:
-    """Return a terminated state; the reason is Completed or Error unless another is given."""
-    state: Object = {
-        "exitCode": exit_code,
-        "reason": reason or ("Completed" if exit_code == 0 else "Error"),
-        "startedAt": format_time(started),
-        "finishedAt": format_time(finished),
-    }
-    if message:
-        state["message"] = message
-    if container_id:
-        state["containerID"] = container_id
-    return {"terminated": state}
-
-
-def pod_phase(
-    init: Sequence[ContainerRecord], containers: Sequence[ContainerRecord], restart_policy: str
-) -> str:
-    """Return the phase that the states of the containers amount to."""
-    for record in init:
-        if record.exit_code is None:
-            return "Pending"
-        if record.exit_code != 0:
-            return "Failed" if restart_policy == "Never" else "Pending"
-    codes = [record.exit_code for record in containers]
-    if any(code is None for code in codes):
-        started = any(
-            record.is_running or record.exit_code is not None or record.last_state for record in containers
-        )
-        return "Running" if started else "Pending"
-    if restart_policy == "Always":
-        return "Running"
-    if all(code == 0 for code in codes):
-        return "Succeeded"
-    return "Failed" if restart_policy == "Never" else "Running"
-
-
-def pod_status(
-    former: Object,
-    init: Sequence[ContainerRecord],
-    containers: Sequence[ContainerRecord],
-    *,
-    restart_policy: str,
-    started: datetime,
-    now: datetime,
-    phase: str = "",
-    reason: str = "",
-    message: str = "",
-) -> Object:
-    """Return the `status` of a pod.
+def pod_status(former: Object, containers: Sequence[Container], now: str, **ending: str) -> Object:
+    """The `status` of a pod; its conditions keep their times, and those of foreign types stay.
 
     Args:
-        former: the status so far; conditions keep their transition times and foreign types.
-        init, containers: the containers in the order of the spec.
-        restart_policy: of the pod.
-        started: when this node took the pod on.
-        now: the time of transitions.
-        phase, reason, message: override what the containers amount to, as for an exceeded deadline.
+        ending: phase, reason and message in place of what the containers amount to.
     """
-    phase = phase or pod_phase(init, containers, restart_policy)
-    status: Object = {
+    init, main = [each for each in containers if each.init], [each for each in containers if not each.init]
+    phase = ending.get("phase") or _phase(init, main)
+    conditions = {condition["type"]: condition for condition in former.get("conditions", ())}
+
+    def say(type_: str, true: bool, reason: str = "", message: str = "") -> None:
+        new = {"type": type_, "status": str(true), "reason": reason, "message": message}
+        old = conditions.get(type_, {})
+        since = old.get("status") == new["status"] and old.get("lastTransitionTime")
+        conditions[type_] = new | {"lastTransitionTime": since or now}
+
+    say("PodScheduled", True)
+    if names := " ".join(each.name for each in init if not each.ready):
+        say("Initialized", False, "ContainersNotInitialized", f"containers with incomplete status: [{names}]")
+    else:
+        say("Initialized", True, "PodCompleted" if phase == "Succeeded" else "")
+    for type_ in ("Ready", "ContainersReady"):
+        if phase in ("Succeeded", "Failed"):
+            say(type_, False, "PodCompleted" if phase == "Succeeded" else "PodFailed")
+        elif names := " ".join(each.name for each in main if not each.ready):
+            say(type_, False, "ContainersNotReady", f"containers with unready status: [{names}]")
+        else:
+            say(type_, True)
+    return ending | {
         "phase": phase,
         "hostIP": "127.0.0.1",
         "podIP": "127.0.0.1",
         "podIPs": [{"ip": "127.0.0.1"}],
-        "startTime": format_time(started),
-        "conditions": _conditions(former.get("conditions") or [], phase, init, containers, now),
-        "containerStatuses": [record.to_status(init=False) for record in containers],
+        "startTime": former.get("startTime", now),
+        "conditions": list(conditions.values()),
+        "initContainerStatuses": [each.status() for each in init],
+        "containerStatuses": [each.status() for each in main],
     }
-    if init:
-        status["initContainerStatuses"] = [record.to_status(init=True) for record in init]
-    if reason:
-        status["reason"] = reason
-    if message:
-        status["message"] = message
+
+
+def lost_status(former: Object, now: str) -> Object:
+    """What changes for a pod that a former kubelet started: its processes ended with that one."""
+    message = "The container could not be located when the pod was terminated"
+    unknown = {"exitCode": 137, "reason": "ContainerStatusUnknown", "message": message}
+    lost = {"state": {"terminated": unknown}, "ready": False, "started": False}
+    status: Object = {
+        "phase": "Failed",
+        "reason": "NodeLost",
+        "message": f"The kubelet was restarted at {now}",
+    }
+    for key in former.keys() & {"initContainerStatuses", "containerStatuses"}:
+        status[key] = [each if "terminated" in each["state"] else each | lost for each in former[key]]
     return status
-
-
-def _conditions(
-    former: list[Object],
-    phase: str,
-    init: Sequence[ContainerRecord],
-    containers: Sequence[ContainerRecord],
-    now: datetime,
-) -> list[Object]:
-    incomplete = [record.name for record in init if record.exit_code != 0]
-    unready = [record.name for record in containers if not record.is_running]
-    wanted: dict[str, tuple[str, str, str]] = {"PodScheduled": ("True", "", "")}
-    if incomplete:
-        message = f"containers with incomplete status: [{' '.join(incomplete)}]"
-        wanted["Initialized"] = ("False", "ContainersNotInitialized", message)
-    else:
-        wanted["Initialized"] = ("True", "PodCompleted" if phase == "Succeeded" else "", "")
-    if phase == "Succeeded":
-        ready = ("False", "PodCompleted", "")
-    elif phase == "Failed":
-        ready = ("False", "PodFailed", "")
-    elif unready:
-        ready = ("False", "ContainersNotReady", f"containers with unready status: [{' '.join(unready)}]")
-    else:
-        ready = ("True", "", "")
-    wanted["Ready"] = wanted["ContainersReady"] = ready
-    known = {condition.get("type"): condition for condition in former}
-    conditions: list[Object] = []
-    for kind, (state, reason, message) in wanted.items():
-        before = known.pop(kind, None)
-        kept = before.get("lastTransitionTime") if before and before.get("status") == state else None
-        condition: Object = {
-            "type": kind,
-            "status": state,
-            "lastProbeTime": None,
-            "lastTransitionTime": kept or format_time(now),
-        }
-        if reason:
-            condition["reason"] = reason
-        if message:
-            condition["message"] = message
-        conditions.append(condition)
-    return [*known.values(), *conditions]

@@ -1,0 +1,148 @@
+"""What a pod takes from Secrets, ConfigMaps and its own object: the files of volumes and the environment.
+
+The pod is one that an API server has validated.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import re
+import shutil
+import tempfile
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from captf_runtime.objects import CONFIG_MAP, SECRET, Kind, Object, namespace_of
+
+Files = dict[str, tuple[bytes, int]]
+"""Content and mode by relative path."""
+
+_KINDS = {"secret": SECRET, "configMap": CONFIG_MAP}
+_NAME = re.compile(r"[-._a-zA-Z][-._a-zA-Z0-9]*")
+_REFERENCE = re.compile(r"\$(?:\$|\(([^()]*)\))")
+
+
+class NotReady(Exception):
+    """Something that the pod needs is not there yet; the message is what Kubernetes says in this case."""
+
+
+@dataclass(frozen=True, slots=True)
+class Sources:
+    """Raises `NotReady` for what is missing and not optional, or not supported here.
+
+    Args:
+        fetch: an object of the pod's namespace, None when there is none.
+        token: issues what a `serviceAccountToken` projection asks for.
+    """
+
+    pod: Object
+    fetch: Callable[[Kind, str], Object | None]
+    token: Callable[[Object], str]
+
+    def files(self, volume: Object) -> Files:
+        """The content of a volume."""
+        how, source = next(pair for pair in volume.items() if pair[0] != "name")
+        parts = source.get("sources") or () if how == "projected" else [{how: source}]
+        files: Files = {}
+        for part in parts:
+            for how, inner in part.items():
+                files |= self._project(how, inner, source.get("defaultMode", 0o644))
+        return files
+
+    def _project(self, how: str, source: Object, mode: int) -> Files:
+        if how == "serviceAccountToken":
+            return {source["path"]: (self.token(source).encode(), mode)}
+        if how not in (*_KINDS, "downwardAPI"):
+            raise NotReady(f"the local kubelet does not support volumes of kind {how}")
+        data = self._data(_KINDS[how], source) if how in _KINDS else {}
+        files: Files = {}
+        for item in source.get("items") or [{"key": key, "path": key} for key in data]:
+            content = data.get(item["key"]) if "key" in item else self._field(item).encode()
+            if content is not None:
+                files[item["path"]] = content, item.get("mode", mode)
+            elif not source.get("optional"):
+                raise NotReady(f"references non-existent {how.removesuffix('Map')} key: {item['key']}")
+        return files
+
+    def environment(self, container: Object) -> dict[str, str]:
+        """What `envFrom` and `env` of a container say; later entries win, `env` over `envFrom`."""
+        values: dict[str, str] = {}
+        for source in container.get("envFrom") or ():
+            how = "secret" if "secretRef" in source else "configMap"
+            for key, text in self._texts(_KINDS[how], source[f"{how}Ref"]).items():
+                if _NAME.fullmatch(name := source.get("prefix", "") + key):
+                    values[name] = text
+        for entry in container.get("env") or ():
+            if "valueFrom" not in entry:
+                values[entry["name"]] = expand(entry.get("value", ""), values)
+            elif (value := self._value(entry["valueFrom"])) is not None:
+                values[entry["name"]] = value
+        return values
+
+    def _value(self, source: Object) -> str | None:
+        for how, kind in _KINDS.items():
+            if reference := source.get(f"{how}KeyRef"):
+                value = self._texts(kind, reference).get(reference["key"])
+                if value is None and not reference.get("optional"):
+                    where = f"{kind.kind} {namespace_of(self.pod)}/{reference['name']}"
+                    raise NotReady(f"couldn't find key {reference['key']} in {where}")
+                return value
+        return self._field(source)
+
+    def _texts(self, kind: Kind, reference: Object) -> dict[str, str]:
+        """An environment holds no NUL; bytes that are no text travel as they are."""
+        data = self._data(kind, reference, binary=False)
+        return {key: os.fsdecode(value) for key, value in data.items() if b"\0" not in value}
+
+    def _data(self, kind: Kind, reference: Object, *, binary: bool = True) -> dict[str, bytes]:
+        name = reference.get("secretName") or reference.get("name", "")
+        obj = self.fetch(kind, name) or {}
+        if not obj and not reference.get("optional"):
+            raise NotReady(f'{kind.kind.lower()} "{name}" not found')
+        plain, encoded = obj.get("data", {}), obj.get("binaryData", {}) if binary else {}
+        if kind == SECRET:
+            plain, encoded = {}, plain
+        decoded = {key: base64.b64decode(value) for key, value in encoded.items()}
+        return {key: value.encode() for key, value in plain.items()} | decoded
+
+    def _field(self, source: Object) -> str:
+        if "fieldRef" not in source:
+            raise NotReady(f"the local kubelet does not support {max(source)}")
+        path, _, key = source["fieldRef"]["fieldPath"].removesuffix("']").partition("['")
+        part, _, name = path.partition(".")
+        value = "127.0.0.1" if part == "status" else self.pod[part].get(name, {})
+        if isinstance(value, str):
+            return value
+        if key:
+            return str(value.get(key, ""))
+        return "\n".join(f"{key}={json.dumps(value[key])}" for key in sorted(value))
+
+
+def expand(text: str, values: Mapping[str, str]) -> str:
+    """Replace `$(NAME)` by its value; an unknown name stays as it is, `$$` becomes `$`."""
+    return _REFERENCE.sub(lambda match: "$" if match[1] is None else values.get(match[1], match[0]), text)
+
+
+def write_files(directory: Path, files: Files) -> None:
+    """Lay a volume out as a node does, so that a second write replaces the first at once for its readers.
+
+    The content is in a hidden directory, `..data` points to it, and each top-level name is a link through that.
+    """
+    content, link = Path(tempfile.mkdtemp(prefix="..content", dir=directory)), directory / "..data"
+    for path, (data, mode) in files.items():
+        target = content / path
+        target.parent.mkdir(parents=True, exist_ok=True)
+        target.write_bytes(data)
+        target.chmod(mode)
+    former = link.resolve()
+    before, names = set(os.listdir(link) if link.exists() else ()), set(os.listdir(content))
+    (directory / "..new").symlink_to(content.name)
+    (directory / "..new").replace(link)
+    for name in names - set(os.listdir(directory)):
+        (directory / name).symlink_to(f"..data/{name}")
+    for name in before - names:
+        (directory / name).unlink()
+    shutil.rmtree(former, ignore_errors=True)
