@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -131,21 +132,23 @@ class Scene:
             given = {"cloud": str(self.cloud.folder), **given}
         return {"source": {"image": image}, **({"variables": given} if given else {})}
 
-    def report_infrastructure(self) -> None:
-        """What Cluster API's controller does once the cluster's infrastructure is provisioned."""
+    def ready_cluster(self, **spec: Any) -> Subject:
+        """A cluster that is provisioned, and reported so as Cluster API's controller would."""
+        cluster = self.cluster(**spec)
+        cluster.wait_ready()
         status = {"initialization": {"infrastructureProvisioned": True}}
         self.client.patch(
             CLUSTER, manifests.CLUSTER_NAME, {"status": status}, self.namespace, subresource="status"
         )
+        return cluster
 
     def kill_pods(self, job: str) -> None:
-        """SIGKILL to every process of a Job's pods, as when a node runs out of memory."""
-        for pod in self.pods(job):
-            for process in processes_of(name_of(pod)):
-                try:
+        """SIGKILL to every process of a Job's pods, the runner first, as when a node runs out of memory."""
+        marks = {f"HOSTNAME={name_of(pod)}".encode() for pod in self.pods(job)}
+        for process in sorted(int(name) for name in os.listdir("/proc") if name.isdigit()):
+            with suppress(OSError):  # ended meanwhile, or of another user
+                if marks.intersection(Path(f"/proc/{process}/environ").read_bytes().split(b"\0")):
                     os.kill(process, signal.SIGKILL)
-                except ProcessLookupError:
-                    continue
 
     # Looking at things
 
@@ -174,12 +177,6 @@ class Scene:
     def pods(self, job: str) -> list[Object]:
         return self.client.list(POD, self.namespace, label_selector=f"job-name={job}").items
 
-    def arguments_of(self, job: str) -> list[str]:
-        """What the runner of a Job was told."""
-        template = self.client.get(JOB, job, self.namespace)["spec"]["template"]["spec"]
-        arguments: list[str] = template["containers"][0].get("args") or []
-        return [*(template["containers"][0].get("command") or []), *arguments]
-
     def log_of(self, job: str) -> str:
         """What the runner of a Job printed."""
         texts = []
@@ -197,12 +194,6 @@ class Scene:
             and (not reason or event.get("reason") == reason)
         ]
         return sorted(found, key=lambda event: event.get("eventTime") or "")
-
-    def wait_event(self, name: str, reason: str) -> str:
-        """The note of the one event of that reason."""
-        found = self.wait(lambda: self.events(name, reason), f"event {reason} of {name}")
-        assert len(found) == 1, [event.get("note") for event in found]
-        return str(found[0].get("note"))
 
     def wait_clean(self) -> None:
         """Until nothing of CAPTF is left in the namespace."""
@@ -236,18 +227,10 @@ class Scene:
                     subject.patch({"metadata": {"finalizers": None}})
 
 
-def processes_of(pod: str) -> list[int]:
-    """The processes of a local pod, which all know its name, the runner's before those that it started."""
-    found = []
-    for entry in Path("/proc").iterdir():
-        if entry.name.isdigit():
-            try:
-                environment = (entry / "environ").read_bytes()
-            except OSError:
-                continue  # ended meanwhile, or of another user
-            if f"HOSTNAME={pod}".encode() in environment.split(b"\0"):
-                found.append(int(entry.name))
-    return sorted(found)
+def present(obj: Object, type_: str) -> str:
+    """The status of a condition, if it speaks of the object's present generation."""
+    found = condition(obj, type_)
+    return found["status"] if found.get("observedGeneration") == obj["metadata"]["generation"] else ""
 
 
 @dataclass(frozen=True)
@@ -327,86 +310,38 @@ class Subject:
 
     # What a user sees
 
-    def wait(self, check: Callable[[Object], Any], what: str, *, every: float = 0.25) -> Any:
-        return self.scene.wait(
-            lambda: check(self.object), f"{self.kind.kind} {self.name}: {what}", every=every
-        )
+    def wait(self, check: Callable[[Object], Any], what: str) -> Any:
+        return self.scene.wait(lambda: check(self.object), f"{self.kind.kind} {self.name}: {what}")
 
-    def wait_says(self, type_: str, said: str, *, beyond: str = "") -> Object:
-        """Until a condition is `<status>/<reason>`; the condition.
-
-        Args:
-            beyond: the message may not be this one any more.
-        """
+    def wait_says(self, type_: str, said: str, *, beyond: str | None = None, part: str = "") -> str:
+        """Until a condition is `<status>/<reason>`, its message not `beyond` and holding `part`; the message."""
 
         def check(obj: Object) -> Object | None:
-            found = condition(obj, type_)
+            found = {"message": ""} | condition(obj, type_)
             same = f"{found.get('status')}/{found.get('reason')}" == said
-            return found if same and (not beyond or found.get("message") != beyond) else None
+            return found if same and part in found["message"] != beyond else None
 
-        found: Object = self.wait(check, f"{type_}={said}")
-        return found
+        return self.wait(check, f"{type_}={said} {part}")["message"]
 
-    def wait_message(self, type_: str, part: str) -> str:
-        """Until a condition's message holds a text; the message."""
-
-        def check(obj: Object) -> str:
-            message = str(condition(obj, type_).get("message", ""))
-            return message if part in message else ""
-
-        return str(self.wait(check, f"{type_} says: {part}"))
-
-    def wait_ready(self) -> Object:
-        """Until it is provisioned and Ready for its present generation."""
-
-        def ready(obj: Object) -> Object | None:
-            found = condition(obj, "Ready")
-            done = found.get("status") == "True" and provisioned(obj)
-            return obj if done and found.get("observedGeneration") == obj["metadata"]["generation"] else None
-
-        obj: Object = self.wait(ready, "is provisioned and Ready")
-        return obj
+    def wait_ready(self) -> None:
+        self.wait(
+            lambda obj: provisioned(obj) and present(obj, "Ready") == "True", "is provisioned and Ready"
+        )
 
     def wait_seen(self) -> None:
-        """Until the manager has made a pass over what its spec says now."""
-
-        def seen(obj: Object) -> bool:
-            return condition(obj, "Ready").get("observedGeneration") == obj["metadata"]["generation"]
-
-        self.wait(seen, "its spec is seen")
+        self.wait(lambda obj: present(obj, "Ready"), "its spec is seen")
 
     def wait_applied(self) -> None:
-        """Until what its spec says now is applied."""
-
-        def applied(obj: Object) -> bool:
-            found = condition(obj, "InputsApplied")
-            present = found.get("observedGeneration") == obj["metadata"]["generation"]
-            return present and found.get("status") == "True"
-
-        self.wait(applied, "has applied its spec")
+        self.wait(lambda obj: present(obj, "InputsApplied") == "True", "has applied its spec")
 
     def wait_gone(self) -> None:
-        def gone() -> bool:
-            try:
-                self.scene.client.get(self.kind, self.name, self.scene.namespace, metadata_only=True)
-            except NotFound:
-                return True
-            return False
-
-        self.scene.wait(gone, f"{self.kind.kind} {self.name} is gone")
-
-    def wait_job(self, op: str, count: int = 1, *, finished: bool = False, every: float = 0.25) -> JobView:
-        """Until there are so many Jobs of an operation, finished or not; the newest."""
-
-        def check() -> JobView | None:
-            found = [view for view in self.jobs(op) if view.is_finished or not finished]
-            return found[-1] if len(found) >= count else None
-
-        view: JobView = self.scene.wait(check, f"{op} Job {count} of {self.name}", every=every)
-        return view
+        listed = partial(self.scene.client.list, self.kind, self.scene.namespace, metadata_only=True)
+        self.scene.wait(lambda: self.name not in map(name_of, listed()), f"{self.name} is gone")
 
     def wait_event(self, reason: str) -> str:
-        return self.scene.wait_event(self.name, reason)
+        """The note of the one event of that reason."""
+        (event,) = self.scene.wait(lambda: self.scene.events(self.name, reason), f"{reason} of {self.name}")
+        return event["note"]
 
     # What is stored
 

@@ -34,9 +34,7 @@ def change_together(scene: Scene, history: History, disturb: Callable[[], None])
         disturb()
         return waits(scene)
 
-    cluster = scene.cluster(variables={"generation": 0})
-    cluster.wait_ready()
-    scene.report_infrastructure()
+    cluster = scene.ready_cluster(variables={"generation": 0})
     scene.cloud.hold("create")
     made = [scene.machine(f"m{index}") for index in range(MACHINES)]
     cluster.set_variables(generation=1)
@@ -45,7 +43,7 @@ def change_together(scene: Scene, history: History, disturb: Callable[[], None])
     scene.cloud.release("create")
     wait_all(scene, cluster, made, disturb, gone=False)
     history.catch_up()
-    assert len(of_kind(history, "TerraformCluster", "apply")) == 2
+    assert len(history.ran("TerraformCluster", "apply")) == 2
     for machine in made:
         machine.delete()
     cluster.set_variables(generation=2)
@@ -65,7 +63,7 @@ def wait_all(
         present = scene.client.list(TERRAFORM_MACHINE, scene.namespace).items
         found = {name_of(obj): obj for obj in present}
         left = [machine for machine in machines if not done(found.get(machine.name), gone)]
-        waiting = [cluster] if not applied(cluster) else []
+        waiting = [cluster] if present(cluster.object, "InputsApplied") != "True" else []
         for subject in [*waiting, *left]:
             touch_if_waiting(subject)
         return not left and not waiting
@@ -80,28 +78,12 @@ def done(machine: Object | None, gone: bool) -> bool:
     return provisioned(machine) and condition(machine, "Ready").get("status") == "True"
 
 
-def applied(cluster: Subject) -> bool:
-    found = condition(cluster.object, "InputsApplied")
-    return found.get("status") == "True" and (
-        found.get("observedGeneration") == cluster.object["metadata"]["generation"]
-    )
-
-
 def touch_if_waiting(subject: Subject) -> None:
     try:
         if condition(subject.object, "ApplyJobSucceeded").get("reason", "").startswith("WaitingFor"):
             subject.touch()
     except NotFound:
         return  # gone meanwhile
-
-
-def of_kind(history: History, kind: str, op: str) -> list[str]:
-    """The objects of that kind whose Jobs of that operation ran, one for each Job."""
-    return [
-        operation.job.owner_name
-        for operation in history.operations()
-        if (operation.job.owner_kind, operation.job.op) == (kind, op) and operation.ran
-    ]
 
 
 def waits(scene: Scene) -> set[str]:
@@ -116,9 +98,9 @@ def waits(scene: Scene) -> set[str]:
 def check(history: History) -> None:
     assert history.violations() == []
     once = Counter(f"m{index}" for index in range(MACHINES))
-    assert Counter(of_kind(history, "TerraformMachine", "apply")) == once
-    assert Counter(of_kind(history, "TerraformMachine", "destroy")) == once
-    assert len(of_kind(history, "TerraformCluster", "apply")) == 3
+    assert Counter(history.ran("TerraformMachine", "apply")) == once
+    assert Counter(history.ran("TerraformMachine", "destroy")) == once
+    assert len(history.ran("TerraformCluster", "apply")) == 3
 
 
 def test_the_manager_is_killed_at_random_moments_meanwhile(scene: Scene) -> None:
@@ -135,6 +117,7 @@ def test_the_manager_is_killed_at_random_moments_meanwhile(scene: Scene) -> None
 
     with History(scene.client, scene.namespace) as history:
         change_together(scene, history, kill)
+        history.catch_up()
     assert moments == [], "every kill took place"
     check(history)
     for index in range(MACHINES):

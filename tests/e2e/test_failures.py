@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import base64
-import http.client
 import json
 import re
+from urllib.request import urlopen
 
 import pytest
 from tests.e2e.conftest import LEAKING_MACHINE, QUICK_CLUSTER
@@ -13,9 +13,8 @@ from tests.e2e.scene import Scene
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names
-from captf_controllers.api.kinds import API_VERSION, TERRAFORM_CLUSTER_IDENTITY, WORKLOAD_KINDS
+from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY, WORKLOAD_KINDS
 from captf_controllers.tour import manifests
-from captf_controllers.tour.stage import Stage
 from captf_runtime.objects import (
     CONFIG_MAP,
     EVENTS_V1,
@@ -36,51 +35,26 @@ NOTE = "marker-of-the-variable-9a2e"
 BOOTSTRAP = "marker-of-the-bootstrap-data-77b0"
 
 
-def serve_metrics(stage: Stage) -> None:
-    """Start the manager anew with its metrics on a port."""
-    stage.stop_manager()
-    stage.start_manager("--diagnostics-address=127.0.0.1:0")
-
-
-def read_metrics(stage: Stage) -> str:
-    assert stage.manager is not None
-    listening = re.search(r'listening component="metrics" address="([^"]+)"', stage.manager.log.read_text())
-    assert listening is not None
-    connection = http.client.HTTPConnection(listening.group(1), timeout=60)
-    try:
-        connection.request("GET", "/metrics")
-        return connection.getresponse().read().decode()
-    finally:
-        connection.close()
-
-
 def test_a_failing_module_is_quoted_without_any_secret(scene: Scene) -> None:
     """Markers in credentials, bootstrap data and a variable's Secret, printed by the module itself."""
-    serve_metrics(scene.stage)
+    scene.stage.stop_manager()
+    manager = scene.stage.start_manager("--diagnostics-address=127.0.0.1:0")
     namespace = scene.namespace
     scene.ensure(SECRET, manifests.secret(namespace, manifests.OPERATOR, {"DEMO_TOKEN": TOKEN}))
-    identity = {
-        "apiVersion": API_VERSION,
-        "kind": TERRAFORM_CLUSTER_IDENTITY.kind,
-        "metadata": {"name": namespace},
-        "spec": {
-            "secretRef": {"name": namespace, "namespace": manifests.OPERATOR},
-            "allowedNamespaces": {"selector": {}},
-        },
-    }
+    identity = manifests.identity()
+    identity["metadata"]["name"] = identity["spec"]["secretRef"]["name"] = namespace
     scene.ensure(TERRAFORM_CLUSTER_IDENTITY, identity)
     note = manifests.secret("note", namespace, {"note": NOTE})
     note["metadata"]["labels"] = {labels.VARIABLES: "true"}
     scene.ensure(SECRET, note)
-    scene.cluster(image=QUICK_CLUSTER, identityRef={"name": namespace}).wait_ready()
-    scene.report_infrastructure()
+    scene.ready_cluster(image=QUICK_CLUSTER, identityRef={"name": namespace})
     machine = scene.machine(
         "m1",
         image=LEAKING_MACHINE,
         bootstrap=f"{BOOTSTRAP}\n",
         variablesFrom=[{"secretRef": {"name": "note"}}],
     )
-    message = machine.wait_says("ApplyJobSucceeded", "False/ApplyFailed")["message"]
+    message = machine.wait_says("ApplyJobSucceeded", "False/ApplyFailed")
     assert "step apply failed: module.role.terraform_data.leak" in message
     assert "Error: local-exec provisioner error" in message
     assert "(sensitive)" in message, "what it said is quoted, less what it may not say"
@@ -89,7 +63,9 @@ def test_a_failing_module_is_quoted_without_any_secret(scene: Scene) -> None:
     assert "refused: " in log
     scene.wait(lambda: scene.events("m1", "JobFailed"), "the event of the failure")
 
-    said = [scene.stage.manager_log(), log, read_metrics(scene.stage)]
+    (address,) = re.findall(r'listening component="metrics" address="([^"]+)"', manager.log.read_text())
+    with urlopen(f"http://{address}/metrics", timeout=60) as metrics:
+        said = [scene.stage.manager_log(), log, metrics.read().decode()]
     for kind in (*WORKLOAD_KINDS, JOB, POD, LEASE, CONFIG_MAP, SERVICE_ACCOUNT, ROLE_BINDING, EVENTS_V1):
         said += [json.dumps(obj) for obj in scene.client.list(kind, namespace).items]
     everything = "\n".join(said)
@@ -102,7 +78,7 @@ def test_a_failing_module_is_quoted_without_any_secret(scene: Scene) -> None:
 def test_a_failed_plan_is_quoted_and_needs_no_destroy(scene: Scene) -> None:
     """A destroy would fail on the same inputs."""
     cluster = scene.cluster(variables={"broken": "the moon is full"})
-    message = cluster.wait_says("ApplyJobSucceeded", "False/ApplyFailed")["message"]
+    message = cluster.wait_says("ApplyJobSucceeded", "False/ApplyFailed")
     assert "The module is broken: the moon is full." in message
     cluster.delete()
     cluster.wait_gone()
@@ -125,8 +101,7 @@ def test_an_interrupted_destroy_goes_on_at_once_and_the_lock_of_a_killed_one_is_
     scene: Scene,
 ) -> None:
     """A node is drained: no failure, no backoff, no cause for an abandon. Then a node runs out of memory."""
-    cluster = scene.cluster()
-    cluster.wait_ready()
+    cluster = scene.ready_cluster()
     scene.cloud.hold("destroy")
     cluster.delete()
     scene.wait(lambda: len(scene.cloud.calls("destroy")) == 2, "the destroy has reached the cloud")
@@ -161,12 +136,11 @@ def test_an_interrupted_destroy_goes_on_at_once_and_the_lock_of_a_killed_one_is_
 
 
 def test_a_destroy_that_exceeds_its_deadline_is_retried_after_a_minute(scene: Scene) -> None:
-    cluster = scene.cluster()
-    cluster.wait_ready()
+    cluster = scene.ready_cluster()
     cluster.patch({"spec": {"jobs": {"activeDeadlineSeconds": 5, "lockTimeoutSeconds": 1}}})
     scene.cloud.hold("destroy")
     cluster.delete()
-    message = cluster.wait_says("ApplyJobSucceeded", "False/JobDeadlineExceeded")["message"]
+    message = cluster.wait_says("ApplyJobSucceeded", "False/JobDeadlineExceeded")
     assert "activeDeadlineSeconds" in message
     assert "spec.deletionPolicy: Retain" in message
     assert len(cluster.jobs("destroy")) == 1
@@ -180,8 +154,7 @@ def test_a_destroy_that_exceeds_its_deadline_is_retried_after_a_minute(scene: Sc
 
 
 def test_a_foreign_lock_is_reported_and_left(scene: Scene) -> None:
-    cluster = scene.cluster(jobs={"lockTimeoutSeconds": 0})
-    cluster.wait_ready()
+    cluster = scene.ready_cluster(jobs={"lockTimeoutSeconds": 0})
     lock = names.state_lock_lease(cluster.suffix)
     info = {"ID": "8f1f", "Operation": "OperationTypeApply", "Who": "alice@laptop", "Version": "1.11.4"}
     patch = {
@@ -190,14 +163,14 @@ def test_a_foreign_lock_is_reported_and_left(scene: Scene) -> None:
     }
     scene.client.patch(LEASE, lock, patch, scene.namespace)
     cluster.delete()
-    message = cluster.wait_says("StateReadable", "False/StateLocked")["message"]
+    message = cluster.wait_says("StateReadable", "False/StateLocked")
     assert "alice@laptop" in message
     cluster.wait_says("ApplyJobSucceeded", "False/DestroyFailed")
     assert scene.client.get(LEASE, lock, scene.namespace)["spec"]["holderIdentity"] == "8f1f"
     assert scene.events("demo", "ForceUnlocked") == []
     assert len(scene.cloud.servers()) == 2
     (job,) = cluster.jobs("destroy")
-    assert not any("force-unlock" in argument for argument in scene.arguments_of(job.name))
+    assert "--force-unlock" not in str(scene.client.get(JOB, job.name, scene.namespace)["spec"])
 
     released = {"metadata": {"annotations": {keys.LOCK_INFO: None}}, "spec": {"holderIdentity": None}}
     scene.client.patch(LEASE, lock, released, scene.namespace)
@@ -214,11 +187,11 @@ def test_a_killed_first_apply_holds_until_somebody_looked(scene: Scene) -> None:
     scene.wait(lambda: "server[1]" in str([*map(annotations_of, cluster.belongings())]), "it is on record")
     (job,) = cluster.jobs("apply")
     scene.kill_pods(job.name)
-    message = cluster.wait_says("StateReadable", "False/ApplyOutcomeUnknown")["message"]
+    message = cluster.wait_says("StateReadable", "False/ApplyOutcomeUnknown")
     assert job.name in message
     assert len(cluster.jobs("apply")) == 1
     cluster.delete()
-    message = cluster.wait_message("StateReadable", "Deletion is held")
+    message = cluster.wait_says("StateReadable", "False/ApplyOutcomeUnknown", part="Deletion is held")
     assert f"{keys.CONFIRM_NO_RESOURCES}={job.name}" in message
     cluster.annotate(keys.CONFIRM_NO_RESOURCES, job.name)
     cluster.wait_gone()
@@ -227,8 +200,7 @@ def test_a_killed_first_apply_holds_until_somebody_looked(scene: Scene) -> None:
 
 def test_what_a_killed_apply_was_creating_is_known_by_name(scene: Scene) -> None:
     """The state lists two servers and the third may exist: neither a second third one nor a deletion without it."""
-    cluster = scene.cluster()
-    cluster.wait_ready()
+    cluster = scene.ready_cluster()
     scene.cloud.hold("create")
     cluster.set_variables(servers=3)
     scene.wait(lambda: len(scene.cloud.calls("create")) == 3, "the apply has reached the cloud")
@@ -236,12 +208,12 @@ def test_what_a_killed_apply_was_creating_is_known_by_name(scene: Scene) -> None
     scene.wait(lambda: "server[2]" in str([*map(annotations_of, cluster.belongings())]), "it is on record")
     (_, job) = cluster.jobs("apply")
     scene.kill_pods(job.name)
-    message = cluster.wait_says("StateReadable", "False/ApplyOutcomeUnknown")["message"]
+    message = cluster.wait_says("StateReadable", "False/ApplyOutcomeUnknown")
     assert job.name in message
     assert "module.role.terraform_data.server[2] (terraform_data, since 20" in message
     assert "server[1]" not in message
     cluster.delete()
-    cluster.wait_message("StateReadable", "Deletion is held")
+    cluster.wait_says("StateReadable", "False/ApplyOutcomeUnknown", part="Deletion is held")
     assert len(scene.cloud.servers()) == 2
     cluster.annotate(keys.CONFIRM_NO_RESOURCES, job.name)
     cluster.wait_gone()
@@ -250,11 +222,10 @@ def test_what_a_killed_apply_was_creating_is_known_by_name(scene: Scene) -> None
 
 
 def test_a_failed_destroy_goes_on_where_it_stopped_after_a_minute(scene: Scene) -> None:
-    cluster = scene.cluster()
-    cluster.wait_ready()
+    cluster = scene.ready_cluster()
     scene.cloud.refuse("destroy", 1, "the server is protected against deletion")
     cluster.delete()
-    failed = cluster.wait_says("ApplyJobSucceeded", "False/DestroyFailed")["message"]
+    failed = cluster.wait_says("ApplyJobSucceeded", "False/DestroyFailed")
     assert "Error: local-exec provisioner error" in failed
     assert "the server is protected against deletion" in failed
     assert "terraform_data.server[1]" in failed

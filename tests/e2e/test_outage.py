@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import os
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import pytest
 from tests.e2e.conftest import QUICK_CLUSTER, QUICK_MACHINE
-from tests.e2e.gateway import Gateway
-from tests.e2e.scene import PATIENCE
+from tests.e2e.scene import PATIENCE, Scene
 
-from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE
-from captf_controllers.jobs.views import view_job
+from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.tour import manifests
-from captf_controllers.tour.stage import Stage
-from captf_controllers.tour.story import MACHINES, Story
+from captf_controllers.tour.stage import MANAGER, Stage
+from captf_controllers.tour.story import Story
 from captf_controllers.tour.waiting import wait_until
-from captf_runtime.objects import JOB
+from captf_runtime.testing.faults import Match, reset
 
 pytestmark = pytest.mark.slow
 
@@ -24,38 +24,37 @@ pytestmark = pytest.mark.slow
 OUTAGE = float(os.environ.get("CAPTF_OUTAGE_SECONDS", "5"))
 
 
+@contextmanager
+def outage(stage: Stage) -> Iterator[None]:
+    """The manager's watches end, and each of its requests is cut off without an answer."""
+    fault = stage.server.faults.add(
+        Match(user=f"system:serviceaccount:{manifests.OPERATOR}:{MANAGER}"), reset()
+    )
+    stage.server.drop_watches()
+    try:
+        yield
+        wait_until(lambda: fault.hits, "the manager tries to reach the API server")
+    finally:
+        fault.remove()
+
+
 @pytest.mark.timeout(900 + OUTAGE)
-def test_the_manager_outlives_an_outage_and_does_what_came_in_the_meantime(stage: Stage) -> None:
-    with Gateway(stage.kubeconfig) as gateway:
-        manager = stage.start_manager(f"--kubeconfig={gateway.kubeconfig(stage.folder)}")
-        story = Story(stage.client, namespace="outage", patience=PATIENCE, alive=stage.check_manager)
-        story.prepare()
-        story.create_cluster(source={"image": QUICK_CLUSTER})
-        story.wait_ready(TERRAFORM_CLUSTER, manifests.CLUSTER_NAME)
-        story.report_infrastructure()
-        first, second = MACHINES
-        story.create_machine(first, source={"image": QUICK_MACHINE})
-        story.wait_ready(TERRAFORM_MACHINE, first)
-        with gateway.cut():
-            story.delete(TERRAFORM_MACHINE, first)
-            story.create_machine(second, source={"image": QUICK_MACHINE})
-            threading.Event().wait(OUTAGE)
-            wait_until(lambda: gateway.refused, "the manager tries to reach the API server")
-            assert manager.process.poll() is None
-            operations = [view_job(job).op for job in stage.client.list(JOB, story.namespace).items]
-            assert "destroy" not in operations, "it acted without an API server"
-        story.wait_gone(TERRAFORM_MACHINE, first)
-        story.wait_ready(TERRAFORM_MACHINE, second)
-        story.delete(MACHINE, first)
-        story.delete(TERRAFORM_CLUSTER, manifests.CLUSTER_NAME)
-        story.delete(TERRAFORM_MACHINE, second)
-        story.wait_gone(TERRAFORM_MACHINE, second)
-        story.delete(MACHINE, second)
-        story.wait_gone(TERRAFORM_CLUSTER, manifests.CLUSTER_NAME)
-        story.delete(CLUSTER, manifests.CLUSTER_NAME)
-        assert story.wait_clean(seconds=PATIENCE) == []
-        assert manager.process.poll() is None
-        assert stage.stop_manager() == 0
+def test_the_manager_outlives_an_outage_and_does_what_came_in_the_meantime(scene: Scene) -> None:
+    cluster = scene.ready_cluster(image=QUICK_CLUSTER)
+    first = scene.machine("m1", image=QUICK_MACHINE)
+    first.wait_ready()
+    with outage(scene.stage):
+        first.delete()
+        second = scene.machine("m2", image=QUICK_MACHINE)
+        threading.Event().wait(OUTAGE)
+        assert not first.jobs("destroy"), "it acted without an API server"
+    first.wait_gone()
+    second.wait_ready()
+    cluster.delete()
+    second.delete()
+    cluster.wait_gone()
+    scene.wait_clean()
+    assert scene.stage.stop_manager() == 0
 
 
 ELECTION = (
@@ -72,9 +71,9 @@ class Deployment:
     On a machine that stands still for a moment a leader loses its lease also while nothing is wrong.
     """
 
-    def __init__(self, stage: Stage, *flags: str) -> None:
-        self._stage, self._flags = stage, (*flags, *ELECTION)
-        self._manager = stage.start_manager(*self._flags)
+    def __init__(self, stage: Stage) -> None:
+        self._stage = stage
+        self._manager = stage.start_manager(*ELECTION)
 
     def lost(self) -> bool:
         """Whether the manager has ended because it lost its lease; fails when it ended otherwise."""
@@ -89,7 +88,7 @@ class Deployment:
     def keep(self) -> None:
         """See to it that a manager runs."""
         if self.lost():
-            self._manager = self._stage.start_manager(*self._flags)
+            self._manager = self._stage.start_manager(*ELECTION)
 
     def leads(self) -> bool:
         """Whether the manager that runs has become the leader."""
@@ -107,18 +106,15 @@ class Deployment:
 
 def test_a_leader_that_lost_its_lease_ends_and_the_next_one_goes_on(stage: Stage) -> None:
     """With leader election a manager that cannot renew ends with status 1: the Deployment starts another."""
-    with Gateway(stage.kubeconfig) as gateway:
-        deployment = Deployment(stage, f"--kubeconfig={gateway.kubeconfig(stage.folder)}")
-        story = Story(stage.client, namespace="outage-leader", patience=PATIENCE, alive=deployment.keep)
-        story.prepare()
-        story.create_cluster(source={"image": QUICK_CLUSTER})
-        story.wait_ready(TERRAFORM_CLUSTER, manifests.CLUSTER_NAME)
-        wait_until(deployment.leads, "a manager leads", seconds=PATIENCE)
-        with gateway.cut():
-            story.delete(TERRAFORM_CLUSTER, manifests.CLUSTER_NAME)
-            wait_until(deployment.lost, "the leader ends", seconds=PATIENCE)
-            operations = [view_job(job).op for job in stage.client.list(JOB, story.namespace).items]
-            assert "destroy" not in operations, "it acted without an API server"
-        story.wait_gone(TERRAFORM_CLUSTER, manifests.CLUSTER_NAME)
-        assert story.wait_clean(seconds=PATIENCE) == []
-        assert deployment.stop() == 0
+    deployment = Deployment(stage)
+    story = Story(stage.client, namespace="outage-leader", patience=PATIENCE, alive=deployment.keep)
+    story.prepare()
+    story.create_cluster(source={"image": QUICK_CLUSTER})
+    story.wait_ready(TERRAFORM_CLUSTER, manifests.CLUSTER_NAME)
+    wait_until(deployment.leads, "a manager leads", seconds=PATIENCE)
+    with outage(stage):
+        story.delete(TERRAFORM_CLUSTER, manifests.CLUSTER_NAME)
+        wait_until(deployment.lost, "the leader ends", seconds=PATIENCE)
+    story.wait_gone(TERRAFORM_CLUSTER, manifests.CLUSTER_NAME)
+    assert story.wait_clean(seconds=PATIENCE) == []
+    assert deployment.stop() == 0

@@ -94,9 +94,7 @@ def live(scene: Scene) -> None:
     """The whole life of objects: built, changed, planned and approved, retained, adopted, lost, restored,
     abandoned, destroyed.
     """
-    cluster = scene.cluster()
-    cluster.wait_ready()
-    scene.report_infrastructure()
+    cluster = scene.ready_cluster()
     first, second, third = (scene.machine(name) for name in ("m1", "m2", "m3"))
     for machine in (first, second, third):
         machine.wait_ready()

@@ -39,8 +39,7 @@ def test_a_state_in_chunks_is_kept_lost_restored_and_destroyed(scene: Scene, tmp
     ballast = tmp_path / "ballast"
     noise = random.Random(0).randbytes(BALLAST_BYTES * 3 // 4)
     ballast.write_bytes(base64.b64encode(noise))
-    cluster = scene.cluster(image=LARGE_CLUSTER, variables={"ballast": str(ballast)})
-    cluster.wait_ready()
+    cluster = scene.ready_cluster(image=LARGE_CLUSTER, variables={"ballast": str(ballast)})
     written = payloads(cluster.state_secrets())
     assert sorted(written) == sorted(["", *(str(index) for index in range(1, CHUNKS))])
     serial = newest_backup(cluster)
@@ -68,8 +67,7 @@ def test_a_state_in_chunks_is_kept_lost_restored_and_destroyed(scene: Scene, tmp
 
 
 def test_an_older_backup_replaces_a_state_and_the_present_spec_is_applied_again(scene: Scene) -> None:
-    cluster = scene.cluster(variables={"servers": 1})
-    cluster.wait_ready()
+    cluster = scene.ready_cluster(variables={"servers": 1})
     first = newest_backup(cluster)
     cluster.set_variables(servers=2)
     cluster.wait_applied()
@@ -88,8 +86,7 @@ def test_an_older_backup_replaces_a_state_and_the_present_spec_is_applied_again(
 
 def test_a_damaged_backup_restores_nothing_and_a_good_one_repairs_a_corrupt_state(scene: Scene) -> None:
     """Its digest tells before a Job starts; the hold stays and says so."""
-    cluster = scene.cluster()
-    cluster.wait_ready()
+    cluster = scene.ready_cluster()
     good = newest_backup(cluster)
     cluster.set_variables(generation=1)
     cluster.wait_applied()
@@ -99,10 +96,9 @@ def test_a_damaged_backup_restores_nothing_and_a_good_one_repairs_a_corrupt_stat
     for secret in (*cluster.state_secrets(), *cluster.backups()[bad]):
         scene.client.patch(SECRET, name_of(secret), {"data": {"tfstate": noise}}, scene.namespace)
     cluster.delete()
-    cluster.wait_message("StateReadable", "Deletion is held")
-    assert cluster.condition("StateReadable")["reason"] == "StateCorrupt"
+    cluster.wait_says("StateReadable", "False/StateCorrupt", part="Deletion is held")
     cluster.restore(bad)
-    message = cluster.wait_says("RestoreJobSucceeded", "False/RestoreBackupNotFound")["message"]
+    message = cluster.wait_says("RestoreJobSucceeded", "False/RestoreBackupNotFound")
     assert str(bad) in message
     cluster.touch()
     assert cluster.jobs("restore") == cluster.jobs("destroy") == []
