@@ -125,5 +125,6 @@ def test_nothing_is_done_twice_for_not_having_been_seen(world: World, kind: str,
     world.cache.lag(dict.fromkeys(late.replace("own", kind).split(), 7))
     assert actions(case, 14, 2) == ["apply"]
     assert case.says("Ready") == "True/Ready"
-    case.delete()
+    case.delete(keep=False)
     assert actions(case, 18, 2) == ["destroy", "state removed", "released"]
+    assert case.reasons().count("Destroyed") == 1

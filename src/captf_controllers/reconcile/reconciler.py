@@ -141,7 +141,7 @@ class WorkloadReconciler:
             if _went(scope, error):
                 return None
             raise
-        self._own_writes.wrote(scope.written)
+        self._own_writes.wrote(scope)
         if outcome.error is not None:
             raise outcome.error
         if scope.decision is not None and scope.decision.reason == UP_TO_DATE and not scope.repair_waits:

@@ -155,6 +155,8 @@ class Scope(Evidence):
 
     # writes; conditions
     written: Object | None = None
+    #: The finalizer came off.
+    let_go: bool = False
 
     def __post_init__(self) -> None:
         super().__post_init__()

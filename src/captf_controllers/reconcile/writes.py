@@ -35,6 +35,7 @@ from captf_runtime.objects import (
     generation_of,
     key_of,
     resource_version_of,
+    uid_of,
 )
 
 #: How long a pass waits for its own write to come back through the watch, in seconds.
@@ -98,6 +99,7 @@ def after_release(scope: Scope, events: Iterable[EventSpec]) -> None:
 
     Called only after the patch that removed the finalizer succeeded, so a repeated pass never says it twice.
     """
+    scope.let_go = True
     scope.env.metrics.remove_object(scope.kind.kind, scope.namespace, scope.name)
     for event in events:
         scope.emit(event.type, event.reason, event.note, action=DELETE)
@@ -187,21 +189,28 @@ class OwnWrites:
         self._kind = kind
         self._lock = threading.Lock()
         self._versions: LRUCache[ObjectKey, str] = LRUCache(size)
+        self._let_go: LRUCache[str, None] = LRUCache(size)
 
     def latest(self, namespace: str, name: str) -> Object:
         """The cached object, once it has caught up with the last write or the patience is over.
 
-        Raises NotFound when the cache does not know the object.
+        Raises NotFound when the cache does not know the object, or still shows one that was released.
         """
         key = ObjectKey(namespace, name)
         with self._lock:
             version = self._versions.pop(key, None)
         if version is not None:
             self._cache.wait_for(self._kind, key, version, PATIENCE)
-        return self._cache.get(self._kind, name, namespace)
+        obj = self._cache.get(self._kind, name, namespace)
+        with self._lock:
+            if uid_of(obj) in self._let_go:
+                raise NotFound(f"{name} was released")
+        return obj
 
-    def wrote(self, stored: Object | None) -> None:
-        """Remember what the API server answered to a write."""
-        if stored is not None and (version := resource_version_of(stored)):
-            with self._lock:
-                self._versions[key_of(stored)] = version
+    def wrote(self, scope: Scope) -> None:
+        """Remember what the API server answered to the last write of a pass."""
+        with self._lock:
+            if scope.let_go:
+                self._let_go[scope.uid] = None
+            elif scope.written is not None and (version := resource_version_of(scope.written)):
+                self._versions[key_of(scope.written)] = version
