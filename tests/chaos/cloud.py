@@ -16,15 +16,18 @@ import copy
 import gzip
 import json
 import zlib
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 from tests import state_secrets
 from tests.world import OUTPUTS, TEAM, Outcome, World
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import names
+from captf_controllers.api.labels import OP, OWNER_KIND, OWNER_NAME
+from captf_controllers.state.protection import discard
 from captf_runtime.client.errors import AlreadyExists, Forbidden, NotFound
 from captf_runtime.objects import (
     JOB,
@@ -33,23 +36,17 @@ from captf_runtime.objects import (
     Kind,
     Object,
     annotations_of,
+    creation_timestamp_of,
     labels_of,
     name_of,
     uid_of,
 )
-from captf_runtime.testing.clock import VirtualClock
-
-OP = "captf.infrastructure.cluster.x-k8s.io/op"
-OWNER_KIND = "captf.infrastructure.cluster.x-k8s.io/owner-kind"
-OWNER_NAME = "captf.infrastructure.cluster.x-k8s.io/owner-name"
-CLUSTER_NAME = "cluster.x-k8s.io/cluster-name"
 
 Effect = Literal["nothing", "done", "done-unwritten"]
 """How far a run came that did not succeed: what it changed, and whether the state says so."""
 
 
-@dataclass(frozen=True)
-class Site:
+class Site(NamedTuple):
     """Where an object lives: what its Secrets are named after."""
 
     kind: str
@@ -62,6 +59,10 @@ class Site:
     @property
     def cluster(self) -> str:
         return self.name if self.kind == "TerraformCluster" else "prod"
+
+
+CLUSTER = Site("TerraformCluster", "prod")
+SITES = CLUSTER, Site("TerraformMachine", "m1"), Site("TerraformMachinePool", "p1")
 
 
 @dataclass(frozen=True)
@@ -140,19 +141,11 @@ class Cloud:
             self.excused.pop(resource, None)
 
 
-class RestlessClock(VirtualClock):
-    """A clock on which whoever sleeps moves time, so that a lone pass can wait."""
-
-    def sleep(self, seconds: float, stop: Any = None) -> bool:
-        self.advance(seconds)
-        return bool(stop is not None and stop.is_set())
-
-
 class ChaosWorld(World):
     """A world whose Jobs change a cloud. The manager has its shipped role alone, and faults strike it alone."""
 
     def __init__(self, **options: Any) -> None:
-        super().__init__(clock=RestlessClock(), shipped_role=True, seed=1, **options)
+        super().__init__(shipped_role=True, seed=1, **options)
         self.cloud = Cloud()
         self._clouds: dict[str, Cloud] = {}
         #: Whether runners look whether the state is the one that a destroy was started for.
@@ -234,6 +227,14 @@ class ChaosWorld(World):
             if OP in labels_of(job) and not finished(job) and (site is None or self.site_of(job) == site)
         ]
 
+    def running_pods(self) -> list[Object]:
+        return [pod for pod in self.stored(POD) if pod["status"]["phase"] == "Running"]
+
+    def overdue(self) -> list[Object]:
+        """The Jobs that the Job controller has to end."""
+        age = ((job, self.clock.now() - creation_timestamp_of(job)) for job in self.unfinished())
+        return [job for job, old in age if old.total_seconds() > job["spec"]["activeDeadlineSeconds"]]
+
     def begin(self, job: Object) -> None:
         """The pod of a Job runs."""
         run = self.run_of(job)
@@ -257,7 +258,7 @@ class ChaosWorld(World):
         if self._another(run):
             run.refused = True
             return
-        if run.state.missing and self._stored(run, (), {}, 1):
+        if run.state.missing and self.store(run, (), {}, 1):
             run.state = self.state_of(run.site)
 
     def _another(self, run: Run) -> bool:
@@ -289,12 +290,9 @@ class ChaosWorld(World):
         run = self.run_of(job)
         if run.started:
             self.change(run, effect, 1, complete=False)
-        try:
-            self.client.delete(JOB, name_of(job), TEAM, propagation_policy="Background")
-            if not pod_stays:
-                self.client.delete(POD, f"{name_of(job)}-x7k2p", TEAM, propagation_policy="Background")
-        except NotFound:
-            return
+        self.remove(JOB, name_of(job))
+        if not pod_stays:
+            self.remove(POD, f"{name_of(job)}-x7k2p")
 
     def change(self, run: Run, effect: Effect, pieces: int, *, complete: bool) -> bool:
         """Do to cloud and state what a run does. False when the run could not have done that."""
@@ -308,20 +306,14 @@ class ChaosWorld(World):
             case "apply":
                 ids = self.cloud.apply(run)
                 outputs = {**OUTPUTS[run.site.kind], **self.extra_outputs(run.site.kind)} if complete else {}
-                if effect == "done-unwritten":
-                    return True
-                try:
-                    self.store(run, ids, outputs, pieces)
-                except Forbidden:
-                    return False
-                return True
+                return effect == "done-unwritten" or self.store(run, ids, outputs, pieces)
             case "destroy":
                 # What the runtime destroys is what it reads, and that may have gone since the run began.
                 run.state = self.state_of(run.site)
                 self.cloud.destroy(run)
                 if effect == "done-unwritten":
                     return True
-                return self._stored(run, (), {}, pieces) and not self._another(run)
+                return self.store(run, (), {}, pieces) and not self._another(run)
             case "restore":
                 return self._push(run, pieces)
             case "refresh" | "drift":
@@ -329,19 +321,20 @@ class ChaosWorld(World):
                 run.state = self.state_of(run.site)
                 if run.state.ids:
                     return True
-                return self._stored(run, (), OUTPUTS[run.site.kind], pieces) and not self._another(run)
+                return self.store(run, (), OUTPUTS[run.site.kind], pieces) and not self._another(run)
             case _:
                 return True
 
     def extra_outputs(self, kind: str) -> dict[str, Any]:
         return {}
 
-    def store(self, run: Run, ids: Sequence[str], outputs: dict[str, Any], pieces: int) -> None:
+    def store(self, run: Run, ids: Sequence[str], outputs: dict[str, Any], pieces: int) -> bool:
         """Write a state as the backend does: a new serial of the lineage that was read, and its chunks."""
         site = run.site
         serial = max(self.state_of(site).serial, 0) + 1
         document = json.loads(state_secrets.document(serial=serial, outputs=outputs, resources=0))
-        document["lineage"] = run.state.lineage or self._new_lineage()
+        self.cloud.made += 1
+        document["lineage"] = run.state.lineage or f"lineage-{self.cloud.made}"
         document["resources"] = [
             {
                 "mode": "managed",
@@ -351,20 +344,9 @@ class ChaosWorld(World):
             }
             for name in ids
         ]
-        self._write(site, json.dumps(document).encode(), pieces)
+        return self._write(site, json.dumps(document).encode(), pieces)
 
-    def _new_lineage(self) -> str:
-        self.cloud.made += 1
-        return f"lineage-{self.cloud.made}"
-
-    def _stored(self, run: Run, ids: Sequence[str], outputs: dict[str, Any], pieces: int) -> bool:
-        try:
-            self.store(run, ids, outputs, pieces)
-        except Forbidden:
-            return False
-        return True
-
-    def _write(self, site: Site, document: bytes, pieces: int) -> None:
+    def _write(self, site: Site, document: bytes, pieces: int) -> bool:
         payload = state_secrets.payload(document)
         parts = state_secrets.chunks_of(payload, -(-len(payload) // pieces))
         made = state_secrets.state_secrets(
@@ -379,14 +361,19 @@ class ChaosWorld(World):
                 self.client.create(SECRET, secret, TEAM)
             except AlreadyExists:
                 self.client.patch(SECRET, name_of(secret), {"data": secret["data"]}, TEAM)
+            except Forbidden:
+                return False
         for surplus in set(before) - {name_of(secret) for secret in made}:
             self.remove(SECRET, surplus)
+        return True
 
-    def remove(self, kind: Kind, name: str) -> None:
-        try:
-            self.client.delete(kind, name, TEAM, propagation_policy="Background")
-        except NotFound:
-            return
+    def remove(self, kind: Kind, name: str, namespace: str = TEAM) -> None:
+        with suppress(NotFound):
+            self.client.delete(kind, name, namespace, propagation_policy="Background")
+
+    def lose(self, secrets: Iterable[str]) -> None:
+        for name in secrets:
+            discard(self.client, TEAM, name)
 
     def _push(self, run: Run, pieces: int) -> bool:
         if run.backup is None:
@@ -397,9 +384,7 @@ class ChaosWorld(World):
             return False
         # A forced push stores the pushed serial plus one.
         document["serial"] = int(document["serial"]) + 1
-        try:
-            self._write(run.site, json.dumps(document).encode(), pieces)
-        except Forbidden:
+        if not self._write(run.site, json.dumps(document).encode(), pieces):
             return False
         known = [name for name in ids_of(document) if name in self.cloud.existing]
         self.cloud.take_up(known)
@@ -449,6 +434,3 @@ def ids_of(document: Any) -> tuple[str, ...]:
 def finished(job: Object) -> bool:
     conditions = (job.get("status") or {}).get("conditions") or []
     return any(item["type"] in ("Complete", "Failed") and item["status"] == "True" for item in conditions)
-
-
-__all__ = ["ChaosWorld", "Cloud", "Effect", "Run", "Site", "Stored", "finished"]

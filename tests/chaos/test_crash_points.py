@@ -1,6 +1,6 @@
-"""A manager killed after any single write of a deletion leaves the next one enough to end it the same way.
+"""A manager killed after any single write leaves the next one enough to go on the same way.
 
-Each ending is run once undisturbed, which counts the manager's writes; then once for every one of these writes,
+Each story is run once undisturbed, which counts the manager's writes; then once for every one of these writes,
 with the manager killed as soon as the API server has committed it, and a new manager afterwards.
 """
 
@@ -10,18 +10,20 @@ import base64
 import gzip
 import hashlib
 import json
-from collections.abc import Callable
-from dataclasses import dataclass
+import os
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from tests.belongings import complete, cut_state, lose_state, mirror_owners, spoil_state
-from tests.deletion_case import Case
+from tests.belongings import mirror_owners
+from tests.chaos.steps import play, running
+from tests.chaos.witness import TERMINAL
+from tests.deletion_case import Case, arguments_of
 from tests.world import KINDS, TEAM, Crash, World
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names
-from captf_controllers.jobs.views import view_job
+from captf_controllers.api.kinds import TERRAFORM_PLAN
 from captf_runtime.objects import (
     ROLE_BINDING,
     SECRET,
@@ -33,242 +35,186 @@ from captf_runtime.objects import (
     owner_references,
 )
 
-#: Passes that an ending takes at most, waits and a Job that must be found stuck included.
-PASSES = 40
-
-
-@dataclass(frozen=True)
-class Ending:
-    """How an object ends: what is prepared, and when the end is reached."""
-
-    prepare: Callable[[Case], None]
-    ended: Callable[[Case], bool]
-
-
-def destroyed(case: Case) -> None:
-    case.provision()
-    cut_state(case)
-    complete(case)
-    case.delete()
-
-
-def nothing_to_destroy(case: Case) -> None:
-    case.add()
-    case.settle()
-    case.end("failed", steps=("init",))
-    case.settle()
-    complete(case)
-    case.delete()
-
-
-def abandoned(case: Case) -> None:
-    case.provision()
-    complete(case)
-    lose_state(case)
-    case.delete()
-    case.abandon()
-
-
-def abandoned_over_a_broken_state(case: Case) -> None:
-    case.provision()
-    complete(case)
-    cut_state(case)
-    spoil_state(case)
-    case.delete()
-    case.abandon()
-
-
-def abandoned_after_a_failed_destroy(case: Case) -> None:
-    case.provision()
-    complete(case)
-    case.delete()
-    case.reconcile()
-    case.end("failed")
-    case.reconcile()
-    case.abandon()
-
-
-def retained(case: Case) -> None:
-    case.provision()
-    cut_state(case)
-    complete(case)
-    case.spec(deletionPolicy="Retain")
-    case.delete()
-
-
-def restored(case: Case) -> None:
-    case.provision()
-    lose_state(case)
-    case.restore(1)
-    case.delete()
-
-
-def confirmed(case: Case) -> None:
-    case.add()
-    case.settle()
-    job = case.lose_apply()
-    case.delete()
-    assert case.reconcile() == 60
-    case.annotate(confirm_no_resources=job)
-
-
-def left_behind(case: Case) -> None:
-    """An object of the name was retained; the Secrets are another's."""
-    case.provision()
-    case.spec(deletionPolicy="Retain")
-    case.delete(keep=False)
-    case.reconcile()
-    case.world.step()
-    case.world.add(case.kind, case.name, cluster=case.cluster)
-
-
-def adopting(case: Case) -> None:
-    left_behind(case)
-    case.settle()
-    case.spec(adoptRetainedState=True)
-
-
-def adopting_and_deleted(case: Case) -> None:
-    adopting(case)
-    case.delete()
-
-
-def held_and_deleted(case: Case) -> None:
-    left_behind(case)
-    case.settle()
-    case.delete()
-
-
-def managed_by_somebody_else(case: Case) -> None:
-    case.provision()
-    cut_state(case)
-    complete(case)
-    case.patch({"metadata": {"annotations": {"cluster.x-k8s.io/managed-by": "somebody"}}})
-    case.delete()
-
-
-def never_taken_up(case: Case) -> None:
-    case.add()
-    case.reconcile()
-    case.patch({"metadata": {"ownerReferences": None}})
-    case.delete()
-
-
-def is_released(case: Case) -> bool:
-    return case.released
-
-
-def is_managed(case: Case) -> bool:
-    owners = {reference.uid for secret in case.states() for reference in owner_references(secret)}
-    return case.says("StateReadable") == "True/StateRead" and owners == {case.uid}
-
-
+CLUSTER, MACHINE, POOL = "TerraformCluster", "TerraformMachine", "TerraformMachinePool"
+#: Passes that a story takes at most, waits and a Job that must be found stuck included.
+PASSES = 60
+DRIFT = {"create": 0, "update": 1, "replace": 0, "delete": 0, "resources": ["module.role.x"]}
+PLAN = DRIFT | {"hash": "p2:" + "1" * 64, "update": 0, "replace": 1, "resources": ["module.role.x (replace)"]}
+WHOLE = "provision, cut state, lock and key"
+SUCCESSOR = "provision, retain, delete for good, one pass, collect, add again, pass"
+#: With one kind where the others would only repeat what another ending shows of them.
 ENDINGS = {
-    "destroyed": Ending(destroyed, is_released),
-    "nothing to destroy": Ending(nothing_to_destroy, is_released),
-    "abandoned": Ending(abandoned, is_released),
-    "abandoned over a broken state": Ending(abandoned_over_a_broken_state, is_released),
-    "abandoned after a failed destroy": Ending(abandoned_after_a_failed_destroy, is_released),
-    "retained": Ending(retained, is_released),
-    "restored and destroyed": Ending(restored, is_released),
-    "confirmed": Ending(confirmed, is_released),
-    "adopted": Ending(adopting, is_managed),
-    "adopted and destroyed": Ending(adopting_and_deleted, is_released),
-    "released from a retained hold": Ending(held_and_deleted, is_released),
-    "managed by somebody else": Ending(managed_by_somebody_else, is_released),
-    "never taken up": Ending(never_taken_up, is_released),
+    f"{WHOLE}, delete": KINDS,
+    f"{WHOLE}, retain, delete": KINDS,
+    f"{WHOLE}, hand over, delete": [CLUSTER],
+    f"{WHOLE}, spoil state, delete, abandon": [POOL],
+    "provision, lock and key, lose state, delete, abandon": KINDS,
+    "provision, lock and key, delete, one pass, fail, one pass, abandon": [MACHINE],
+    "provision, lose state, restore, delete": [CLUSTER],
+    "add, pass, fail early, pass, lock and key, delete": [POOL],
+    "add, pass, lose apply, delete, one pass, confirm": [MACHINE],
+    "add, one pass, disown, delete": [MACHINE],
+    f"{SUCCESSOR}, adopt": KINDS,
+    f"{SUCCESSOR}, adopt, delete": [MACHINE],
+    f"{SUCCESSOR}, delete": [MACHINE],
 }
+READY, APPLIED = "Ready True/Ready", "ApplyJobSucceeded True/ApplySucceeded"
+#: What happens to a live object, what its module does, and what the object says in the end.
+LIVES = [
+    (MACHINE, "add", "works", READY),
+    (CLUSTER, "add", "fails once", READY),
+    (CLUSTER, "provision, new image", "replaces", APPLIED),
+    (CLUSTER, "provision, review, new image", "works", APPLIED),
+    (CLUSTER, "provision, new image, pass, lose apply", "works", APPLIED),
+    (POOL, "provision, new exports", "replaces", APPLIED),
+    (POOL, "provision, new exports", "fails once", APPLIED),
+    (POOL, "provision, new exports, pass, lose apply", "works", APPLIED),
+    (CLUSTER, "provision, remediate, pass, wait", "drifts", "DriftDetected False/NoDrift"),
+    (MACHINE, "provision, lose state, restore", "works", "RestoreJobSucceeded True/StateRestored"),
+]
 
 
-#: The kinds that an ending runs for, where the others would only repeat what another ending shows of them.
-KINDS_OF = {
-    "nothing to destroy": ["TerraformMachinePool"],
-    "abandoned over a broken state": ["TerraformMachinePool"],
-    "abandoned after a failed destroy": ["TerraformMachine"],
-    "restored and destroyed": ["TerraformCluster"],
-    "confirmed": ["TerraformMachine"],
-    "adopted and destroyed": ["TerraformMachine"],
-    "released from a retained hold": ["TerraformMachine"],
-    "managed by somebody else": ["TerraformCluster"],
-    "never taken up": ["TerraformMachine"],
-}
+def runs(case: Case, drive: Callable[[], None], stride: int = 1) -> Iterator[int]:
+    """Drives to the end and yields: first the writes before a release, then each time the write that was the last."""
+    world, start, held = case.world, case.world.checkpoint(), []
 
-
-@pytest.mark.acceptance("RA14", "CG10")
-@pytest.mark.parametrize(
-    ("ending", "kind"),
-    [(ending, kind) for ending in ENDINGS for kind in KINDS_OF.get(ending, sorted(KINDS))],
-)
-def test_a_crash_after_any_write_changes_nothing_about_the_end(world: World, ending: str, kind: str) -> None:
-    case, plan = Case(world, kind), ENDINGS[ending]
-    plan.prepare(case)
-    start = world.checkpoint()
-    world.rewind(start)
-    held: list[bool] = []
-    world.write_watch.watch(lambda _: held.append(not case.released))
-    drive(case, plan)
-    world.write_watch.watch(None)
-    writes, before_release = len(held), sum(held)
-    undisturbed, said = picture(case), terminal_events(case)
-    assert writes >= 1
-    for last in range(1, writes + 1):
-        world.rewind(start)
-        world.write_watch.watch(kill_after(last))
-        with pytest.raises(Crash):
-            drive(case, plan)
-        world.restart()
-        world.write_watch.watch(None)
-        drive(case, plan)
-        assert picture(case) == undisturbed, f"killed after write {last} of {writes}"
-        # What a write made true is said after it: the event of the very write that was the last is lost.
-        assert set(terminal_events(case)) <= set(said), f"killed after write {last} of {writes}"
-        if last < before_release and ending != "adopted":
-            assert terminal_events(case)[-1:] == said[-1:], f"killed after write {last} of {writes}"
-
-
-def kill_after(last: int) -> Callable[[int], None]:
-    """Kill the manager once its write of that number is committed."""
-
-    def after(write: int) -> None:
+    def kill(write: int) -> None:
         if write == last:
             raise Crash
 
-    return after
+    world.rewind(start)
+    world.write_watch.watch(lambda _: held.append(not case.released))
+    drive()
+    assert held
+    yield sum(held)
+    for last in range(1, len(held) + 1, stride):
+        world.rewind(start)
+        world.write_watch.watch(kill)
+        with pytest.raises(Crash):
+            drive()
+        world.restart()
+        drive()
+        yield last
 
 
-def drive(case: Case, plan: Ending) -> None:
-    """Pass after pass until the end is reached: time goes by, and Jobs that can start succeed."""
-    for _ in range(PASSES):
-        requeue = case.reconcile()
-        if plan.ended(case) and not running(case):
-            return
-        jobs = [job for job in running(case) if case.has_secret(names.per_run_secret(name_of(job)))]
-        if jobs:
-            case.world.finish_job(jobs[0])
-            continue
-        case.advance(requeue or 1)
-    raise AssertionError(f"not ended after {PASSES} passes")
+def startable(case: Case) -> list[Object]:
+    return [job for job in running(case) if case.has_secret(names.per_run_secret(name_of(job)))]
 
 
-def running(case: Case) -> list[Object]:
-    return [job for job in case.jobs() if not view_job(job).is_finished]
+@pytest.mark.acceptance("RA14", "CG10")
+@pytest.mark.parametrize(("story", "kind"), [(story, kind) for story in ENDINGS for kind in ENDINGS[story]])
+def test_a_crash_after_any_write_changes_nothing_about_the_end(world: World, story: str, kind: str) -> None:
+    case, stays = Case(world, kind), story.endswith("adopt")
+    play(case, story)
+
+    def adopted() -> bool:
+        owners = {reference.uid for secret in case.states() for reference in owner_references(secret)}
+        return case.says("StateReadable") == "True/StateRead" and owners == {case.uid}
+
+    def drive() -> None:
+        for _ in range(PASSES):
+            requeue = case.reconcile()
+            if (adopted() if stays else case.released) and not running(case):
+                return
+            if startable(case):
+                case.end()
+            else:
+                case.advance(requeue or 1)
+        raise AssertionError(f"not ended after {PASSES} passes")
+
+    def last_words() -> list[str]:
+        return [reason for reason in case.reasons() if reason in {*TERMINAL, "RetainedStateAdopted"}]
+
+    crashes = runs(case, drive)
+    before_release, undisturbed, said = next(crashes), picture(case), last_words()
+    for last in crashes:
+        assert picture(case) == undisturbed, f"killed after write {last}"
+        # What a write made true is said after it: the event of the very write that was the last is lost.
+        assert set(last_words()) <= set(said), f"killed after write {last}"
+        if last < before_release and not stays:
+            assert last_words()[-1:] == said[-1:], f"killed after write {last}"
 
 
-def terminal_events(case: Case) -> list[str]:
-    """What the releases of the object said, in order."""
-    terminal = {
-        "Destroyed",
-        "FinalizerRemoved",
-        "InfrastructureAbandoned",
-        "InfrastructureRetained",
-        "RetainedStateAdopted",
-        "ExternallyManagedReleased",
+def answer(case: Case, job: Object, module: str) -> None:
+    op, applies = labels_of(job)[labels.OP], case.jobs("apply")
+    flags = {argument.partition("=")[0] for argument in arguments_of(job)}
+    unapproved = flags & {"--guard-deletes", "--expect-plan", "--allow-deletes-hash"} == {"--guard-deletes"}
+    if op == "plan" or (module == "replaces" and unapproved):
+        case.end("succeeded" if op == "plan" else "blocked", plan=PLAN, steps=("init", "validate", "plan"))
+    elif (module, op) == ("fails once", "apply") and not any(
+        j.get("status", {}).get("failed") for j in applies
+    ):
+        case.end("failed")
+    else:
+        remediated = any(keys.DRIFT_REMEDIATION in annotations_of(each) for each in applies)
+        case.end(drift=DRIFT if (module, op) == ("drifts", "drift") and not remediated else None)
+
+
+@pytest.mark.parametrize(("kind", "story", "module", "end"), LIVES)
+def test_a_crash_after_any_write_changes_nothing_about_what_comes(
+    world: World, kind: str, story: str, module: str, end: str
+) -> None:
+    """Outside of CI only every fourth write is tried, for the time it takes."""
+    case, (type_, wanted) = Case(world, kind), end.split()
+    play(case, story)
+
+    def drive() -> None:
+        quiet = 0
+        for _ in range(PASSES):
+            requeue, jobs = case.reconcile(), running(case)
+            for plan in world.client.list(TERRAFORM_PLAN, TEAM, label_selector="captf.io/plan-phase=Pending"):
+                approval = {"spec": {"approved": True, "approvedBy": "alice"}}
+                world.client.patch(TERRAFORM_PLAN, name_of(plan), approval, TEAM)
+            if startable(case):
+                case.advance(1)
+                answer(case, jobs[0], module)
+                continue
+            quiet = quiet + 1 if not jobs and case.says(type_) == wanted else 0
+            if quiet > 1:
+                return
+            case.advance(61 if jobs else min(requeue, 600) or 1)
+        raise AssertionError(f"not ended after {PASSES} passes: {case.says(type_)}")
+
+    crashes = runs(case, drive, 1 if os.environ.get("CI") else 4)
+    next(crashes)
+    undisturbed, events = seen(case), {*case.reasons(), "StuckJobDeleted"}
+    for last in crashes:
+        assert seen(case) == undisturbed, f"killed after write {last}"
+        assert set(case.reasons()) <= events, f"killed after write {last}"
+
+
+def seen(case: Case) -> dict[str, Any]:
+    """The picture of the object with the plans about it, without what tells one attempt from the other."""
+    plans = sorted(
+        (
+            labels_of(plan)["captf.io/plan-phase"],
+            plan.get("status", {}).get("phase"),
+            plan["spec"]["reason"],
+            json.dumps(plan["spec"]["summary"], sort_keys=True),
+        )
+        for plan in case.world.client.list(TERRAFORM_PLAN, TEAM)
+    )
+    shown = picture(case)
+    # A lease whose release was cut short frees itself; a restored or repeated state counts one serial more.
+    for differing in ("leases", "serial", "jobs"):
+        shown.pop(differing, None)
+    kept = {name: secret for name, secret in shown["secrets"].items() if "captf-state-backup-" not in name}
+    for name, secret in kept.items():
+        if name.startswith("captf-plankey-"):
+            del secret["data"]  # random
+    # The first is not looked at any more once a machine is provisioned, and left as the pass before had it; the
+    # second tells how far the refreshes have come, which go on as time goes by.
+    for unsteady in ("DependenciesReady", "DriftJobSucceeded"):
+        shown["conditions"].pop(unsteady, None)
+    status = case.object.get("status") or {}
+    return {
+        **shown,
+        "secrets": kept,
+        "plans": plans,
+        "hash": [annotations_of(item).get("captf.io/inputs-hash") for item in case.states()],
+        "pending": status.get("pendingPlanRef"),
+        "restored": status.get("lastRestoredSerial"),
     }
-    return [
-        event["reason"]
-        for event in case.world.events.events
-        if event["reason"] in terminal and event["name"] == case.name
-    ]
 
 
 def picture(case: Case) -> dict[str, Any]:

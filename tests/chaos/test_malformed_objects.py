@@ -41,43 +41,15 @@ ELSEWHERE = "team-b"
 ANNOTATION_LIMIT = 256 * 1024
 
 kinds = st.sampled_from(sorted(KINDS))
-oddities = st.one_of(
-    st.text(max_size=40),
-    st.sampled_from(
-        [
-            "",
-            " ",
-            "0",
-            "-1",
-            "7",
-            "٣",
-            "1e9",
-            "9" * 19,
-            "9" * 5000,
-            "-" + "9" * 5000,
-            "true",
-            "null",
-            "[]",
-            "{}",
-            "[1,2]",
-            '["a", null, {"b": []}]',
-            '{"ID": 5, "Who": [], "Operation": {}}',
-            '{"ID": "x", "Who": "a@b@c", "Created": "yesterday"}',
-            "[" * 2000,
-            "{" * 2000,
-            "2026-13-45T99:99:99Z",
-            "0000-00-00T00:00:00Z",
-            "9999-12-31T23:59:59.999999999+14:00",
-            "2026-01-01T00:00:00",
-            "../../team-b/secret",
-            f"{ELSEWHERE}/secret",
-            "h2:" + "f" * 64,
-            "\u0000",
-            "𝕏" * 100,
-            "%s%n{0}",
-            "x" * 10_000,
-        ]
-    ),
+NUMBERS = "0", "-1", "7", "٣", "1e9", "9" * 19, "9" * 5000, "-" + "9" * 5000
+DOCUMENTS = "true", "null", "[]", "{}", "[1,2]", '["a", null, {"b": []}]', "[" * 2000, "{" * 2000
+LOCKS = '{"ID": 5, "Who": [], "Operation": {}}', '{"ID": "x", "Who": "a@b@c", "Created": "yesterday"}'
+NO_TIMES = "2026-13-45T99:99:99Z", "0000-00-00T00:00:00Z"
+TIMES = "9999-12-31T23:59:59.999999999+14:00", "2026-01-01T00:00:00"
+PATHS = f"../../{ELSEWHERE}/secret", f"{ELSEWHERE}/secret"
+TEXTS = "", " ", "h2:" + "f" * 64, "\u0000", "𝕏" * 100, "%s%n{0}", "x" * 10_000
+oddities = st.text(max_size=40) | st.sampled_from(
+    NUMBERS + DOCUMENTS + LOCKS + NO_TIMES + TIMES + PATHS + TEXTS
 )
 OBJECT_KEYS = (
     keys.RESTORE_STATE,
@@ -92,48 +64,13 @@ OBJECT_KEYS = (
     keys.REPLICAS_MANAGED_BY,
     keys.DELETE_FOR_MOVE,
 )
-JOB_KEYS = (
-    keys.RESTORE_SERIAL,
-    keys.IMAGE_FALLBACKS,
-    keys.STATE_LOCK_VERSION,
-    keys.INPUTS_HASH,
-    keys.BOOKKEPT,
-    keys.INTERRUPTED,
-    keys.PLAN,
-    keys.PLAN_HASH,
-    keys.APPROVED_PLAN,
-    keys.APPROVAL_HASH,
-    keys.DRIFT_REMEDIATION,
-    keys.AFTER_INTERRUPTED_APPLY,
-    keys.CLUSTER_OUTPUTS_HASH,
-)
-SECRET_KEYS = (
-    keys.INPUTS_HASH,
-    keys.STATE_BACKUP_SERIAL,
-    keys.STATE_BACKUP_LINEAGE,
-    keys.STATE_BACKUP_TAKEN_AT,
-    keys.STATE_BACKUP_DIGEST,
-    keys.STATE_BACKUP_RESOURCES,
-    keys.STATE_BACKUP_SET,
-    keys.STATE_BACKUP_CHUNK,
-    keys.STATE_BACKUP_CHUNKS,
-    keys.IMAGE,
-    keys.IMAGE_DIGEST,
-    keys.IDENTITY,
-    keys.IDENTITY_KIND,
-    keys.JOB,
-    keys.APPLIED,
-    keys.UNCONFIRMED_APPLY,
-    keys.MAY_HAVE_APPLIED,
-    keys.UNPULLABLE_IMAGES,
-    keys.PENDING_CLUSTER_OUTPUTS,
-    keys.PARTIAL_CLUSTER_OUTPUTS,
-)
+#: Those of Jobs and Secrets, also the ones that are added later.
+OTHER_KEYS = tuple(key for name, key in vars(keys).items() if name.isupper() and isinstance(key, str))
 LEASE_KEYS = (keys.LEASE_OP, keys.LEASE_ACQUIRED_AT, keys.LOCK_INFO)
 
 
 def some(names_: tuple[str, ...]) -> st.SearchStrategy[dict[str, str]]:
-    return st.dictionaries(st.sampled_from(names_), oddities, max_size=4)
+    return st.dictionaries(st.sampled_from(names_), oddities, max_size=max(4, len(names_) // 4))
 
 
 @pytest.fixture(scope="module")
@@ -167,9 +104,11 @@ def attempt(action: Callable[[], object]) -> bool:
 def survive(world: World, kind: str, name: str, *, passes: int = 3, delete: bool = True) -> None:
     """Passes over a live and then a deleting object, none of which breaks, strays or takes long."""
     world.server.requests.clear()
+    world.cache.lag({"Secret": 8, "Job": 3, kind: 1})
     run_passes(world, kind, name, passes)
     if delete and world.find(kind, name) is not None:
         world.delete(kind, name)
+        world.advance(1)
         run_passes(world, kind, name, passes)
     for entry in world.server.requests:
         if not entry.user_agent.startswith("captf-manager"):
@@ -281,30 +220,18 @@ def test_names_up_to_the_limit_live_and_go(shared: World, kind: str, name: str) 
         },
         TEAM,
     )
-    world.settle(kind, name)
-    running = [job for job in world.jobs() if names.job_op(kind, name, name_of(job)) and unfinished(job)]
-    assert [names.job_op(kind, name, name_of(job)) for job in running] == ["apply"]
-    end(world, running[0], kind, name, OUTPUTS[kind])
-    world.settle(kind, name)
-    assert world.says(kind, name, "StateReadable") == "True/StateRead"
-    world.delete(kind, name)
-    world.settle(kind, name)
-    destroy = [job for job in world.jobs() if names.job_op(kind, name, name_of(job)) and unfinished(job)]
-    assert [names.job_op(kind, name, name_of(job)) for job in destroy] == ["destroy"]
-    end(world, destroy[0], kind, name, {})
-    world.settle(kind, name)
+    for op, outputs in (("apply", OUTPUTS[kind]), ("destroy", {})):
+        world.settle(kind, name)
+        # The label of a long name does not hold the name.
+        (job,) = [job for job in world.jobs() if names.job_op(kind, name, name_of(job)) == op]
+        world.write_state(kind, name, outputs=outputs, resources=len(outputs))
+        world.start_pod(job, phase="Succeeded")
+        world.end_job(job, succeeded=True)
+        world.settle(kind, name)
+        if op == "apply":
+            assert world.says(kind, name, "StateReadable") == "True/StateRead"
+            world.delete(kind, name)
     assert world.find(kind, name) is None
-
-
-def unfinished(job: Object) -> bool:
-    return not (job.get("status") or {}).get("conditions")
-
-
-def end(world: World, job: Object, kind: str, name: str, outputs: dict[str, Any]) -> None:
-    """A Job's success with its state; the label of a long name does not hold the name."""
-    world.write_state(kind, name, outputs=outputs, resources=1 if outputs else 0)
-    world.start_pod(job, phase="Succeeded")
-    world.end_job(job, succeeded=True)
 
 
 # Jobs, pods and leases ----------------------------------------------------------------------------
@@ -313,7 +240,7 @@ def end(world: World, job: Object, kind: str, name: str, outputs: dict[str, Any]
 @quick
 @given(
     kind=kinds,
-    notes=some(JOB_KEYS),
+    notes=some(OTHER_KEYS),
     op=st.sampled_from(["apply", "destroy", "refresh", "drift", "plan", "restore", "bogus", ""]),
     number=st.sampled_from(["1", "-1", "999999999999999999999", "x", "", "1.5"]),
     owner=st.sampled_from(["ours", "another", "none"]),
@@ -371,33 +298,11 @@ def test_forged_jobs_and_pods(
     survive(world, kind, name)
 
 
+FIELDS = "version op steps error kind step tail resources changes drift plan image runtime name seconds"
 results = st.recursive(
     st.one_of(st.none(), st.booleans(), st.integers(-(2**70), 2**70), st.floats(), st.text(max_size=20)),
-    lambda inner: st.one_of(
-        st.lists(inner, max_size=3),
-        st.dictionaries(
-            st.sampled_from(
-                [
-                    "version",
-                    "op",
-                    "steps",
-                    "error",
-                    "kind",
-                    "step",
-                    "tail",
-                    "resources",
-                    "changes",
-                    "drift",
-                    "plan",
-                    "image",
-                    "runtime",
-                    "name",
-                    "seconds",
-                ]
-            ),
-            inner,
-            max_size=4,
-        ),
+    lambda inner: (
+        st.lists(inner, max_size=3) | st.dictionaries(st.sampled_from(FIELDS.split()), inner, max_size=4)
     ),
     max_leaves=12,
 )
@@ -474,7 +379,7 @@ def test_forged_leases(
 @given(
     kind=kinds,
     which=st.sampled_from(["state", "durable", "applied", "backup", "plan key", "mirror"]),
-    notes=some(SECRET_KEYS),
+    notes=some(OTHER_KEYS),
     data=st.one_of(st.none(), st.dictionaries(st.sampled_from(["tfstate", "key", "main.tf.json"]), oddities)),
     lost=st.booleans(),
     retained=st.sampled_from([None, "another-uid", "", "x" * 63]),

@@ -9,21 +9,17 @@ from __future__ import annotations
 import base64
 import gzip
 import sys
-from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
 from hypothesis import strategies as st
-from hypothesis.stateful import (
-    RuleBasedStateMachine,
-    initialize,
-    rule,
-    run_state_machine_as_test,
-)
-from tests.chaos.cloud import Effect, Site, finished
+from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
+from tests.chaos.cloud import SITES, Effect, Site, finished
 from tests.chaos.profile import chaos_profile, lags
+from tests.chaos.steps import REFUSED
 from tests.chaos.witness import Fault, Passed, WitnessedWorld
-from tests.world import IDENTITY, OPERATOR, TEAM, Outcome, secret
+from tests.world import IDENTITY, OPERATOR, TEAM, Outcome
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names
@@ -37,7 +33,6 @@ from captf_runtime.objects import (
     SECRET,
     Object,
     annotations_of,
-    creation_timestamp_of,
     finalizers_of,
     is_deleting,
     labels_of,
@@ -46,39 +41,17 @@ from captf_runtime.objects import (
 )
 from captf_runtime.testing import faults
 
-CLUSTER_SITE = Site("TerraformCluster", "prod")
-MACHINE_SITE = Site("TerraformMachine", "m1")
-POOL_SITE = Site("TerraformMachinePool", "p1")
-SITES = (CLUSTER_SITE, MACHINE_SITE, POOL_SITE)
-ROUNDS_TO_THE_END = 30
-
+#: How what a user tries may fail.
+in_vain = suppress(AlreadyExists, Forbidden, Invalid, NotFound)
 sites = st.sampled_from(SITES)
-outcomes: st.SearchStrategy[Outcome] = st.sampled_from(
-    [
-        "succeeded",
-        "succeeded",
-        "failed",
-        "no-result",
-        "interrupted",
-        "deadline",
-        "image-layout",
-        "pull-failed",
-    ]
-)
+failures = "failed", "no-result", "interrupted", "deadline", "image-layout", "pull-failed"
+outcomes = st.sampled_from(["succeeded", "succeeded", *failures])
 effects: st.SearchStrategy[Effect] = st.sampled_from(["nothing", "done", "done-unwritten"])
 pieces = st.integers(1, 3)
-fault_actions = st.sampled_from(
-    [
-        faults.conflict(),
-        faults.conflict(after_commit=True),
-        faults.internal_error(),
-        faults.internal_error(after_commit=True),
-        faults.too_many_requests(None),
-        faults.too_many_requests(1),
-        faults.unavailable(),
-        faults.reset(),
-        faults.reset(after_commit=True),
-    ]
+either_side = faults.conflict, faults.internal_error, faults.reset
+fault_actions = st.one_of(
+    *(st.builds(action, after_commit=st.booleans()) for action in either_side),
+    st.sampled_from([faults.too_many_requests(None), faults.too_many_requests(1), faults.unavailable()]),
 )
 all_faults = st.one_of(
     st.builds(
@@ -168,13 +141,12 @@ class Chaos(RuleBasedStateMachine):
         world = self.world
         built = {"nothing": (), "cluster": SITES[:1], "machine": SITES[:2]}.get(stage, SITES)
         for site in built:
-            world.add(site.kind, site.name)
-            world.provision(site.kind, site.name)
+            world.provisioned(*site)
         if stage == "deleting":
             for site in built:
-                world.delete(site.kind, site.name)
+                world.delete(*site)
             for site in reversed(built):
-                world.settle(site.kind, site.name)
+                world.settle(*site)
         world.note_jobs()
 
     # What may happen. Few rules, so that no story goes without passes, crashes and faults. ------------
@@ -247,12 +219,8 @@ class Chaos(RuleBasedStateMachine):
     def advance(self, seconds: int) -> None:
         """Time passes; a Job over its deadline is ended by the Job controller."""
         self.world.advance(seconds)
-        for job in self.world.unfinished():
-            created = creation_timestamp_of(job)
-            assert created is not None
-            age = (self.world.clock.now() - created).total_seconds()
-            if age > job["spec"]["activeDeadlineSeconds"]:
-                self.world.finish(job, "deadline")
+        for job in self.world.overdue():
+            self.world.finish(job, "deadline")
 
     def hide_jobs(self, hidden: bool) -> None:
         """The Job cache has not shown the Jobs that run."""
@@ -274,18 +242,15 @@ class Chaos(RuleBasedStateMachine):
     def create(self, site: Site, policy: str | None, adopt: bool) -> None:
         if self.world.object_at(site) is not None or self.world.terminating():
             return
-        more = ({"deletionPolicy": policy} if policy else {}) | (
-            {"adoptRetainedState": True} if adopt else {}
-        )
-        self.world.add(site.kind, site.name, **more)
+        self.world.add(*site, adoptRetainedState=adopt, **({"deletionPolicy": policy} if policy else {}))
 
     def delete(self, site: Site, policy: str) -> None:
         if self.world.object_at(site) is not None:
-            self.world.delete(site.kind, site.name, policy=policy)
+            self.world.delete(*site, policy=policy)
             if policy == "Orphan":
                 # Nobody but the collector takes the finalizer off that such a deletion puts on.
                 self.world.step()
-            self._forget()
+            self.world.forget_traces()
 
     def abandon(self, site: Site, value: str | None) -> None:
         obj = self.world.object_at(site)
@@ -294,34 +259,25 @@ class Chaos(RuleBasedStateMachine):
             self._annotate(site, keys.ABANDON_INFRASTRUCTURE, text)
 
     def ask_for_restore(self, site: Site, which: str | None) -> None:
-        serials = sorted(
-            int(annotations_of(found)[keys.STATE_BACKUP_SERIAL])
-            for found in self.world.secrets_of(site)
-            if keys.STATE_BACKUP_SERIAL in annotations_of(found)
-        )
+        serials = sorted(int(annotations_of(b)[keys.STATE_BACKUP_SERIAL]) for b in self.world.backups(*site))
         if which in ("newest", "oldest") and serials:
             which = str(serials[-1 if which == "newest" else 0])
         self._annotate(site, keys.RESTORE_STATE, which)
 
     def confirm(self, site: Site, right: bool) -> None:
         """Somebody says that the Job of unknown outcome created nothing, be it true or not."""
-        recorded = self._unconfirmed(site)
+        noted = (annotations_of(found).get(keys.UNCONFIRMED_APPLY) for found in self.world.secrets_of(site))
+        recorded = next(filter(None, noted), None)
         if right and recorded:
             self.world.cloud.excuse(site, "somebody said that there is nothing")
         self._annotate(site, keys.CONFIRM_NO_RESOURCES, recorded if right else "another-job")
-
-    def _unconfirmed(self, site: Site) -> str | None:
-        for found in self.world.secrets_of(site):
-            recorded = annotations_of(found).get(keys.UNCONFIRMED_APPLY)
-            if recorded:
-                return recorded
-        return None
 
     def pause_object(self, site: Site, paused: bool) -> None:
         self._annotate(site, keys.PAUSED, "" if paused else None)
 
     def pause_cluster(self, site: Site, paused: bool) -> None:
-        self._patch_cluster({"spec": {"paused": paused}})
+        with in_vain:
+            self.world.client.patch(CLUSTER, site.cluster, {"spec": {"paused": paused}}, TEAM)
 
     def manage_externally(self, site: Site, managed: bool) -> None:
         self._annotate(site, keys.MANAGED_BY, "somebody" if managed else None)
@@ -330,7 +286,7 @@ class Chaos(RuleBasedStateMachine):
         self._patch(site, {"spec": {"deletionPolicy": policy}})
 
     def set_default_policy(self, site: Site, policy: str | None) -> None:
-        self._patch(CLUSTER_SITE, {"spec": {"defaults": {"deletionPolicy": policy}}})
+        self._patch(SITES[0], {"spec": {"defaults": {"deletionPolicy": policy}}})
 
     def set_adopt(self, site: Site, adopt: bool) -> None:
         self._patch(site, {"spec": {"adoptRetainedState": adopt}})
@@ -339,25 +295,16 @@ class Chaos(RuleBasedStateMachine):
         self._patch(site, {"spec": {"variables": {"size": size}}})
 
     def remove_secrets(self, site: Site, what: str) -> None:
-        found = self.world.secrets_of(site)
-        match what:
-            case "state":
-                gone = [name_of(item) for item in found if labels_of(item).get("tfstate")]
-            case "a chunk":
-                gone = [name_of(item) for item in found if labels_of(item).get("tfstate")][-1:]
-            case "backups":
-                gone = [name_of(item) for item in found if "captf.io/state-backup" in labels_of(item)]
-            case "inputs":
-                gone = [
-                    name_of(item)
-                    for item in found
-                    if "-inputs-" in name_of(item) or "-applied-" in name_of(item)
-                ]
-            case _:
-                gone = [names.plan_key_secret(site.kind, site.name)]
-        for name in gone:
-            discard(self.world.client, TEAM, name)
-        self._forget()
+        state = self.world.state_of(site).secrets
+        gone = {
+            "state": state,
+            "a chunk": state[-1:],
+            "backups": map(name_of, self.world.backups(*site)),
+            "inputs": [names.durable_inputs_secret(*site), names.applied_inputs_secret(*site)],
+            "plan key": [names.plan_key_secret(*site)],
+        }
+        self.world.lose(gone[what])
+        self.world.forget_traces()
 
     def spoil_state(self, site: Site, what: str) -> None:
         base = names.state_secret(site.suffix)
@@ -368,7 +315,8 @@ class Chaos(RuleBasedStateMachine):
         if what == "a stray":
             name = f"{base}-part-x"
             meta = {"name": name, "labels": labels_of(found)}
-            self._try(lambda: self.world.create(SECRET, {"metadata": meta, "data": found.get("data")}, TEAM))
+            with in_vain:
+                self.world.create(SECRET, {"metadata": meta, "data": found.get("data")}, TEAM)
             return
         content = {
             "noise": b"no gzip at all",
@@ -394,7 +342,7 @@ class Chaos(RuleBasedStateMachine):
     def delete_running_job(self, number: int, effect: Effect, pod_stays: bool) -> None:
         for job in self._one_of_the_running(number):
             self.world.kill(job, effect, pod_stays=pod_stays)
-        self._forget()
+        self.world.forget_traces()
 
     def lose_owner_of_job(self, number: int) -> None:
         """What the collector does to the Job of an object that is deleted with ``--cascade=orphan``."""
@@ -405,12 +353,11 @@ class Chaos(RuleBasedStateMachine):
         for job in self.world.stored(JOB):
             if finished(job) and self.world.site_of(job) == site:
                 self.world.remove(JOB, name_of(job))
-        self._forget()
+        self.world.forget_traces()
 
     def delete_owner(self, site: Site) -> None:
         """Cluster API deletes the Machine, the MachinePool or the Cluster."""
-        owner = site.cluster if site.kind == "TerraformCluster" else site.name
-        self.world.remove(OWNER_KINDS[site.kind], owner)
+        self.world.remove(OWNER_KINDS[site.kind], site.name)
 
     def strip_finalizer(self, site: Site) -> None:
         obj = self.world.object_at(site)
@@ -422,26 +369,19 @@ class Chaos(RuleBasedStateMachine):
     def change_identity(self, site: Site, change: str) -> None:
         match change:
             case "refuse":
-                spec = {"spec": {"allowedNamespaces": {"selector": None, "list": ["elsewhere"]}}}
-                self._try(lambda: self.world.client.patch(TERRAFORM_CLUSTER_IDENTITY, IDENTITY, spec))
+                with in_vain:
+                    self.world.client.patch(TERRAFORM_CLUSTER_IDENTITY, IDENTITY, REFUSED)
             case "no secret":
-                self._try(
-                    lambda: self.world.client.delete(
-                        SECRET, f"{IDENTITY}-credentials", OPERATOR, propagation_policy="Background"
-                    )
-                )
-            case "gone":
-                self._try(
-                    lambda: self.world.client.delete(
-                        TERRAFORM_CLUSTER_IDENTITY, IDENTITY, propagation_policy="Background"
-                    )
-                )
+                self.world.remove(SECRET, f"{IDENTITY}-credentials", OPERATOR)
             case _:
-                self._repair_identity()
+                self.world.remove(TERRAFORM_CLUSTER_IDENTITY, IDENTITY, "")
+                if change == "repair":
+                    self.change_identity(site, "no secret")
+                    self.world.add_identity()
 
     def collect_garbage(self, site: Site) -> None:
         self.world.step()
-        self._forget()
+        self.world.forget_traces()
 
     def delete_namespace(self, site: Site, effect: Effect) -> None:
         """The namespace goes, and with it every Secret and Job; what runs may have done its work."""
@@ -451,7 +391,7 @@ class Chaos(RuleBasedStateMachine):
         for job in self.world.unfinished():
             self.world.kill(job, effect)
         self.world.step()
-        self._forget()
+        self.world.forget_traces()
 
     def create_namespace(self, site: Site) -> None:
         if self.world.look(NAMESPACE, TEAM, "") is None:
@@ -467,21 +407,21 @@ class Chaos(RuleBasedStateMachine):
 
     def _lead_all_to_their_end(self) -> None:
         self.world.cache.hidden.clear()
-        self._patch_cluster({"spec": {"paused": False}})
-        for site in (MACHINE_SITE, POOL_SITE, CLUSTER_SITE):
+        self.pause_cluster(SITES[0], False)
+        for site in reversed(SITES):
             if self.world.object_at(site) is None:
                 continue
             for key in (keys.PAUSED, keys.MANAGED_BY):
                 self._annotate(site, key, None)
             if not is_deleting(self.world.object_at(site) or {}):
-                self.world.delete(site.kind, site.name)
-                self._forget()
+                self.world.delete(*site)
+                self.world.forget_traces()
             way = uid_of(self.world.object_at(site) or {})[:1] < "8"
             self._lead_to_its_end(site, "Retain" if way else "abandon")
 
     def _lead_to_its_end(self, site: Site, way: str) -> None:
         """First what the product is for, a destroy; then the way out that the messages name."""
-        self._repair_identity()
+        self.change_identity(site, "repair")
         passed = self._follow(site, 10, "succeeded")
         if not self.world.guarded(site):
             return
@@ -519,44 +459,15 @@ class Chaos(RuleBasedStateMachine):
 
     # Small hands -------------------------------------------------------------------------------------
 
-    def _forget(self) -> None:
-        self.world.forget_traces()
-
     def _patch(self, site: Site, patch: Object) -> None:
-        if self.world.object_at(site) is not None:
-            self._try(lambda: self.world.patch(site.kind, site.name, patch))
+        with in_vain:
+            self.world.patch(*site, patch)
 
     def _annotate(self, site: Site, key: str, value: str | None) -> None:
         self._patch(site, {"metadata": {"annotations": {key: value}}})
 
-    def _patch_cluster(self, patch: Object) -> None:
-        if self.world.look(CLUSTER, "prod") is not None:
-            self.world.client.patch(CLUSTER, "prod", patch, TEAM)
-
-    def _repair_identity(self) -> None:
-        spec = {"spec": {"allowedNamespaces": {"selector": {}, "list": None}}}
-        self._try(lambda: self.world.client.patch(TERRAFORM_CLUSTER_IDENTITY, IDENTITY, spec))
-        credentials = secret(f"{IDENTITY}-credentials", {"TOKEN": "t0p-s3cret"})
-        self._try(lambda: self.world.create(SECRET, credentials, OPERATOR))
-        self._try(self.world.add_identity)
-
-    def _try(self, action: Any) -> None:
-        """What a user may try in vain."""
-        try:
-            action()
-        except (AlreadyExists, Forbidden, Invalid, NotFound):
-            return
-
-
-@pytest.fixture(scope="module")
-def chaos_world() -> Iterator[WitnessedWorld]:
-    with WitnessedWorld() as world:
-        yield world
-
 
 @pytest.mark.timeout(3600)
-def test_nothing_is_left_untracked_whatever_happens(chaos_world: WitnessedWorld) -> None:
-    class Story(Chaos):
-        world = chaos_world
-
-    run_state_machine_as_test(Story, settings=chaos_profile(20))
+def test_nothing_is_left_untracked_whatever_happens() -> None:
+    with WitnessedWorld() as Chaos.world:
+        run_state_machine_as_test(Chaos, settings=chaos_profile(20))

@@ -2,27 +2,25 @@
 
 from __future__ import annotations
 
-import copy
 import io
 from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from tests.chaos.cloud import CLUSTER_NAME, OP, OWNER_KIND, OWNER_NAME, STATE_MARKER, ChaosWorld, Site, Stored
+from tests.chaos.cloud import STATE_MARKER, ChaosWorld, Site, Stored
 from tests.world import KINDS, TEAM, Crash, secret
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER
+from captf_controllers.api.labels import CLUSTER_NAME, OP
 from captf_runtime import log
 from captf_runtime.client.errors import ApiError, Conflict, Forbidden
 from captf_runtime.objects import (
     JOB,
     NAMESPACE,
-    POD,
     SECRET,
     Object,
     annotations_of,
@@ -63,13 +61,13 @@ LAG, SHORT = 5, 1
 
 @dataclass(frozen=True)
 class Passed:
-    """How a pass ended; ``disturbed`` when a crash or a fault struck it."""
+    """How a pass ended; ``disturbed`` when a crash or a fault struck it, ``stale`` when an informer was behind."""
 
     requeue: float = 0.0
     error: BaseException | None = None
     crashed: bool = False
     disturbed: bool = False
-    progress: bool = True
+    stale: bool = False
 
 
 @dataclass(frozen=True)
@@ -193,43 +191,33 @@ class WitnessedWorld(ChaosWorld):
                 return True
             if keys.UNCONFIRMED_APPLY in annotations_of(obj):
                 return True
-        return any(run.op == "apply" and run.site == site for run in self._standing_runs())
-
-    def _standing_runs(self) -> Iterator[Any]:
-        for job in self.stored(JOB):
-            if uid_of(job) in self.cloud.runs:
-                yield self.cloud.runs[uid_of(job)]
+        return any(labels_of(job)[OP] == "apply" and self.site_of(job) == site for job in self.stored(JOB))
 
     # Passes
 
     def witness(self, site: Site, *, crash_after: int | None = None, fault: Fault | None = None) -> Passed:
         """One pass of the object, and everything that must hold about it."""
-        before = copy.deepcopy(self.object_at(site))
+        before = self.object_at(site)
         state = self.state_of(site)
-        kept = self._retained_copies(site, before)
-        known = {uid_of(job) for job in self.stored(JOB)}
+        kept = {name_of(found): found for found in self.retained_from(site, uid_of(before))} if before else {}
+        known = self.stored(JOB)
         said = len(self.events.events)
-        stale = self.cache.behind
         passed = self._run(site, crash_after, fault)
         after = self.object_at(site)
         new = [run for run in self.note_jobs() if run.site == site]
         events = self.events.events[said:]
 
-        self._check_error(passed, stale)
+        self._check_error(passed)
         self._check_release(site, before, after, events, passed)
         for run in new:
             self._check_start(run.op, before, state)
         self._check_retained(site, before, kept)
-        self._check_overlap()
+        check_overlap(self)
         self._check_events()
         self._check_secrecy(after)
         assert not self.cloud.duplicates, self.cloud.duplicates
         self._take_up_owned(site, after)
-        progress = _version(before) != _version(after) or bool(
-            {uid_of(job) for job in self.stored(JOB)} ^ known
-        )
-        passed = Passed(passed.requeue, passed.error, passed.crashed, passed.disturbed, progress)
-        if not stale:
+        if before is after and known == self.stored(JOB):
             self._check_way_out(site, after, passed)
         if passed.crashed:
             self.replace_manager()
@@ -247,39 +235,28 @@ class WitnessedWorld(ChaosWorld):
             if number == crash_after:
                 raise Crash
 
-        with self._faulty(fault) as struck:
-            self.write_watch.watch(die if crash_after is not None else None)
-            try:
-                requeue, error, crashed = self.reconcile(site.kind, site.name), None, False
-            except Crash as crash:
-                requeue, error, crashed = 0.0, crash, True
-            except (ApiError, ExceptionGroup) as failure:
-                requeue, error, crashed = 0.0, failure, False
-            finally:
-                self.write_watch.watch(None)
-            disturbed = crashed or struck()
-        return Passed(requeue, error, crashed, disturbed)
-
-    @contextmanager
-    def _faulty(self, fault: Fault | None) -> Iterator[Callable[[], bool]]:
-        if fault is None:
-            yield lambda: False
-            return
-        match = Match(verb=fault.verb, resource=fault.resource, user=self.manager_user)
-        added = self.server.faults.add(match, fault.action, times=fault.times, after=fault.after)
+        if fault:
+            match = Match(verb=fault.verb, resource=fault.resource, user=self.manager_user)
+            added = self.server.faults.add(match, fault.action, times=fault.times, after=fault.after)
+        requeue, error, stale = 0.0, None, self.cache.behind
+        self.write_watch.watch(die)
         try:
-            yield lambda: added.hits > 0
-        finally:
-            added.remove()
+            requeue = self.reconcile(*site)
+        except (Crash, ApiError, ExceptionGroup) as failure:
+            error = failure
+        self.write_watch.watch(None)
+        self.server.faults.clear()
+        crashed = isinstance(error, Crash)
+        return Passed(requeue, error, crashed, crashed or bool(fault and added.hits), stale)
 
     # What must hold
 
-    def _check_error(self, passed: Passed, stale: bool) -> None:
+    def _check_error(self, passed: Passed) -> None:
         if passed.disturbed or passed.error is None:
             return
         for error in _leaves(passed.error):
             refused = isinstance(error, Forbidden) and self.terminating()
-            assert refused or (stale and isinstance(error, Conflict)), (
+            assert refused or (passed.stale and isinstance(error, Conflict)), (
                 f"an undisturbed pass failed: {type(error).__name__}: {error}"
             )
 
@@ -312,7 +289,8 @@ class WitnessedWorld(ChaosWorld):
         external = keys.MANAGED_BY in notes
         retained = self.retains(before)
         abandoned = notes.get(keys.ABANDON_INFRASTRUCTURE) == uid_of(before)
-        if not external:
+        # What is destroyed already is let go without a last look at its Cluster.
+        if not external and not (passed.stale and "Destroyed" in reasons):
             assert not self.paused(before), "a paused object was released"
         left = self.cloud.tracked(site)
         if not left:
@@ -338,11 +316,6 @@ class WitnessedWorld(ChaosWorld):
             assert not is_deleting(before), f"a deleting object starts a {op}"
         assert not self.paused(before), f"a {op} of a paused object starts"
 
-    def _retained_copies(self, site: Site, obj: Object | None) -> dict[str, Object]:
-        if obj is None:
-            return {}
-        return {name_of(found): copy.deepcopy(found) for found in self.retained_from(site, uid_of(obj))}
-
     def _check_retained(self, site: Site, obj: Object | None, kept: dict[str, Object]) -> None:
         if obj is None or not kept:
             return
@@ -354,23 +327,6 @@ class WitnessedWorld(ChaosWorld):
             assert owner_references(now) == owner_references(then), f"retained Secret {name} was owned"
             if not adopting:
                 assert labels_of(now) == labels_of(then), f"retained Secret {name} was relabelled"
-
-    def _check_overlap(self) -> None:
-        """Never two Jobs of an object, nor a cluster's beside a machine's, by Jobs and by pods."""
-        running: dict[Site, set[str]] = {}
-        changing: dict[str, set[str]] = {}
-        for job in self.unfinished():
-            running.setdefault(self.site_of(job), set()).add(name_of(job))
-            if labels_of(job)[OP] in MUTATING:
-                changing.setdefault(labels_of(job)[OWNER_KIND], set()).add(name_of(job))
-        for pod in self.stored(POD):
-            if (pod.get("status") or {}).get("phase") in ("Succeeded", "Failed") or OP not in labels_of(pod):
-                continue
-            owner = Site(labels_of(pod)[OWNER_KIND], labels_of(pod)[OWNER_NAME])
-            running.setdefault(owner, set()).add(labels_of(pod)["job-name"])
-        for site, jobs in running.items():
-            assert len(jobs) <= 1, f"two Jobs of {site} run: {sorted(jobs)}"
-        assert not (changing.get("TerraformCluster") and len(changing) > 1), f"changes overlap: {changing}"
 
     def _check_events(self) -> None:
         terminal = Counter(
@@ -414,7 +370,7 @@ class WitnessedWorld(ChaosWorld):
         """A deleting object that waits says what for and how to leave."""
         if obj is None or not is_deleting(obj) or not has_finalizer(obj, finalizer_of(site.kind)):
             return
-        if passed.disturbed or passed.progress or passed.requeue == SHORT:
+        if passed.disturbed or passed.stale or passed.requeue == SHORT:
             return
         conditions = self.conditions_of(obj)
         said = {type_: str(item.get("message", "")) for type_, item in conditions.items()}
@@ -434,6 +390,16 @@ class WitnessedWorld(ChaosWorld):
         assert named, f"{site} waits {passed.requeue} s and names no way out: {said} ({passed.error})"
 
 
+def check_overlap(world: ChaosWorld, *, pods_hold_the_gate: bool = False) -> None:
+    """Never two Jobs of an object, by Jobs and by pods; nor a cluster's change beside a machine's."""
+    jobs = {name_of(job): job for job in world.unfinished()}
+    both = {labels_of(pod)["job-name"]: pod for pod in world.running_pods()} | jobs
+    assert len(both) == len(set(map(world.site_of, both.values()))), f"two of an object run: {[*both]}"
+    gated = both if pods_hold_the_gate else jobs
+    changing = {world.site_of(each).kind for each in gated.values() if labels_of(each)[OP] in MUTATING}
+    assert not ("TerraformCluster" in changing and len(changing) > 1), f"changes overlap: {[*gated]}"
+
+
 def assert_secret(text: str, where: str) -> None:
     """No marker is in the text."""
     for marker in MARKERS:
@@ -447,7 +413,3 @@ def _leaves(error: BaseException) -> Iterator[BaseException]:
             yield from _leaves(inner)
     else:
         yield error
-
-
-def _version(obj: Object | None) -> str:
-    return str(obj["metadata"]["resourceVersion"]) if obj is not None else ""

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 
 import pytest
 from tests.e2e.history import History
-from tests.e2e.scene import Scene, Subject
+from tests.e2e.scene import Scene, Subject, present
 
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER, TERRAFORM_MACHINE
 from captf_controllers.tour.story import condition, provisioned
@@ -60,8 +60,7 @@ def wait_all(
 
     def settled() -> bool:
         disturb()
-        present = scene.client.list(TERRAFORM_MACHINE, scene.namespace).items
-        found = {name_of(obj): obj for obj in present}
+        found = {name_of(obj): obj for obj in scene.client.list(TERRAFORM_MACHINE, scene.namespace)}
         left = [machine for machine in machines if not done(found.get(machine.name), gone)]
         waiting = [cluster] if present(cluster.object, "InputsApplied") != "True" else []
         for subject in [*waiting, *left]:
