@@ -90,4 +90,4 @@ def test_nothing_is_done_twice_for_not_having_been_seen(world: World, kind: str,
     assert case.says("Ready") == "True/Ready"
     case.delete(keep=False)
     assert actions(case, 18, 2) == ["destroy", "state removed", "released"]
-    assert case.reasons().count("Destroyed") == 1
+    assert [case.reasons().count(reason) for reason in ("JobSucceeded", "Destroyed")] == [2, 1]

@@ -117,7 +117,7 @@ class Story:
     def happen(self) -> None:
         world, pick = self.world, self.pick
         self.passes = active = [each for each in self.passes if not each.done]
-        choices = ["edit", "delete", "begin", "begin", "begin", "time", "catch up"]
+        choices = ["begin", "begin", "begin", "edit", "delete", "time", "catch up"]
         choices += ["step", "step", "run", "run", "to a lease", "die", "lose"] if active else []
         choices += ["end", "linger"] if world.unfinished() else []
         choices += ["end pod"] if self.lingering() else []
@@ -197,6 +197,8 @@ def test_never_two_jobs_of_an_object_nor_a_cluster_change_beside_a_machines(
 ) -> None:
     world, client = shared
     world.stage_cloud("all", lambda: [world.provisioned(*site) for site in SITES])
+    for site in SITES[::2]:  # a change of the cluster and one of its pool are due from the beginning
+        world.patch(*site, {"spec": {"variables": {"size": 9}}})
     story = Story(world, client, data)
     try:
         for _ in range(story.pick(range(20, 61))):

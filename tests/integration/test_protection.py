@@ -10,6 +10,7 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 from tests import state_secrets
 from tests.belongings import valuables
+from tests.chaos.profile import lags
 from tests.command_line import Answer, CommandLine
 from tests.deletion_case import KINDS, Case
 from tests.situations import DELETIONS
@@ -23,6 +24,7 @@ from captf_controllers.cli.rescue import Rescue
 from captf_controllers.identity.reconciler import IdentityReconciler
 from captf_controllers.identity.sweep import sweep_all
 from captf_controllers.state.backups import list_backups
+from captf_runtime.client.errors import Conflict, NamespaceTerminating
 from captf_runtime.controller import Request
 from captf_runtime.objects import NAMESPACE, SECRET, Object, finalizers_of, labels_of, name_of
 
@@ -38,19 +40,21 @@ def delete(world: World, name: str, namespace: str = TEAM) -> None:
 
 
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
-@example(kind="TerraformCluster", accidents=["namespace", "Orphan"], labels={OWNER_KIND: None})
+@example(kind="TerraformCluster", accidents=["namespace", "Orphan"], labels={OWNER_KIND: None}, late={})
 @given(
     kind=st.sampled_from(sorted(KINDS)),
     accidents=st.lists(st.sampled_from(["namespace", "Foreground", "Orphan", "secrets"]), unique=True),
     labels=st.dictionaries(st.sampled_from(LABELS), st.sampled_from([None, "other"]), max_size=2),
+    late=lags,
 )
 def test_no_accident_takes_what_a_destroy_needs(
-    world: World, kind: str, accidents: list[str], labels: dict[str, str | None]
+    world: World, kind: str, accidents: list[str], labels: dict[str, str | None], late: dict[str, int]
 ) -> None:
     fresh, case = world.checkpoint(), Case(world, kind)
     try:
         case.provision()
         before, (state,) = content(case), case.states()
+        world.cache.lag(late)
         world.client.patch(SECRET, name_of(state), {"metadata": {"labels": labels}}, TEAM)
         for accident in accidents:
             if accident == "namespace":
@@ -61,6 +65,11 @@ def test_no_accident_takes_what_a_destroy_needs(
             else:
                 case.delete(keep=False, policy=accident)
             world.step()
+        for _ in range(3):
+            with suppress(Conflict, NamespaceTerminating):  # the server refuses what a stale pass tries
+                case.reconcile()
+            world.advance(4)
+        world.cache.lag({})
         case.settle()
         world.step()
         assert content(case) == before

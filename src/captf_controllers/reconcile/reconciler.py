@@ -112,7 +112,7 @@ class WorkloadReconciler:
         # The first passes follow the election: a standby has caches, but tells nobody of what it sees.
         self._at_work_since = self._at_work_since or now
         try:
-            obj = self._own_writes.latest(request.namespace, request.name)
+            obj = self._own_writes.latest(client, request.namespace, request.name)
         except NotFound:
             obj = None
         # One that is not watched may have been this manager's until its label changed.
@@ -141,7 +141,8 @@ class WorkloadReconciler:
             if _went(scope, error):
                 return None
             raise
-        self._own_writes.wrote(scope)
+        finally:
+            self._own_writes.wrote(scope)
         if outcome.error is not None:
             raise outcome.error
         if scope.decision is not None and scope.decision.reason == UP_TO_DATE and not scope.repair_waits:

@@ -26,6 +26,7 @@ from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.rest import CacheReader
 from captf_runtime.client.errors import ApiError, Conflict, NotFound
 from captf_runtime.client.patches import patch_object, remove_finalizer
+from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (
     Kind,
     Object,
@@ -191,16 +192,19 @@ class OwnWrites:
         self._versions: LRUCache[ObjectKey, str] = LRUCache(size)
         self._let_go: LRUCache[str, None] = LRUCache(size)
 
-    def latest(self, namespace: str, name: str) -> Object:
-        """The cached object, once it has caught up with the last write or the patience is over.
+    def latest(self, client: Verbs, namespace: str, name: str) -> Object:
+        """The cached object, once it has caught up with the last write; the live one if that takes too long.
 
         Raises NotFound when the cache does not know the object, or still shows one that was released.
         """
         key = ObjectKey(namespace, name)
         with self._lock:
             version = self._versions.pop(key, None)
-        if version is not None:
-            self._cache.wait_for(self._kind, key, version, PATIENCE)
+        if version is not None and not self._cache.wait_for(self._kind, key, version, PATIENCE):
+            live = client.get(self._kind, name, namespace)
+            with self._lock:
+                self._versions[key] = resource_version_of(live)
+            return live
         obj = self._cache.get(self._kind, name, namespace)
         with self._lock:
             if uid_of(obj) in self._let_go:
