@@ -77,15 +77,11 @@ class Pass(threading.Thread):
 class SteppedClient(Client):
     """A client whose requests each wait for the story."""
 
-    def _call(self, method: str, target: str, *, before_attempt: Any = None, **more: Any) -> Any:
-        running = threading.current_thread()
-
-        def before() -> None:
-            running.stop_here()
-            if before_attempt is not None:
-                before_attempt()
-
-        answer = super()._call(method, target, before_attempt=before, **more)
+    def _call(self, method: str, target: str, *, timeout: float | None = None, **more: Any) -> Any:
+        running, since = threading.current_thread(), self._clock.monotonic()
+        running.stop_here()
+        left = timeout and timeout - (self._clock.monotonic() - since)
+        answer = super()._call(method, target, timeout=left, **more)
         running.wrote_lease |= method != "GET" and "/leases" in target
         if running.lose_answer and method != "GET":
             running.lose_answer = False
