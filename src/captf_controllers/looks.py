@@ -10,6 +10,8 @@ These looks are live every time, because what they find matters at that very mom
     a single Job, its pods      "no Job" must not let a move or a release begin         jobs.unseen, state.lock
     the object, its Cluster     a pause, an edit or an abandon taken back comes first   reconcile.start.overtaken
     the inherited policy        a Retain that was just set beats destroy and abandon    reconcile.start.overtaken
+    state before it is let go   a pod may have written it until its lease ended         reconcile.start.overtaken
+    the object, written lately  when the cache has not shown that write in time         reconcile.writes
     a restore request           it runs once                                            state.restore
     a cluster's machines        one that is not cached yet would lose its network       deletion.facts
     the namespace's objects     the sweep must see those of other managers              identity.sweep
@@ -152,7 +154,13 @@ class PassClient(ContextClient):
                 else:
                     self.list(read.kind, read.namespace, label_selector=read.selector, metadata_only=True)
             if self._seen.get(read) != versions:
+                self._believed = believed  # so that no later write passes either
                 raise Misled
+
+    def afresh(self) -> None:
+        """Confirm, and answer nothing that follows from what the pass has read so far."""
+        self.confirm()
+        self._seen.clear()
 
     def glance(self, check: Callable[[], T]) -> T | None:
         """What `check` finds on the informers' word, never to be confirmed; None if it would write."""

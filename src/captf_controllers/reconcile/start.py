@@ -348,9 +348,9 @@ def overtaken(scope: Scope) -> bool:
     clusterctl writes the pause and then reads block-move; before a Job block-move is written and then the pause is
     read here: one side sees the other.
     """
-    if _wishes(scope.client.get(scope.kind, scope.name, scope.namespace, metadata_only=True)) != _wishes(
-        scope.before
-    ):
+    scope.client.afresh()
+    live = scope.client.get(scope.kind, scope.name, scope.namespace, metadata_only=True)
+    if _wishes(live) != _wishes(scope.before):
         return True
     if MANAGED_BY in annotations_of(scope.obj):
         return False
