@@ -9,6 +9,7 @@ import signal
 from functools import partial
 from multiprocessing.process import BaseProcess
 from operator import itemgetter
+from pathlib import Path
 
 import pytest
 from tests.integration.failover_manager import LEASE_NAME, RECORD, TIMES, SharedClock, run
@@ -58,7 +59,7 @@ def test_managers_never_work_at_the_same_time(request: pytest.FixtureRequest) ->
         for number in range(FAILOVERS):
             waits(successor := start(f"successor-{number}", (5, -5, 0)[number % 3]))
             suspended = number % 2
-            os.kill(leader.pid, signal.SIGSTOP if suspended else signal.SIGKILL)
+            suspend(leader) if suspended else leader.kill()
             elapsed.value += TIMES.lease_duration - 1
             waits(successor)
             elapsed.value += 1
@@ -77,6 +78,12 @@ def test_managers_never_work_at_the_same_time(request: pytest.FixtureRequest) ->
             written = itertools.takewhile(lambda event: event.type != "DELETED", events)
             check([event.decode()["data"] for event in written if event.type == "MODIFIED"])
         assert client.get(LEASE, LEASE_NAME, "default")["spec"]["leaseTransitions"] == FAILOVERS
+
+
+def suspend(process: BaseProcess) -> None:
+    """Its threads run on until the one that gets the signal has had its turn."""
+    os.kill(process.pid, signal.SIGSTOP)
+    eventually(lambda: "State:\tT" in Path(f"/proc/{process.pid}/status").read_text(), timeout=PATIENCE)
 
 
 def check(writes: list[dict[str, str]]) -> None:
