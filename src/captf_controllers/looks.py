@@ -21,7 +21,6 @@ One thing is not confirmed for every write: that credentials are still in order 
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -39,6 +38,7 @@ from captf_runtime.client import ApiError, Client, NotFound
 from captf_runtime.client.api import ContextClient
 from captf_runtime.client.lists import ObjectList
 from captf_runtime.controller import Context
+from captf_runtime.locks import YieldingLock
 from captf_runtime.objects import Kind, Object, name_of, namespace_of, resource_version_of
 
 T = TypeVar("T")
@@ -75,7 +75,7 @@ class Contents:
     """The objects that passes have read or written lately; of a large one only the metadata. Thread-safe."""
 
     def __init__(self, max_bytes: int = 16 * 2**20) -> None:
-        self._lock, self._largest = threading.Lock(), max_bytes // 64
+        self._lock, self._largest = YieldingLock(), max_bytes // 64
         self._kept: LRUCache[tuple[Kind, str, str], _Content] = LRUCache(
             max_bytes, lambda content: len(content.json) + 600
         )

@@ -10,7 +10,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
@@ -23,6 +22,7 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.views import view_job
 from captf_runtime.clock import Clock
+from captf_runtime.locks import YieldingLock
 from captf_runtime.objects import Object
 
 #: How full a limit may be for a refresh or drift check to start; the rest is for what people wait for.
@@ -65,7 +65,7 @@ class JobSlots:
         #: Called with kind, namespace and name of the object whose turn it is.
         self.wake: Callable[[str, str, str], None] = lambda *_: None
         self._clock = clock
-        self._lock = threading.Lock()
+        self._lock = YieldingLock()
         self._objects: dict[_Name, Owner] = {}
         #: By the namespace and name of a Job, or by the name of an object whose turn it is.
         self._holds: dict[Hashable, _Hold] = {}

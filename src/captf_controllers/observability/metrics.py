@@ -22,6 +22,7 @@ from prometheus_client import CollectorRegistry, Counter, Histogram
 
 from captf_controllers.api.kinds import WORKLOAD_KINDS
 from captf_controllers.api.workspace import OPERATIONS
+from captf_runtime.locks import YieldingLock
 from captf_runtime.metrics import Series
 
 KINDS: Final = tuple(kind.kind for kind in WORKLOAD_KINDS)
@@ -239,6 +240,7 @@ class Metrics:
         self.registry: Final = registry if registry is not None else CollectorRegistry(auto_describe=False)
         #: Asked at every scrape; by kind and op.
         self.active_jobs: Callable[[], Mapping[tuple[str, str], int]] = dict
+        self._lock = YieldingLock()  # before the counters' plain locks, which every pass of a resync takes
         self._counters: dict[str, Counter] = {}
         self._histograms: dict[str, Histogram] = {}
         #: The values of each gauge by the text of their labels.
@@ -398,7 +400,8 @@ class Metrics:
 
     def _inc(self, series: str, *labels: str, by: int = 1) -> None:
         if by > 0:
-            self._counters[series].labels(*labels).inc(by)
+            with self._lock:
+                self._counters[series].labels(*labels).inc(by)
 
     def _observe(self, series: str, value: float | None, *labels: str) -> None:
         if value is not None and value >= 0:
