@@ -242,8 +242,6 @@ class Store:
                     entry = (f"label {wanted.key}", wanted.values[0])
                     if self.has_index(entry[0]) and (size := len(self._bucket(entry))) < fewest:
                         index, fewest = entry, size
-            if not fewest:
-                return []
         return self.select(namespace, index=index, matches=lambda header: selector.matches(header.labels))
 
     def snapshot(self) -> list[StoredObject]:

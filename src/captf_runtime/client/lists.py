@@ -167,7 +167,7 @@ def sift(pieces: Iterable[bytes], take: TakeItems) -> bytes:
             start = first.start(1)
             end = text.rfind(b"," + first[1], start)
             try:
-                items = _decode_items(b"[%b]" % text[start:end]) if end > 0 else []
+                items = _decode_items(b"".join((b"[", text[start:end], b"]"))) if end > 0 else []
             except (msgspec.DecodeError, RecursionError):
                 continue
             if items:

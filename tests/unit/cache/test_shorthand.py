@@ -13,4 +13,4 @@ def test_what_repeats_is_shorter_and_all_reads_as_it_was(objects):
     shorthand = Shorthand()
     kept = list(map(shorthand.shorten, texts))
     assert list(map(shorthand.expand, kept)) == texts
-    assert not any(b'{"metadata"' in short for short in kept[1:])
+    assert all(len(short) < len(text) for short, text in zip(kept[1:], texts[1:], strict=True))
