@@ -255,6 +255,8 @@ def test_inputs_that_never_ran_drive_no_destroy(
     case.settle()
     assert case.job("destroy")
     assert variables_of(case)["region"] == destroyed
+    warned = any("too large to keep" in event["note"] for event in case.world.events.events)
+    assert warned == (padding > 0 and destroyed == "a")
 
 
 def test_values_whose_source_went_with_the_object_are_kept(cluster_case: Case) -> None:

@@ -186,6 +186,13 @@ def machine(world: World) -> Machine:
     return Machine(world, OWNER.kind)
 
 
+def test_an_attempt_that_is_set_aside_leaves_room_for_the_applied_exports(machine: Machine) -> None:
+    machine.start("j1", b"1" * 320_000)
+    machine.mark(MARKS, data=secret("", {records.EXPORTS_FILE: "x" * 320_000})["data"])
+    machine.start("j2", b"2" * 320_000)
+    assert len(machine.records.durable.applied_exports) == 320_000
+
+
 def test_what_is_stored_of_an_attempt_its_run_and_its_success(machine: Machine) -> None:
     assert not machine.mark(MARKS), "a mark makes no record"
     machine.start("j1", identity="Secret")

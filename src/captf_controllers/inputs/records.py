@@ -302,6 +302,9 @@ def choose_record(records: Records, state_hash: str) -> RecordChoice | None:
         record, why = last, "no successful apply is recorded; the newest attempt is used"
     else:
         return None
+    if (durable := records.durable) and durable.may_have_applied and durable.earlier and not ran:
+        lost = f"those of Job {durable.earlier.job}, which may have changed resources, were too large to keep"
+        return RecordChoice(record, lost, mismatch=True)
     return RecordChoice(record, why, bool(state_hash) and record.inputs_hash != state_hash)
 
 
@@ -362,7 +365,7 @@ def _set_aside(present: Record | None, attempt: Attempt) -> bytes:
     if ran.files == attempt.files and _notes(ran, None) == _notes(attempt, None):
         return b""
     whole = msgspec.json.encode(ran)
-    room = attempt.files.size + len(whole) <= MAX_INPUTS_BYTES
+    room = attempt.files.size + len(whole) + len(present.applied_exports or b"") <= MAX_INPUTS_BYTES
     return whole if room else msgspec.json.encode(replace(ran, files=Files(b"", b"")))
 
 

@@ -26,8 +26,7 @@ def keep(scope: Scope) -> None:
         _keep(scope)
     except Exception as error:
         # The next pass needs the results again; but what is refused for good must not stop every pass here.
-        if not isinstance(error, REFUSED):
-            scope.jobs_to_mark = ()
+        scope.results_needed = not isinstance(error, REFUSED)
         raise
 
 

@@ -98,6 +98,8 @@ class Scope(Evidence):
     restore_consumed: bool | None = None
 
     # plans
+    #: A plan is still to be made of what finished Jobs told, so they stay unmarked.
+    results_needed: bool = False
     plans: list[PlanView] = field(default_factory=list)
 
     # running_job

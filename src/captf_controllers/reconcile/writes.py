@@ -111,7 +111,7 @@ def after_release(scope: Scope, events: Iterable[EventSpec]) -> None:
 
 
 def _mark_jobs(scope: Scope) -> None:
-    if scope.repeat:
+    if scope.repeat or scope.results_needed:
         return
     for job in scope.jobs_to_mark:
         try:

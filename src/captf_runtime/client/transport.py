@@ -198,6 +198,7 @@ class Transport:
         self.clock = clock
         self.host = urlsplit(config.server).netloc.rpartition("@")[2]
         self._headers = {"Host": self.host, "User-Agent": agent, "Accept": "application/json"}
+        self._headers["Accept-Encoding"] = "identity"  # without it a proxy may compress
         self._all = Cancellation()
         self.stop = self._all._cancelled
 

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor, wait
 from itertools import product
+from threading import Event
 
 import pytest
 from hypothesis import settings
@@ -168,3 +169,23 @@ def test_versions_that_are_not_decimal_count_as_new() -> None:
     store.put(stored("a", "x"))
     assert store.put(stored("a", "y")) is not None
     assert store.put(stored("a", "y")) is None
+
+
+def test_a_look_by_label_that_meets_an_update_finds_its_object(monkeypatch: pytest.MonkeyPatch) -> None:
+    store, half_done, selecting = Store(), Event(), Event()
+
+    def slowly(header: Header) -> list[str]:
+        if header.resource_version == "3":
+            half_done.set()
+            selecting.wait(30)
+        return by_label(header)
+
+    store.add_index("label l", slowly)
+    store.replace([stored("a", "1", labels={"l": "x"}), stored("b", "2")], "2")
+    select = store.select
+    monkeypatch.setattr(store, "count", lambda namespace: 2)  # as it was just before the update
+    monkeypatch.setattr(store, "select", lambda *args, **more: selecting.set() or select(*args, **more))
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(store.put, stored("a", "3", labels={"l": "x"}))
+        assert half_done.wait(30)
+        assert len(store.labelled("", "l=x")) == 1
