@@ -267,6 +267,7 @@ def do(case: Case, act: str) -> None:
 
 
 def check(case: Case, claim: str) -> None:
+    """`says` and `begins` are about the one event of that reason, or else about the condition of that type."""
     match claim.split():
         case [who, "says" | "begins" as how, *words]:
             (text,) = case.notes(who) or [case.message(who)]
@@ -285,6 +286,7 @@ def check(case: Case, claim: str) -> None:
             assert any(name.endswith(f"/{key}") for name in case.annotations) != bool(negated)
         case ["nothing", "taken"]:
             assert (case.own_leases(), case.annotations.get(keys.BLOCK_MOVE)) == ([], None)
+            assert "activeJob" not in case.status
         case ["tidy"]:
             assert case.own_leases() == []
             assert not case.has_secret(names.plan_key_secret(case.kind, case.name))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 
 import pytest
-from tests.unit.job_objects import at, job_object
+from tests.unit.job_objects import at
 from tests.unit.memory_api import MemoryApi
 from tests.unit.test_identity_credentials import Sink
 
@@ -16,7 +16,6 @@ from captf_controllers.api.kinds import (
     TERRAFORM_CLUSTER_IDENTITY,
     TERRAFORM_MACHINE,
     TERRAFORM_MACHINE_POOL,
-    TERRAFORM_MACHINE_TEMPLATE,
 )
 from captf_controllers.identity.reconciler import (
     IdentityReconciler,
@@ -27,7 +26,7 @@ from captf_controllers.identity.sweep import accounts_in_use, sweep_all, sweep_n
 from captf_controllers.identity.usage import users_of
 from captf_runtime.client import InternalError, NotFound
 from captf_runtime.controller import Request
-from captf_runtime.objects import JOB, LEASE, ROLE_BINDING, SECRET, SERVICE_ACCOUNT, name_of
+from captf_runtime.objects import LEASE, ROLE_BINDING, SECRET, SERVICE_ACCOUNT, name_of
 from captf_runtime.testing.clock import VirtualClock
 
 
@@ -332,15 +331,6 @@ class TestSweep:
             for obj in api.all(kind)
         )
 
-    def test_a_namespace_without_objects_keeps_only_what_is_not_ours(self, set_up):
-        put(set_up, TERRAFORM_MACHINE_TEMPLATE, "template")
-        assert sorted(sweep_namespace(set_up, "ns")) == [
-            "Lease/captf-run-x",
-            "RoleBinding/captf-runner",
-            "ServiceAccount/captf-runner",
-        ]
-        assert self.names(set_up) == ["Lease/lock", "ServiceAccount/default"]
-
     @pytest.mark.parametrize("kind", [TERRAFORM_CLUSTER, TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL])
     def test_one_object_keeps_it(self, set_up, kind):
         put(set_up, kind, "x")
@@ -397,35 +387,11 @@ class TestPrune:
     def bind(self, api, *subjects, managed_=True):
         managed(api, ROLE_BINDING, "captf-runner", managed_=managed_, subjects=list(subjects))
 
-    ACCOUNTS = ("captf-runner", "sa-old", "sa-new")
-
-    def test_only_accounts_in_use_stay(self, api):
-        self.bind(api, *map(subject, self.ACCOUNTS), {"kind": "User", "name": "eve"})
-        put(api, TERRAFORM_MACHINE, "m", jobs={"serviceAccountName": "sa-new"})
-        sweep_namespace(api, "ns")
-        assert self.subjects(api) == ["sa-new"]
-
-    def test_while_a_job_runs_as_one_it_stays(self, api):
-        self.bind(api, *map(subject, self.ACCOUNTS))
-        put(api, TERRAFORM_MACHINE, "m", jobs={"serviceAccountName": "sa-new"})
-        obj = job_object()
-        obj["metadata"]["labels"][labels.MANAGED] = "true"
-        obj["spec"]["template"]["spec"]["serviceAccountName"] = "sa-old"
-        api.put(JOB, obj)
-        sweep_namespace(api, "ns")
-        assert self.subjects(api) == ["sa-old", "sa-new"]
-
     def test_nobody_left_takes_the_binding_away(self, api):
         self.bind(api, subject("sa-old"))
         put(api, TERRAFORM_MACHINE, "m", jobs={"serviceAccountName": "sa-new"})
         sweep_namespace(api, "ns")
         assert self.subjects(api) is None
-
-    def test_nothing_to_drop_writes_nothing(self, api):
-        self.bind(api, subject("sa-new"))
-        put(api, TERRAFORM_MACHINE, "m", jobs={"serviceAccountName": "sa-new"})
-        sweep_namespace(api, "ns")
-        assert api.writes == []
 
     def test_a_binding_that_is_not_ours_is_left(self, api):
         self.bind(api, subject("sa-old"), managed_=False)

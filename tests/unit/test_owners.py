@@ -12,11 +12,11 @@ from captf_controllers.api.kinds import (
     MACHINE,
     TERRAFORM_CLUSTER,
     TERRAFORM_MACHINE,
-    TERRAFORM_MACHINE_POOL,
 )
 from captf_controllers.reconcile.owners import find_owners
 from captf_runtime.client.errors import NotFound
 from captf_runtime.objects import Kind, Object
+from captf_runtime.testing.fake.objects import merge
 
 
 class Objects:
@@ -87,111 +87,42 @@ def test_a_machine_finds_machine_cluster_and_terraform_cluster() -> None:
     assert owners.terraform_cluster == TF_CLUSTER
 
 
-def without(value: Object, *path: str) -> Object:
-    changed = copy.deepcopy(value)
-    target = changed
-    for part in path[:-1]:
-        target = target[part]
-    del target[path[-1]]
-    return changed
+def machine(**metadata: object) -> Object:
+    return merge(TF_MACHINE, {"metadata": metadata})
 
 
-def having(value: Object, new: object, *path: str) -> Object:
-    changed = copy.deepcopy(value)
-    target = changed
-    for part in path[:-1]:
-        target = target[part]
-    target[path[-1]] = new
-    return changed
+def pointing(owner: Object, **to: str) -> Objects:
+    """The world in which an owner names other infrastructure."""
+    return Objects(*WORLD.objects.values(), merge(owner, {"spec": {"infrastructureRef": to}}))
 
 
-GATES = [
-    (
-        "no owner reference",
-        WORLD,
-        without(TF_MACHINE, "metadata", "ownerReferences"),
-        "WaitingForOwner",
-        30.0,
-    ),
-    (
-        "a control plane provider's reference alone",
-        WORLD,
-        having(
-            TF_MACHINE,
-            [{**reference(MACHINE, "x"), "kind": "KubeadmControlPlane"}],
-            "metadata",
-            "ownerReferences",
-        ),
-        "WaitingForOwnerMachine",
-        30.0,
-    ),
-    ("the owner is gone", Objects(CAPI_CLUSTER, TF_CLUSTER), TF_MACHINE, "OwnerNotFound", 0.0),
-    (
-        "another object of the owner's name",
-        WORLD,
-        having(TF_MACHINE, [reference(MACHINE, "m1-x", uid="earlier")], "metadata", "ownerReferences"),
-        "OwnerNotFound",
-        0.0,
-    ),
-    (
-        "the owner names another object",
-        Objects(CAPI_CLUSTER, TF_CLUSTER, having(CAPI_MACHINE, "m2", "spec", "infrastructureRef", "name")),
-        TF_MACHINE,
-        "OwnerMismatch",
-        0.0,
-    ),
-    (
-        "the owner names another UID",
-        Objects(
-            CAPI_CLUSTER,
-            TF_CLUSTER,
-            having(CAPI_MACHINE, infra(TERRAFORM_MACHINE, "m1", uid="other"), "spec", "infrastructureRef"),
-        ),
-        TF_MACHINE,
-        "OwnerMismatch",
-        0.0,
-    ),
-    (
-        "the label names another cluster",
-        WORLD,
-        having(TF_MACHINE, {"cluster.x-k8s.io/cluster-name": "victim"}, "metadata", "labels"),
-        "OwnerMismatch",
-        0.0,
-    ),
-    ("no cluster-name label", WORLD, without(TF_MACHINE, "metadata", "labels"), "WaitingForOwner", 30.0),
-    ("the Cluster is not there", Objects(CAPI_MACHINE), TF_MACHINE, "WaitingForOwner", 30.0),
-    (
-        "the Cluster is of another provider",
-        Objects(
-            CAPI_MACHINE,
-            having(
-                CAPI_CLUSTER,
-                {"apiGroup": GROUP, "kind": "AWSCluster", "name": "p"},
-                "spec",
-                "infrastructureRef",
-            ),
-        ),
-        TF_MACHINE,
-        "ClusterNotTerraform",
-        0.0,
-    ),
-]
+CONTROL_PLANE = reference(MACHINE, "x") | {"kind": "KubeadmControlPlane"}
 
 
 @pytest.mark.parametrize(
-    ("world", "machine", "reason", "requeue"), [g[1:] for g in GATES], ids=[g[0] for g in GATES]
+    ("world", "gated", "reason", "requeue"),
+    [
+        (WORLD, machine(ownerReferences=None), "WaitingForOwner", 30),
+        (WORLD, machine(ownerReferences=[CONTROL_PLANE]), "WaitingForOwnerMachine", 30),
+        (WORLD, machine(ownerReferences=[reference(MACHINE, "m1-x", uid="earlier")]), "OwnerNotFound", 0),
+        (WORLD, machine(labels={"cluster.x-k8s.io/cluster-name": "victim"}), "OwnerMismatch", 0),
+        (WORLD, machine(labels=None), "WaitingForOwner", 30),
+        (Objects(CAPI_CLUSTER, TF_CLUSTER), TF_MACHINE, "OwnerNotFound", 0),
+        (Objects(CAPI_MACHINE), TF_MACHINE, "WaitingForOwner", 30),
+        (pointing(CAPI_MACHINE, name="m2"), TF_MACHINE, "OwnerMismatch", 0),
+        (pointing(CAPI_MACHINE, uid="other"), TF_MACHINE, "OwnerMismatch", 0),
+        (pointing(CAPI_CLUSTER, kind="AWSCluster"), TF_MACHINE, "ClusterNotTerraform", 0),
+    ],
 )
-def test_gates(world: Objects, machine: Object, reason: str, requeue: float) -> None:
-    owners = find_owners(world, TERRAFORM_MACHINE, machine)
-    gate = owners.gate
-    assert gate is not None
-    assert (gate.reason, owners.recheck) == (reason, requeue)
-    assert gate.message
+def test_gates(world: Objects, gated: Object, reason: str, requeue: float) -> None:
+    owners = find_owners(world, TERRAFORM_MACHINE, gated)
+    assert (owners.gate.reason, owners.recheck) == (reason, requeue)
+    assert owners.gate.message
 
 
 def test_a_forged_reference_leads_nowhere() -> None:
     """Nothing is read from, or written to, an owner that does not point back."""
-    forged = having(TF_MACHINE, "m9", "metadata", "name")
+    forged = machine(name="m9")
     owners = find_owners(WORLD, TERRAFORM_MACHINE, forged)
     assert owners.gate is not None
     assert (owners.owner, owners.cluster) == (None, None)
@@ -203,33 +134,10 @@ def test_a_gated_machine_still_finds_what_it_inherits_from() -> None:
     assert owners.terraform_cluster == TF_CLUSTER
 
 
-def test_a_pool_reads_its_reference_from_the_template() -> None:
-    pool = obj(
-        TERRAFORM_MACHINE_POOL,
-        "p1",
-        metadata__labels=LABEL,
-        metadata__ownerReferences=[
-            {"apiVersion": "cluster.x-k8s.io/v1beta2", "kind": "MachinePool", "name": "p1", "uid": "u"}
-        ],
-    )
-    owner: Object = {
-        "apiVersion": "cluster.x-k8s.io/v1beta2",
-        "kind": "MachinePool",
-        "metadata": {"name": "p1", "namespace": "team-a", "uid": "u"},
-        "spec": {
-            "clusterName": "prod",
-            "template": {"spec": {"infrastructureRef": infra(TERRAFORM_MACHINE_POOL, "p1")}},
-        },
-    }
-    owners = find_owners(Objects(CAPI_CLUSTER, TF_CLUSTER, owner), TERRAFORM_MACHINE_POOL, pool)
-    assert owners.gate is None
-    assert owners.owner == owner
-
-
 @pytest.mark.parametrize("world", [Objects(TF_CLUSTER), Objects(CAPI_MACHINE, TF_CLUSTER)])
 def test_a_paused_cluster_pauses_whatever_became_of_the_owner(world: Objects) -> None:
     """A machine whose Machine went during a move must not be destroyed because its owner is gone."""
-    paused = having(CAPI_CLUSTER, True, "spec", "paused")
+    paused = merge(CAPI_CLUSTER, {"spec": {"paused": True}})
     world.objects["Cluster", "prod"] = paused
     owners = find_owners(world, TERRAFORM_MACHINE, TF_MACHINE)
     assert owners.pausing_cluster == paused

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from operator import attrgetter
 from typing import Any
 
 import pytest
@@ -93,9 +94,9 @@ def test_outputs_of_a_cluster_that_may_be_null_for_ever() -> None:
     assert explicit == result
 
 
-@pytest.mark.parametrize(
-    "endpoint",
-    [
+#: Values that break the contract, by their output and the field that then stays as it was.
+BROKEN: dict[tuple[str, str], list[Any]] = {
+    ("control_plane_endpoint", "cluster.endpoint"): [
         {"host": "h"},
         {"port": 1},
         {"host": "", "port": 1},
@@ -104,19 +105,7 @@ def test_outputs_of_a_cluster_that_may_be_null_for_ever() -> None:
         "h:1",
         [],
     ],
-)
-def test_a_half_set_endpoint_breaks_the_contract(endpoint: Any) -> None:
-    result = mapped("TerraformCluster", {**CLUSTER, "control_plane_endpoint": endpoint})
-    assert result.condition.reason == "OutputsInvalid"
-    assert "control_plane_endpoint" in result.condition.message
-    assert not result.provisions
-    assert result.cluster.endpoint is None
-    assert result.cluster.failure_domains is not None  # the other fields follow their outputs
-
-
-@pytest.mark.parametrize(
-    "domains",
-    [
+    ("failure_domains", "cluster.failure_domains"): [
         [{"name": "a"}, {"name": "a"}],
         [{"name": ""}],
         [{}],
@@ -125,11 +114,31 @@ def test_a_half_set_endpoint_breaks_the_contract(endpoint: Any) -> None:
         [{"name": f"d{i}"} for i in range(101)],
         {"name": "a"},
     ],
-)
-def test_broken_failure_domains_keep_the_previous_ones(domains: Any) -> None:
-    result = mapped("TerraformCluster", {**CLUSTER, "failure_domains": domains})
-    assert result.condition.reason == "OutputsInvalid"
-    assert result.cluster.failure_domains is None
+    ("addresses", "machine.addresses"): [
+        [{"type": "IP", "address": "x"}],
+        [{"type": "Hostname"}],
+        [{"type": "Hostname", "address": "x" * 257}],
+        ["x"],
+    ],
+    ("health", "health"): [
+        {"state": "running"},
+        {"healthy": True},
+        {"state": "running", "healthy": "yes"},
+        {"state": "running", "healthy": True, "reasons": "x"},
+        [],
+    ],
+}
+
+
+@pytest.mark.parametrize(("output", "field", "value"), [(*key, one) for key in BROKEN for one in BROKEN[key]])
+def test_a_broken_output_is_named_and_only_the_others_are_followed(
+    output: str, field: str, value: Any
+) -> None:
+    kind, good = ("TerraformCluster", CLUSTER) if output in CLUSTER else ("TerraformMachine", MACHINE)
+    result = mapped(kind, {**good, output: value})
+    assert (result.condition.reason, result.provisions) == ("OutputsInvalid", False)
+    assert output in result.condition.message
+    assert [path for name, path in BROKEN if name in good and attrgetter(path)(result) is None] == [field]
 
 
 def test_exports_above_the_limit_are_not_published() -> None:
@@ -231,21 +240,6 @@ def test_an_output_that_must_not_be_null_is_missing_when_absent(missing: str) ->
     assert not result.provisions
 
 
-@pytest.mark.parametrize(
-    "addresses",
-    [
-        [{"type": "IP", "address": "x"}],
-        [{"type": "Hostname"}],
-        [{"type": "Hostname", "address": "x" * 257}],
-        ["x"],
-    ],
-)
-def test_broken_addresses_keep_the_previous_ones(addresses: Any) -> None:
-    result = mapped("TerraformMachine", {**MACHINE, "addresses": addresses})
-    assert result.condition.reason == "OutputsInvalid"
-    assert result.machine.addresses is None
-
-
 def test_an_empty_list_is_a_value() -> None:
     machine = mapped("TerraformMachine", {**MACHINE, "addresses": []}).machine
     assert machine.addresses == ()
@@ -324,22 +318,6 @@ def test_an_unknown_health_does_not_keep_an_object_from_being_provisioned() -> N
 )
 def test_health_as_a_condition(health: Health | None, expected: tuple[str, str, str]) -> None:
     assert health_observation(health)[:4] == ("InfrastructureHealthy", *expected)
-
-
-@pytest.mark.parametrize(
-    "health",
-    [
-        {"state": "running"},
-        {"healthy": True},
-        {"state": "running", "healthy": "yes"},
-        {"state": "running", "healthy": True, "reasons": "x"},
-        [],
-    ],
-)
-def test_a_broken_health_is_unknown(health: Any) -> None:
-    result = mapped("TerraformCluster", {**CLUSTER, "health": health})
-    assert result.condition.reason == "OutputsInvalid"
-    assert result.health is None
 
 
 def test_health_defaults() -> None:
