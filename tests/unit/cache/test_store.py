@@ -181,11 +181,11 @@ def test_a_look_by_label_that_meets_an_update_finds_its_object(monkeypatch: pyte
         return by_label(header)
 
     store.add_index("label l", slowly)
-    store.replace([stored("a", "1", labels={"l": "x"}), stored("b", "2")], "2")
+    store.replace([stored("a", "1", l="x"), stored("b", "2")], "2")
     select = store.select
     monkeypatch.setattr(store, "count", lambda namespace: 2)  # as it was just before the update
     monkeypatch.setattr(store, "select", lambda *args, **more: selecting.set() or select(*args, **more))
     with ThreadPoolExecutor(1) as pool:
-        pool.submit(store.put, stored("a", "3", labels={"l": "x"}))
+        pool.submit(store.put, stored("a", "3", l="x"))
         assert half_done.wait(30)
         assert len(store.labelled("", "l=x")) == 1
