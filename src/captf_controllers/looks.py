@@ -89,7 +89,7 @@ class Contents:
                 self._alike[new] = self._alike.get(old, old)
 
     def essence(self, versions: Versions | None) -> Versions | None:
-        """The versions as if no pass had joined or left a mirror: else a new machine would end the rest of all."""
+        """The versions but for a mirror's users and an identity's status: else each newcomer ends the rest of all."""
         with self._lock:
             return versions and frozenset(self._alike.get(version, version) for version in versions)
 
@@ -100,6 +100,8 @@ class Contents:
         if len(json) > self._largest:
             json, whole = msgspec.json.encode(_only(kind, metadata)), False
         with self._lock:
+            if kind == TERRAFORM_CLUSTER_IDENTITY:
+                self._alike[name_of(obj), version] = objects.uid_of(obj), str(objects.generation_of(obj))
             if whole or key not in self._kept or self._kept[key].version != version:
                 self._kept[key] = _Content(version, json, whole)
 

@@ -84,9 +84,11 @@ def test_waiting_for_a_job_costs_nothing(case: Case) -> None:
     assert requests_of_a_pass(case) == []
 
 
-def test_a_new_machine_does_not_end_the_rest_of_its_neighbours(case: Case) -> None:
+def test_a_new_machine_or_namespace_does_not_end_the_rest_of_its_neighbours(case: Case) -> None:
     case.provision()
     case.settle()
+    status = {"status": {"namespaces": ["another"]}}
+    case.world.client.patch(TERRAFORM_CLUSTER_IDENTITY, IDENTITY, status, subresource="status")
     case.world.add("TerraformMachine", "new", cluster=case.cluster)
     case.world.provision("TerraformMachine", "new")
     for name in case.inputs_secrets:  # as in a fleet, for whose Secrets there is no room
