@@ -106,10 +106,10 @@ def test_text_is_readable(stream: io.StringIO) -> None:
 
 def test_other_libraries_come_through_from_warning_on(stream: io.StringIO) -> None:
     log.configure("debug", "json", stream)
-    other = logging.getLogger("some.library")
+    other = logging.getLogger("another_package")
     other.debug("response body: %s", "hunter2")
     other.warning("pool is %s", "full")
-    assert [(line["msg"], line["logger"]) for line in lines(stream)] == [("pool is full", "some.library")]
+    assert [(line["msg"], line["logger"]) for line in lines(stream)] == [("pool is full", "another_package")]
 
 
 def test_a_logger_that_its_owner_set_to_info_is_heard(stream: io.StringIO) -> None:
@@ -118,7 +118,7 @@ def test_a_logger_that_its_owner_set_to_info_is_heard(stream: io.StringIO) -> No
     own.setLevel(logging.DEBUG)
     own.debug("a body")
     own.info("mine")
-    logging.getLogger("some.library").info("theirs")
+    logging.getLogger("another_package").info("theirs")
     assert [line["msg"] for line in lines(stream)] == ["mine"]
 
 
