@@ -263,7 +263,7 @@ def test_the_store_ends_equal_to_a_fresh_list_whatever_breaks(
 # Memory ----------------------------------------------------------------------------------------------
 
 MEMORY = """
-import json, os, sys, threading
+import gc, json, os, sys, threading
 from captf_runtime.cache import Cache
 from captf_runtime.client import Client, ClientConfig
 from captf_runtime.clock import SystemClock
@@ -286,14 +286,14 @@ client.raw("GET", "/warm")
 cache = Cache(client, resync_period=0, clock=FastClock())
 informer = cache.informer(SECRET)
 base = resident()
-seen = []
 cache.start(threading.Event())
 cache.wait_for_sync(60_000)
-print(json.dumps({"count": cache.count(SECRET), "grown": resident() - base}), flush=True)
+print(json.dumps({"count": cache.count(SECRET), "base": base, "grown": resident() - base}), flush=True)
 for line in sys.stdin:
     version = line.strip()
     informer.store.wait_for(lambda store: store.version == version, 60_000)
-    print(json.dumps({"count": cache.count(SECRET), "grown": resident() - base}), flush=True)
+    gc.collect()
+    print(json.dumps([resident(), sys.getallocatedblocks()]), flush=True)
 os._exit(0)
 """
 
@@ -358,16 +358,20 @@ def test_memory_of_five_thousand_objects_and_of_twenty_relists(tmp_path: Path) -
             first = json.loads(process.stdout.readline())
             assert first["count"] == objects
             assert first["grown"] <= 60
-            grown = []
+            measured = []
             for _ in range(20):
                 version += 1
                 relist.release()
                 process.stdin.write(f"{version}\n")
                 process.stdin.flush()
-                grown.append(json.loads(process.stdout.readline())["grown"])
+                measured.append(json.loads(process.stdout.readline()))
+            resident, blocks = zip(*measured, strict=True)
             # The first relist is the first that holds pages and a second copy of what changed.
-            assert grown[-1] <= grown[0] * 1.05, grown
-            assert grown[-1] <= 60, grown
+            assert resident[-1] <= resident[0] * 1.05, resident
+            # The allocator's own slack is a MiB, which hides a small leak; a count of blocks does not. The least of
+            # several leaves out what a relist still has in its hands.
+            assert min(blocks[-8:]) - min(blocks[:8]) < 500, blocks
+            assert resident[-1] - first["base"] <= 60, resident
         finally:
             process.kill()
             process.wait()
