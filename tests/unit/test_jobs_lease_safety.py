@@ -329,8 +329,8 @@ def test_nothing_waits_for_ever(owner, data):
             _happen(world, data)
     world.crash(0)
     world.end_all_jobs()
-    # A lease taken in the future waits out its grace from when it was seen: the run lease, then the gate's.
-    for _ in range(3):
+    # A lease taken in the future waits out its grace from when it was seen, and a cluster sees three in turn.
+    for _ in range(4):
         world.clock.advance(61)
         world.start(owner, "apply", 9).run()
     assert set(world.running()) == {f"captf-{owner.name}-apply-a9"}
@@ -340,6 +340,19 @@ def test_nothing_waits_for_ever(owner, data):
 def world():
     with closing(World()) as made:
         yield made
+
+
+def test_leases_from_the_future_cost_a_cluster_three_graces(world):
+    """One each for its run lease, its write lease and those of its machines."""
+    for owner in (MACHINE, POOL, CLUSTER):
+        world.start(owner, "apply", 1).run(until_create=True)
+    world.crash(0)
+    for lease in world.api.all(LEASE):
+        world.move_into_the_future(lease)
+    for running in (0, 0, 0, 1):
+        world.start(CLUSTER, "apply", 9).run()
+        assert len(world.running()) == running
+        world.clock.advance(61)
 
 
 @pytest.mark.parametrize("stops", ["at the gate", "paused", "paused twice", "refused"])
