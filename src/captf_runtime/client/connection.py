@@ -155,6 +155,7 @@ class Connection:
         elif not self.status or "Content-Length" in self.headers or "Transfer-Encoding" in self.headers:
             raise OSError("it was closed before the answer was complete")
         else:
+            self._in_time()  # a cancellation reads like the server's end of the body
             self._complete = True
         return len(data)
 

@@ -39,6 +39,7 @@ from captf_runtime.client import (
     pool,
     transport,
 )
+from captf_runtime.client.connection import Connection
 from captf_runtime.client.credentials import PluginCredentials
 from captf_runtime.election import Fence, NotLeader
 from captf_runtime.metrics import Metrics
@@ -424,6 +425,24 @@ def test_an_owner_ends_its_own_requests_and_no_others(rig: Rig) -> None:
     for call in running + calls:
         fails(Stopped, call)
     assert (len(rig.requests), other.done()) == (3, False)
+
+
+def test_a_body_without_a_length_is_not_complete_because_it_was_cancelled(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def half(_: Received, reply: Reply) -> None:
+        reply.write(b"HTTP/1.1 200 OK\r\n\r\nthe first half")
+        reply.hang()
+
+    def cancelled_while_waiting(connection: Connection) -> socket.socket:
+        found = in_time(connection)
+        if connection.status:
+            client._transport.abort()
+        return found
+
+    client, in_time = rig.client(half), Connection._in_time
+    monkeypatch.setattr(Connection, "_in_time", cancelled_while_waiting)
+    fails(Stopped, client.raw, "GET", "/log")
 
 
 @pytest.mark.requirement("CL15", "G3")
