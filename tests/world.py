@@ -341,14 +341,16 @@ class World:
 
     def reconcile(self, kind: str, name: str, namespace: str = TEAM) -> float:
         """One pass; the seconds until the next one (0: on an event). Raises what the pass raises."""
+        return self.result_of_pass(kind, name, namespace).requeue_after
+
+    def result_of_pass(self, kind: str, name: str, namespace: str = TEAM) -> Result:
         ctx = Context(
             stop=self._stop,
             fence=Fence.open(),
             clock=SkippingClock(self.clock),
             logger=log.get_logger("tests.world"),
         )
-        result = self._reconcilers[kind].reconcile(ctx, Request(namespace, name))
-        return (result or Result()).requeue_after
+        return self._reconcilers[kind].reconcile(ctx, Request(namespace, name)) or Result()
 
     def settle(self, kind: str, name: str, namespace: str = TEAM, *, passes: int = 12) -> float:
         """Passes until one changes nothing on the object; the requeue of the last.

@@ -6,6 +6,7 @@ import json
 from typing import Any
 
 import pytest
+from tests.deletion_case import Case
 from tests.world import TEAM, World
 
 from captf_controllers.api import labels, names
@@ -22,6 +23,7 @@ from captf_controllers.reconcile.reconciler import WorkloadReconciler
 from captf_runtime.cache import Added, Cache, Deleted, Form, StoredObject, Updated, store_raw
 from captf_runtime.manager import Group
 from captf_runtime.objects import SECRET, Kind, Object
+from captf_runtime.queue import DEFAULT, LOW
 from captf_runtime.testing.running_manager import RunningManager
 from captf_runtime.testing.waiting import eventually
 
@@ -120,3 +122,11 @@ def test_a_new_manager_begins_with_what_is_unfinished(world: World, monkeypatch:
         manager.start()
         eventually(lambda: len(passes) == 3)
     assert passes[0] == "b"
+
+
+def test_a_turn_at_a_slot_is_not_inherited_and_who_rests_comes_last(case: Case) -> None:
+    case.add()
+    case.settle()
+    assert case.world.result_of_pass(case.kind, case.name).priority == DEFAULT
+    case.world.provision(case.kind, case.name)
+    assert [case.world.result_of_pass(case.kind, case.name).priority for _ in range(2)] == [LOW, LOW]

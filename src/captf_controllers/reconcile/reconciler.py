@@ -36,6 +36,7 @@ from captf_controllers.rest import NotingCache, Read, Rests, versions_of
 from captf_runtime.client.errors import ApiError, NotFound
 from captf_runtime.controller import Context, Request, Result
 from captf_runtime.objects import has_finalizer, is_deleting
+from captf_runtime.queue import DEFAULT, LOW
 
 
 def act(scope: Scope) -> Outcome:
@@ -97,7 +98,7 @@ class WorkloadReconciler:
         env, kind = self._env, self._adapter.kind.kind
         if (left := self._rests.left(request, env.clock.now())) is not None:
             env.metrics.decision(kind, "none", UP_TO_DATE)
-            return Result(requeue_after=left)
+            return Result(left, priority=LOW)
         client = partial(PassClient, env.api, ctx, env.contents)
         try:
             with suppress(Misled):
@@ -147,7 +148,8 @@ class WorkloadReconciler:
             raise outcome.error
         if scope.decision is not None and scope.decision.reason == UP_TO_DATE and not scope.repair_waits:
             self._rests.begin(request, notes, now, outcome.requeue_after)
-        return Result(requeue_after=outcome.requeue_after) if outcome.requeue_after > 0 else None
+            return Result(outcome.requeue_after, priority=LOW)
+        return Result(outcome.requeue_after, priority=DEFAULT)  # else that of a turn at a slot stays for ever
 
 
 def _went(scope: Scope, error: Exception) -> bool:
