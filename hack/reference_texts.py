@@ -305,6 +305,7 @@ KEYS: Final = {
     "captf.io/unconfirmed-apply": "the Job whose outcome nobody knows; on the object where no such Secret is left",
     "captf.io/made-state": "applies of the object found no state, so they made all that it lists",
     "captf.io/apply-progress": "how far the newest apply came and what it is creating, written by its runner",
+    "captf.io/destroy-progress": "how far the newest destroy came, written by its runner; only shown",
     "captf.io/may-have-applied": "an apply of unknown outcome may have changed something",
     "captf.io/unpullable-images": "images that could not be pulled, oldest first",
     "captf.io/pending-cluster-outputs": "a pool's change of cluster exports that waits for an approval",

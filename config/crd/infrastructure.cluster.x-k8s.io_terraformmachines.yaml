@@ -794,7 +794,7 @@ spec:
                     - refresh
                     - restore
                   progress:
-                    description: How far an apply is, such as 12 of 40 resources; changes at most every 30 s.
+                    description: How far the Job is, such as 12 of 40 resources; changes at most every 30 s.
                     type: string
                     maxLength: 64
                     minLength: 1

@@ -213,7 +213,8 @@ def test_the_jobs_of_an_object(node: Node) -> None:
     destroyed = node.run("destroy", files, state_lineage=json.loads(gzip.decompress(backup))["lineage"])
     assert destroyed.result.changes.destroy == 1
     own, backend = node.asked()
-    assert own == ["create events", "list secrets", "list secrets"], "it began; its lineage before and after"
+    assert [*own[:2], own[-1]] == ["create events", *["list secrets"] * 2], "it began; its lineage, twice"
+    assert len(own) <= 3 + 2 * (took(destroyed) // 29), "the count of resources, twice a minute"
     assert 0 < backend <= 18 + saves(destroyed)
 
     node.secret("backup-0", {"tfstate": backup})
@@ -225,6 +226,18 @@ def test_the_jobs_of_an_object(node: Node) -> None:
     reasons = {event["reason"] for event in node.client.list(EVENTS_V1, TEAM).items}
     of_the_job_controller = {"SuccessfulCreate", "Completed", "BackoffLimitExceeded"}
     assert reasons - of_the_job_controller == {"RunStarted"}
+
+
+def test_a_long_destroy_tells_how_far_it_is(node: Node, tmp_path: Path) -> None:
+    wait = {"when": "destroy", "command": f"until [ -e '{tmp_path}/go' ]; do sleep 0.2; done"}
+    slow = {"resource": {"terraform_data": {"slow": {"provisioner": {"local-exec": wait}}}}}
+    (tmp_path / "image" / "captf" / "module" / "slow.tf.json").write_text(json.dumps(slow))
+    files = render("cluster", contract_inputs("cluster"))
+    assert node.run("apply", files).succeeded
+    job = node.start("destroy", files)
+    eventually(lambda: read_records(node.client, node.owner).step_of(job) == "1 of 2 resources", timeout=180)
+    (tmp_path / "go").touch()
+    assert node.finished(job).result.changes.destroy == 2
 
 
 def test_a_job_at_its_deadline_saves_its_state_and_frees_the_lock(node: Node) -> None:

@@ -359,7 +359,7 @@ class ActiveJob(Wire, frozen=True):
     start_time: Annotated[datetime | None, doc("When the Job started.")] = None
     progress: Annotated[
         str | None,
-        text("How far an apply is, such as 12 of 40 resources; changes at most every 30 s.", 1, 64),
+        text("How far the Job is, such as 12 of 40 resources; changes at most every 30 s.", 1, 64),
     ] = None
     progress_time: Annotated[datetime | None, doc("When progress last changed.")] = None
 

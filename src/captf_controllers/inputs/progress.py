@@ -33,7 +33,7 @@ class Progress:
 
     @property
     def step(self) -> str:
-        """Where the apply stands, for people."""
+        """Where the Job stands, for people."""
         done, planned = self.count
         if planned and 0 <= done <= planned < 10**9:
             return f"{done} of {planned} resource{'s' if planned > 1 else ''}"

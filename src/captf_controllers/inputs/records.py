@@ -210,6 +210,12 @@ class Records:
         """How far the apply of that Job came, None when that is not known."""
         return self.progress if self.attempt_of(job) else None
 
+    def step_of(self, job: str) -> str:
+        """Where that apply or destroy stands, for people; "" when its runner has not told."""
+        notes = annotations_of(self.durable.secret) if self.durable else {}
+        told = self.progress_of(job) or parse_progress(notes.get(keys.DESTROY_PROGRESS), job)
+        return told.step if told else ""
+
     @property
     def unpullable_images(self) -> tuple[str, ...]:
         """Images that could not be pulled, oldest first."""

@@ -299,6 +299,9 @@ def _source_container(request: JobRequest) -> Object:
         {"name": "CHECKPOINT_DISABLE", "value": "1"},
         *policy.env,
     ]
+    if request.op == "destroy":  # no flag: an older --runner-image would refuse it, and destroy nothing
+        record = names.durable_inputs_secret(request.target.kind, request.target.name)
+        env.append({"name": "CAPTF_PROGRESS_RECORD", "value": record})
     return {
         "name": SOURCE_CONTAINER,
         "image": request.image,
@@ -377,12 +380,11 @@ def runner_arguments(request: JobRequest) -> list[str]:
         ]
     if request.needs_plan_key:
         arguments.append(f"--plan-key-file={_PLAN_KEY}/key")
-    records, reports = request.op == "apply", request.runner_events and bool(target.uid)
-    if records:
+    if request.op == "apply":
         arguments.append(f"--attempt-record={names.durable_inputs_secret(target.kind, target.name)}")
-    if reports:
+    if reports := request.runner_events and target.uid:
         reference = f"{API_VERSION}/{target.kind}/{target.namespace}/{target.name}/{target.uid}"
         arguments.append(f"--event-object={reference}")
-    if records or reports:
+    if reports or request.op in ("apply", "destroy"):
         arguments.append(f"--job-name={request.name}")
     return arguments

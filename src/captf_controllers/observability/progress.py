@@ -1,4 +1,4 @@
-"""How often the status follows a running apply: each change is a write, and wakes all who watch. Pure."""
+"""How often the status follows a running Job: each change is a write, and wakes all who watch. Pure."""
 
 from __future__ import annotations
 

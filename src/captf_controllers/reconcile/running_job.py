@@ -66,7 +66,7 @@ def _show_active(scope: Scope, active: JobView) -> None:
         attempt=active.attempt or 1,
         start_time=(active.started or active.created).replace(microsecond=0),
     )
-    step = told.step if (told := scope.records.progress_of(active.name)) else ""
+    step = scope.records.step_of(active.name)
     scope.update(active_job=with_progress(job, scope.status.active_job, step, scope.now))
 
 

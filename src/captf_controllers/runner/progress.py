@@ -9,6 +9,7 @@ what no state lists. The Secret that records the attempt therefore tells, in one
 - that nothing is open any more, once the runtime has ended by itself and its state is stored.
 
 How many of the planned resources are done goes along with each write, and is worth one of its own every 30 seconds.
+A destroy tells only that, in an annotation of its own: what the last apply left open must outlast it.
 Only addresses, counts and times are written, never a value.
 """
 
@@ -16,7 +17,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from http import HTTPStatus
@@ -27,6 +28,7 @@ from captf_controllers.runner.service_account import ApiError, ServiceAccount, p
 from captf_controllers.runner.text import at, json_object, text_at
 
 ANNOTATION = "captf.io/apply-progress"
+DESTROY_ANNOTATION = "captf.io/destroy-progress"
 #: All annotations of an object may have 256 KiB together.
 MOST_BYTES = 96 << 10
 
@@ -105,7 +107,7 @@ class Progress:
         stored["metadata"].pop("managedFields", None)
         stored["metadata"]["annotations"][ANNOTATION] = self._document()
         try:
-            self._stored = self._ask("PUT", stored)
+            self._stored = _ask(self.account, self.namespace, self.secret, "PUT", stored)
         except ApiError as error:
             if error.status != HTTPStatus.CONFLICT or attempts == 1:
                 raise
@@ -113,7 +115,7 @@ class Progress:
         self._behind, self._written_count, self._written_at = False, self._count, time.monotonic()
 
     def _read(self) -> dict[str, Any]:
-        found = self._ask("GET")
+        found = _ask(self.account, self.namespace, self.secret, "GET")
         if at(json_object(text_at(found, "metadata", "annotations", ANNOTATION)), "job") != self.job:
             raise ApiError(f"Secret {self.secret} records another attempt than Job {self.job}")
         return found
@@ -132,9 +134,34 @@ class Progress:
         more = len(self._creating) - len(shown)
         return json.dumps({**document, "creating": shown, "replacing": replacing, "more": more})
 
-    def _ask(self, method: str, body: object = None) -> dict[str, Any]:
-        path = path_of("/api/v1", self.namespace, "secrets", self.secret)
-        return self.account.ask(method, path, body, about=f"Secret {self.secret}", timeout=_TIMEOUT)
+
+class DestroyProgress:
+    """How far the destroy of one `job` is. A short one costs no request, and none fails over it."""
+
+    def __init__(self, environ: Mapping[str, str], secret: str, job: str, log: Log) -> None:
+        self._environ, self._secret, self._job, self._log = environ, secret, job, log
+        self._written, self._tried_at = (0, 0), time.monotonic()
+
+    def count(self, done: int, planned: int) -> None:
+        """Take in how many resources are done, and write it if that is due."""
+        if (done, planned) == self._written or time.monotonic() - self._tried_at < _COUNT_PERIOD:
+            return
+        self._tried_at = time.monotonic()
+        try:
+            place = ServiceAccount.of(self._environ), self._environ.get("KUBE_NAMESPACE", ""), self._secret
+            stored, told = _ask(*place, "GET"), json.dumps({"job": self._job, "count": (done, planned)})
+            stored.setdefault("metadata", {}).setdefault("annotations", {})[DESTROY_ANNOTATION] = told
+            _ask(*place, "PUT", stored)
+            self._written = done, planned
+        except ApiError as error:
+            self._log.warning("how far the destroy is could not be told", reason=str(error))
+
+
+def _ask(
+    account: ServiceAccount, namespace: str, secret: str, method: str, body: object = None
+) -> dict[str, Any]:
+    path = path_of("/api/v1", namespace, "secrets", secret)
+    return account.ask(method, path, body, about=f"Secret {secret}", timeout=_TIMEOUT)
 
 
 def _now() -> str:

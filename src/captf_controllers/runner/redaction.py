@@ -24,7 +24,7 @@ SHORTEST_BULK_LINE = 16
 
 _PLAIN_NAMES = {
     "TF_DATA_DIR", "HOME", "TMPDIR", "TF_CLI_CONFIG_FILE", "TF_IN_AUTOMATION", "TF_INPUT",
-    "KUBE_NAMESPACE", "PATH",
+    "KUBE_NAMESPACE", "PATH", "CAPTF_PROGRESS_RECORD",
     # The pod's name: it is the lock holder that people look for in the messages about a held lock.
     "HOSTNAME",
 }  # fmt: skip

@@ -28,7 +28,7 @@ from captf_controllers.runner.lines import Capture
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.plan import NO_CHANGES, Plan, PlanError, parse_plan
 from captf_controllers.runner.process import Interruption
-from captf_controllers.runner.progress import Progress
+from captf_controllers.runner.progress import DestroyProgress, Progress
 from captf_controllers.runner.redaction import Redactor, add_environment, add_inputs, add_plan
 from captf_controllers.runner.runtime import Runtime
 from captf_controllers.runner.service_account import ApiError, ServiceAccount
@@ -254,6 +254,8 @@ class Run:
         ui = UiReader(self.redact, on_wait=lambda line: self._tell("RunWaiting", line))
         if (progress := self._begin_apply()) is not None:
             ui.on_create, ui.on_caught_up = progress.creating, progress.count
+        elif self.settings.op == "destroy" and (record := self.environ.get("CAPTF_PROGRESS_RECORD")):
+            ui.on_caught_up = DestroyProgress(self.environ, record, self.settings.job_name, self.log).count
         stored = False
         try:
             self.runtime.step(self.settings.op, "apply", *self.locking, "-json", *arguments, ui=ui)
