@@ -8,6 +8,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from tests.command_line import CommandLine
 from tests.deletion_case import Case
 from tests.integration.test_runner_progress import FLAGS, JOB, RECORD, record, say, told
 from tests.integration.test_runner_state import TEAM, Pod, pod
@@ -104,7 +105,7 @@ def test_a_destroy_is_counted_every_30_seconds_and_never_fails_over_it(
     assert told(pod) == of_apply
 
 
-def test_the_object_shows_how_far_its_destroy_is(case: Case) -> None:
+def test_the_object_shows_how_far_its_destroy_is(captf: CommandLine, case: Case) -> None:
     case.world.start_pod(job := case.destroying())
     case.advance(30)
     notes = {keys.DESTROY_PROGRESS: json.dumps({"job": name_of(job), "count": [12, 40]})}
@@ -113,6 +114,8 @@ def test_the_object_shows_how_far_its_destroy_is(case: Case) -> None:
     )
     case.settle()
     assert case.status["activeJob"]["progress"] == "12 of 40 resources"
+    assert "destroy: 12 of 40 resources" in captf.run("top").text
+    assert "12 of 40 resources" in captf.run("why", case.kind, case.name, "-o", "json").text
     case.end()
     case.settle()
     assert case.released

@@ -389,8 +389,8 @@ def _job_running(found: Examination, job: JobView) -> Finding:
         for container in found.pod.waiting:
             detail = f": {container.message}" if container.message else ""
             message += f" Container {container.name} waits: {container.reason}{detail}."
-    if (told := found.records.progress_of(job.name)) and told.since:
-        message += f" Its step: {told.step}."
+    if found.pod and found.pod.phase == "Running" and (step := found.records.step_of(job.name)):
+        message += f" Its step: {step}."
     if last := found.last_words(job):
         message += f" It last said: {last}."
     if found.lock is not None and found.lock.kind is LockKind.FOREIGN:
