@@ -28,6 +28,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 import msgspec
 
 from captf_runtime.clock import SYSTEM_CLOCK, Clock
+from captf_runtime.locks import YieldingLock
 from captf_runtime.log import get_logger
 from captf_runtime.metrics import QUEUE_DURATION_BUCKETS, DurationCounts, QueueStats
 from captf_runtime.queue.ratelimit import RateLimiter, RateLimits
@@ -136,7 +137,7 @@ class WorkQueue(Generic[K]):
         check_fairness_key(fairness_key)
         self._fairness_key = fairness_key
         self._clock = clock
-        self._lock = threading.Lock()
+        self._lock = YieldingLock()
         self._limiter: RateLimiter[K] = RateLimiter(limits if limits is not None else RateLimits())
         self._ready: dict[K, _Ready[K]] = {}
         # The ready keys by level. Empty levels are removed.
@@ -153,7 +154,7 @@ class WorkQueue(Generic[K]):
         self._timer: threading.Condition | None = (
             None  # The blocked worker that waits for the next delayed key.
         )
-        self._drained = threading.Condition(self._lock)
+        self._drained = self._lock.condition()
         self._accepting = True
         self._serving = True
         self._adds = 0
@@ -428,7 +429,7 @@ class WorkQueue(Generic[K]):
             self._notify_one(timer_first=True)  # The next due time is now earlier.
 
     def _sleep(self, now: float) -> None:
-        condition = threading.Condition(self._lock)
+        condition = self._lock.condition()
         if self._due and self._timer is None:
             self._timer = condition
             self._clock.wait_condition(condition, self._due[0][0] - now)

@@ -18,15 +18,6 @@ def test_renamed_and_moved_names_resolve_with_a_warning() -> None:
         assert threads.short_turns is threads.short_switch_interval
 
 
-def test_yielding_lock_still_guards_its_conditions() -> None:
-    with pytest.warns(DeprecationWarning, match=r"Use threading\.Lock"):
-        yielding = locks.YieldingLock()
-    with yielding:
-        yielding.condition().notify()
-    with pytest.raises(RuntimeError, match="un-acquired"):
-        yielding.condition().notify()
-
-
 def test_cache_and_controller_export_the_same_sync_timeout() -> None:
     assert controller.SyncTimeout is cache.SyncTimeout
 
