@@ -19,6 +19,9 @@ from captf_runtime.objects import ObjectKey
 _BATCH = 256
 """The number of objects of an initial list that are delivered in one batch."""
 
+_RESYNC_BATCH = 16
+"""The same for a resync. It is smaller, because a real change waits for the end of the batch."""
+
 
 @dataclass(frozen=True, slots=True)
 class Added:
@@ -131,6 +134,9 @@ class Backlog:
     def __len__(self) -> int:
         return len(self._waiting) + sum(len(one._initial) for one in self._registrations)
 
+    def __bool__(self) -> bool:
+        return bool(self._waiting) or len(self) > 0
+
     def join(self, registration: HandlerRegistration) -> None:
         """Subscribe an informer event handler to changes, and first queue an `Added` event for each cached object."""
         registration._initial = dict.fromkeys(reversed(self._store.snapshot()))
@@ -147,9 +153,10 @@ class Backlog:
 
         `missed` means that the watch missed the change and a later list found it.
         """
+        key = change.key
         for registration in self._registrations:
             old, new = change.old, change.new
-            waiting = self._waiting.setdefault((registration, change.key), _Waiting())
+            waiting = self._waiting.setdefault((registration, key), _Waiting())
             if old is not None and old in registration._initial:
                 del registration._initial[old]
                 waiting.change, waiting.initial = Added(old, initial=True), True
@@ -189,7 +196,8 @@ class Backlog:
             last = [waiting.change] if waiting.change else []
             return registration, [*waiting.deletions, *last], int(waiting.initial)
         for registration in self._registrations:
-            while registration._resync:
-                if now := self._store.get(*registration._resync.popleft()):
-                    return registration, [Updated(now, now, resync=True)], 0
+            while keys := registration._resync:
+                found = [self._store.get(*keys.popleft()) for _ in range(min(len(keys), _RESYNC_BATCH))]
+                if events := [Updated(obj, obj, resync=True) for obj in found if obj]:
+                    return registration, events, 0
         return None

@@ -5,7 +5,9 @@ from __future__ import annotations
 import random
 import threading
 from collections.abc import Callable, Iterable
+from functools import partial
 
+from captf_runtime.cache.batching import in_batches
 from captf_runtime.cache.delivery import Backlog, Batch, Handler, HandlerRegistration
 from captf_runtime.cache.reflector import LastError, Reflector, StreamingLists, Transform
 from captf_runtime.cache.scope import Scope
@@ -37,6 +39,7 @@ class Informer:
 
     Args:
         resync_period: Seconds between resyncs, randomized once by up to 10%. 0 disables resyncs.
+        batch_events: Whether to read the events of a busy watch in batches. See `batching`.
         on_synced: Called when the informer or one of its handlers may have become synced.
     """
 
@@ -48,6 +51,7 @@ class Informer:
         transform: Transform | None = None,
         streaming: StreamingLists | None = None,
         resync_period: float = RESYNC_PERIOD,
+        batch_events: bool = False,
         metrics: Metrics | None = None,
         clock: Clock = SYSTEM_CLOCK,
         draw: Callable[[float, float], float] = random.uniform,
@@ -68,7 +72,10 @@ class Informer:
         self._synced_gauge.set(0)
         self.store = Store(on_index_failure=self._index_failed, clock=clock)
         self._backlog = Backlog(self.store)
-        self._reflector = Reflector(client, scope, self, transform, streaming, self._metrics, clock, draw)
+        events_of = partial(in_batches, awaited=self.store.awaited) if batch_events else iter
+        self._reflector = Reflector(
+            client, scope, self, transform, streaming, self._metrics, clock, draw, events_of
+        )
         self._resync_period = resync_period * (1.0 + draw(-RESYNC_SPREAD, RESYNC_SPREAD))
         self._next_resync: float | None = None
         self._first_handlers: list[HandlerRegistration] = []

@@ -172,6 +172,7 @@ class Reflector:
         metrics: Metrics,
         clock: Clock,
         draw: Callable[[float, float], float],
+        events_of: Callable[[WatchStream], Iterable[WatchEvent]] = iter,
     ) -> None:
         self._client = client
         self._scope = scope
@@ -182,6 +183,7 @@ class Reflector:
         self._streaming = streaming or StreamingLists()
         self._clock = clock
         self._draw = draw
+        self._events_of = events_of
         self._stop = threading.Event()
         self._cancellation = Cancellation()
         self._backoff = Backoff(
@@ -395,7 +397,7 @@ class Reflector:
         repeating = self._version == ""
         events, bookmarks = 0, False
         try:
-            for event in stream:
+            for event in self._events_of(stream):
                 if self._stop.is_set():
                     break
                 events += 1

@@ -51,6 +51,8 @@ class Cache:
         client: The client for lists and watches.
         resync_period: Seconds between the resyncs of each informer. 0 disables resyncs.
         streaming_lists: Whether to list with `sendInitialEvents` if the server supports it.
+        batch_events: Whether to read the events of a busy watch in batches. This saves CPU time, and delays an event
+            by at most 0.1 seconds. `wait_for` is not delayed.
         metrics: Where the informers record their metrics.
         clock: The source of time.
         name: The name of the cache in error messages.
@@ -63,6 +65,7 @@ class Cache:
         *,
         resync_period: float = RESYNC_PERIOD,
         streaming_lists: bool = False,
+        batch_events: bool = False,
         metrics: Metrics | None = None,
         clock: Clock = SYSTEM_CLOCK,
         name: str = "cache",
@@ -72,6 +75,7 @@ class Cache:
         self._client = client
         self._resync_period = resync_period
         self._streaming = StreamingLists.of(client) if streaming_lists else StreamingLists()
+        self._batch_events = batch_events
         self._metrics = metrics if metrics is not None else Metrics()
         self._clock = clock
         self._draw = draw
@@ -136,6 +140,7 @@ class Cache:
                 transform=transform,
                 streaming=self._streaming,
                 resync_period=self._resync_period if resync_period is None else resync_period,
+                batch_events=self._batch_events,
                 metrics=self._metrics,
                 clock=self._clock,
                 draw=self._draw,

@@ -10,7 +10,7 @@ Invariants:
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Set
 from functools import lru_cache
 
 import msgspec
@@ -90,6 +90,9 @@ class Store:
         on_index_failure: Called with the index name, the object's header and the exception when an index function
             raises. The object is then missing from that index.
         clock: The source of time for `wait_for`.
+
+    Attributes:
+        awaited: Set while a thread is blocked in `wait_for`.
     """
 
     def __init__(
@@ -106,6 +109,8 @@ class Store:
         self._count = 0
         self._indexes: dict[str, _Index] = {}
         self._version = ""
+        self._waiters = 0
+        self.awaited = threading.Event()
 
     def __len__(self) -> int:
         return self._count
@@ -251,6 +256,22 @@ class Store:
                         index, fewest = entry, size
         return self.select(namespace, index=index, matches=lambda header: selector.matches(header.labels))
 
+    def with_labels(self, namespace: str, labels: Set[tuple[str, str]]) -> list[StoredObject]:
+        """Return the objects of one namespace that have all of these labels, in no particular order.
+
+        Like `labelled`, this scans the namespace or a label index, but it needs no selector to be parsed.
+        """
+        with self._lock:
+            candidates: Collection[StoredObject] = self._namespaces.get(namespace, {}).values()
+            for key, value in labels:
+                if (index := self._indexes.get(f"label {key}")) is not None:
+                    candidates = min(candidates, index.buckets.get(value, ()), key=len)
+            return [
+                obj
+                for obj in candidates
+                if obj.header.labels.items() >= labels and obj.header.namespace == namespace
+            ]
+
     def snapshot(self) -> list[StoredObject]:
         """Return all objects, in no particular order."""
         with self._lock:
@@ -276,13 +297,23 @@ class Store:
                 left = deadline - self._clock.monotonic()
                 if left <= 0:
                     return False
-                self._clock.wait_condition(self._changed, left)
+                self._wait_for_change(left)
             return True
 
     def _bucket(self, index: tuple[str, str]) -> Collection[StoredObject]:
         return self._indexes[index[0]].buckets.get(index[1], ())
 
     # The caller of each method below holds the lock.
+
+    def _wait_for_change(self, timeout: float) -> None:
+        self._waiters += 1
+        self.awaited.set()
+        try:
+            self._clock.wait_condition(self._changed, timeout)
+        finally:
+            self._waiters -= 1
+            if not self._waiters:
+                self.awaited.clear()
 
     def _objects_in(self, namespace: str) -> list[StoredObject]:
         if namespace:
@@ -307,7 +338,8 @@ class Store:
     def _advance_and_notify(self, version: str) -> None:
         if version:
             self._version = version
-        self._changed.notify_all()
+        if self._waiters:
+            self._changed.notify_all()
 
 
 def unchanged(old: Header, new: Header) -> bool:

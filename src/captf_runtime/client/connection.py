@@ -20,6 +20,7 @@ from captf_runtime.client.limits import BackgroundCall, seconds_left
 
 _RECEIVE_SIZE = 1 << 16
 _MAX_HEADER_BYTES = 1 << 20
+_MAX_AVAILABLE_BYTES = 1 << 20
 
 
 class Connection:
@@ -105,6 +106,16 @@ class Connection:
         body, self._body = self._body, io.BytesIO()
         return body.getvalue()
 
+    def read_available(self) -> bytes:
+        """Return the part of the body that has already arrived, up to about 1 MiB. This never blocks."""
+        self._socket.settimeout(0)
+        # An error or the end of the stream is left for the next `read`, so that the data before it is not lost.
+        with suppress(BlockingIOError, ssl.SSLError, ConnectionError):
+            while self._body.tell() < _MAX_AVAILABLE_BYTES and (data := self._socket.recv(_RECEIVE_SIZE)):
+                self._parse(data)
+        body, self._body = self._body, io.BytesIO()
+        return body.getvalue()
+
     def interrupt(self) -> None:
         """Shut the socket down, so that a thread that is blocked on it returns immediately."""
         # Call the base class method, which leaves the TLS state to the reading thread. With TLS through an HTTPS
@@ -140,11 +151,7 @@ class Connection:
 
     def _receive(self) -> int:
         if data := self._socket_with_timeout().recv(_RECEIVE_SIZE):
-            try:
-                self._parser.feed_data(data)
-            except (httptools.HttpParserError, httptools.HttpParserUpgrade):
-                self.reusable = False
-                raise OSError("the response is not valid HTTP") from None
+            self._parse(data)
         elif not self.status or "Content-Length" in self.headers or "Transfer-Encoding" in self.headers:
             raise OSError("the connection was closed before the response was complete")
         else:
@@ -152,6 +159,13 @@ class Connection:
             self._socket_with_timeout()
             self._complete = True
         return len(data)
+
+    def _parse(self, data: bytes) -> None:
+        try:
+            self._parser.feed_data(data)
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+            self.reusable = False
+            raise OSError("the response is not valid HTTP") from None
 
     # Callbacks of the HTTP parser
 

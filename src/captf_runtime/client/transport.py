@@ -148,8 +148,10 @@ class Stream:
         self.headers: Mapping[str, str] = connection.headers
         self.closed = False
 
-    def read_some(self) -> bytes:
+    def read_some(self, *, block: bool = True) -> bytes:
         """Block until data arrives and return it. Return b"" at the end of the body or after `close`.
+
+        With `block=False`, return all data that has already arrived, which may be none.
 
         Raises:
             RequestTimeout: No data arrived within the read timeout.
@@ -157,7 +159,9 @@ class Stream:
         """
         try:
             with self._reading:
-                data = b"" if self.closed else self._connection.read(whole=False)
+                if self.closed:
+                    return b""
+                data = self._connection.read(whole=False) if block else self._connection.read_available()
         except OSError as error:
             if self.closed:
                 return b""

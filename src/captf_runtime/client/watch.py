@@ -86,12 +86,24 @@ class WatchStream:
             if not data and not any(self._partial):
                 self.close()
             # The last event of a stream is valid without a trailing newline.
-            *lines, rest = (data or b"\n").split(b"\n")
-            if lines:
-                lines[0], self._partial = b"".join([*self._partial, lines[0]]), []
-                self._lines.extend(filter(bytes.strip, lines))
-            self._partial.append(rest)
+            self._split_lines(data or b"\n")
         raise StopIteration
+
+    @property
+    def buffered(self) -> int:
+        """The number of events that the iteration can return without reading from the connection."""
+        return len(self._lines)
+
+    def read_ahead(self) -> None:
+        """Buffer the events that have already arrived, without blocking. Only the iterating thread may call this."""
+        self._split_lines(self._stream.read_some(block=False))
+
+    def _split_lines(self, data: bytes) -> None:
+        *lines, rest = data.split(b"\n")
+        if lines:
+            lines[0], self._partial = b"".join([*self._partial, lines[0]]), []
+            self._lines.extend(filter(bytes.strip, lines))
+        self._partial.append(rest)
 
     def set_read_timeout(self, seconds: float) -> None:
         """Set the seconds without data after which the iteration fails. Only the iterating thread may call this."""

@@ -35,7 +35,7 @@ def format_time(time: datetime) -> str:
     Raises:
         ValueError: The datetime has no time zone.
     """
-    return _utc(time).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return _utc(time).isoformat(timespec="seconds").replace("+00:00", "Z")
 
 
 def format_micro_time(time: datetime) -> str:
@@ -44,7 +44,7 @@ def format_micro_time(time: datetime) -> str:
     Raises:
         ValueError: The datetime has no time zone.
     """
-    return _utc(time).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    return _utc(time).isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 
 def _utc(time: datetime) -> datetime:

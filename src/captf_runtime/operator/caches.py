@@ -28,7 +28,12 @@ class Caches:
     ) -> None:
         self.indexes = indexes
         self._caches = {
-            namespace: Cache(client, metrics=metrics, name=f"cache-{namespace}" if namespace else "cache")
+            namespace: Cache(
+                client,
+                metrics=metrics,
+                name=f"cache-{namespace}" if namespace else "cache",
+                batch_events=True,
+            )
             for namespace in sorted(namespaces) or [""]
         }
         self.all = [*self._caches.values()]

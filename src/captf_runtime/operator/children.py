@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from base64 import b64encode
 from contextlib import suppress
-from hashlib import sha256
+from hashlib import blake2b
 from typing import Final
 
 import msgspec
@@ -66,7 +66,7 @@ class Children:
         desired = _desired_object(address, content)
         owner = owner_reference_to(self._owner, controller=True, block_owner_deletion=True)
         desired["metadata"] = metadata(desired) | {"ownerReferences": references_with(desired, owner)}
-        digest = sha256(msgspec.json.encode(desired)).digest()
+        digest = blake2b(msgspec.json.encode(desired), digest_size=32).digest()
         # An apply takes over whatever exists, so it is conditional on the version whose owner was checked. The first
         # attempt assumes that the cache is right, unless the cached child is orphaned. Later attempts read it live.
         candidates = [cached] if not cached or controller_of(cached) else []

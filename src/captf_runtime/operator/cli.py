@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import sys
 from collections.abc import Sequence
@@ -16,6 +17,7 @@ from captf_runtime.metrics import Metrics
 if TYPE_CHECKING:
     from captf_runtime.operator.operator import Operator
 
+_GC_THRESHOLD = 10_000
 _logger = log.get_logger(__name__)
 _watch_namespace = click.option(
     "--watch-namespace",
@@ -82,6 +84,9 @@ def build_cli(operator: Operator) -> click.Group:
         webhook: str,
     ) -> None:
         """Run the operator, in a Pod or against the cluster of $KUBECONFIG."""
+        # Decoded objects are freed by reference counting, so frequent collections find nothing. 0 means disabled.
+        if 0 < gc.get_threshold()[0] < _GC_THRESHOLD:
+            gc.set_threshold(_GC_THRESHOLD)
         log.configure(log_level, "text" if sys.stderr.isatty() else "json")
         if namespace and metrics and health and not (operator_namespace or watch_namespaces):
             # These are the arguments of a Deployment that version 0.2.0 generated. It must keep watching the cluster.

@@ -7,6 +7,7 @@ import threading
 from dataclasses import dataclass, field
 from typing import Final
 
+from captf_runtime.cache import StoredObject
 from captf_runtime.objects import Kind, ObjectKey
 from captf_runtime.operator.caches import Caches
 
@@ -60,6 +61,12 @@ class ObjectState:
         """Discard the in-memory data about an object, because it was recreated with the same name."""
         self.uid, self.conflicts = uid, 0
         self.applied, self.failures, self.timers_due = {}, {}, {}
+
+    def has_applied(self, child: StoredObject) -> bool:
+        """Return whether the last reconcile produced this version of an owned object. This needs no lock."""
+        header = child.header
+        applied = self.applied.get(RECONCILE, {}).get((child.kind, header.namespace, header.name))
+        return applied is not None and applied[1] == header.resource_version
 
     def wait_for_cache(self, caches: Caches, address: Address, handler: str) -> bool:
         """Wait until the cache reflects the operator's last writes to the object and to the objects that it owns.

@@ -9,10 +9,11 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterator
 from functools import partial
 from typing import Final
 
+from captf_runtime.cache import Deleted, Event
 from captf_runtime.client import Conflict, NotFound, add_finalizer, remove_finalizer
 from captf_runtime.controller import (
     Context,
@@ -37,6 +38,7 @@ from captf_runtime.operator.read_tracker import ReadTracker
 from captf_runtime.operator.registration import HandlerFunction, Registration, handler_argument
 from captf_runtime.operator.status import DELETING, READY, RECONCILED
 from captf_runtime.operator.timers import TimerReconciler
+from captf_runtime.queue import LOW
 
 _IMMEDIATE_RETRIES: Final = 3
 """After this many consecutive conflicts, a reconcile is retried with backoff instead of immediately."""
@@ -53,6 +55,7 @@ class KindReconciler:
         self._dependencies, self._registration, self._kind = dependencies, registration, registration.kind
         self._targets: dict[Request, Target] = {}
         self._reads = ReadTracker(dependencies.caches.indexes)
+        self._owners_of = enqueue_owner(self._kind)
         self._daemons = Daemons()
         self._controller = self._build_controller()
         self._timers = [
@@ -69,11 +72,9 @@ class KindReconciler:
         predicates = [ignore_status] if registration.has_status else []
         first, *others = covering(self._kind)
         watches = [Watch(self._kind, enqueue_own(), predicates, cache) for cache in others]
-        for kinds, handler in (
-            (registration.owns, enqueue_owner(self._kind)),
-            (registration.watched, self._reads.affected),
-        ):
-            watches += [Watch(kind, handler, cache=cache) for kind in kinds for cache in covering(kind)]
+        for kind in registration.watched:
+            handler = self._on_owned_event if kind in registration.owns else self._reads.affected
+            watches += [Watch(kind, handler, cache=cache) for cache in covering(kind)]
         return Controller(
             self._kind.resource,
             for_=self._kind,
@@ -85,6 +86,19 @@ class KindReconciler:
             fairness_key=self._fairness_key if registration.fairness_key else None,
             clock=self._dependencies.clock,
         )
+
+    def _on_owned_event(self, event: Event) -> Iterator[Request]:
+        """Yield the owner and the readers of a changed object, except the one whose own apply caused the event.
+
+        That one is enqueued with a low priority. It has already seen this version, so a busy operator first serves
+        other objects, and no worker waits for the cache to show the status that followed the apply.
+        """
+        for request in {*self._owners_of(event), *self._reads.affected(event)}:
+            target = self._targets.get(request)
+            if target and not isinstance(event, Deleted) and target.state.has_applied(event.obj):
+                self._controller.enqueue(request, priority=LOW)
+            else:
+                yield request
 
     def _fairness_key(self, request: Request) -> Hashable:
         """Return the group that the user's function gives the cached object, or None if the object is deleted."""
