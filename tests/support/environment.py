@@ -284,7 +284,7 @@ class Harness:
         self._options.update(options)
         self.events = getattr(self, "events", None) or EventLog()
         self.cache = LaggingCache(self.server, self.clock)
-        for cached in ("env", "_reconcilers"):
+        for cached in ("env", "reconcilers"):
             vars(self).pop(cached, None)
 
     @cached_property
@@ -307,7 +307,7 @@ class Harness:
         return self.env.metrics
 
     @cached_property
-    def _reconcilers(self) -> dict[str, WorkloadReconciler]:
+    def reconcilers(self) -> dict[str, WorkloadReconciler]:
         return {kind.kind: WorkloadReconciler(self.env, adapter()) for kind, adapter in ADAPTERS.items()}
 
     def checkpoint(self) -> Checkpoint:
@@ -351,7 +351,7 @@ class Harness:
             clock=SkippingClock(self.clock),
             logger=log.get_logger("tests.support.environment"),
         )
-        return self._reconcilers[kind].reconcile(ctx, Request(namespace, name)) or Result()
+        return self.reconcilers[kind].reconcile(ctx, Request(namespace, name)) or Result()
 
     def settle(self, kind: str, name: str, namespace: str = TEAM, *, limit: int = 12) -> float:
         """Reconcile until a reconcile leaves the object unchanged, and return the last requeue delay.

@@ -72,5 +72,15 @@ class SkipCache:
         self._entries[request] = entry
         return (entry.expires - now).total_seconds() if entry.expires else 0.0
 
+    def is_unchanged(self, request: Request, now: datetime) -> bool:
+        """Return True if the object is being skipped, no check is due, and none of its reads has a new result.
+
+        This changes nothing, so any thread may call it. It returns False while the object is being reconciled.
+        """
+        entry = self._entries.get(request)
+        if entry is None or (entry.expires is not None and now >= entry.expires):
+            return False
+        return hash(tuple(map(self._lookup, entry.reads))) == entry.exact_hash
+
     def _normalized_hash(self, results: Iterable[Versions | None]) -> int:
         return hash(tuple(map(self._normalize_versions, results)))

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 import threading
-from collections.abc import Iterator, Sequence
-from functools import partial
+from collections.abc import Sequence
+from functools import lru_cache, partial
 from itertools import chain
 
 from captf_controllers.api import labels
@@ -36,38 +36,36 @@ _UNWATCHED = {
     SERVICE_ACCOUNT: ("", ""),
     ROLE_BINDING: ("", f"metadata.name={BINDING}"),
 }
-#: The labels whose value identifies the Secrets of one object.
-_SUFFIX_LABELS = (labels.TFSTATE_SECRET_SUFFIX, labels.STATE_BACKUP_SUFFIX)
 #: The labels that reconciles select by. Without an index, each lookup would scan its namespace.
 _INDEXED = {
-    SECRET: (*_SUFFIX_LABELS, labels.MIRRORED),
+    SECRET: (labels.TFSTATE_SECRET_SUFFIX, labels.STATE_BACKUP_SUFFIX, labels.MIRRORED),
     JOB: (labels.OWNER_NAME,),
     **dict.fromkeys(WORKLOAD_KINDS, (labels.CLUSTER_NAME,)),
 }
-#: A label selector that consists only of requirements of the form `key=value`.
-_EQUALITIES = re.compile(r"[\w./-]+=[\w.-]*(?:,[\w./-]+=[\w.-]*)*")
+#: A requirement of the form `key=value`, and a label selector that consists only of such requirements.
+_EQUALITY = re.compile(r"([\w./-]+)=([\w.-]*)", re.ASCII)
+_EQUALITIES = re.compile(f"{_EQUALITY.pattern}(?:,{_EQUALITY.pattern})*", re.ASCII)
 
 
-def selected(stores: Sequence[Store], read: Read) -> Iterator[StoredObject]:
-    """Yield the objects of the stores that a get or a list would return.
+def selected(store: Store, read: Read) -> Sequence[StoredObject]:
+    """Return the objects of a store that a get or a list would return.
 
-    The selectors of an object's state and backups are resolved directly through an index. Each resync repeats them,
-    and they differ for every object, so parsing them would be a large part of the CPU use of an idle fleet.
+    The selectors of an object's Jobs, state and backups are only split. Each resync repeats them, and they differ for
+    every object, so parsing them would be a large part of the CPU use of an idle fleet.
     """
-    if read.name:
-        yield from filter(None, [store.get(read.namespace, read.name) for store in stores])
-        return
-    wanted = []
-    if read.kind == SECRET and _EQUALITIES.fullmatch(read.selector):
-        wanted = [requirement.split("=") for requirement in read.selector.split(",")]
-    index = next(((f"label {key}", value) for key, value in wanted if key in _SUFFIX_LABELS), None)
-    for store in stores:
-        if index is None:
-            yield from store.labelled(read.namespace, read.selector)
-            continue
-        for obj in store.select(read.namespace, index=index):
-            if all(obj.header.labels.get(key) == value for key, value in wanted):
-                yield obj
+    _, _, namespace, name, selector = read
+    if name:
+        obj = store.get(namespace, name)
+        return () if obj is None else (obj,)
+    if namespace and (wanted := _required_labels(selector)):
+        return store.with_labels(namespace, wanted)
+    return store.labelled(namespace, selector)
+
+
+@lru_cache(64)  # Each selector is resolved in up to three informers.
+def _required_labels(selector: str) -> frozenset[tuple[str, str]]:
+    """Return the labels that a selector requires, or an empty set unless it only has the form `a=b,c=d`."""
+    return frozenset(_EQUALITY.findall(selector) if _EQUALITIES.fullmatch(selector) else ())
 
 
 def _strip(kind: Kind, obj: Object) -> Object:
@@ -123,14 +121,14 @@ class VersionInformers:
     def lookup(self, read: Read) -> Versions | None:
         """Return the versions that a read would find, or None unless all informers that cover it are healthy."""
         informers = self._covering(read)
+        versions = []
         for informer in informers:
             other_namespace = informer.scope.namespace not in ("", read.namespace)
             if other_namespace or not informer.has_listed or informer.last_error is not None:
                 return None
-        if not informers:
-            return None
-        found = selected([informer.store for informer in informers], read)
-        return frozenset([(obj.header.name, obj.header.resource_version) for obj in found])
+            for obj in selected(informer.store, read):
+                versions.append((obj.header.name, obj.header.resource_version))
+        return frozenset(versions) if informers else None
 
     def _covering(self, read: Read) -> Sequence[Informer]:
         if read.live and read.kind == SECRET and self._sources is not None:

@@ -14,8 +14,8 @@ def job_exit_controller(env: Environment, caches: Caches, pods: Cache) -> Contro
     """Build the controller.
 
     Args:
-        pods: an empty cache. It must not be one of `caches`, because a reconcile would then take its incomplete list of
-            pods for that of the API server.
+        pods: an empty cache. It must not be one of `caches`, because it holds only unfinished pods, and a
+            reconcile would treat that list as complete.
     """
 
     def mark(ctx: Context, request: Request) -> None:

@@ -45,7 +45,7 @@ from captf_controllers.reconcile.node_health import trim_machine
 from captf_controllers.reconcile.reconciler import WorkloadReconciler
 from captf_controllers.reconcile.scope import Adapter
 from captf_controllers.state.protection import release_if_orphaned
-from captf_runtime.cache import Cache, Deleted, Event, FieldIndex
+from captf_runtime.cache import Cache, Deleted, Event, FieldIndex, Updated
 from captf_runtime.client import Client, Conflict, NotFound
 from captf_runtime.controller import (
     Context,
@@ -142,9 +142,15 @@ def _controller(env: Environment, caches: Caches, kind: Kind, concurrency: int) 
         *_watches(caches, kind, dependents),
     ]
     reconciler = WorkloadReconciler(env, ADAPTERS[kind]())
+
+    def may_have_changed(event: Event) -> bool:
+        # A resync passes only changed objects to the workers. Skipping an object there would cost twice as much.
+        return watches.is_change(event) or not reconciler.is_unchanged(Request(*event.obj.key))
+
     controller = caches.controller(
         kind,
         reconciler=reconciler,
+        predicates=[may_have_changed],
         watches=watched,
         concurrency=concurrency,
         fairness_key=partial(fairness_key, informer.store, env.slots, kind),
@@ -156,6 +162,8 @@ def connect_job_slots(slots: JobSlots, caches: Caches) -> None:
     """Register informer handlers that report Jobs and their owners to the limiter of concurrent Jobs."""
 
     def handle(event: Event) -> None:
+        if isinstance(event, Updated) and event.resync:
+            return
         kind, header, deleted = event.obj.kind, event.obj.header, isinstance(event, Deleted)
         if kind != JOB:
             report = slots.owner_deleted if deleted else slots.owner_seen

@@ -121,6 +121,10 @@ class WorkloadReconciler:
         finally:
             env.slots.reconcile_finished(kind, request.namespace, request.name)
 
+    def is_unchanged(self, request: Request) -> bool:
+        """Return True if a reconcile of the object would be skipped. Its next check is then already queued."""
+        return self._unchanged.is_unchanged(request, self._env.clock.now())
+
     def _reconcile_with(self, ctx: Context, request: Request, client: RevalidatingClient) -> Result | None:
         adapter, env = self._adapter, self._env
         kind, now = adapter.kind, env.clock.now()

@@ -148,7 +148,7 @@ class HttpServer:
             server.requests.idle < self._threads or now - self._last_request < DRAIN_IDLE_PERIOD
         ):
             time.sleep(0.01)
-        # cheroot notices the shutdown at its next connection, or after 0.25 s. Connect to it to avoid that delay,
+        # cheroot notices the shutdown at its next connection, or after a second. Connect to it to avoid that delay,
         # because the next leader waits until all servers of this process have stopped.
         address = server.bind_addr[:2]
         stopping = start_thread(f"{self._component}-stop", server.stop, metrics=self._metrics)
@@ -255,7 +255,7 @@ def _make_server(owner: HttpServer) -> Server:
     server.shutdown_timeout = owner._stop_timeout
     server.max_request_header_size = MAX_HEADER_BYTES
     server.max_request_body_size = owner.max_body
-    server.expiration_interval = 0.25
+    server.expiration_interval = 1.0
     if tls is not None:
         server.ssl_adapter = LazyHandshake(tls)
     return server

@@ -21,8 +21,9 @@ from captf_controllers.controllers import watches
 from captf_controllers.controllers.setup import Caches, workload_controllers
 from captf_controllers.reconcile.reconciler import WorkloadReconciler
 from captf_runtime.cache import Added, Cache, Deleted, Form, StoredObject, Updated, store_raw
+from captf_runtime.controller import Request
 from captf_runtime.manager import Group
-from captf_runtime.objects import SECRET, Kind, Object
+from captf_runtime.objects import SECRET, SERVICE_ACCOUNT, Kind, Object
 from captf_runtime.queue import DEFAULT, LOW
 from captf_runtime.testing.running_manager import RunningManager
 from captf_runtime.testing.waiting import eventually
@@ -128,6 +129,45 @@ def test_new_manager_reconciles_unfinished_objects_first(
         manager.start()
         eventually(lambda: len(reconciled) == 3)
     assert reconciled[0] == "b"
+
+
+def test_resync_enqueues_only_objects_that_may_have_changed(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("changed", "unchanged"):
+        harness.add("TerraformMachine", name)
+    reconciled: list[str] = []
+    monkeypatch.setattr(
+        WorkloadReconciler, "reconcile", lambda _, ctx, request: reconciled.append(request.name)
+    )
+    monkeypatch.setattr(WorkloadReconciler, "is_unchanged", lambda _, request: request.name == "unchanged")
+    with RunningManager(harness.client) as manager:
+        caches = Caches(Cache(harness.client, resync_period=0.02), Cache(harness.client))
+        manager.add(caches.main, group=Group.CACHES, name="resyncing")
+        manager.add(caches.variables, group=Group.CACHES, name="variables")
+        manager.add(workload_controllers(harness.env, caches, dict.fromkeys(WORKLOAD_KINDS, 1))[1])
+        manager.start()
+        eventually(lambda: reconciled.count("changed") >= 5 and "unchanged" in reconciled)
+        assert reconciled.count("unchanged") == 1
+        # A real change is never filtered.
+        harness.annotate("TerraformMachine", "unchanged", touched="yes")
+        eventually(lambda: reconciled.count("unchanged") == 2)
+
+
+def test_object_is_unchanged_until_a_dependency_changes_or_a_check_is_due(case: Case) -> None:
+    def is_unchanged() -> bool:
+        return case.harness.reconcilers[case.kind].is_unchanged(Request(TEAM, case.name))
+
+    case.provision()
+    case.settle()
+    assert is_unchanged()
+    touched = {"metadata": {"annotations": {"touched": "yes"}}}
+    case.harness.client.patch(SERVICE_ACCOUNT, "captf-runner", touched, TEAM)
+    assert not is_unchanged()
+    due = case.settle()
+    assert is_unchanged()
+    case.harness.advance(due + 1)
+    assert not is_unchanged()
 
 
 def test_busy_objects_requeue_at_default_priority_and_idle_objects_at_low_priority(case: Case) -> None:

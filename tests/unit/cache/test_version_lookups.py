@@ -35,6 +35,7 @@ def store_of(*secrets: tuple[str, str, dict[str, str]]) -> Store:
         ("", names.state_selector("a-m"), "state unmanaged"),
         ("", names.backup_selector("a-m"), ""),
         ("", f"{SUFFIX}=a-m", "only-suffix state unmanaged"),
+        ("", f"{labels.TFSTATE}=true", "other state unmanaged"),
         ("", f"{SUFFIX}==b-m", "other"),
         ("", f"{SUFFIX}!=a-m", "other"),
         ("", f"{SUFFIX}=a-m,!{labels.TFSTATE}", "only-suffix"),
@@ -52,5 +53,5 @@ def test_read_selects_the_matching_secrets_of_its_namespace(name: str, selector:
         ),
         store_of(("team", "unmanaged", STATE)),
     ]
-    found = selected(stores, Read(True, SECRET, "team", name, selector))
+    found = [obj for store in stores for obj in selected(store, Read(True, SECRET, "team", name, selector))]
     assert sorted(obj.header.name for obj in found) == expected.split()
