@@ -5,13 +5,15 @@ known values or dropped, so a Job cannot create new series. Failure counters cou
 Only the eight per-object gauges have an object's name as a label. `remove_object` deletes their series when the
 object is deleted, so a reconcile must record its values before it calls that method.
 
-No method raises or blocks. Tests and tools that need no metrics pass `Metrics()`, whose registry is never scraped.
+No method that records a value raises or blocks. Tests and tools that need no metrics pass `Metrics()`, whose registry
+is never scraped.
 """
 
 from __future__ import annotations
 
 import json
 import sys
+import threading
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -286,6 +288,10 @@ class Metrics:
         self._histograms: dict[str, Histogram] = {}
         #: The samples of each gauge: the serialized labels, and the rest of the line from `_line_end`.
         self._gauges: dict[str, dict[str, str]] = {}
+        #: The text of each gauge at the last scrape, and the names of the gauges that have changed since then.
+        self._serialized: dict[str, bytes] = {}
+        self._changed: set[str] = set()
+        self._scrape_lock = threading.Lock()
         for series in SERIES:
             declared = series.name, series.help, series.labels
             if series.type == "counter":
@@ -299,16 +305,26 @@ class Metrics:
         self._create_at_zero()
 
     def gauges(self) -> Iterator[bytes]:
-        """Yield each gauge in the Prometheus text format."""
+        """Return each gauge in the Prometheus text format."""
         active = self.active_jobs().items()
         self._gauges["captf_jobs_active"] = {
             _labels(kind=kind, op=op): _line_end(count) for (kind, op), count in active
         }
-        for name, help_ in ((one.name, one.help) for one in SERIES if one.type == "gauge"):
-            samples = self._gauges[name].copy()
-            # No Python code runs per sample, because a large fleet has tens of thousands.
-            parts = chain.from_iterable(zip(repeat(name + "{"), samples, samples.values(), strict=False))
-            yield "".join([f"# HELP {name} {help_}\n# TYPE {name} gauge\n", *parts]).encode()
+        self._changed.add("captf_jobs_active")
+        return (self._serialize(series) for series in SERIES if series.type == "gauge")
+
+    def _serialize(self, gauge: Series) -> bytes:
+        """Return the text of a gauge. It is rebuilt only if a sample has changed since the last scrape."""
+        name = gauge.name
+        with self._scrape_lock:
+            if name in self._changed or name not in self._serialized:
+                self._changed.discard(name)  # Before the copy, so that a concurrent change marks it again.
+                samples = self._gauges[name].copy()
+                # No Python code runs per sample, because a large fleet has tens of thousands.
+                parts = chain.from_iterable(zip(repeat(name + "{"), samples, samples.values(), strict=False))
+                head = f"# HELP {name} {gauge.help}\n# TYPE {name} gauge\n"
+                self._serialized[name] = "".join([head, *parts]).encode()
+            return self._serialized[name]
 
     def _create_at_zero(self) -> None:
         # increase() ignores the step from an absent series to 1, so it would miss the first failure after a start.
@@ -419,6 +435,7 @@ class Metrics:
         self._gauges["captf_build_info"] = {
             _labels(commit=commit, contract=contract, version=version): _line_end(1)
         }
+        self._changed.add("captf_build_info")
 
     def record_object(self, kind: str, namespace: str, name: str, gauges: ObjectGauges) -> None:
         """Set the gauges of an object at the end of a reconcile that does not remove its finalizer."""
@@ -453,10 +470,14 @@ class Metrics:
             self._set("captf_unhealthy_samples", _labels(name=name, namespace=namespace), None)
 
     def _set(self, series: str, labels: str, value: float | None) -> None:
-        if value is None:
-            self._gauges[series].pop(labels, None)
+        samples, new = self._gauges[series], None if value is None else _line_end(value)
+        if samples.get(labels) == new:
+            return
+        if new is None:
+            samples.pop(labels, None)
         else:
-            self._gauges[series][sys.intern(labels)] = _line_end(value)
+            samples[sys.intern(labels)] = new
+        self._changed.add(series)
 
     def _inc(self, series: str, *labels: str, by: int = 1) -> None:
         if by > 0:

@@ -19,6 +19,7 @@ from captf_runtime.clock import SYSTEM_CLOCK, Clock
 from captf_runtime.log import get_logger
 from captf_runtime.objects import SECRET, Object
 from captf_runtime.resources import spec_of
+from captf_runtime.threads import ManagedThread
 
 logger = get_logger(__name__)
 
@@ -95,13 +96,22 @@ class SourceWatches:
 
     def run(self, stop: threading.Event) -> None:
         """Start and stop watches, and enqueue the users of changed Secrets, until `stop` is set."""
+
+        def forward_stop() -> None:
+            stop.wait()
+            self._changed.set()
+
+        ManagedThread(forward_stop, "identity-sources-stop").start()
         try:
             while not stop.is_set():
                 self._changed.clear()
                 self._sync_informers()
                 for identity in self._take_due():
                     self._enqueue_users(identity)
-                self._clock.wait(self._changed, _POLL_SECONDS)
+                if self._due:
+                    self._clock.wait(self._changed, _POLL_SECONDS)
+                elif not stop.is_set():
+                    self._clock.wait(self._changed, None)
         finally:
             self._stop_informers(list(self._informers))
 

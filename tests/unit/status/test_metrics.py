@@ -90,6 +90,15 @@ def test_a_reason_becomes_a_known_label_or_is_dropped(served):
     assert nonzero_samples(served) == unread | {"identity_denied_total notfound": 2}
 
 
+def test_each_scrape_shows_the_current_gauges(served):
+    assert nonzero_samples(served) == {}
+    for status, value in (("True", 1), ("Unknown", -1)):
+        served.own.record_object(MACHINE, "ns", "web", ObjectGauges(status, "False"))
+        assert nonzero_samples(served) == {"ready web ns": value}
+    served.own.remove_object(MACHINE, "ns", "web")
+    assert nonzero_samples(served) == {}
+
+
 def test_gauges_keep_unobserved_values_and_are_removed_per_object(served):
     known = ObjectGauges("True", "Unknown", True, 3, 100, 50, {"apply": at(1)}, unhealthy_samples=2)
     served.own.record_object(MACHINE, "ns", "web", known)
