@@ -80,7 +80,7 @@ def find_programs(options: argparse.Namespace) -> tuple[list[Program], list[Prog
         runtime = f"controller-runtime {versions['controller-runtime']}"
         writers += [
             Program(f"{runtime}, server-side apply", (websites, "--apply"), is_reference=True),
-            Program(f"{runtime}, CreateOrUpdate", (websites,)),
+            Program(f"{runtime}, CreateOrUpdate", (websites,), is_slow=True),
         ]
         readers += [
             Program(f"{runtime}, typed, protobuf", (secrets, "--with=typed"), is_reference=True),
@@ -165,7 +165,7 @@ def benchmark_list(programs: Sequence[Program], options: argparse.Namespace) -> 
             report_progress(f"creating {options.objects:,} Secrets")
             server.fill(client, options.objects, options.size)
         # These runs take about a second, so they vary more than those of the write benchmark and cost less.
-        results = run_rounds(programs, 3 * options.rounds, run)
+        results = run_rounds(programs, 2 * options.rounds, run)
     best = {program: min(runs, key=lambda run: run.total_seconds) for program, runs in results.items()}
     print(f"\nList and reconcile {options.objects:,} Secrets of {options.size:,} bytes:\n")
     print("| Program | Sync (s) | Reconcile (s) | Total (s) | Memory (MiB) | Requests |")
@@ -217,7 +217,7 @@ def main(arguments: Sequence[str]) -> int:
     option("--websites", type=_positive, default=2_000, help="custom resources in the write benchmark")
     option("--objects", type=_positive, default=10_000, help="Secrets in the list benchmark")
     option("--size", type=_positive, default=2048, help="bytes in each Secret")
-    option("--rounds", type=_positive, default=3, help="runs of each writer; a reader runs 3 times as often")
+    option("--rounds", type=_positive, default=5, help="runs of each writer; a reader runs twice as often")
     option("--peers", type=Path, default="dist/bench", help="the folder that the peers are installed in")
     option("--go-module", default="sigs.k8s.io/controller-runtime@latest", help="the version of the Go peers")
     option(

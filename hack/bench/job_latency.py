@@ -262,7 +262,7 @@ def timeline_table(*sides: Sequence[Timeline]) -> Iterator[str]:
 @click.option(
     "--kubeconfig",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="The cluster to use. The default is that of kubectl.",
+    help="The cluster to use. The default is kubectl's current context.",
 )
 def main(image: str, pairs: int, kubeconfig: Path | None) -> None:
     """Run the benchmark and print the result."""

@@ -2,7 +2,7 @@
 
 The fleet grows in equal steps. A new manager then takes over while Jobs run, the fleet is idle for one sync period,
 and a fifth of it is deleted. Finally, other work competes with a burst of machines. The exit status is 1 if a target
-is missed.
+is missed, except the CPU time per machine, which is only reported.
 """
 
 from __future__ import annotations
@@ -129,6 +129,8 @@ def main(
         finally:
             for met, result in meter.verdicts:
                 click.echo(f"{'met' if met else 'MISSED'}: {result}")
+            for result in meter.known_misses:
+                click.echo(result)
             click.echo(f"Load average of the last 5 minutes: {os.getloadavg()[1]:.1f}")
             if log:
                 log.write_text(local_env.manager_log())

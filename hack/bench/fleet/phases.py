@@ -42,7 +42,10 @@ def grow(fleet: Fleet, clusters: int, machines: int, steps: int, minutes: float)
         return sum(used[what] for _, used in some) / sum(count for count, _ in some)
 
     meter.check("clusters skipped after a timeout", clusters - len(namespaces), 0)
-    meter.check("ms of CPU per machine from creation to Ready", 1000 * per_machine("CPU", rows), 40)
+    meter.report("ms of CPU per machine from creation to Ready", 1000 * per_machine("CPU", rows), 40)
+    # This ratio detects a regression. Unlike the time, it hardly depends on the speed of the host.
+    share = per_machine("CPU", rows) / per_machine("servers", rows)
+    meter.check("times the CPU time of the API server and etcd per machine", share, 0.5)
     meter.check("requests per machine from creation to Ready", per_machine("requests", rows), 55)
     third = max(1, len(rows) // 3)
     growth = per_machine("CPU", rows[-third:]) / per_machine("CPU", rows[:third])
