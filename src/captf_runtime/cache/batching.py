@@ -3,7 +3,7 @@
 An event that is handled on its own passes through three threads, and these switches cost more CPU time than the event
 itself. A short pause between reads lets several events share them. See docs/benchmarks.md for the measured gain.
 
-There is no pause while the watch is quiet, or while a thread waits for the cache to catch up.
+There is no pause while the watch is quiet, while it delivers a lot of data, or while a thread waits for the cache.
 """
 
 from __future__ import annotations
@@ -23,6 +23,9 @@ PAUSE_SECONDS: Final = 0.1
 BUSY_EVENTS: Final = 50
 """A watch is busy if it has delivered this many events in the last second."""
 
+MAX_BYTES_PER_SECOND: Final = 1_000_000
+"""Above this rate there is no pause, because the socket's buffer would fill up and the watch would fall behind."""
+
 
 def in_batches(stream: WatchStream, awaited: threading.Event) -> Iterator[WatchEvent]:
     """Yield the events of a watch. While it is busy, pause whenever all events that have arrived are processed.
@@ -32,13 +35,15 @@ def in_batches(stream: WatchStream, awaited: threading.Event) -> Iterator[WatchE
     Args:
         awaited: Set while a thread waits for an event. It prevents or ends a pause.
     """
-    recent = deque([-math.inf], maxlen=BUSY_EVENTS)
-    read_at = -math.inf
+    # For each recent event: when it was processed, and the total size of all events up to it.
+    recent = deque([(-math.inf, 0)], maxlen=BUSY_EVENTS)
+    read_at, total = -math.inf, 0
     for event in stream:
         yield event
-        now = time.monotonic()
-        recent.append(now)
-        if not stream.buffered and now - recent[0] < 1:
+        now, total = time.monotonic(), total + len(event.raw)
+        recent.append((now, total))
+        seconds, size = now - recent[0][0], total - recent[0][1]
+        if not stream.buffered and seconds < 1 and size <= MAX_BYTES_PER_SECOND * seconds:
             awaited.wait(read_at + PAUSE_SECONDS - now)
             read_at = time.monotonic()
             stream.read_ahead()

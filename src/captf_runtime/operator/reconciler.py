@@ -88,10 +88,10 @@ class KindReconciler:
         )
 
     def _on_owned_event(self, event: Event) -> Iterator[Request]:
-        """Yield the owner and the readers of a changed object, except the one whose own apply caused the event.
+        """Yield the owner and the readers of a changed object.
 
-        That one is enqueued with a low priority. It has already seen this version, so a busy operator first serves
-        other objects, and no worker waits for the cache to show the status that followed the apply.
+        An owner whose reconcile has applied this version is enqueued with a low priority instead. A busy operator then
+        serves other objects first, and no worker waits for the cache to show the status that followed the apply.
         """
         for request in {*self._owners_of(event), *self._reads.affected(event)}:
             target = self._targets.get(request)

@@ -22,10 +22,11 @@ def watch(client: Client) -> WatchStream:
 
 
 @pytest.mark.parametrize(
-    ("seconds_per_event", "quiet_events"), [(0.001, batching.BUSY_EVENTS - 1), (0.05, 80)]
+    ("seconds_per_event", "padding", "quiet_events"),
+    [(0.001, 0, batching.BUSY_EVENTS - 1), (0.05, 0, 80), (0.001, 2000, 80)],
 )
-def test_pauses_begin_only_when_the_watch_is_busy(
-    monkeypatch: pytest.MonkeyPatch, seconds_per_event: float, quiet_events: int
+def test_watch_pauses_only_with_many_events_and_little_data(
+    monkeypatch: pytest.MonkeyPatch, seconds_per_event: float, padding: int, quiet_events: int
 ) -> None:
     """The server sends each event after the previous one was received, so a read ahead never finds a backlog."""
     received, pauses = threading.Semaphore(0), {}
@@ -35,7 +36,7 @@ def test_pauses_begin_only_when_the_watch_is_busy(
     def script(request: Received, reply: Reply) -> None:
         reply.start_stream()
         for number in range(80):
-            reply.event("ADDED", {"metadata": {"name": str(number)}})
+            reply.event("ADDED", {"metadata": {"name": str(number)}, "data": {"k": "x" * padding}})
             received.acquire(timeout=DEADLINE)
         reply.end_stream()
 
