@@ -145,7 +145,7 @@ def _controller(env: Environment, caches: Caches, kind: Kind, concurrency: int) 
 
     def may_have_changed(event: Event) -> bool:
         # A resync passes only changed objects to the workers. Skipping an object there would cost twice as much.
-        return watches.is_change(event) or not reconciler.is_unchanged(Request(*event.obj.key))
+        return watches.is_change(event) or not reconciler.skip_if_unchanged(Request(*event.obj.key))
 
     controller = caches.controller(
         kind,

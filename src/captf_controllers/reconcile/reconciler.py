@@ -121,9 +121,12 @@ class WorkloadReconciler:
         finally:
             env.slots.reconcile_finished(kind, request.namespace, request.name)
 
-    def is_unchanged(self, request: Request) -> bool:
-        """Return True if a reconcile of the object would be skipped. Its next check is then already queued."""
-        return self._unchanged.is_unchanged(request, self._env.clock.now())
+    def skip_if_unchanged(self, request: Request) -> bool:
+        """Return True and count the decision if the object needs no reconcile. Its next check is already queued."""
+        unchanged = self._unchanged.is_unchanged(request, self._env.clock.now())
+        if unchanged:
+            self._env.metrics.decision(self._adapter.kind.kind, "none", UP_TO_DATE)
+        return unchanged
 
     def _reconcile_with(self, ctx: Context, request: Request, client: RevalidatingClient) -> Result | None:
         adapter, env = self._adapter, self._env

@@ -140,7 +140,9 @@ def test_resync_enqueues_only_objects_that_may_have_changed(
     monkeypatch.setattr(
         WorkloadReconciler, "reconcile", lambda _, ctx, request: reconciled.append(request.name)
     )
-    monkeypatch.setattr(WorkloadReconciler, "is_unchanged", lambda _, request: request.name == "unchanged")
+    monkeypatch.setattr(
+        WorkloadReconciler, "skip_if_unchanged", lambda _, request: request.name == "unchanged"
+    )
     with RunningManager(harness.client) as manager:
         caches = Caches(Cache(harness.client, resync_period=0.02), Cache(harness.client))
         manager.add(caches.main, group=Group.CACHES, name="resyncing")
@@ -156,7 +158,7 @@ def test_resync_enqueues_only_objects_that_may_have_changed(
 
 def test_object_is_unchanged_until_a_dependency_changes_or_a_check_is_due(case: Case) -> None:
     def is_unchanged() -> bool:
-        return case.harness.reconcilers[case.kind].is_unchanged(Request(TEAM, case.name))
+        return case.harness.reconcilers[case.kind].skip_if_unchanged(Request(TEAM, case.name))
 
     case.provision()
     case.settle()
