@@ -25,6 +25,9 @@ class _Entry(NamedTuple):
     #: When the next check is due. None if only a change ends the skipping.
     expires: datetime | None
 
+    def is_due(self, now: datetime) -> bool:
+        return self.expires is not None and now >= self.expires
+
 
 @lru_cache(4096)
 def _interned(read: Read) -> Read:
@@ -62,7 +65,7 @@ class SkipCache:
     def remaining(self, request: Request, now: datetime) -> float | None:
         """Return the seconds for which the object can be skipped (0 for no limit), or None if it needs a reconcile."""
         entry = self._entries.pop(request, None)
-        if entry is None or (entry.expires is not None and now >= entry.expires):
+        if entry is None or entry.is_due(now):
             return None
         results = tuple(map(self._lookup, entry.reads))
         if hash(results) != entry.exact_hash:
@@ -78,7 +81,7 @@ class SkipCache:
         This changes nothing, so any thread may call it. It returns False while the object is being reconciled.
         """
         entry = self._entries.get(request)
-        if entry is None or (entry.expires is not None and now >= entry.expires):
+        if entry is None or entry.is_due(now):
             return False
         return hash(tuple(map(self._lookup, entry.reads))) == entry.exact_hash
 
