@@ -121,7 +121,7 @@ class RealControlPlane:
         self._port = self._etcd_port = 0
         # Linux kills a component when the thread that started it ends, so a long-lived thread starts them all.
         self._parent = ThreadPoolExecutor(1, "control-plane")
-        self._reserved = contextlib.ExitStack()
+        self._resources = contextlib.ExitStack()
         self.directory = Path()
         self.ca_pem = ""
 
@@ -161,7 +161,7 @@ class RealControlPlane:
         while self._parts:
             self._parts.pop().kill()
         self._parent.shutdown()
-        self._reserved.close()
+        self._resources.close()
         if self.directory != Path():
             shutil.rmtree(self.directory, ignore_errors=True)
 
@@ -190,7 +190,7 @@ class RealControlPlane:
     # Startup
 
     def _start(self) -> None:
-        ports = [self._reserved.enter_context(reserved_port()) for _ in range(3)]
+        ports = [self._resources.enter_context(reserved_port()) for _ in range(3)]
         self._etcd_port, peer_port, self._port = ports
         self._write_credentials()
         etcd_url, peer_url = f"http://127.0.0.1:{self._etcd_port}", f"http://127.0.0.1:{peer_port}"

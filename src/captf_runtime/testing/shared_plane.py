@@ -11,14 +11,16 @@ import http.client
 import json
 import ssl
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from dataclasses import dataclass
 
+from captf_runtime.client import ApiError, Client, NamespaceTerminating
 from captf_runtime.deprecation import warn_deprecated
-from captf_runtime.objects import Object
+from captf_runtime.objects import NAMESPACE, Kind, Object, is_deleting, name_of
 from captf_runtime.testing.front.certificates import new_ca
 from captf_runtime.testing.programs import find
 from captf_runtime.testing.real_control_plane import ControlPlaneError, RealControlPlane
+from captf_runtime.testing.waiting import eventually
 
 _ARGUMENTS = (
     # The proxy passes the identity of each request in headers.
@@ -33,7 +35,10 @@ _EVERYTHING = {
     "key": base64.b64encode(b"/registry/").decode(),
     "range_end": base64.b64encode(b"/registry0").decode(),
 }
+_NAMESPACE_PREFIX = b"/registry/namespaces/"
 _TRANSACTION_LIMIT = 128
+#: The kind of the object that probes admission in a namespace. Tests are unlikely to define webhooks for it.
+_PROBE = Kind("", "v1", "PodTemplate", "podtemplates")
 
 _idle: list[SharedPlane] = []
 
@@ -88,6 +93,7 @@ class SharedPlane(RealControlPlane):
         ca = new_ca()
         self._write_private("proxy-ca.crt", ca.cert_pem.bytes())
         super()._start()
+        self._client = self._resources.enter_context(Client.from_config(kubeconfig=self.kubeconfig))
         self.proxy_context = self.ssl_context()
         ca.issue_cert("proxy.test").configure_cert(self.proxy_context)
         if "kube-controller-manager" in self._programs:
@@ -110,13 +116,36 @@ class SharedPlane(RealControlPlane):
         """Delete the keys that were created after the snapshot, and restore those that were changed or deleted."""
         entries = self._etcd("range", {**_EVERYTHING, "keys_only": True})["kvs"]
         present = {entry["key"]: entry["mod_revision"] for entry in entries}
-        made = [{"request_delete_range": {"key": key}} for key in present if key not in snapshot.entries]
-        for start in range(0, len(made), _TRANSACTION_LIMIT):
-            self._etcd("txn", {"success": made[start : start + _TRANSACTION_LIMIT]})
-        for key, entry in snapshot.entries.items():
-            if present.get(key) != entry["mod_revision"]:
+        created = [key for key in present if key not in snapshot.entries]
+        changed = {
+            key: entry for key, entry in snapshot.entries.items() if present.get(key) != entry["mod_revision"]
+        }
+        affects_namespaces = any(
+            base64.b64decode(key).startswith(_NAMESPACE_PREFIX) for key in (*created, *changed)
+        )
+        with self._waiting_for_namespace_admission() if affects_namespaces else nullcontext():
+            deletions = [{"request_delete_range": {"key": key}} for key in created]
+            for start in range(0, len(deletions), _TRANSACTION_LIMIT):
+                self._etcd("txn", {"success": deletions[start : start + _TRANSACTION_LIMIT]})
+            for key, entry in changed.items():
                 written = self._etcd("put", {"key": key, "value": entry["value"]})
                 entry["mod_revision"] = written["header"]["revision"]
+
+    @contextmanager
+    def _waiting_for_namespace_admission(self) -> Iterator[None]:
+        """After the block, wait until admission has observed which namespaces are no longer terminating.
+
+        Admission reads namespaces from an informer that lags behind etcd. Until the informer has caught up, admission
+        rejects every new object in such a namespace, even if the namespace was created again.
+        """
+        before = _terminating_namespaces(self._client)
+        yield
+        if before:
+            reverted = before - _terminating_namespaces(self._client)
+            eventually(
+                lambda: not any(_is_rejected_as_terminating(self._client, name) for name in reverted),
+                "admission observes the restored namespaces",
+            )
 
     def _etcd(self, verb: str, request: Object) -> Object:
         with closing(http.client.HTTPConnection("127.0.0.1", self._etcd_port, timeout=60)) as connection:
@@ -126,6 +155,25 @@ class SharedPlane(RealControlPlane):
                 raise ControlPlaneError(f"etcd rejected a {verb} request: {response.read().decode()}")
             body: Object = json.load(response)
         return body
+
+
+def _terminating_namespaces(admin: Client) -> set[str]:
+    return {
+        name_of(namespace)
+        for namespace in admin.list(NAMESPACE, metadata_only=True)
+        if is_deleting(namespace)
+    }
+
+
+def _is_rejected_as_terminating(admin: Client, namespace: str) -> bool:
+    """Return whether admission rejects a new object because it considers the namespace terminating."""
+    try:
+        admin.create(_PROBE, {"metadata": {"name": "probe"}}, namespace, dry_run=True)
+    except (
+        ApiError
+    ) as error:  # The probe is not a valid PodTemplate, so it is always rejected for some reason.
+        return isinstance(error, NamespaceTerminating)
+    return False
 
 
 @contextmanager

@@ -22,6 +22,7 @@ from captf_runtime.objects import (
 from captf_runtime.testing.apiserver import ApiServer
 from captf_runtime.testing.clock import VirtualClock
 from captf_runtime.testing.front.request_log import LoggedRequest
+from captf_runtime.testing.shared_plane import borrow_plane
 from captf_runtime.testing.waiting import eventually
 
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
@@ -127,6 +128,29 @@ def test_restoring_a_snapshot_produces_watch_events(api_server: ApiServer) -> No
     api_server.restore(snapshot)
     watch = raw.watch(f"{CONFIG_MAPS}?watch=1&resourceVersion={version}")
     assert watch.events(2) == [("DELETED", "new"), ("ADDED", "old")]
+
+
+def test_terminating_namespace_accepts_objects_right_after_a_restore() -> None:
+    """Admission observes a restore a few milliseconds late. To hit that window, the test repeats and uses no proxy."""
+    with borrow_plane(controllers=False) as plane, Client.from_config(kubeconfig=plane.kubeconfig) as client:
+        plane.stop_controllers()
+        client.create(NAMESPACE, {"metadata": {"name": "team"}})
+        snapshot = plane.snapshot()
+        for _ in range(50):
+            client.delete(NAMESPACE, "team", propagation_policy="Background")
+            plane.restore(snapshot)
+            assert name_of(client.create(CONFIG_MAP, {"metadata": {"name": "a"}}, "team")) == "a"
+
+
+def test_snapshot_with_a_terminating_namespace_is_restored() -> None:
+    with ApiServer(controllers=False) as server, Client.from_config(kubeconfig=server.kubeconfig()) as client:
+        client.create(NAMESPACE, {"metadata": {"name": "team"}})
+        client.delete(NAMESPACE, "team", propagation_policy="Background")
+        snapshot = server.snapshot()
+        client.patch(NAMESPACE, "team", {"metadata": {"labels": {"used": "yes"}}})
+        server.restore(snapshot)
+        restored = client.get(NAMESPACE, "team")
+    assert (restored["status"]["phase"], "used" in labels_of(restored)) == ("Terminating", False)
 
 
 def test_timestamps_come_from_the_given_clock() -> None:
