@@ -210,7 +210,7 @@ def _access_record(evidence: Evidence) -> Record | None:
     if choice is None:
         return None
     applied = None if _has_run(evidence, choice.record) else applied_access(evidence)
-    # The only record that is left may be that of a blocked attempt to change these settings.
+    # The only record that is left may belong to a blocked attempt to change these settings.
     return None if applied and applied.changed_fields(_access_of(choice.record)) else choice.record
 
 

@@ -21,7 +21,7 @@ class LayoutError(Exception):
 def check_role(module: str, root: Path) -> None:
     """Raise `LayoutError` if the module's outputs show that it is for another role (cluster, machine or pool).
 
-    The expected role is that of the root module that CAPTF generated.
+    The root module that CAPTF generated determines the expected role.
     """
     try:
         read = json.loads((root / "main.tf.json").read_bytes()).get("output", {})
