@@ -169,9 +169,8 @@ def _is_rejected_as_terminating(admin: Client, namespace: str) -> bool:
     """Return whether admission rejects a new object because it considers the namespace terminating."""
     try:
         admin.create(_PROBE, {"metadata": {"name": "probe"}}, namespace, dry_run=True)
-    except (
-        ApiError
-    ) as error:  # The probe is not a valid PodTemplate, so it is always rejected for some reason.
+    except ApiError as error:
+        # Any other error is expected, because the probe is not a valid PodTemplate and the namespace may be gone.
         return isinstance(error, NamespaceTerminating)
     return False
 
