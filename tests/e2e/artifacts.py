@@ -12,11 +12,13 @@ import pytest
 from tests.e2e.cluster import Cluster
 
 from captf_controllers.api import labels
-from captf_runtime.client import ApiError, Client, TransportError
+from captf_runtime.client import ApiError, Client
 from captf_runtime.objects import POD, Object, name_of, namespace_of
 
 #: Label selectors for the pods of CAPTF's managers and Jobs.
 OURS = ("cluster.x-k8s.io/provider=infrastructure-terraform", f"{labels.MANAGED}={labels.TRUE}")
+#: The duration of one pod watch. `close` waits until the current watches end.
+WATCH_SECONDS = 5
 KINDS = (
     "clusters,machines,machinedeployments,machinesets,machinepools,kubeadmcontrolplanes,kubeadmconfigs,"
     "terraformclusters,terraformmachines,terraformmachinepools,terraformplans,terraformclusteridentities,"
@@ -61,11 +63,12 @@ class Artifacts:
         if name in self._clusters:
             return
         self._clusters[name] = cluster
-        thread = threading.Thread(
-            target=self._watch, args=(cluster, name), name=f"logs of {name}", daemon=True
-        )
-        self._threads.append(thread)
-        thread.start()
+        for selector in OURS:
+            thread = threading.Thread(
+                target=self._watch, args=(cluster, name, selector), name=f"logs of {name}", daemon=True
+            )
+            self._threads.append(thread)
+            thread.start()
 
     def close(self) -> None:
         """Stop collecting logs."""
@@ -94,21 +97,33 @@ class Artifacts:
         for name, command in RECORDS.items():
             (folder / name).write_text(cluster.kubectl(*command, check=False))
 
-    def _watch(self, cluster: Cluster, name: str) -> None:
-        client = Client.from_config(kubeconfig=cluster.kubeconfig)
-        while not self._ended.wait(1.0):
-            try:
-                pods = [pod for selector in OURS for pod in client.list(POD, label_selector=selector).items]
-            except (ApiError, TransportError):
-                continue
-            for pod in pods:
-                self._follow_pod(cluster, name, pod)
-        client.close()
+    def _watch(self, cluster: Cluster, name: str, selector: str) -> None:
+        """Follow the log of each matching pod. Polling would miss a Job that runs and is deleted within a second.
+
+        An informer is not used, because its backoff could make it miss the first Jobs after an API server outage.
+        """
+        with Client.from_config(kubeconfig=cluster.kubeconfig) as client:
+            while not self._ended.is_set():
+                try:
+                    with client.watch(
+                        POD,
+                        label_selector=selector,
+                        resource_version=None,
+                        allow_bookmarks=False,
+                        timeout_seconds=WATCH_SECONDS,
+                        read_timeout=2 * WATCH_SECONDS,
+                    ) as events:
+                        for event in events:
+                            self._follow_pod(cluster, name, event.decode())
+                except ApiError:
+                    self._ended.wait(1.0)
 
     def _follow_pod(self, cluster: Cluster, name: str, pod: Object) -> None:
-        if pod["status"].get("phase") not in ("Running", "Succeeded", "Failed"):
-            return
         statuses = pod["status"].get("containerStatuses") or []
+        # A pod can still be Pending after its container has exited, if the kubelet never saw the container running.
+        started = any(item["state"].keys() & {"running", "terminated"} for item in statuses)
+        if not started and pod["status"].get("phase") not in ("Running", "Succeeded", "Failed"):
+            return
         restarts = sum(item["restartCount"] for item in statuses)
         path = self.logs / name / namespace_of(pod) / f"{name_of(pod)}.{restarts}.log"
         if path in self._followers:

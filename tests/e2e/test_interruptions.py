@@ -52,8 +52,15 @@ class Site:
         kinds = ("terraformcluster", "terraformmachine")
         return [obj for kind in kinds for obj in self.management.list(kind, self.namespace)]
 
-    def runs(self) -> dict[str, int]:
-        """Count the runs by object and operation, from the logs that they left."""
+    def runs_after_deletion(self) -> dict[str, int]:
+        """Count the runs by object and operation, from the logs that they left.
+
+        Logs are collected in the background, so this first waits for the log of the last run, the cluster's destroy.
+        """
+        self.management.until(
+            "the log of the cluster's destroy is collected",
+            lambda: any(self._logs.glob("captf-c-site-destroy-*.log")),
+        )
         names = (path.name for path in self._logs.glob("captf-*.log"))
         return dict(Counter(re.sub(r"^captf-|-a\d+-.*", "", name) for name in names))
 
@@ -130,7 +137,7 @@ def test_killed_managers_repeat_no_apply_or_destroy(
     site.kill_managers()
     management.until("the Terraform objects are deleted", lambda: not site.terraform_objects())
 
-    assert site.runs() == {
+    assert site.runs_after_deletion() == {
         "c-site-apply": 1,
         "m-worker-apply": 1,
         "m-worker-destroy": 1,

@@ -47,4 +47,4 @@ def test_resource_created_during_an_outage_is_tracked_and_destroyed(
     deletion = ("delete", "cluster", "site", "--namespace", namespace, "--wait=false")
     management.until("Cluster API accepts the deletion", lambda: management.kubectl(*deletion))
     management.until("the TerraformCluster is deleted", lambda: not site.terraform_objects())
-    assert site.runs()["c-site-destroy"] == 1
+    assert site.runs_after_deletion()["c-site-destroy"] == 1

@@ -48,7 +48,8 @@ def test_restored_namespace_waits_for_its_state_and_creates_nothing_twice(
     report("kubectl delete cluster")
     management.kubectl("delete", "cluster", "site", "--namespace", namespace, "--wait=false")
     management.until("the Terraform objects are deleted", lambda: not site.terraform_objects())
-    changes = {run: count for run, count in site.runs().items() if run.endswith(("apply", "destroy"))}
+    runs = site.runs_after_deletion()
+    changes = {run: count for run, count in runs.items() if run.endswith(("apply", "destroy"))}
     assert changes == {"c-site-apply": 1, "m-worker-apply": 1, "m-worker-destroy": 1, "c-site-destroy": 1}
 
 
