@@ -1,20 +1,19 @@
-"""Downloads pinned conda-forge packages into the virtual environment."""
+"""Downloads conda-forge packages for the development tools."""
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from rattler import Channel, Client
+import rattler
 from rattler.package_streaming import download_and_extract
 
-from captf_runtime.testing.programs import CHANNEL
+from captf_runtime.testing.conda import CHANNEL, run_in_child
 
 
 def extract(platform: str, file: str, sha256: str, folder: str) -> Path:
-    """Return one top-level folder of a package, and download the package the first time.
+    """Return one top-level folder of a pinned package, which is cached in the virtual environment.
 
     Raises:
         OSError: The download failed or has another hash.
@@ -23,9 +22,25 @@ def extract(platform: str, file: str, sha256: str, folder: str) -> Path:
     if not cached.exists():
         print(f"Downloading {file} (only the first time)", file=sys.stderr)
         with TemporaryDirectory(dir=sys.prefix) as scratch:
-            address = f"{Channel(CHANNEL).base_url}{platform}/{file}"
-            digest, _ = asyncio.run(download_and_extract(Client(), address, Path(scratch)))
-            if digest.hex() != sha256:
-                raise OSError(f"The download of {file} has the hash {digest.hex()}, expected {sha256}")
+            address = f"{rattler.Channel(CHANNEL).base_url}{platform}/{file}"
+            digest = run_in_child(_download, address, Path(scratch))
+            if digest != sha256:
+                raise OSError(f"The download of {file} has the hash {digest}, expected {sha256}")
             Path(scratch, folder).rename(cached)
     return cached
+
+
+def create_environment(specs: list[str], folder: Path) -> None:
+    """Install the newest packages that match the specifications, with their dependencies, into a folder."""
+    run_in_child(_install, specs, folder)
+
+
+async def _download(address: str, folder: Path) -> str:
+    """Unpack a package into a folder, and return the package's SHA-256 hash."""
+    digest, _ = await download_and_extract(rattler.Client(), address, folder)
+    return digest.hex()
+
+
+async def _install(specs: list[str], folder: Path) -> None:
+    records = await rattler.solve([CHANNEL], specs, virtual_packages=rattler.VirtualPackage.detect())
+    await rattler.install(records, folder, show_progress=False)

@@ -12,7 +12,6 @@ list, the newest matching builds are used and verified against the channel's has
 
 from __future__ import annotations
 
-import asyncio
 import fcntl
 import json
 import os
@@ -21,18 +20,17 @@ import stat
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from hashlib import sha256
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from captf_runtime.extras import install_command
-
-if TYPE_CHECKING:
-    from rich.progress import Progress, TaskID
+from captf_runtime.testing.conda import CHANNEL as CHANNEL
+from captf_runtime.testing.conda import Build as Build
+from captf_runtime.testing.conda import install_binaries, run_in_child
+from captf_runtime.testing.conda import newest as newest
 
 ASSETS_VARIABLE = "KUBEBUILDER_ASSETS"
-CHANNEL = "conda-forge"
 LOCK = Path(__file__).with_name("programs.json")
 PACKAGES = {
     "etcd >=3.4": ("etcd",),
@@ -47,15 +45,6 @@ _ENVTEST_BINARIES = frozenset({"etcd", "kube-apiserver", "kubectl"})
 
 class ProgramMissing(RuntimeError):
     """A binary is missing and cannot be installed. The message gives the reason and the next step."""
-
-
-@dataclass(frozen=True, slots=True)
-class Build:
-    """A build of a conda package for one platform."""
-
-    file: str
-    size: int
-    sha256: str
 
 
 def find(*names: str) -> Path | None:
@@ -94,7 +83,6 @@ def install(names: Iterable[str]) -> None:
     names = list(names)
     try:
         import rattler
-        from rattler.exceptions import GatewayError
     except ImportError:
         raise ProgramMissing(
             f"Downloading binaries requires the dev extra: run {install_command('dev')}\n{_advice(names)}"
@@ -108,8 +96,8 @@ def install(names: Iterable[str]) -> None:
                 shutil.rmtree(left)
             if missing:
                 with tempfile.TemporaryDirectory(prefix="download-", dir=folder) as downloads:
-                    asyncio.run(_fetch(missing, str(rattler.Subdir.current()), folder, Path(downloads)))
-    except (OSError, RuntimeError, GatewayError) as error:
+                    _fetch(missing, str(rattler.Subdir.current()), folder, Path(downloads))
+    except OSError as error:
         raise ProgramMissing(f"cannot install {', '.join(names)}: {error}. {_advice(names)}") from error
 
 
@@ -168,60 +156,15 @@ def _writable_cache() -> Path:
 # Downloads
 
 
-async def _fetch(names: Sequence[str], platform: str, folder: Path, downloads: Path) -> None:
-    from rich.console import Console
-    from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn
-
+def _fetch(names: Sequence[str], platform: str, folder: Path, downloads: Path) -> None:
     wanted = {spec: [name for name in programs if name in names] for spec, programs in PACKAGES.items()}
     wanted = {spec: programs for spec, programs in wanted.items() if programs}
-    builds = locked().get(platform) or await newest(platform, wanted, downloads)
-    console = Console(stderr=True)
-    console.print(f"installing {', '.join(names)} into {folder} (the first time only)", soft_wrap=True)
-    columns = (TextColumn("{task.description}"), BarColumn(), DownloadColumn())
-    with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress:
-        parts = []
-        for spec, programs in wanted.items():
-            build = builds[spec]
-            task = progress.add_task(build.file.split("-h")[0], total=build.size)
-            parts.append(_download(build, platform, programs, folder, downloads, progress, task))
-        await asyncio.gather(*parts)
-
-
-async def _download(
-    build: Build,
-    platform: str,
-    programs: Sequence[str],
-    folder: Path,
-    downloads: Path,
-    progress: Progress,
-    task: TaskID,
-) -> None:
-    """Download a package, verify its hash, and move its binaries into `folder`."""
-    from rattler import Channel, Client
-    from rattler.package_streaming import PackageArchive, download_to_writer
-
-    digest = sha256()
-    archive = downloads / build.file
-    with archive.open("wb") as output:
-
-        class Writer:
-            def write(self, chunk: bytes) -> None:
-                output.write(chunk)
-                digest.update(chunk)
-                progress.advance(task, len(chunk))
-
-        await download_to_writer(Client(), f"{Channel(CHANNEL).base_url}{platform}/{build.file}", Writer())
-    if digest.hexdigest() != build.sha256:
-        raise OSError(
-            f"{build.file} is corrupt: its SHA-256 is {digest.hexdigest()}, expected {build.sha256}"
-        )
-    package = await PackageArchive.from_path(archive)
-    async for entry in package.stream():
-        if entry.name.startswith("bin/") and entry.name[4:] in programs:
-            program = downloads / entry.name[4:]
-            program.write_bytes(await entry.read())
-            program.chmod(0o755)
-            program.replace(folder / program.name)
+    builds = locked().get(platform) or run_in_child(newest, platform, list(wanted), downloads, CHANNEL)
+    print(f"installing {', '.join(names)} into {folder} (the first time only)", file=sys.stderr)
+    binaries = {builds[spec]: programs for spec, programs in wanted.items()}
+    run_in_child(
+        install_binaries, binaries, channel=CHANNEL, platform=platform, folder=folder, downloads=downloads
+    )
 
 
 def locked() -> dict[str, dict[str, Build]]:
@@ -232,28 +175,13 @@ def locked() -> dict[str, dict[str, Build]]:
     }
 
 
-async def newest(platform: str, specs: Iterable[str], cache: Path) -> dict[str, Build]:
-    """Return the channel's newest build of each package for a platform."""
-    from rattler import Gateway, Subdir
-
-    found = {}
-    gateway = Gateway(cache_dir=cache)
-    for spec in specs:
-        [records] = await gateway.query([CHANNEL], [Subdir(platform)], [spec], recursive=False)
-        if not records:
-            raise OSError(f"{CHANNEL} has no {spec} for {platform}")
-        record = max(records, key=lambda each: (each.version, each.build_number))
-        found[spec] = Build(record.file_name, record.size or 0, (record.sha256 or b"").hex())
-    return found
-
-
-async def _lock() -> None:
+def _lock() -> None:
     """Rewrite the lock file with the newest builds, for each platform that has all packages."""
     builds = {}
     with tempfile.TemporaryDirectory() as cache:
         for platform in ("linux-64", "linux-aarch64", "osx-64", "osx-arm64"):
             try:
-                found = await newest(platform, PACKAGES, Path(cache))
+                found = run_in_child(newest, platform, list(PACKAGES), Path(cache))
             except OSError as error:
                 print(f"Skipping {platform}: {error}", file=sys.stderr)
             else:
@@ -264,7 +192,7 @@ async def _lock() -> None:
 def main() -> None:
     """Install the missing binaries and print the path of each binary."""
     if sys.argv[1:] == ["--lock"]:
-        asyncio.run(_lock())
+        _lock()
         return
     wanted = [
         ("terraform", "tofu") if name == "tofu" else (name,) for names in PACKAGES.values() for name in names

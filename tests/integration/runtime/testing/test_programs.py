@@ -146,6 +146,17 @@ def test_a_platform_that_is_not_locked_gets_the_newest_builds(channel: Channel) 
     )
 
 
+def test_calling_process_does_not_use_the_network_clients_of_rattler(
+    channel: Channel, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Their native threads can crash a process that exits right after the download.
+    monkeypatch.delattr(rattler, "Client")
+    monkeypatch.delattr(rattler, "Gateway")
+    programs.LOCK.write_text("{}")
+    assert require("etcd").name == "etcd"
+    assert channel.requested[-1] == "etcd-3.10.0-0.tar.bz2"
+
+
 @pytest.mark.parametrize(
     ("fault", "reported"),
     [
