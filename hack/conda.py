@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -19,14 +20,17 @@ def extract(platform: str, file: str, sha256: str, folder: str) -> Path:
         OSError: The download failed or has another hash.
     """
     cached = Path(sys.prefix, file.removesuffix(".conda"))
-    if not cached.exists():
-        print(f"Downloading {file} (only the first time)", file=sys.stderr)
-        with TemporaryDirectory(dir=sys.prefix) as scratch:
-            address = f"{rattler.Channel(CHANNEL).base_url}{platform}/{file}"
-            digest = run_in_child(_download, address, Path(scratch))
-            if digest != sha256:
-                raise OSError(f"The download of {file} has the hash {digest}, expected {sha256}")
-            Path(scratch, folder).rename(cached)
+    # CI runs `make aws` and `make e2e` concurrently, and both need the AWS provider.
+    with Path(f"{cached}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not cached.exists():
+            print(f"Downloading {file} (only the first time)", file=sys.stderr)
+            with TemporaryDirectory(dir=sys.prefix) as scratch:
+                address = f"{rattler.Channel(CHANNEL).base_url}{platform}/{file}"
+                digest = run_in_child(_download, address, Path(scratch))
+                if digest != sha256:
+                    raise OSError(f"The download of {file} has the hash {digest}, expected {sha256}")
+                Path(scratch, folder).rename(cached)
     return cached
 
 

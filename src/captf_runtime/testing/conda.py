@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import os
-import pickle
-import signal
 import subprocess
 import sys
+import traceback
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import sha256
+from multiprocessing.connection import Connection, Pipe
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
 
@@ -24,6 +25,10 @@ CHANNEL = "conda-forge"
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+
+class PackageNotFoundError(OSError):
+    """The channel is reachable, but has no matching package for the platform."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,42 +50,65 @@ def run_in_child(function: Callable[P, Coroutine[Any, Any, T]], *args: P.args, *
     Raises:
         OSError: A download failed, or the child process ended without a result.
     """
-    child = subprocess.run(
-        # With -B, a full disk cannot leave truncated bytecode files behind.
-        [sys.executable, "-B", "-P", "-c", f"from {__name__} import _child_main; _child_main()"],
-        input=pickle.dumps((function, args, kwargs)),
-        stdout=subprocess.PIPE,
-        env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
-        check=False,
-    )
-    if child.returncode != 0:
-        raise OSError(f"the download process exited with status {child.returncode}")
-    result: T | OSError = pickle.loads(child.stdout)
+    connection, child_end = Pipe()
+    with child_end:
+        child = subprocess.Popen(
+            # With -B, a full disk cannot leave truncated bytecode files behind.
+            [sys.executable, "-B", "-P", "-c", f"from {__name__} import _child_main; _child_main()"],
+            stdin=child_end.fileno(),
+            env={**os.environ, "PYTHONPATH": os.pathsep.join(map(str, sys.path))},
+            # Ctrl-C interrupts only this process. The child stops when the connection is closed.
+            start_new_session=True,
+        )
+    try:
+        connection.send((function, args, kwargs))
+        result: T | OSError = connection.recv()
+    except (EOFError, ConnectionError):
+        raise OSError(
+            f"the process that downloads conda packages exited with status {child.wait()}"
+        ) from None
+    finally:
+        connection.close()
+        child.wait()
     if isinstance(result, OSError):
         raise result
     return result
 
 
 def _child_main() -> NoReturn:
-    """Read a call from standard input, and write its result or its error to standard output."""
+    """Run the call that the parent sends over standard input, which is a socket, and send the result back."""
+    parent: Connection[Any, Any] = Connection(sys.stdin.fileno())
+    status = 1
+    try:
+        with suppress(asyncio.CancelledError, EOFError, BrokenPipeError):  # The parent closed the connection.
+            parent.send(asyncio.run(_call(parent)))
+            status = 0
+    except Exception:  # noqa: BLE001 - os._exit would discard the traceback.
+        traceback.print_exc()
+    finally:
+        os._exit(status)
+
+
+async def _call(parent: Connection[Any, Any]) -> object:
+    """Return the result of the parent's call, or an `OSError` if a download failed."""
     from rattler.exceptions import GatewayError
 
-    function, args, kwargs = pickle.load(sys.stdin.buffer)
+    function, args, kwargs = parent.recv()
+    task = asyncio.ensure_future(function(*args, **kwargs))
+    # The parent sends nothing more, so the connection becomes readable only when the parent closes it or dies.
+    asyncio.get_running_loop().add_reader(parent.fileno(), task.cancel)
     try:
-        result = asyncio.run(function(*args, **kwargs))
-    except (OSError, RuntimeError, GatewayError) as error:
-        result = OSError(str(error))
-    except KeyboardInterrupt:
-        os._exit(128 + signal.SIGINT)  # The parent received the same signal and reports it.
-    pickle.dump(result, sys.stdout.buffer)
-    sys.stdout.flush()
-    os._exit(0)
+        return await task
+    except OSError as error:
+        return error
+    except (RuntimeError, GatewayError) as error:
+        return OSError(str(error))
 
 
 async def newest(
     platform: str, specs: Iterable[str], cache: Path, channel: str = CHANNEL
 ) -> dict[str, Build]:
-    """Return the channel's newest build of each package for a platform."""
+    """Return the channel's newest build of each package for a platform. Run it with `run_in_child`."""
     from rattler import Gateway, Subdir
 
     found = {}
@@ -88,7 +116,7 @@ async def newest(
     for spec in specs:
         [records] = await gateway.query([channel], [Subdir(platform)], [spec], recursive=False)
         if not records:
-            raise OSError(f"{channel} has no {spec} for {platform}")
+            raise PackageNotFoundError(f"{channel} has no {spec} for {platform}")
         record = max(records, key=lambda each: (each.version, each.build_number))
         found[spec] = Build(record.file_name, record.size or 0, (record.sha256 or b"").hex())
     return found

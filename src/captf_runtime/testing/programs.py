@@ -27,7 +27,7 @@ from pathlib import Path
 from captf_runtime.extras import install_command
 from captf_runtime.testing.conda import CHANNEL as CHANNEL
 from captf_runtime.testing.conda import Build as Build
-from captf_runtime.testing.conda import install_binaries, run_in_child
+from captf_runtime.testing.conda import PackageNotFoundError, install_binaries, run_in_child
 from captf_runtime.testing.conda import newest as newest
 
 ASSETS_VARIABLE = "KUBEBUILDER_ASSETS"
@@ -181,8 +181,8 @@ def _lock() -> None:
     with tempfile.TemporaryDirectory() as cache:
         for platform in ("linux-64", "linux-aarch64", "osx-64", "osx-arm64"):
             try:
-                found = run_in_child(newest, platform, list(PACKAGES), Path(cache))
-            except OSError as error:
+                found = run_in_child(newest, platform, list(PACKAGES), Path(cache), CHANNEL)
+            except PackageNotFoundError as error:
                 print(f"Skipping {platform}: {error}", file=sys.stderr)
             else:
                 builds[platform] = {spec: asdict(build) for spec, build in found.items()}

@@ -149,7 +149,7 @@ def test_a_platform_that_is_not_locked_gets_the_newest_builds(channel: Channel) 
 def test_calling_process_does_not_use_the_network_clients_of_rattler(
     channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Their native threads can crash a process that exits right after the download.
+    # py-rattler's native threads can crash a process that exits right after the download.
     monkeypatch.delattr(rattler, "Client")
     monkeypatch.delattr(rattler, "Gateway")
     programs.LOCK.write_text("{}")
@@ -166,6 +166,7 @@ def test_calling_process_does_not_use_the_network_clients_of_rattler(
         ("full disk", "File too large"),
     ],
 )
+@pytest.mark.usefixtures("capsys")  # Captures in memory, so the file size limit affects only the download.
 def test_failed_installation_reports_the_cause_and_the_next_step(
     channel: Channel, fault: str, reported: str
 ) -> None:
@@ -193,6 +194,16 @@ def test_failed_installation_reports_the_cause_and_the_next_step(
         resource.setrlimit(resource.RLIMIT_FSIZE, limit)
     (folder,) = (path for path in programs.caches() if path.exists())
     assert {path.name for path in folder.iterdir()} == {"lock"}
+
+
+def test_lock_file_is_kept_when_the_channel_fails(channel: Channel, monkeypatch: pytest.MonkeyPatch) -> None:
+    (channel.folder / "linux-64").mkdir(exist_ok=True)
+    (channel.folder / "linux-64" / "repodata.json").write_text("<html>Bad gateway</html>")
+    before = programs.LOCK.read_text()
+    monkeypatch.setattr("sys.argv", ["programs", "--lock"])
+    with pytest.raises(OSError, match="repodata"):
+        programs.main()
+    assert programs.LOCK.read_text() == before
 
 
 def test_platform_without_packages_gets_setup_envtest_instructions(channel: Channel) -> None:
