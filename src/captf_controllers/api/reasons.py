@@ -610,7 +610,7 @@ EVENT_DESTROY_INPUTS_MISMATCH: Final = _event(
 )
 EVENT_CLOUD_ACCESS_CHANGED: Final = _event(
     "CloudAccessChanged",
-    "The identity or the Job environment differs from that of the last apply.",
+    "The identity or the Job environment has changed since the last apply.",
     type="Warning",
 )
 EVENT_JOB_CREATED: Final = _event(
