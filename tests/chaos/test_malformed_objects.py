@@ -29,8 +29,8 @@ from tests.support.environment import DIGEST, IDENTITY, IMAGE, KINDS, OPERATOR, 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names
 from captf_controllers.api.kinds import CLUSTER, GROUP, MACHINE, MACHINE_POOL, OWNER_KINDS
+from captf_controllers.state.parsing import MAX_STATE_BYTES
 from captf_controllers.state.protection import discard
-from captf_controllers.state.reading import MAX_STATE_BYTES
 from captf_runtime.client.errors import ApiError, BadRequest, Invalid, RequestTooLarge
 from captf_runtime.objects import JOB, LEASE, NAMESPACE, POD, SECRET, Kind, Object, name_of, uid_of
 

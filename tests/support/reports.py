@@ -9,7 +9,7 @@ import re
 from tests.support.environment import Harness, secret
 from tests.support.paths import REPOSITORY
 
-from captf_controllers.runner.reports import VARIABLE
+from captf_controllers.runner.report.attachments import VARIABLE
 from captf_controllers.state.protection import discard
 from captf_runtime.objects import SECRET, Object, namespace_of
 

@@ -7,8 +7,8 @@ import json
 import subprocess
 from pathlib import Path
 
-from captf_controllers.runner.plan import parse_plan
-from captf_controllers.runner.plan_diff import render_diff
+from captf_controllers.runner.plan.plan_diff import render_diff
+from captf_controllers.runner.plan.summary import parse_plan
 from captf_controllers.runner.redaction import Redactor, add_credential, add_plan, add_variables
 from captf_runtime.testing.programs import require
 

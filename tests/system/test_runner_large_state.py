@@ -11,8 +11,8 @@ import pytest
 from tests.system.module_image import ModuleImage
 
 from captf_controllers.api import names
+from captf_controllers.state.parsing import assemble
 from captf_controllers.state.reader import fetch_state, read_addresses, read_state
-from captf_controllers.state.reading import assemble
 from captf_runtime.client import Client
 from captf_runtime.objects import LEASE, NAMESPACE
 from captf_runtime.testing.apiserver import ApiServer

@@ -13,9 +13,9 @@ from tests.system.module_image import BOOTSTRAP, KINDS, ModuleImage, contract_in
 
 from captf_controllers.api.workspace import PublishedOutputs
 from captf_controllers.inputs.published import root_outputs
-from captf_controllers.runner.plan import EMPTY_PLAN_HASH
+from captf_controllers.runner.plan.summary import EMPTY_PLAN_HASH
 from captf_controllers.state.outputs import OutputFacts, map_outputs
-from captf_controllers.state.reading import classify
+from captf_controllers.state.parsing import classify
 
 HEALTHY = {"state": "running", "healthy": True, "message": None, "reasons": []}
 

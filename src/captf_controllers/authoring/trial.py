@@ -37,8 +37,8 @@ from captf_controllers.jobs.views import JobView, view_job
 from captf_controllers.localenv import manifests
 from captf_controllers.localenv.environment import MODULES, LocalEnvironment, ManagerExitedError
 from captf_controllers.localenv.status import condition
+from captf_controllers.state.parsing import StateUnreadable, assemble, decompress
 from captf_controllers.state.reader import fetch_state
-from captf_controllers.state.reading import StateUnreadable, assemble, decompress
 from captf_runtime.client.errors import ApiError, NotFound
 from captf_runtime.objects import JOB, NAMESPACE, SECRET, Kind, Object, name_of
 from captf_runtime.testing.real_control_plane import ControlPlaneError

@@ -35,8 +35,8 @@ from captf_controllers.reconcile.owners import Owners, find_owners
 from captf_controllers.reconcile.side_effects import find_side_effect
 from captf_controllers.state.backups import list_backups, verify_backup
 from captf_controllers.state.lock import read_lock
+from captf_controllers.state.parsing import StateReading
 from captf_controllers.state.reader import read_state
-from captf_controllers.state.reading import StateReading
 from captf_controllers.status.conditions import legible
 from captf_runtime.client.errors import Forbidden, NotFound
 from captf_runtime.objects import (

@@ -8,8 +8,8 @@ from captf_controllers.api import names
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.state.addresses import managed_addresses
 from captf_controllers.state.backups import BackupSet
+from captf_controllers.state.parsing import StateUnreadable
 from captf_controllers.state.reader import fetch_state
-from captf_controllers.state.reading import StateUnreadable
 from captf_runtime.client import Client
 from captf_runtime.client.errors import Forbidden, NotFound
 from captf_runtime.objects import SECRET, format_time

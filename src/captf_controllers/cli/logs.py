@@ -16,8 +16,8 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.cli.connection import Connection, one_line
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.watching import INTERVAL
+from captf_controllers.jobs.attachments import SavedLog, read_saved_log
 from captf_controllers.jobs.outcomes import collect_finished
-from captf_controllers.jobs.reports import SavedLog, read_saved_log
 from captf_controllers.jobs.stuck import find_start_blocker
 from captf_controllers.jobs.views import (
     SOURCE_CONTAINER,
@@ -30,7 +30,7 @@ from captf_controllers.jobs.views import (
     mapping_at,
     newest_pod,
 )
-from captf_controllers.runner.lines import LineSplitter
+from captf_controllers.runner.terraform.lines import LineSplitter
 from captf_controllers.runner.text import printable
 from captf_runtime.client.errors import ApiError, BadRequest, Forbidden, NotFound, TransportError
 from captf_runtime.objects import Object

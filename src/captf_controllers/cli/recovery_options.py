@@ -23,7 +23,7 @@ from captf_controllers.deletion import recovery
 from captf_controllers.deletion.recovery import RecoveryOption
 from captf_controllers.identity.sources import Source, source_of
 from captf_controllers.inputs.variables import source_refs
-from captf_controllers.jobs.reports import read_saved_log
+from captf_controllers.jobs.attachments import read_saved_log
 from captf_controllers.jobs.views import list_pods
 from captf_controllers.reconcile.config import recorded_identity
 from captf_controllers.state.lock import LockKind

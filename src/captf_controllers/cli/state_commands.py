@@ -37,9 +37,7 @@ from captf_controllers.state.backups import (
     verify_backup,
 )
 from captf_controllers.state.lock import Lock, LockKind, read_lock
-from captf_controllers.state.pushed import InvalidStateFileError, rewrite
-from captf_controllers.state.reader import fetch_state
-from captf_controllers.state.reading import (
+from captf_controllers.state.parsing import (
     DATA_KEY,
     State,
     StateUnreadable,
@@ -47,6 +45,8 @@ from captf_controllers.state.reading import (
     classify,
     parse_payload,
 )
+from captf_controllers.state.pushed import InvalidStateFileError, rewrite
+from captf_controllers.state.reader import fetch_state
 from captf_runtime.objects import Object, annotations_of, format_time, labels_of, name_of
 
 #: The maximum number of added or removed addresses to print.

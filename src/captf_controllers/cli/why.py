@@ -45,7 +45,7 @@ from captf_controllers.deletion.facts import (
 from captf_controllers.deletion.recovery import RecoveryOption
 from captf_controllers.jobs.history import retry_time
 from captf_controllers.jobs.operations import condition_type
-from captf_controllers.jobs.reporting import RETAIN_HINT
+from captf_controllers.jobs.summaries import RETAIN_HINT
 from captf_controllers.jobs.views import JobView
 from captf_controllers.state.lock import LockKind
 from captf_controllers.status.observation import Observation

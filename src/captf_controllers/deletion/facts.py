@@ -43,8 +43,8 @@ from captf_controllers.jobs.history import History, backoff_remaining, retry_tim
 from captf_controllers.state.backups import list_backups
 from captf_controllers.state.evidence import StartedApply, StateVersion, generated_spec_fields
 from captf_controllers.state.lock import Lock
+from captf_controllers.state.parsing import State, StateReading
 from captf_controllers.state.reader import read_addresses
-from captf_controllers.state.reading import State, StateReading
 from captf_controllers.state.restore import RestoreEvaluation, RestoreFacts, evaluate_restore
 from captf_controllers.status.conditions import Conditions
 from captf_controllers.status.observation import Observation, Observations, stored_observations

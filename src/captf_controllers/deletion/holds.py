@@ -18,7 +18,7 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.inputs.progress import Progress
 from captf_controllers.state.evidence import StateVersion
 from captf_controllers.state.lock import Lock, LockKind
-from captf_controllers.state.reading import State
+from captf_controllers.state.parsing import State
 from captf_controllers.status.conditions import legible
 
 _MAX_ADDRESSES: Final = 10

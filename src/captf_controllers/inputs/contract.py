@@ -19,7 +19,7 @@ from captf_controllers.api.canonical import Json
 from captf_controllers.api.hashes import CONTRACT
 from captf_controllers.api.kinds import Role
 from captf_controllers.api.owner import Owner
-from captf_controllers.state.reading import data_of
+from captf_controllers.state.parsing import data_of
 from captf_controllers.status.observation import Observation
 from captf_runtime.objects import Object, annotations_of, labels_of, name_of, namespace_of
 

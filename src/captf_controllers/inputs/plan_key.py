@@ -9,7 +9,7 @@ from typing import Final
 from captf_controllers.api import names
 from captf_controllers.api.owner import Owner
 from captf_controllers.inputs.records import record_secret
-from captf_controllers.state.reading import data_of
+from captf_controllers.state.parsing import data_of
 from captf_runtime.client.errors import AlreadyExists, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import SECRET, resource_version_of

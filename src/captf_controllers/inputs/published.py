@@ -12,7 +12,7 @@ import msgspec
 
 from captf_controllers.api.canonical import Json
 from captf_controllers.api.workspace import PublishedOutputs
-from captf_controllers.state.reading import Output
+from captf_controllers.state.parsing import Output
 from captf_runtime.objects import CONFIG_MAP, SECRET, Kind
 
 _PREFIXES: Final = {SECRET: "captf_secret_", CONFIG_MAP: "captf_config_map_"}

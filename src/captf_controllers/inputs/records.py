@@ -26,7 +26,7 @@ from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.owner import Owner
 from captf_controllers.inputs.progress import Progress, initial_progress, parse_progress, with_unsaved_state
 from captf_controllers.inputs.rendering import MAIN_FILE, MAX_INPUTS_BYTES, TFVARS_FILE, Files
-from captf_controllers.state.reading import data_of, metadata_of
+from captf_controllers.state.parsing import data_of, metadata_of
 from captf_runtime.client import Reader
 from captf_runtime.client.errors import AlreadyExists, NotFound
 from captf_runtime.client.verbs import Verbs

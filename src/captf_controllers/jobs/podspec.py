@@ -19,9 +19,9 @@ from captf_controllers.api import labels, names
 from captf_controllers.api.kinds import API_VERSION
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import DEFAULT_IMAGE_PULL_POLICY, ImagePullPolicy, Operation
+from captf_controllers.jobs.attachments import reports_variable
 from captf_controllers.jobs.operations import FALLBACK_OPS, MUTATING
 from captf_controllers.jobs.policy import EffectivePolicy
-from captf_controllers.jobs.reports import reports_variable
 from captf_controllers.jobs.views import SOURCE_CONTAINER, JobFingerprints
 from captf_runtime.objects import JOB, Object
 

@@ -39,12 +39,15 @@ from captf_controllers.deletion.facts import (
 from captf_controllers.identity.credentials import leave_mirror
 from captf_controllers.identity.mirror import MirrorResult
 from captf_controllers.inputs.records import annotate_durable
-from captf_controllers.reconcile import conditions, job_inputs, members, start, state
+from captf_controllers.reconcile import state
+from captf_controllers.reconcile.launch import job_inputs, start
+from captf_controllers.reconcile.pool import members
+from captf_controllers.reconcile.report import conditions
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.backups import backup_chunks
+from captf_controllers.state.parsing import classify
 from captf_controllers.state.reader import fetch_state
-from captf_controllers.state.reading import classify
 from captf_controllers.status.events import Events
 from captf_controllers.status.observation import Observation
 from captf_controllers.status.transitions import EventSpec

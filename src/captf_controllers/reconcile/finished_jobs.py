@@ -20,7 +20,7 @@ from captf_controllers.api.workspace import SourceStatus
 from captf_controllers.deletion.facts import retained_by
 from captf_controllers.inputs import records as inputs_records
 from captf_controllers.inputs.exports import PoolApply, record_pool_apply
-from captf_controllers.jobs import history, reporting
+from captf_controllers.jobs import history, summaries
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.outcomes import (
     FinishedJob,
@@ -30,10 +30,11 @@ from captf_controllers.jobs.outcomes import (
     may_have_applied_now,
     pinned_digest,
 )
-from captf_controllers.jobs.reporting import last_run, sample_of
+from captf_controllers.jobs.summaries import last_run, sample_of
 from captf_controllers.jobs.views import active_job, delete_job, list_jobs
-from captf_controllers.reconcile import report, writes
+from captf_controllers.reconcile import writes
 from captf_controllers.reconcile.config import applied_access
+from captf_controllers.reconcile.report import emission
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.restore import requested_serial
 from captf_controllers.status.transitions import interrupted_event
@@ -177,7 +178,7 @@ def _delete_run_secrets(scope: Scope) -> None:
             scope.finished.released_lease = job.name
         scope.env.metrics.job_finished(scope.kind.kind, sample_of(job, scope.jobs.finished))
         if job.op == "destroy" and job.interrupted and not job.replaced:
-            spec = interrupted_event(report.job_report(scope, job))
+            spec = interrupted_event(emission.job_report(scope, job))
             scope.emit(spec.type, spec.reason, spec.note, job.job.reference)
         if job.result is not None and job.result.forgotten:
             note = (
@@ -195,7 +196,7 @@ def _report_restore(scope: Scope, job: FinishedJob) -> None:
         note = f"Job {job.name} restored the backup of serial {serial}"
         scope.emit("Normal", reasons.STATE_RESTORED, note, job.job.reference)
     else:
-        note = reporting.restore_observation(job).message
+        note = summaries.restore_observation(job).message
         scope.emit("Warning", reasons.EVENT_STATE_RESTORE_FAILED, note, job.job.reference)
     scope.env.metrics.restore(scope.kind.kind, "succeeded" if job.succeeded else "failed")
 

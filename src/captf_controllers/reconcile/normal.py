@@ -22,7 +22,8 @@ from captf_controllers.images.schema import rejection_message, variable_problems
 from captf_controllers.inputs.contract import contract_inputs
 from captf_controllers.jobs.operations import UNCHECKED_POLICY
 from captf_controllers.jobs.policy import policy_problem
-from captf_controllers.reconcile import conditions, job_inputs, plans, run_requests, start, state
+from captf_controllers.reconcile import plans, run_requests, state
+from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.next_job import (
     STATE_HELD,
     Approval,
@@ -35,6 +36,7 @@ from captf_controllers.reconcile.next_job import (
     decide,
 )
 from captf_controllers.reconcile.node_health import unhealthy_node
+from captf_controllers.reconcile.report import conditions
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.lock import LockKind

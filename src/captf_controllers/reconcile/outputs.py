@@ -17,7 +17,7 @@ from captf_controllers.reconcile.results import Published
 from captf_controllers.reconcile.scope import Scope
 from captf_controllers.runner.redaction import REPLACEMENT
 from captf_controllers.state.outputs import OutputsResult, map_outputs
-from captf_controllers.state.reading import Output
+from captf_controllers.state.parsing import Output
 from captf_controllers.status.observation import Observation
 from captf_controllers.status.rejections import is_rejection, safe_message
 from captf_runtime.client.errors import ApiError, NotFound

@@ -13,7 +13,7 @@ from captf_controllers.approvals import changes, store
 from captf_controllers.approvals.changes import PhaseTransition
 from captf_controllers.approvals.plans import PlanView, live_plan
 from captf_controllers.inputs.build import InputsResult
-from captf_controllers.jobs.reports import read_plan_diff
+from captf_controllers.jobs.attachments import read_plan_diff
 from captf_controllers.reconcile.finished_jobs import PERMANENT_ERRORS
 from captf_controllers.reconcile.scope import Scope
 

@@ -20,8 +20,9 @@ from captf_controllers.deletion.holds import MoveEvidence, is_left_behind
 from captf_controllers.deletion.side_effects import SideEffect
 from captf_controllers.jobs.policy import restrict
 from captf_controllers.jobs.views import active_job, list_jobs
-from captf_controllers.reconcile import running_job, start, writes
+from captf_controllers.reconcile import running_job, writes
 from captf_controllers.reconcile.config import resolve_config
+from captf_controllers.reconcile.launch import start
 from captf_controllers.reconcile.owners import Owners, find_owners
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.reconcile.side_effects import find_side_effect, was_reconciled

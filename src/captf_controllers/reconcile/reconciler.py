@@ -23,7 +23,6 @@ from captf_controllers.cache.skipping import SkipCache
 from captf_controllers.reconcile import (
     delete,
     finished_jobs,
-    members,
     normal,
     outputs,
     persistence,
@@ -35,6 +34,7 @@ from captf_controllers.reconcile import (
 )
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.next_job import UP_TO_DATE
+from captf_controllers.reconcile.pool import members
 from captf_controllers.reconcile.scope import Adapter, Outcome, Scope
 from captf_runtime.client.errors import ApiError, NotFound
 from captf_runtime.controller import Context, Request, Result

@@ -28,9 +28,10 @@ from captf_controllers.jobs.uncached import (
     readopt_job,
 )
 from captf_controllers.jobs.views import SOURCE_CONTAINER, JobView, PodFacts, Stop, list_pods
-from captf_controllers.reconcile import finished_jobs, job_inputs, start
+from captf_controllers.reconcile import finished_jobs
+from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.scope import Outcome, Scope
-from captf_controllers.status.progress import with_progress
+from captf_controllers.status.throttling import with_progress
 from captf_runtime.objects import annotations_of
 
 

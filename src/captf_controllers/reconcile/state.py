@@ -26,9 +26,9 @@ from captf_controllers.state.backups import backup_chunks, list_backups, status_
 from captf_controllers.state.evidence import StateVersion, generated_spec_fields
 from captf_controllers.state.lock import read_lock
 from captf_controllers.state.ownership import chunk_repairs, metadata_changes, relabel, repair_owners
+from captf_controllers.state.parsing import MAX_SECRETS, State, StateProblem, StateReading
 from captf_controllers.state.protection import is_held, unprotect
 from captf_controllers.state.reader import read_state
-from captf_controllers.state.reading import MAX_SECRETS, State, StateProblem, StateReading
 from captf_controllers.state.restore import requested_serial
 from captf_runtime.client.errors import ApiError
 from captf_runtime.resources import spec_of

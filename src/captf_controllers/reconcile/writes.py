@@ -19,7 +19,8 @@ from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.cache.reads import CacheReader
 from captf_controllers.jobs.outcomes import annotate_outcome
 from captf_controllers.rbac.sweep import sweep_namespace
-from captf_controllers.reconcile import conditions, kstatus, persistence, report, request_status
+from captf_controllers.reconcile import persistence
+from captf_controllers.reconcile.report import conditions, emission, kstatus, request_status
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.evidence import StartedApply
 from captf_controllers.status.conditions import prepare_for_write
@@ -74,10 +75,10 @@ def finish_reconcile(scope: Scope, outcome: Outcome) -> Outcome:
         return _write_status_and_remove_finalizer(scope, desired, outcome)
     if not scope.preflight.skip_reason:
         persistence.mirror_status(scope)
-        report.update_gauges(scope)
+        emission.update_gauges(scope)
     after = {**scope.obj, "status": to_object(scope.status)}
     scope.write.stored = patch_object(scope.client, scope.kind, scope.before, after)
-    report.changes(scope, desired)
+    emission.changes(scope, desired)
     _mark_jobs(scope)
     return outcome
 
@@ -92,7 +93,7 @@ def _write_status_and_remove_finalizer(scope: Scope, desired: Observations, outc
     others = [name for name in finalizers_of(scope.obj) if name != scope.owner.finalizer]
     try:
         _track_resource_version(scope, write({**scope.before, "status": to_object(scope.status)}))
-        report.changes(scope, desired)
+        emission.changes(scope, desired)
         scope.write.stored = write({**scope.obj, "metadata": {**scope.obj["metadata"], "finalizers": others}})
     except Conflict:
         return Outcome(delays.SHORT)

@@ -52,7 +52,9 @@ def _run(settings: Settings, leading: Sequence[str], arguments: Sequence[str]) -
     # Block signals until the handlers are installed. Otherwise an early one would end the run without a result.
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGINT})
     # These imports are deferred because `copy` does not need them and runs with a low memory limit.
-    from captf_controllers.runner import document, process, run, workspace
+    from captf_controllers.runner import run
+    from captf_controllers.runner.report import document
+    from captf_controllers.runner.terraform import process, workspace
 
     interruption = process.Interruption()
     interruption.install()

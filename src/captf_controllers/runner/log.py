@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import TextIO
 
-from captf_controllers.runner.lines import Tail
+from captf_controllers.runner.terraform.lines import Tail
 
 LEVELS = ("debug", "info", "warning", "error")
 FORMATS = ("text", "json")

@@ -17,29 +17,29 @@ from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 
-from captf_controllers.runner import restoration
-from captf_controllers.runner.arguments import drop_undeclared, rejects_arguments
-from captf_controllers.runner.backend import Backend
-from captf_controllers.runner.diagnostics import TAIL_LIMIT, UiReader
-from captf_controllers.runner.document import Failure, Result, Step, round_seconds, write_result
-from captf_controllers.runner.events import post
 from captf_controllers.runner.flags import Settings
-from captf_controllers.runner.layout import LayoutError, check_module, check_runtime
-from captf_controllers.runner.lines import Capture, LineSplitter
 from captf_controllers.runner.log import Log
-from captf_controllers.runner.module_imports import may_import, reject_module_imports
-from captf_controllers.runner.plan import NO_CHANGES, Plan, PlanError, parse_plan
-from captf_controllers.runner.process import Interruption
-from captf_controllers.runner.progress import DestroyProgress, Progress, RecordMismatchError
+from captf_controllers.runner.plan.module_imports import may_import, reject_module_imports
+from captf_controllers.runner.plan.resource_types import SideEffects
+from captf_controllers.runner.plan.summary import NO_CHANGES, Plan, PlanError, parse_plan
 from captf_controllers.runner.redaction import MountedSecrets, Redactor, add_environment, add_inputs, add_plan
-from captf_controllers.runner.reports import save_report
-from captf_controllers.runner.runtime import Runtime
+from captf_controllers.runner.report.apply_progress import DestroyProgress, Progress, RecordMismatchError
+from captf_controllers.runner.report.attachments import save_report
+from captf_controllers.runner.report.document import Failure, Result, Step, round_seconds, write_result
+from captf_controllers.runner.report.events import post
 from captf_controllers.runner.service_account import ApiError, ServiceAccount, service_account_directory
-from captf_controllers.runner.side_effects import SideEffects
-from captf_controllers.runner.state_upload import STEP as UPLOAD_STEP
-from captf_controllers.runner.state_upload import UploadError
+from captf_controllers.runner.state import restoration
+from captf_controllers.runner.state.backend import Backend
+from captf_controllers.runner.state.state_upload import STEP as UPLOAD_STEP
+from captf_controllers.runner.state.state_upload import UploadError
+from captf_controllers.runner.terraform.arguments import drop_undeclared, rejects_arguments
+from captf_controllers.runner.terraform.diagnostics import TAIL_LIMIT, UiReader
+from captf_controllers.runner.terraform.layout import LayoutError, check_module, check_runtime
+from captf_controllers.runner.terraform.lines import Capture, LineSplitter
+from captf_controllers.runner.terraform.process import Interruption
+from captf_controllers.runner.terraform.runtime import Runtime
+from captf_controllers.runner.terraform.workspace import PrepareError, prepare, write_private
 from captf_controllers.runner.text import join_limited
-from captf_controllers.runner.workspace import PrepareError, prepare, write_private
 
 # The plan is parsed in memory. A larger one could exceed the container's memory limit.
 MAX_PLAN_BYTES = 128 << 20
@@ -226,7 +226,7 @@ class Run:
     def _submit_for_approval(self, plan: Plan) -> None:
         """Put the plan's summary into the result, and save its diff. The manager builds a TerraformPlan from both."""
         # This import is deferred because most runs need no diff.
-        from captf_controllers.runner.plan_diff import render_diff
+        from captf_controllers.runner.plan.plan_diff import render_diff
 
         self.result.plan = summary = plan.summarise(self.key)
         try:

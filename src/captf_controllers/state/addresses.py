@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from captf_controllers.state.reading import StateProblem, StateUnreadable, assemble, decompress
+from captf_controllers.state.parsing import StateProblem, StateUnreadable, assemble, decompress
 from captf_runtime.objects import Object, name_of
 
 

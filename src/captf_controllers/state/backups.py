@@ -18,9 +18,7 @@ from captf_controllers.api import labels, names
 from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import StateBackup
-from captf_controllers.state.protection import discard
-from captf_controllers.state.reader import fetch_state
-from captf_controllers.state.reading import (
+from captf_controllers.state.parsing import (
     DATA_KEY,
     MAX_SECRETS,
     Payload,
@@ -31,6 +29,8 @@ from captf_controllers.state.reading import (
     metadata_of,
     parse_payload,
 )
+from captf_controllers.state.protection import discard
+from captf_controllers.state.reader import fetch_state
 from captf_runtime.client.errors import AlreadyExists, ApiError, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import get_logger

@@ -12,7 +12,7 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.state.reading import State
+from captf_controllers.state.parsing import State
 from captf_runtime.objects import Object, annotations_of
 
 #: A module can write any lineage, so the annotation holds a bounded prefix. Terraform's own is a UUID.

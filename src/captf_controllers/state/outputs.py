@@ -20,7 +20,7 @@ from captf_controllers.api.canonical import Json, JsonError, compact, parse, wit
 from captf_controllers.api.cluster import MAX_EXPORTS_BYTES, Endpoint, FailureDomain
 from captf_controllers.api.machine import AddressType, MachineAddress
 from captf_controllers.api.machinepool import MAX_INSTANCES, MAX_PROVIDER_IDS, InstanceState, PoolInstance
-from captf_controllers.state.reading import Output
+from captf_controllers.state.parsing import Output
 from captf_controllers.state.shapes import (
     ContractError,
     Shape,

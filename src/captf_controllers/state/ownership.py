@@ -16,8 +16,8 @@ from captf_controllers.api import labels, names
 from captf_controllers.api.annotations import PROTECTED_UID
 from captf_controllers.api.owner import Owner
 from captf_controllers.state.backups import backup_chunks
+from captf_controllers.state.parsing import MAX_SECRETS
 from captf_controllers.state.protection import protection
-from captf_controllers.state.reading import MAX_SECRETS
 from captf_runtime.client.errors import ApiError, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import get_logger

@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from captf_controllers.state.reading import CHUNK_BYTES, MAX_STATE_BYTES, PUSHED
+from captf_controllers.state.parsing import CHUNK_BYTES, MAX_STATE_BYTES, PUSHED
 from captf_runtime.encoding import to_utf8
 
 MODULE: Final = "module.role"

@@ -17,7 +17,7 @@ from msgspec import to_builtins
 
 from captf_controllers.api import names
 from captf_controllers.state.addresses import managed_addresses
-from captf_controllers.state.reading import (
+from captf_controllers.state.parsing import (
     MAX_SECRETS,
     NO_STATE,
     StateProblem,

@@ -19,8 +19,8 @@ from tests.support.reports import assert_documented, save_report
 
 from captf_controllers.api.kinds import TERRAFORM_PLAN
 from captf_controllers.cli import plan_commands
-from captf_controllers.runner.plan import parse_plan
-from captf_controllers.runner.plan_diff import MAX_DIFF_BYTES, render_diff
+from captf_controllers.runner.plan.plan_diff import MAX_DIFF_BYTES, render_diff
+from captf_controllers.runner.plan.summary import parse_plan
 from captf_runtime.client.errors import Invalid
 from captf_runtime.objects import CLUSTER_ROLE, ROLE_BINDING, Object, name_of
 from captf_runtime.testing.waiting import eventually

@@ -15,10 +15,10 @@ from tests.support.deletion_case import Case
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.inputs.records import Records, record_of
-from captf_controllers.runner import progress as runner_progress
-from captf_controllers.runner.diagnostics import UiReader
 from captf_controllers.runner.log import Log
+from captf_controllers.runner.report import apply_progress as runner_progress
 from captf_controllers.runner.service_account import ServiceAccount
+from captf_controllers.runner.terraform.diagnostics import UiReader
 from captf_runtime.objects import SECRET, name_of
 from captf_runtime.testing.faults import Match, forbidden
 from captf_runtime.testing.programs import require

@@ -7,7 +7,7 @@ from tests.integration.runner.test_state import TEAM, Pod, pod
 from tests.support.fake_runtime import change
 
 from captf_controllers.api.owner import Owner
-from captf_controllers.jobs.reports import read_plan_diff, read_saved_log, reports_variable
+from captf_controllers.jobs.attachments import read_plan_diff, read_saved_log, reports_variable
 from captf_runtime.testing.faults import Match, forbidden
 
 __all__ = ["pod"]

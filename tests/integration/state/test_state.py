@@ -33,9 +33,9 @@ from captf_controllers.state.backups import (
 )
 from captf_controllers.state.lock import LockKind, lock_unchanged, lock_version, parse_lock_info, read_lock
 from captf_controllers.state.ownership import misowned, repair_owners
+from captf_controllers.state.parsing import StateProblem, metadata_of
 from captf_controllers.state.protection import discard
 from captf_controllers.state.reader import StateCache, read_state
-from captf_controllers.state.reading import StateProblem, metadata_of
 from captf_controllers.state.restore import (
     RestoreFacts,
     evaluate_restore,

@@ -37,7 +37,7 @@ from captf_controllers.deletion.holds import (
 from captf_controllers.deletion.side_effects import SideEffect
 from captf_controllers.inputs.progress import Progress
 from captf_controllers.reconcile import next_job as live
-from captf_controllers.state.reading import State
+from captf_controllers.state.parsing import State
 from captf_controllers.state.restore import RestoreEvaluation
 from captf_controllers.status.observation import Observation
 

@@ -10,7 +10,8 @@ from tests.support.job_objects import at, finished, job, pod, pod_object, result
 
 from captf_controllers.api.workspace import LastRun
 from captf_controllers.jobs.outcomes import classify
-from captf_controllers.jobs.reporting import (
+from captf_controllers.jobs.result import PlanSummary
+from captf_controllers.jobs.summaries import (
     apply_observation,
     cannot_start_observation,
     drift_observation,
@@ -20,7 +21,6 @@ from captf_controllers.jobs.reporting import (
     restore_observation,
     sample_of,
 )
-from captf_controllers.jobs.result import PlanSummary
 from captf_controllers.jobs.views import Stop, pod_facts
 from captf_controllers.metrics import Changes, Drifted
 

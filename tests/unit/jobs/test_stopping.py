@@ -15,7 +15,7 @@ from captf_controllers.inputs.records import Records, record_of
 from captf_controllers.jobs.history import Failures, backoff_for, backoff_remaining
 from captf_controllers.jobs.stuck import StopSignals, decide_stop
 from captf_controllers.jobs.views import CREATION_FAILURES, PULL_FAILURES, JobFingerprints
-from captf_controllers.reconcile.start import is_exempt_from_approval
+from captf_controllers.reconcile.launch.start import is_exempt_from_approval
 
 SLOW = pod(phase="Pending", waiting="PodInitializing")
 CANNOT_START = [

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from captf_controllers.api import names
-from captf_controllers.reconcile.next_members import MAX_BURST, Member, decide
+from captf_controllers.reconcile.pool.next_members import MAX_BURST, Member, decide
 
 
 def test_new_members_go_to_the_emptiest_failure_domains() -> None:

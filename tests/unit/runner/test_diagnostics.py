@@ -8,8 +8,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.support.fake_runtime import failure
 
-from captf_controllers.runner import diagnostics
-from captf_controllers.runner.diagnostics import Diagnostic, UiReader, failed_resources, summarize_errors
+from captf_controllers.runner.terraform import diagnostics
+from captf_controllers.runner.terraform.diagnostics import (
+    Diagnostic,
+    UiReader,
+    failed_resources,
+    summarize_errors,
+)
 
 
 def error(summary: str = "It failed", detail: str = "", address: str = "", block: str = "") -> Diagnostic:

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from captf_controllers.runner.document import Failure, Result, Step, render, write_result
 from captf_controllers.runner.log import Log
+from captf_controllers.runner.report.document import Failure, Result, Step, render, write_result
 
 HASH = "p2:" + "a" * 64
 TAIL = "head" + "t" * 508

@@ -42,7 +42,7 @@ def test_frozen_runner_copies_its_outer_file(tmp_path: Path, monkeypatch: pytest
 
 
 def test_runner_imports_only_the_standard_library() -> None:
-    for source in (SOURCE / "captf_controllers/runner").glob("*.py"):
+    for source in (SOURCE / "captf_controllers/runner").rglob("*.py"):
         for name in re.findall(
             r"^ *(?:from|import) ([\w.]+)(?: import |$)", source.read_text(), re.MULTILINE
         ):

@@ -7,7 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from captf_controllers.runner.layout import LayoutError, check_module, check_runtime, explain_unreadable
+from captf_controllers.runner.terraform.layout import (
+    LayoutError,
+    check_module,
+    check_runtime,
+    explain_unreadable,
+)
 
 
 @pytest.mark.parametrize("name", ["main.tf", "x.tf.json", "y.tofu", "z.tofu.json"])

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from captf_controllers.runner.lines import OMITTED_LINE, Capture, LineSplitter, Tail
+from captf_controllers.runner.terraform.lines import OMITTED_LINE, Capture, LineSplitter, Tail
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 7, 100])

@@ -10,7 +10,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.support.fake_runtime import change
 
-from captf_controllers.runner.plan import EMPTY_PLAN_HASH, Number, PlanError, canonical, effect, parse_plan
+from captf_controllers.runner.plan.summary import (
+    EMPTY_PLAN_HASH,
+    Number,
+    PlanError,
+    canonical,
+    effect,
+    parse_plan,
+)
 from captf_controllers.runner.redaction import Redactor, add_plan
 
 KEY = bytes(range(32))

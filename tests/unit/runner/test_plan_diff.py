@@ -12,8 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from captf_controllers.api.plan import MAX_DIFF_LENGTH
-from captf_controllers.runner.plan import parse_plan
-from captf_controllers.runner.plan_diff import MAX_DIFF_BYTES, render_diff
+from captf_controllers.runner.plan.plan_diff import MAX_DIFF_BYTES, render_diff
+from captf_controllers.runner.plan.summary import parse_plan
 from captf_controllers.runner.redaction import Redactor
 
 SECRET = "t0p-s3cret"

@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.support.fake_runtime import FakeImage
 
-from captf_controllers.runner.process import Interruption, run_child
+from captf_controllers.runner.terraform.process import Interruption, run_child
 from captf_runtime.testing.waiting import eventually
 
 

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from tests.support.fake_runtime import FakeImage
 
-from captf_controllers.runner.restoration import MAX_BYTES, assemble, managed_count, read_chunks
-from captf_controllers.runner.workspace import PrepareError
+from captf_controllers.runner.state.restoration import MAX_BYTES, assemble, managed_count, read_chunks
+from captf_controllers.runner.terraform.workspace import PrepareError
 
 STATE = b'{"version": 4, "serial": 7}'
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from tests.support.fake_runtime import SOURCE, FakeImage, change, failure, prints, runner
 
-from captf_controllers.runner.plan import EMPTY_PLAN_HASH
+from captf_controllers.runner.plan.summary import EMPTY_PLAN_HASH
 
 COMMON = ["-input=false", "-no-color", "-lock-timeout=300s"]
 FILE = "-var-file=terraform.tfvars.json"

@@ -6,7 +6,12 @@ import pytest
 
 from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.log import Log
-from captf_controllers.runner.workspace import PrepareError, Workspace, original_environment, prepare
+from captf_controllers.runner.terraform.workspace import (
+    PrepareError,
+    Workspace,
+    original_environment,
+    prepare,
+)
 
 MIRROR = 'a "b" ${c}\\'
 

@@ -12,7 +12,7 @@ from tests.support import state_secrets
 
 from captf_controllers.api import names
 from captf_controllers.state.addresses import managed_addresses
-from captf_controllers.state.reading import StateUnreadable
+from captf_controllers.state.parsing import StateUnreadable
 
 BASE = names.state_secret(state_secrets.SUFFIX)
 

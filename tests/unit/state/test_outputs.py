@@ -21,7 +21,7 @@ from captf_controllers.state.outputs import (
     read_domain_names,
     read_exports,
 )
-from captf_controllers.state.reading import Output
+from captf_controllers.state.parsing import Output
 
 RUNNING = {"state": "running", "healthy": True}
 CLUSTER = {

@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.support.state_secrets import SUFFIX, chunks_of, document, payload, secret, state_secrets
 
-from captf_controllers.state.reading import (
+from captf_controllers.state.parsing import (
     CHUNK_BYTES,
     MAX_STATE_BYTES,
     StateProblem,

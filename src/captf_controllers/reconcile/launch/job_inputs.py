@@ -32,8 +32,9 @@ from captf_controllers.jobs.history import backoff_for
 from captf_controllers.jobs.operations import ImageChoice, choose_image
 from captf_controllers.jobs.policy import encode_environment
 from captf_controllers.jobs.views import JobFingerprints, fingerprint
-from captf_controllers.reconcile import member_facts, run_requests
+from captf_controllers.reconcile import run_requests
 from captf_controllers.reconcile.config import access_changes, identity_key, recorded_policy
+from captf_controllers.reconcile.pool import member_facts
 from captf_controllers.reconcile.scope import Scope
 from captf_controllers.state.backups import BackupSet
 from captf_runtime.client.errors import NotFound

@@ -27,8 +27,9 @@ from captf_controllers.api.kinds import API_VERSION, MACHINE, TERRAFORM_MACHINE_
 from captf_controllers.deletion.crds import read_crd
 from captf_controllers.deletion.facts import Blocker
 from captf_controllers.inputs.contract import at, desired_replicas, strings_at, text_at
-from captf_controllers.reconcile import member_facts, next_members, start
-from captf_controllers.reconcile.member_status import (
+from captf_controllers.reconcile.launch import start
+from captf_controllers.reconcile.pool import member_facts, next_members
+from captf_controllers.reconcile.pool.member_status import (
     MemberView,
     desired_status,
     facts_of,

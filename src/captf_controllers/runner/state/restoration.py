@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from captf_controllers.runner.workspace import PrepareError
+from captf_controllers.runner.terraform.workspace import PrepareError
 
 MAX_CHUNKS = 32
 MAX_BYTES = 16 << 20

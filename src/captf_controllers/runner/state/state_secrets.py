@@ -15,8 +15,8 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import quote
 
-from captf_controllers.runner.restoration import state_of
 from captf_controllers.runner.service_account import ApiError, ServiceAccount, path_of
+from captf_controllers.runner.state.restoration import state_of
 
 #: The most data that one Secret holds, and the size at which Terraform splits the compressed state.
 CHUNK_BYTES = 1 << 20

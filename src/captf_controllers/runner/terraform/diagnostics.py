@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
-from captf_controllers.runner.side_effects import STATE_ONLY_PROVIDERS
+from captf_controllers.runner.plan.resource_types import STATE_ONLY_PROVIDERS
 from captf_controllers.runner.text import (
     at,
     elide_middle,

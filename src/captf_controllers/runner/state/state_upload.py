@@ -18,12 +18,12 @@ from pathlib import Path
 from typing import Any
 
 from captf_controllers.runner.backoff import for_seconds, retry
-from captf_controllers.runner.document import Failure, Step
-from captf_controllers.runner.restoration import is_plain_state
-from captf_controllers.runner.runtime import UPLOAD_GRACE, Runtime
+from captf_controllers.runner.report.document import Failure, Step
 from captf_controllers.runner.service_account import ApiError
-from captf_controllers.runner.state_lock import StateLock
-from captf_controllers.runner.state_secrets import CHUNK_BYTES, StateSecrets
+from captf_controllers.runner.state.restoration import is_plain_state
+from captf_controllers.runner.state.state_lock import StateLock
+from captf_controllers.runner.state.state_secrets import CHUNK_BYTES, StateSecrets
+from captf_controllers.runner.terraform.runtime import UPLOAD_GRACE, Runtime
 from captf_controllers.runner.text import first_line, json_object
 
 STEP = "state-push"

@@ -45,9 +45,10 @@ from captf_controllers.jobs.policy import encode_environment
 from captf_controllers.jobs.result import EMPTY_PLAN_HASH
 from captf_controllers.jobs.stuck import stop_if_blocking
 from captf_controllers.jobs.views import view_job
-from captf_controllers.reconcile import job_inputs, run_requests, writes
+from captf_controllers.reconcile import run_requests, writes
 from captf_controllers.reconcile.config import access_changes, recorded_policy, unapplied_access
-from captf_controllers.reconcile.job_inputs import JobContent
+from captf_controllers.reconcile.launch import job_inputs
+from captf_controllers.reconcile.launch.job_inputs import JobContent
 from captf_controllers.reconcile.next_job import Decision
 from captf_controllers.reconcile.owners import is_cluster_paused
 from captf_controllers.reconcile.results import StartRequest

@@ -13,9 +13,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from captf_controllers.runner.restoration import MAX_STORED_BYTES, decompress
+from captf_controllers.runner.state.restoration import MAX_STORED_BYTES, decompress
+from captf_controllers.runner.terraform.workspace import write_private
 from captf_controllers.runner.text import json_object
-from captf_controllers.runner.workspace import write_private
 
 #: The compressed size from which the runner stores the state. It leaves room for the growth during one run.
 THRESHOLD_BYTES = 900 << 10

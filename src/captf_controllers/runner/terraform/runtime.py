@@ -10,17 +10,17 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn
 
-from captf_controllers.runner import diagnostics
-from captf_controllers.runner.diagnostics import Diagnostic, UiReader
-from captf_controllers.runner.document import Failure, Step, round_seconds
 from captf_controllers.runner.flags import Settings
-from captf_controllers.runner.layout import check_role, exec_error, explain_unreadable
-from captf_controllers.runner.lines import Capture, LineSplitter, Tail
 from captf_controllers.runner.log import Log
-from captf_controllers.runner.process import Exit, Interruption, run_child
 from captf_controllers.runner.redaction import MountedSecrets, Redactor
+from captf_controllers.runner.report.document import Failure, Step, round_seconds
+from captf_controllers.runner.terraform import diagnostics
+from captf_controllers.runner.terraform.diagnostics import Diagnostic, UiReader
+from captf_controllers.runner.terraform.layout import check_role, exec_error, explain_unreadable
+from captf_controllers.runner.terraform.lines import Capture, LineSplitter, Tail
+from captf_controllers.runner.terraform.process import Exit, Interruption, run_child
+from captf_controllers.runner.terraform.workspace import Workspace
 from captf_controllers.runner.text import json_object, text_at, truncate
-from captf_controllers.runner.workspace import Workspace
 
 # The seconds for which a state upload continues after a stop signal. The pod's grace period is 30 s longer than the
 # stop timeout, which leaves time for the upload and the result even if the runtime had to be killed.

@@ -19,7 +19,7 @@ from hashlib import sha256
 from itertools import zip_longest
 from typing import Any
 
-from captf_controllers.runner.plan import Number, canonical, normalise_marker
+from captf_controllers.runner.plan.summary import Number, canonical, normalise_marker
 from captf_controllers.runner.text import encoded
 
 

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import zip_longest
 from typing import Any
 
-from captf_controllers.runner.attribute_diff import AttributeDiff
-from captf_controllers.runner.plan import Change, Number, Plan
-from captf_controllers.runner.plan_values import masked_values
+from captf_controllers.runner.plan.attribute_diff import AttributeDiff
+from captf_controllers.runner.plan.plan_values import masked_values
+from captf_controllers.runner.plan.summary import Change, Number, Plan
 from captf_controllers.runner.text import encoded, list_at, printable, text_at
 
 #: The size limit of the text. It is stored in a TerraformPlan, and eleven of those may exist for each object.

@@ -10,10 +10,10 @@ import json
 import re
 from pathlib import Path
 
-from captf_controllers.runner.layout import LayoutError
-from captf_controllers.runner.plan import Plan
+from captf_controllers.runner.plan.summary import Plan
+from captf_controllers.runner.terraform.layout import LayoutError
+from captf_controllers.runner.terraform.workspace import Workspace
 from captf_controllers.runner.text import join_limited
-from captf_controllers.runner.workspace import Workspace
 
 _CONFIGURATION = re.compile(r"[^.].*\.(tf|tofu)(\.json)?")
 _IMPORT = re.compile(rb"\bimport\b")

@@ -8,7 +8,7 @@ from captf_controllers.api import reasons
 from captf_controllers.api.workspace import Condition
 from captf_controllers.jobs.history import retry_note, retry_time
 from captf_controllers.jobs.outcomes import FinishedJob
-from captf_controllers.jobs.reporting import last_successes
+from captf_controllers.jobs.summaries import last_successes
 from captf_controllers.metrics import ObjectGauges
 from captf_controllers.reconcile.scope import Scope
 from captf_controllers.status.conditions import changed

@@ -10,7 +10,7 @@ from captf_controllers.api import reasons
 from captf_controllers.api.workspace import MAX_REQUEST_MESSAGE, RequestPhase, RunRequest
 from captf_controllers.deletion import recovery
 from captf_controllers.deletion.decision import Wait
-from captf_controllers.jobs import reporting
+from captf_controllers.jobs import summaries
 from captf_controllers.jobs.operations import BACKGROUND, condition_type
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.reconcile import run_requests
@@ -89,7 +89,7 @@ def _follow_job(scope: Scope, request: RunRequest, conditions: Observations) -> 
 
 def _with_result(request: RunRequest, job: FinishedJob, conditions: Observations) -> RunRequest:
     if not job.succeeded:
-        failure = (reporting.drift_observation if job.op in BACKGROUND else reporting.apply_observation)(job)
+        failure = (summaries.drift_observation if job.op in BACKGROUND else summaries.apply_observation)(job)
         text = failure.finding if failure is not None else job_message(job.name, "interrupted")
         return _in_phase(request, "Failed", text, job.name)
     if job.op == "drift" and job.result is None:

@@ -12,14 +12,14 @@ from pathlib import Path
 from typing import Any
 
 from captf_controllers.runner.backoff import for_seconds, retry
-from captf_controllers.runner.document import Failure
-from captf_controllers.runner.large_state import LocalState, is_large
-from captf_controllers.runner.runtime import Runtime
+from captf_controllers.runner.report.document import Failure
 from captf_controllers.runner.service_account import ApiError, ServiceAccount
-from captf_controllers.runner.state_lock import StateLock
-from captf_controllers.runner.state_secrets import StateSecrets
-from captf_controllers.runner.state_upload import StateUploader
-from captf_controllers.runner.workspace import PrepareError, drop_checksums
+from captf_controllers.runner.state.large_state import LocalState, is_large
+from captf_controllers.runner.state.state_lock import StateLock
+from captf_controllers.runner.state.state_secrets import StateSecrets
+from captf_controllers.runner.state.state_upload import StateUploader
+from captf_controllers.runner.terraform.runtime import Runtime
+from captf_controllers.runner.terraform.workspace import PrepareError, drop_checksums
 
 _LOCK_NOT_HELD = ("state is already unlocked", "does not match existing lock")
 _UNLOCK_RETRY_SECONDS = 3.0

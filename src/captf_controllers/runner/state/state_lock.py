@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from captf_controllers.runner.service_account import ApiError, path_of
-from captf_controllers.runner.state_secrets import StateSecrets
+from captf_controllers.runner.state.state_secrets import StateSecrets
 from captf_controllers.runner.text import json_object, text_at
 
 _LOCK_INFO = "app.terraform.io/lock-info"

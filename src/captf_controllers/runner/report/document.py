@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from captf_controllers.runner.diagnostics import TAIL_LIMIT, Diagnostic
 from captf_controllers.runner.log import Log
+from captf_controllers.runner.terraform.diagnostics import TAIL_LIMIT, Diagnostic
 from captf_controllers.runner.text import encoded, truncate
 
 VERSION = 1

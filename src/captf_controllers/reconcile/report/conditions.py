@@ -25,7 +25,7 @@ from captf_controllers.deletion.decision import Wait
 from captf_controllers.deletion.facts import NO_INPUTS, retained_by
 from captf_controllers.deletion.holds import Hold
 from captf_controllers.inputs.contract import at, valid_endpoint
-from captf_controllers.jobs import reporting
+from captf_controllers.jobs import summaries
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.views import JobView, Stop
@@ -181,7 +181,7 @@ def _job_status(scope: Scope, type_: str, current: MaybeCondition, newest: Rule)
     job = scope.jobs.active
     if job is not None and job.op and condition_type(job.op) == type_:
         if scope.active.pod_blocker is not None:
-            return reporting.cannot_start_observation(job.op, job.name, scope.active.pod_blocker)
+            return summaries.cannot_start_observation(job.op, job.name, scope.active.pod_blocker)
         if (
             current
             and current.reason in (reasons.JOB_CANNOT_START, reasons.IMAGE_PULL_FAILED)
@@ -205,7 +205,7 @@ def _newest_apply_or_destroy(scope: Scope, current: MaybeCondition) -> MaybeCond
         elif _reported(current, job) or _approval_is_obsolete(scope, current, job):
             return current
         else:
-            return reporting.apply_observation(job) or current
+            return summaries.apply_observation(job) or current
     return (
         current
         if current and _unless_start_blocked(current) and current.reason != reasons.NO_APPLY_YET
@@ -234,14 +234,14 @@ def _newest_check(scope: Scope, current: MaybeCondition) -> MaybeCondition:
         return _unless_start_blocked(current) or _condition(
             UNKNOWN, reasons.DRIFT_NOT_CHECKED, "No refresh or drift check has run yet"
         )
-    return current if _reported(current, job) else reporting.drift_observation(job)
+    return current if _reported(current, job) else summaries.drift_observation(job)
 
 
 def _newest_restore(scope: Scope, current: MaybeCondition) -> MaybeCondition:
     job = scope.jobs.newest("restore")
     if job is None:
         return _unless_start_blocked(current)
-    return current if _reported(current, job) else reporting.restore_observation(job)
+    return current if _reported(current, job) else summaries.restore_observation(job)
 
 
 def _job_of(current: MaybeCondition) -> str:
@@ -284,7 +284,7 @@ def _blocked_start(scope: Scope, type_: str) -> MaybeCondition:
     rejection = safe_message(error) if error is not None and is_rejection(error) else None
     if rejection is not None and scope.start.created_job and scope.start.blocker is None:
         detail = f"its inputs could not be stored: {rejection}. The Job is created again every minute; to let it run, "
-        return reporting.cannot_start_observation(
+        return summaries.cannot_start_observation(
             operation, scope.start.created_job, Stop("CannotStart", detail + REJECTION_ADVICE)
         )
     if scope.deleting:
@@ -326,7 +326,7 @@ def _approval(scope: Scope, current: MaybeCondition) -> MaybeCondition:
     ended = next(
         (job for job in scope.jobs.finished if job.op == "apply" and not job.waits_for_approval), None
     )
-    return reporting.apply_observation(ended) if ended and _job_of(current) != ended.name else None
+    return summaries.apply_observation(ended) if ended and _job_of(current) != ended.name else None
 
 
 def _approval_is_obsolete(scope: Scope, current: MaybeCondition, newest: FinishedJob) -> bool:

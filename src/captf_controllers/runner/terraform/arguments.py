@@ -10,8 +10,8 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-from captf_controllers.runner.diagnostics import Diagnostic
-from captf_controllers.runner.workspace import write_private
+from captf_controllers.runner.terraform.diagnostics import Diagnostic
+from captf_controllers.runner.terraform.workspace import write_private
 
 _EXTRANEOUS = "Extraneous JSON object property"
 # This counts only in the root module. Elsewhere it may mean that a provider lacks a credential.

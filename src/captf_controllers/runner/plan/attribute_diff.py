@@ -10,8 +10,8 @@ from difflib import SequenceMatcher
 from itertools import zip_longest
 from typing import Any
 
-from captf_controllers.runner.plan import Number
-from captf_controllers.runner.plan_values import JsonDocument, Sensitive, Unknown
+from captf_controllers.runner.plan.plan_values import JsonDocument, Sensitive, Unknown
+from captf_controllers.runner.plan.summary import Number
 
 MAX_VALUE_CHARACTERS = 1000
 

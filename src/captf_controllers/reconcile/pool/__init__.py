@@ -1,0 +1,1 @@
+"""Manages the members of a TerraformMachinePool and their Machines."""

@@ -1,0 +1,1 @@
+"""Reads a Terraform plan: its counts, its hash, and the diff that an approver sees."""

@@ -1,0 +1,1 @@
+"""Reports a run to the manager: its result, progress, events and attachments."""

@@ -1,0 +1,1 @@
+"""Reads, locks, writes and restores the Terraform state during a Job."""

@@ -1,0 +1,1 @@
+"""Prepares the working directory, and runs Terraform or OpenTofu in it."""
