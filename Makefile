@@ -4,7 +4,9 @@ PYTHON ?= $(shell for p in python3.11 python3.12 python3.13 python3; do if $$p -
 VENV ?= .venv
 BIN := $(VENV)/bin
 ENGINE ?= docker
-IMAGE ?= captf-manager:v0.3.0
+VERSION_FILE := src/captf_controllers/__init__.py
+VERSION ?= v$(shell sed -n 's/^__version__ = "\(.*\)"$$/\1/p' $(VERSION_FILE))
+IMAGE ?= captf-manager:$(VERSION)
 STAMP := $(VENV)/.installed
 HAS_PYTHON = test -n "$(PYTHON)" || { echo "captf needs Python 3.11 or newer; name one with make PYTHON=/path/to/python3" >&2; exit 2; }
 # The number of test processes: one per CPU plus one, because tests often wait, and at most four.
@@ -20,7 +22,7 @@ help: ## List the targets
 
 setup: $(STAMP) ## Create the virtual environment
 
-$(STAMP): requirements.txt pyproject.toml
+$(STAMP): requirements.txt pyproject.toml $(VERSION_FILE)
 	@$(HAS_PYTHON)
 	@echo "Setting up $(VENV); this takes about a minute the first time." >&2
 	@test -x $(BIN)/python || "$(PYTHON)" -m venv $(VENV)
@@ -95,9 +97,10 @@ manifests: $(STAMP) ## Regenerate config/ and docs/reference from the code, and 
 	@mkdir -p dist
 	@kubectl kustomize config/default >dist/infrastructure-components.yaml
 
-release: ## Write the release files for clusterctl to dist/ (VERSION=v0.3.0 IMAGE=repository:tag; needs kubectl or kustomize)
+release: ## Write the release files for clusterctl to dist/ (IMAGE=repository:tag; needs kubectl or kustomize)
 	@$(HAS_PYTHON)
-	@PYTHONPATH=src "$(PYTHON)" -m hack.release
+	@test "$(origin IMAGE)" != file || { echo "Name the manager's image: make release IMAGE=registry.example/captf-manager:$(VERSION)" >&2; exit 2; }
+	@PYTHONPATH=src VERSION="$(VERSION)" "$(PYTHON)" -m hack.release
 
 image: ## Build the manager's image (IMAGE=repository:tag, ENGINE=docker, podman or buildah; ARGS=...)
 	$(ENGINE) build --build-arg COMMIT="$$(git rev-parse HEAD)" --tag "$(IMAGE)" $(ARGS) .

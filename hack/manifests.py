@@ -14,6 +14,7 @@ from typing import Final
 
 import yaml
 
+from captf_controllers import __version__
 from captf_controllers.api.definitions import RESOURCES
 from captf_controllers.api.kinds import (
     ALL_KINDS,
@@ -195,6 +196,23 @@ def files() -> dict[Path, str]:
         ]
     )
     result[ROOT / "webhook" / "manifests.yaml"] = _yaml([webhooks()])
+    result[ROOT / "manager" / "kustomization.yaml"] = _yaml(
+        [
+            {
+                "apiVersion": "kustomize.config.k8s.io/v1beta1",
+                "kind": "Kustomization",
+                "resources": ["namespace.yaml", "manager.yaml", "disruption_budget.yaml"],
+                # `make release` replaces this image with IMAGE.
+                "images": [
+                    {
+                        "name": "controller",
+                        "newName": "docker.io/library/captf-manager",
+                        "newTag": f"v{__version__}",
+                    }
+                ],
+            }
+        ]
+    )
     return result
 
 

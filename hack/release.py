@@ -1,6 +1,6 @@
 """Writes a provider release to dist/ in the layout that clusterctl expects.
 
-    make release VERSION=v0.3.0 IMAGE=registry.example/captf-manager:v0.3.0
+    make release IMAGE=registry.example/captf-manager:v1.2.3
 
 The files to publish are directly in dist/. A second copy forms a local provider repository, which
 `clusterctl --config dist/clusterctl.yaml` uses. The script needs kubectl or kustomize, but no Python package.

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
-import tomllib
 from collections.abc import Mapping
 from pathlib import Path
 
+from captf_controllers import __version__
 from captf_runtime.objects import Object
 from hack import release
 from hack.clusterctl_repository import Repository
@@ -75,8 +75,8 @@ class Management:
 
     def install_captf(self, image: str, folder: Path, clusterctl_config: Path | None) -> None:
         """Install this checkout from a provider repository in `folder`, and Cluster API if it is missing."""
-        project = tomllib.loads((release.REPOSITORY / "pyproject.toml").read_text())["project"]
-        version = f"v{project['version']}"
+
+        version = f"v{__version__}"
         release.write(version, image)
         repository = Repository(folder, clusterctl_config)
         repository.add(version, release.DIST / release.PROVIDER / version)

@@ -21,6 +21,7 @@ from tests.e2e.repository import Repository
 from tests.e2e.simulated_nodes import E2E_LABEL, Workload
 from tests.support.paths import REPOSITORY
 
+from captf_controllers import __version__
 from captf_runtime.objects import name_of
 
 #: The upgrade needs a cluster without CAPTF. The outage follows the log check, because it causes logged errors.
@@ -43,7 +44,7 @@ ORDER = (
 )
 #: The output folder: the clusterctl repository, the logs, and a dump for each failed scenario.
 FOLDER = REPOSITORY / ".e2e"
-VERSION = "v0.3.0"
+VERSION = f"v{__version__}"
 #: The commands in docs/disaster-recovery.md.
 UNINSTALL = "clusterctl delete --infrastructure terraform --include-crd --include-namespace"
 UNINSTALL_ROLES = (

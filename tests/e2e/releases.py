@@ -18,6 +18,7 @@ from tests.support.paths import REPOSITORY
 RELEASES = {
     "v0.1.0": "378c57f567e5ac62f0ee3d00f2151dc7348f5286",
     "v0.2.0": "6a8d55282f47da25c96c329078961b07d4d5f8a0",
+    "v0.3.0": "9b641bac6192c23cf5010b5d1ef7068bffd60800",
 }
 
 

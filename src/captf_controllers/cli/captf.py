@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 
+from captf_controllers import __version__
 from captf_controllers.cli.module_commands import FILE, FOLDER, module
 from captf_controllers.cli.target import Target, parse_plan_or_target, parse_target
 from captf_controllers.manager.durations import DURATION
@@ -95,7 +96,7 @@ timeout = click.option(
 
 
 @click.group("captf", context_settings={"help_option_names": ["-h", "--help"]})
-@click.version_option(package_name="captf", message="captf %(version)s")
+@click.version_option(__version__, message="captf %(version)s")
 def main() -> None:
     """Diagnose CAPTF objects, approve plans, unblock deletions, manage Terraform state and build module images.
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from captf_controllers import __version__
 from captf_controllers.manager.build_info import CONTRACT, commit
 from captf_controllers.manager.durations import DURATION, format_duration
 from captf_controllers.manager.options import ManagerOptions, problems
@@ -127,7 +128,7 @@ def _flags() -> Iterator[click.Option]:
     params=[*_flags()],
     context_settings={"help_option_names": ["-h", "--help"]},
 )
-@click.version_option(package_name="captf", message="captf-manager %(version)s")
+@click.version_option(__version__, message="captf-manager %(version)s")
 @click.argument("arguments", nargs=-1, metavar="")
 @click.pass_context
 def main(ctx: click.Context, /, arguments: tuple[str, ...], **flags: Any) -> None:
@@ -151,8 +152,6 @@ def main(ctx: click.Context, /, arguments: tuple[str, ...], **flags: Any) -> Non
     found += problems(options)
     if found:
         raise click.UsageError("invalid flags:\n  " + "\n  ".join(found), ctx)
-    from captf_controllers import __version__
-
     logger.info("starting", version=__version__, commit=commit(), contract=CONTRACT)
     _warn_without_username(logger)
     from captf_controllers.manager import wiring

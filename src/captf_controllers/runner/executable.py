@@ -9,8 +9,9 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
+from captf_controllers import __version__
+
 NAME = "captf-runner"
-VERSION = "0.3.0"
 
 
 def is_frozen() -> bool:
@@ -21,7 +22,7 @@ def is_frozen() -> bool:
 def describe() -> str:
     """Return the program name, version and build information in one line."""
     build = "self-contained" if is_frozen() else "from source"
-    return f"{NAME} {VERSION} ({build}, Python {sys.version.split()[0]}, {os.uname().machine})"
+    return f"{NAME} {__version__} ({build}, Python {sys.version.split()[0]}, {os.uname().machine})"
 
 
 def copy_to(destination: str, environ: Mapping[str, str]) -> None:

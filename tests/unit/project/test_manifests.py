@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import tomllib
 from pathlib import Path
 
 import pytest
@@ -12,6 +11,7 @@ from hack import manifests, release
 from tests.support.manifests import of_kind, rendered
 from tests.support.paths import REPOSITORY
 
+from captf_controllers import __version__
 from captf_controllers.api.kinds import ALL_KINDS
 from captf_controllers.localenv.environment import rbac_objects
 from captf_controllers.manager import wiring
@@ -20,7 +20,6 @@ from captf_controllers.webhooks.configuration import webhook_configuration
 from captf_runtime.manager.probes import CHECK_TIMEOUT
 from captf_runtime.objects import Object
 
-VERSION = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["version"]
 LABEL = ("cluster.x-k8s.io/provider", "infrastructure-terraform")
 CLUSTER_SCOPED = {
     "Namespace",
@@ -56,7 +55,7 @@ def test_generated_files_are_up_to_date() -> None:
 def test_check_reports_a_modified_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    for folder in ("rbac", "webhook"):
+    for folder in ("rbac", "webhook", "manager"):
         (tmp_path / folder).mkdir()
     monkeypatch.setattr(manifests, "ROOT", tmp_path)
     assert manifests.main([]) == 0
@@ -263,7 +262,7 @@ def test_the_arguments_are_flags_of_the_manager(container: Object) -> None:
 
 def test_downward_api_provides_the_pod_and_service_account(container: Object) -> None:
     assert container["name"] == wiring.CONTAINER, "Jobs copy the runner from this container's image"
-    assert container["image"].endswith(f":v{VERSION}")
+    assert container["image"].endswith(f":v{__version__}")
     fields = {item["name"]: item["valueFrom"]["fieldRef"]["fieldPath"] for item in container["env"]}
     assert fields == {
         "POD_NAME": "metadata.name",
@@ -363,7 +362,7 @@ def test_release_metadata_lists_this_version_and_the_contract() -> None:
     metadata = yaml.safe_load((REPOSITORY / "metadata.yaml").read_text())
     assert metadata["apiVersion"] == "clusterctl.cluster.x-k8s.io/v1alpha3"
     assert metadata["releaseSeries"][0] == {"major": 0, "minor": 1, "contract": "v1beta2"}
-    major, minor = re.match(r"(\d+)\.(\d+)", VERSION).groups()  # type: ignore[union-attr]
+    major, minor = re.match(r"(\d+)\.(\d+)", __version__).groups()  # type: ignore[union-attr]
     series = {(entry["major"], entry["minor"]) for entry in metadata["releaseSeries"]}
     assert (int(major), int(minor)) in series
 

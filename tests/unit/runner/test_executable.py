@@ -4,12 +4,12 @@ import os
 import re
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
 
 import pytest
 from tests.support.fake_runtime import SOURCE, runner
 
+from captf_controllers import __version__
 from captf_controllers.runner import executable
 
 
@@ -46,11 +46,9 @@ def test_runner_imports_only_the_standard_library() -> None:
         for name in re.findall(
             r"^ *(?:from|import) ([\w.]+)(?: import |$)", source.read_text(), re.MULTILINE
         ):
-            assert name.split(".")[0] in sys.stdlib_module_names or name.startswith(
-                "captf_controllers.runner"
-            )
+            own = name == "captf_controllers" or name.startswith("captf_controllers.runner")
+            assert own or name.split(".")[0] in sys.stdlib_module_names
 
 
-def test_version_matches_the_project_version() -> None:
-    project = tomllib.loads((SOURCE.parent / "pyproject.toml").read_text())
-    assert project["project"]["version"] == executable.VERSION
+def test_runner_reports_the_project_version() -> None:
+    assert executable.describe().startswith(f"captf-runner {__version__} ")
