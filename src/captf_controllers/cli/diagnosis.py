@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 import msgspec
 
 from captf_controllers.cli.connection import one_line
-from captf_controllers.deletion.recovery import RecoveryOption
+from captf_controllers.observe.recovery import RecoveryOption
 from captf_runtime.objects import format_time
 
 

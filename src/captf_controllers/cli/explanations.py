@@ -13,7 +13,7 @@ from captf_controllers.api import reasons
 from captf_controllers.api.workspace import Condition
 from captf_controllers.cli import recovery_options
 from captf_controllers.cli.inspection import Inspection
-from captf_controllers.deletion.recovery import RecoveryOption
+from captf_controllers.observe.recovery import RecoveryOption
 from captf_controllers.status.conditions import Conditions
 from captf_controllers.status.transitions import is_abnormal
 

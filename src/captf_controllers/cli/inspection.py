@@ -15,7 +15,13 @@ from captf_controllers.api.labels import CLUSTER_NAME
 from captf_controllers.cli.connection import Connection, permission
 from captf_controllers.cli.target import Target
 from captf_controllers.deletion.cleanup import KeptSecrets, find_kept
-from captf_controllers.deletion.facts import (
+from captf_controllers.inputs.records import Records, read_records
+from captf_controllers.jobs.history import History
+from captf_controllers.jobs.leases import Leases
+from captf_controllers.jobs.outcomes import collect_finished
+from captf_controllers.jobs.views import JobView, active_job, list_jobs, list_pods, newest_pod
+from captf_controllers.observe.deletion_cause import find_side_effect
+from captf_controllers.observe.evidence import (
     Evidence,
     Facts,
     find_dependents,
@@ -25,14 +31,8 @@ from captf_controllers.deletion.facts import (
     gather_facts,
     retained_by,
 )
-from captf_controllers.inputs.records import Records, read_records
-from captf_controllers.jobs.history import History
-from captf_controllers.jobs.leases import Leases
-from captf_controllers.jobs.outcomes import collect_finished
-from captf_controllers.jobs.views import JobView, active_job, list_jobs, list_pods, newest_pod
+from captf_controllers.observe.owners import Owners, find_owners
 from captf_controllers.reconcile.config import resolve_config
-from captf_controllers.reconcile.owners import Owners, find_owners
-from captf_controllers.reconcile.side_effects import find_side_effect
 from captf_controllers.state.backups import list_backups, verify_backup
 from captf_controllers.state.lock import read_lock
 from captf_controllers.state.parsing import StateReading

@@ -12,15 +12,15 @@ from captf_controllers.api.conditions import FALSE, TRUE
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER, TERRAFORM_MACHINE
 from captf_controllers.cli.diagnosis import Finding, when
 from captf_controllers.cli.inspection import Inspection
-from captf_controllers.deletion.recovery import RecoveryOption
 from captf_controllers.jobs.views import mapping_at
-from captf_controllers.reconcile.node_health import (
+from captf_controllers.observe.node_health import (
     CONNECTION_DOWN,
     UnhealthyNode,
     node_name,
     owner_condition,
     unhealthy_node,
 )
+from captf_controllers.observe.recovery import RecoveryOption
 from captf_controllers.status.conditions import legible
 from captf_runtime.objects import Object, is_deleting, name_of, parse_time
 

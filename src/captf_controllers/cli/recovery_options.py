@@ -19,12 +19,12 @@ from captf_controllers.api.kinds import OWNER_KINDS, TERRAFORM_CLUSTER, TERRAFOR
 from captf_controllers.approvals.plans import approve_command, live_plan
 from captf_controllers.approvals.store import list_plans
 from captf_controllers.cli.inspection import Inspection
-from captf_controllers.deletion import recovery
-from captf_controllers.deletion.recovery import RecoveryOption
 from captf_controllers.identity.sources import Source, source_of
 from captf_controllers.inputs.variables import source_refs
 from captf_controllers.jobs.attachments import read_saved_log
 from captf_controllers.jobs.views import list_pods
+from captf_controllers.observe import recovery
+from captf_controllers.observe.recovery import RecoveryOption
 from captf_controllers.reconcile.config import recorded_identity
 from captf_controllers.state.lock import LockKind
 from captf_runtime.client.errors import Forbidden, NotFound

@@ -26,8 +26,8 @@ from captf_controllers.cli.output_types import type_expression
 from captf_controllers.cli.screens.canvas import Span, as_text, table
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.watching import ConfirmOptions, ask, patch_inspected, poll_until
-from captf_controllers.deletion.facts import retained_by
 from captf_controllers.jobs.views import JobPhase
+from captf_controllers.observe.evidence import retained_by
 from captf_controllers.state.addresses import managed_addresses
 from captf_controllers.state.backups import (
     BackupNameConflictError,

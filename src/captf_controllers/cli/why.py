@@ -21,7 +21,6 @@ from captf_controllers.cli.diagnosis import Diagnosis, Finding, age, when
 from captf_controllers.cli.explanations import CREDENTIALS, EXPLANATIONS, Explanation, problem_conditions
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.owner_health import owner_findings
-from captf_controllers.deletion import messages, recovery
 from captf_controllers.deletion.decision import (
     AWAITING_RESCUE,
     AdoptRetained,
@@ -33,7 +32,12 @@ from captf_controllers.deletion.decision import (
     decide_blocked,
     wait_for_rescue,
 )
-from captf_controllers.deletion.facts import (
+from captf_controllers.jobs.history import retry_time
+from captf_controllers.jobs.operations import condition_type
+from captf_controllers.jobs.summaries import RETAIN_HINT
+from captf_controllers.jobs.views import JobView
+from captf_controllers.observe import messages, recovery
+from captf_controllers.observe.evidence import (
     NO_CREDENTIALS,
     TERMINATING,
     TOO_LARGE,
@@ -42,11 +46,7 @@ from captf_controllers.deletion.facts import (
     credentials_blocker,
     missing_inputs_blocker,
 )
-from captf_controllers.deletion.recovery import RecoveryOption
-from captf_controllers.jobs.history import retry_time
-from captf_controllers.jobs.operations import condition_type
-from captf_controllers.jobs.summaries import RETAIN_HINT
-from captf_controllers.jobs.views import JobView
+from captf_controllers.observe.recovery import RecoveryOption
 from captf_controllers.state.lock import LockKind
 from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import Forbidden

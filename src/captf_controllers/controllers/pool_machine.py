@@ -15,7 +15,7 @@ from captf_controllers.api.kinds import MACHINE_POOL, TERRAFORM_MACHINE_POOL, TE
 from captf_controllers.api.names import is_valid_object_name, label_value
 from captf_controllers.api.references import infrastructure_reference, pool_member_of
 from captf_controllers.inputs.contract import text_at
-from captf_controllers.reconcile.owners import owner_reference
+from captf_controllers.observe.owners import owner_reference
 from captf_runtime.cache import Cache, Event
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.patches import remove_finalizer

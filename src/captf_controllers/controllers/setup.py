@@ -39,9 +39,9 @@ from captf_controllers.identity.reconciler import IdentityReconciler, identity_r
 from captf_controllers.identity.sources import SourceWatches
 from captf_controllers.jobs.slots import JobSlots
 from captf_controllers.jobs.views import trim_job
+from captf_controllers.observe.node_health import trim_machine
 from captf_controllers.rbac.sweep import sweep_namespace
 from captf_controllers.reconcile.environment import Environment
-from captf_controllers.reconcile.node_health import trim_machine
 from captf_controllers.reconcile.reconciler import WorkloadReconciler
 from captf_controllers.reconcile.scope import Adapter
 from captf_controllers.state.protection import release_if_orphaned

@@ -20,8 +20,8 @@ from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.labels import MOVE, RETAINED_FROM_UID
 from captf_controllers.api.owner import Owner
 from captf_controllers.deletion.decision import CleanupMode
-from captf_controllers.deletion.facts import record_names, retained_by
 from captf_controllers.jobs.leases import Leases, LiveLease
+from captf_controllers.observe.evidence import record_names, retained_by
 from captf_controllers.state.backups import backup_chunks
 from captf_controllers.state.ownership import repair_owners
 from captf_controllers.state.protection import discard, unprotect

@@ -21,8 +21,9 @@ from typing import Literal
 
 from captf_controllers import delays
 from captf_controllers.api import reasons
-from captf_controllers.deletion import messages, recovery
-from captf_controllers.deletion.facts import (
+from captf_controllers.jobs.operations import condition_type
+from captf_controllers.observe import messages, recovery
+from captf_controllers.observe.evidence import (
     NO_CREDENTIALS,
     NO_INPUTS,
     TERMINATING,
@@ -31,10 +32,9 @@ from captf_controllers.deletion.facts import (
     Facts,
     Subject,
 )
-from captf_controllers.deletion.holds import Hold
-from captf_controllers.deletion.recovery import RecoveryOption
-from captf_controllers.deletion.side_effects import SideEffect
-from captf_controllers.jobs.operations import condition_type
+from captf_controllers.observe.holds import Hold
+from captf_controllers.observe.recovery import RecoveryOption
+from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.status.conditions import next_attempt
 from captf_controllers.status.observation import Observation
 

@@ -31,7 +31,6 @@ from captf_controllers.api.workspace import (
     WorkspaceSpec,
     WorkspaceStatus,
 )
-from captf_controllers.deletion.facts import Evidence
 from captf_controllers.identity.reference import effective_reference
 from captf_controllers.inputs import corrections
 from captf_controllers.inputs.records import Record, choose_record
@@ -41,6 +40,7 @@ from captf_controllers.jobs.policy import (
     merge_policies,
     with_environment,
 )
+from captf_controllers.observe.evidence import Evidence
 from captf_controllers.state.evidence import AccessFingerprints
 from captf_runtime.objects import Object
 from captf_runtime.resources import spec_of

@@ -14,7 +14,6 @@ from captf_controllers.api import reasons
 from captf_controllers.api.annotations import APPLY_PROGRESS
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.api.labels import RETAINED_FROM_UID
-from captf_controllers.deletion import messages
 from captf_controllers.deletion.cleanup import KeptSecrets, clean_up
 from captf_controllers.deletion.decision import (
     AdoptRetained,
@@ -27,7 +26,11 @@ from captf_controllers.deletion.decision import (
     decide_before_state,
     decide_blocked,
 )
-from captf_controllers.deletion.facts import (
+from captf_controllers.identity.credentials import leave_mirror
+from captf_controllers.identity.mirror import MirrorResult
+from captf_controllers.inputs.records import annotate_durable
+from captf_controllers.observe import messages
+from captf_controllers.observe.evidence import (
     TERMINATING,
     Blocker,
     Facts,
@@ -36,9 +39,6 @@ from captf_controllers.deletion.facts import (
     find_ineffective_destroy,
     gather_facts,
 )
-from captf_controllers.identity.credentials import leave_mirror
-from captf_controllers.identity.mirror import MirrorResult
-from captf_controllers.inputs.records import annotate_durable
 from captf_controllers.reconcile import state
 from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.pool import members

@@ -17,7 +17,6 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons
 from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL
 from captf_controllers.api.workspace import SourceStatus
-from captf_controllers.deletion.facts import retained_by
 from captf_controllers.inputs import records as inputs_records
 from captf_controllers.inputs.exports import PoolApply, record_pool_apply
 from captf_controllers.jobs import history, summaries
@@ -32,6 +31,7 @@ from captf_controllers.jobs.outcomes import (
 )
 from captf_controllers.jobs.summaries import last_run, sample_of
 from captf_controllers.jobs.views import active_job, delete_job, list_jobs
+from captf_controllers.observe.evidence import retained_by
 from captf_controllers.reconcile import writes
 from captf_controllers.reconcile.config import applied_access
 from captf_controllers.reconcile.report import emission

@@ -15,13 +15,14 @@ from captf_controllers.api.kinds import role_of
 from captf_controllers.api.workspace import Operation
 from captf_controllers.approvals.changes import empty_plan_hash
 from captf_controllers.approvals.plans import live_plan
-from captf_controllers.deletion.facts import Blocker
 from captf_controllers.identity.credentials import Credentials
 from captf_controllers.images.registry import ImageQuery
 from captf_controllers.images.schema import rejection_message, variable_problems
 from captf_controllers.inputs.contract import contract_inputs
 from captf_controllers.jobs.operations import UNCHECKED_POLICY
 from captf_controllers.jobs.policy import policy_problem
+from captf_controllers.observe.evidence import Blocker
+from captf_controllers.observe.node_health import unhealthy_node
 from captf_controllers.reconcile import plans, run_requests, state
 from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.next_job import (
@@ -35,7 +36,6 @@ from captf_controllers.reconcile.next_job import (
     apply_reason,
     decide,
 )
-from captf_controllers.reconcile.node_health import unhealthy_node
 from captf_controllers.reconcile.report import conditions
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope

@@ -12,20 +12,20 @@ from captf_controllers.api import conditions as types
 from captf_controllers.api import finalizers, labels, reasons
 from captf_controllers.api.annotations import DELETE_FOR_MOVE, DESTROY_INFRASTRUCTURE, MANAGED_BY, PAUSED
 from captf_controllers.api.kinds import CLUSTER, OWNER_KINDS
-from captf_controllers.deletion import messages
 from captf_controllers.deletion.cleanup import KeptSecrets, clean_up, state_chunks
 from captf_controllers.deletion.decision import wait_for_rescue
-from captf_controllers.deletion.facts import find_dependents, find_hold, retained_by
-from captf_controllers.deletion.holds import MoveEvidence, is_left_behind
-from captf_controllers.deletion.side_effects import SideEffect
 from captf_controllers.jobs.policy import restrict
 from captf_controllers.jobs.views import active_job, list_jobs
+from captf_controllers.observe import messages
+from captf_controllers.observe.deletion_cause import find_side_effect, was_reconciled
+from captf_controllers.observe.evidence import find_dependents, find_hold, retained_by
+from captf_controllers.observe.holds import MoveEvidence, is_left_behind
+from captf_controllers.observe.owners import Owners, find_owners
+from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.reconcile import running_job, writes
 from captf_controllers.reconcile.config import resolve_config
 from captf_controllers.reconcile.launch import start
-from captf_controllers.reconcile.owners import Owners, find_owners
 from captf_controllers.reconcile.scope import Outcome, Scope
-from captf_controllers.reconcile.side_effects import find_side_effect, was_reconciled
 from captf_controllers.state.backups import backup_chunks
 from captf_controllers.state.reader import read_state
 from captf_controllers.status.transitions import EventSpec

@@ -22,9 +22,9 @@ from msgspec.structs import replace
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.workspace import MAX_REQUEST_VALUE, Operation, RequestType, RunRequest
-from captf_controllers.deletion.facts import Evidence
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.views import JobView, fingerprint, try_decode
+from captf_controllers.observe.evidence import Evidence
 
 #: The annotation that requests each type of run.
 ANNOTATIONS: Final[Mapping[RequestType, str]] = {

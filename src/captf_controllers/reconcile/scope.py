@@ -16,15 +16,15 @@ import msgspec
 from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL
 from captf_controllers.api.workspace import IdentityRef
 from captf_controllers.cache.revalidation import RevalidatingClient
-from captf_controllers.deletion.facts import Evidence
 from captf_controllers.inputs.build import InputsResult
 from captf_controllers.inputs.records import read_records
 from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.operations import BACKGROUND
+from captf_controllers.observe.evidence import Evidence
+from captf_controllers.observe.owners import Owners
 from captf_controllers.reconcile import results
 from captf_controllers.reconcile.config import EffectiveConfig, recorded_identity
 from captf_controllers.reconcile.environment import Environment
-from captf_controllers.reconcile.owners import Owners
 from captf_controllers.state.outputs import OutputFacts, OutputsResult, health_observation
 from captf_controllers.status.events import RECONCILE, Action, Events, EventType
 from captf_controllers.status.observation import Observation

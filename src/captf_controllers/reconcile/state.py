@@ -14,10 +14,10 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons
 from captf_controllers.api.workspace import StateBackup
 from captf_controllers.deletion.cleanup import adopt_secrets, state_chunks
-from captf_controllers.deletion.facts import find_hold, find_restore, retained_by
-from captf_controllers.deletion.holds import Hold
 from captf_controllers.inputs import records as inputs_records
 from captf_controllers.jobs.operations import BACKGROUND
+from captf_controllers.observe.evidence import find_hold, find_restore, retained_by
+from captf_controllers.observe.holds import Hold
 from captf_controllers.reconcile import writes
 from captf_controllers.reconcile.config import applied_access
 from captf_controllers.reconcile.scope import Outcome, Scope

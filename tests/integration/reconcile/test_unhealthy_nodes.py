@@ -12,7 +12,7 @@ from tests.support.environment import OUTPUTS, TEAM, Harness
 from captf_controllers.api.kinds import MACHINE, OWNER_KINDS, WORKLOAD_KINDS
 from captf_controllers.api.labels import CONTROL_PLANE
 from captf_controllers.controllers.setup import Caches, workload_controllers
-from captf_controllers.reconcile.node_health import trim_machine, unhealthy_node
+from captf_controllers.observe.node_health import trim_machine, unhealthy_node
 from captf_runtime.cache import Cache
 from captf_runtime.manager import Group
 from captf_runtime.objects import Object, format_time, owner_references

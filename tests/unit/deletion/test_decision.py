@@ -7,9 +7,10 @@ from typing import Any, cast
 
 import pytest
 
-from captf_controllers.deletion import decision, messages
+from captf_controllers.deletion import decision
 from captf_controllers.deletion.decision import Cleanup, Start, Step, Wait
-from captf_controllers.deletion.facts import (
+from captf_controllers.observe import messages
+from captf_controllers.observe.evidence import (
     TERMINATING,
     Blocker,
     Dependent,
@@ -18,7 +19,7 @@ from captf_controllers.deletion.facts import (
     credentials_blocker,
     missing_inputs_blocker,
 )
-from captf_controllers.deletion.holds import Hold
+from captf_controllers.observe.holds import Hold
 from captf_controllers.state.restore import RestoreEvaluation, RestoreRequest
 from captf_controllers.status.conditions import MAX_NOTE_BYTES
 from captf_controllers.status.observation import Observation

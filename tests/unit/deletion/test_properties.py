@@ -15,7 +15,8 @@ from tests.unit.deletion.test_decision import FAILED, STARTABLE
 from captf_controllers.api.reasons import SIDE_EFFECTS
 from captf_controllers.deletion import decision
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step, Wait
-from captf_controllers.deletion.facts import (
+from captf_controllers.inputs.progress import Progress
+from captf_controllers.observe.evidence import (
     NO_CREDENTIALS,
     NO_INPUTS,
     TERMINATING,
@@ -26,7 +27,7 @@ from captf_controllers.deletion.facts import (
     Subject,
     credentials_blocker,
 )
-from captf_controllers.deletion.holds import (
+from captf_controllers.observe.holds import (
     Hold,
     MoveEvidence,
     Signals,
@@ -34,8 +35,7 @@ from captf_controllers.deletion.holds import (
     may_list_resources,
     present_state,
 )
-from captf_controllers.deletion.side_effects import SideEffect
-from captf_controllers.inputs.progress import Progress
+from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.reconcile import next_job as live
 from captf_controllers.state.parsing import State
 from captf_controllers.state.restore import RestoreEvaluation

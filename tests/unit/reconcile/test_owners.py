@@ -13,7 +13,7 @@ from captf_controllers.api.kinds import (
     TERRAFORM_CLUSTER,
     TERRAFORM_MACHINE,
 )
-from captf_controllers.reconcile.owners import find_owners
+from captf_controllers.observe.owners import find_owners
 from captf_runtime.client.errors import NotFound
 from captf_runtime.objects import Kind, Object
 from captf_runtime.testing.fake.objects import merge

@@ -25,7 +25,6 @@ from captf_controllers.api.annotations import (
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER, TERRAFORM_MACHINE_POOL
 from captf_controllers.api.names import applied_inputs_secret
 from captf_controllers.api.workspace import ActiveJob
-from captf_controllers.deletion.facts import TERMINATING, TOO_LARGE, Blocker, missing_inputs_blocker
 from captf_controllers.identity.credentials import (
     REFUSALS,
     Credentials,
@@ -45,12 +44,13 @@ from captf_controllers.jobs.policy import encode_environment
 from captf_controllers.jobs.result import EMPTY_PLAN_HASH
 from captf_controllers.jobs.stuck import stop_if_blocking
 from captf_controllers.jobs.views import view_job
+from captf_controllers.observe.evidence import TERMINATING, TOO_LARGE, Blocker, missing_inputs_blocker
+from captf_controllers.observe.owners import is_cluster_paused
 from captf_controllers.reconcile import run_requests, writes
 from captf_controllers.reconcile.config import access_changes, recorded_policy, unapplied_access
 from captf_controllers.reconcile.launch import job_inputs
 from captf_controllers.reconcile.launch.job_inputs import JobContent
 from captf_controllers.reconcile.next_job import Decision
-from captf_controllers.reconcile.owners import is_cluster_paused
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.lock import lock_version

@@ -14,9 +14,9 @@ from captf_controllers.api.kinds import MACHINE_POOL
 from captf_controllers.api.machinepool import PoolInstance
 from captf_controllers.api.pool_machine import TerraformMachinePoolMachineStatus
 from captf_controllers.api.workspace import Initialization
-from captf_controllers.deletion.side_effects import Crd, SideEffect, caused_by_crd
 from captf_controllers.inputs.contract import at, text_at
-from captf_controllers.reconcile.owners import owner_reference
+from captf_controllers.observe.owners import owner_reference
+from captf_controllers.observe.side_effects import Crd, SideEffect, caused_by_crd
 from captf_controllers.reconcile.pool.member_facts import is_drained
 from captf_controllers.reconcile.pool.next_members import Member, Stage
 from captf_controllers.state.outputs import Health, health_observation

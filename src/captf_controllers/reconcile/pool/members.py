@@ -24,9 +24,9 @@ from typing import Any
 from captf_controllers.api import conditions as types
 from captf_controllers.api import finalizers, labels, names, reasons
 from captf_controllers.api.kinds import API_VERSION, MACHINE, TERRAFORM_MACHINE_POOL_MACHINE
-from captf_controllers.deletion.crds import read_crd
-from captf_controllers.deletion.facts import Blocker
 from captf_controllers.inputs.contract import at, desired_replicas, strings_at, text_at
+from captf_controllers.observe.crds import read_crd
+from captf_controllers.observe.evidence import Blocker
 from captf_controllers.reconcile.launch import start
 from captf_controllers.reconcile.pool import member_facts, next_members
 from captf_controllers.reconcile.pool.member_status import (

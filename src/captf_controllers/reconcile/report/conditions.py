@@ -20,15 +20,15 @@ from captf_controllers.api.conditions import FALSE, TRUE, UNKNOWN
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER
 from captf_controllers.approvals import changes
 from captf_controllers.approvals.plans import live_plan
-from captf_controllers.deletion import messages, recovery
 from captf_controllers.deletion.decision import Wait
-from captf_controllers.deletion.facts import NO_INPUTS, retained_by
-from captf_controllers.deletion.holds import Hold
 from captf_controllers.inputs.contract import at, valid_endpoint
 from captf_controllers.jobs import summaries
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.views import JobView, Stop
+from captf_controllers.observe import messages, recovery
+from captf_controllers.observe.evidence import NO_INPUTS, retained_by
+from captf_controllers.observe.holds import Hold
 from captf_controllers.reconcile.next_job import STATE_HELD
 from captf_controllers.reconcile.scope import Scope
 from captf_controllers.status.conditions import Conditions, job_message, legible, set_ready

@@ -10,9 +10,9 @@ import msgspec
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons
 from captf_controllers.api.labels import MOVE_HIERARCHY
-from captf_controllers.deletion.facts import Facts, Subject
-from captf_controllers.deletion.holds import Hold
-from captf_controllers.deletion.side_effects import SideEffect
+from captf_controllers.observe.evidence import Facts, Subject
+from captf_controllers.observe.holds import Hold
+from captf_controllers.observe.side_effects import SideEffect
 
 #: The placeholder in a restore command for the serial of the backup, which the user has to choose.
 SERIAL = "<serial>"

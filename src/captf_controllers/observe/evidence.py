@@ -28,7 +28,10 @@ from captf_controllers.api.kinds import (
 from captf_controllers.api.labels import CLUSTER_NAME, RETAINED_FROM_UID
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import DeletionPolicy, WorkspaceSpec, WorkspaceStatus
-from captf_controllers.deletion.holds import (
+from captf_controllers.identity.credentials import REFUSALS
+from captf_controllers.inputs.records import Records
+from captf_controllers.jobs.history import History, backoff_remaining, retry_time
+from captf_controllers.observe.holds import (
     Hold,
     HoldReason,
     Signals,
@@ -36,10 +39,7 @@ from captf_controllers.deletion.holds import (
     missing_state,
     present_state,
 )
-from captf_controllers.deletion.side_effects import SideEffect
-from captf_controllers.identity.credentials import REFUSALS
-from captf_controllers.inputs.records import Records
-from captf_controllers.jobs.history import History, backoff_remaining, retry_time
+from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.state.backups import list_backups
 from captf_controllers.state.evidence import StartedApply, StateVersion, generated_spec_fields
 from captf_controllers.state.lock import Lock

@@ -10,17 +10,17 @@ from captf_controllers.api import reasons
 from captf_controllers.api.annotations import DESTROY_INFRASTRUCTURE
 from captf_controllers.api.kinds import CLUSTER, MACHINE_OWNER_KINDS, OWNER_KINDS
 from captf_controllers.api.names import is_valid_object_name
-from captf_controllers.deletion.crds import cascading_kinds, read_crd
-from captf_controllers.deletion.facts import Evidence
-from captf_controllers.deletion.side_effects import (
+from captf_controllers.inputs.records import read_records
+from captf_controllers.observe.crds import cascading_kinds, read_crd
+from captf_controllers.observe.evidence import Evidence
+from captf_controllers.observe.owners import Owners, owner_reference
+from captf_controllers.observe.side_effects import (
     Crd,
     Ownership,
     SideEffect,
     caused_by_crd,
     caused_by_stale_owner,
 )
-from captf_controllers.inputs.records import read_records
-from captf_controllers.reconcile.owners import Owners, owner_reference
 from captf_runtime.client import Client
 from captf_runtime.client.errors import Forbidden, NotFound
 from captf_runtime.client.verbs import Verbs

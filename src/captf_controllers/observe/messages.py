@@ -9,11 +9,11 @@ from captf_controllers.api import reasons
 from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.kinds import TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL
 from captf_controllers.api.labels import RETAINED_FROM_UID
-from captf_controllers.deletion import recovery
-from captf_controllers.deletion.facts import Dependent, Facts, Subject
-from captf_controllers.deletion.holds import Hold, MoveEvidence
-from captf_controllers.deletion.recovery import RecoveryOption
-from captf_controllers.deletion.side_effects import SideEffect
+from captf_controllers.observe import recovery
+from captf_controllers.observe.evidence import Dependent, Facts, Subject
+from captf_controllers.observe.holds import Hold, MoveEvidence
+from captf_controllers.observe.recovery import RecoveryOption
+from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.status.conditions import MAX_NOTE_BYTES, clamp, legible
 from captf_controllers.status.observation import Observation
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from captf_controllers.api.kinds import CAPI_GROUP, CLUSTER, OWNER_KINDS
-from captf_controllers.deletion.side_effects import Crd
+from captf_controllers.observe.side_effects import Crd
 from captf_runtime.client import Client
 from captf_runtime.client.errors import Forbidden, NotFound, error_from_response
 from captf_runtime.client.verbs import Verbs
