@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import msgspec
 
 from captf_controllers.api import annotations as keys
@@ -9,9 +11,14 @@ from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.kinds import MACHINE_POOL, TERRAFORM_MACHINE_POOL
 from captf_controllers.api.machinepool import TerraformMachinePoolSpec, TerraformMachinePoolStatus
+from captf_controllers.inputs.build import InputsRequest
 from captf_controllers.inputs.contract import autoscaling_of, desired_replicas
+from captf_controllers.observe.evidence import Blocker
+from captf_controllers.reconcile.pool import members
+from captf_controllers.reconcile.results import Children
 from captf_controllers.reconcile.scope import Adapter, Scope
 from captf_controllers.state.outputs import OutputsResult
+from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import Conflict
 from captf_runtime.objects import Object, annotations_of, name_of, resource_version_of
 from captf_runtime.resources import narrow
@@ -43,6 +50,21 @@ class MachinePoolAdapter(Adapter):
 
     def on_provisioned(self, scope: Scope) -> None:
         scope.update_status(ready=True)
+
+    def reconcile_children(self, scope: Scope) -> Children:
+        return members.reconcile_members(scope)
+
+    def complete_inputs(self, scope: Scope, request: InputsRequest) -> InputsRequest:
+        return members.add_members_input(scope, request)
+
+    def before_destroy(self, scope: Scope) -> Blocker | None:
+        return members.drain_before_destroy(scope)
+
+    def conditions(self, scope: Scope) -> Mapping[str, Observation | None]:
+        """Return `MembersReady`. A terminating pool reports the drain of its members on `ApplyJobSucceeded` instead."""
+        if scope.deleting:
+            return {types.MEMBERS_READY: None}
+        return {types.MEMBERS_READY: scope.children.condition} if scope.children.condition else {}
 
     def is_converging(self, scope: Scope) -> bool:
         """Return whether the observed replicas differ from the number of provider IDs or from the desired replicas.

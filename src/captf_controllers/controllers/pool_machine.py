@@ -1,6 +1,6 @@
 """Maps events between a pool and its members, and releases the members that no pool manages any longer.
 
-The pool's own reconcile does everything else (see `reconcile.members`). It cannot release them, because a pool can be
+The pool's own reconcile does everything else (see `reconcile.pool`). It cannot release them, because a pool can be
 deleted by force, and because the Machines of a retained pool are deleted only after the pool.
 """
 

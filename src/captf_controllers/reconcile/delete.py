@@ -41,7 +41,6 @@ from captf_controllers.observe.evidence import (
 )
 from captf_controllers.reconcile import state
 from captf_controllers.reconcile.launch import job_inputs, start
-from captf_controllers.reconcile.pool import members
 from captf_controllers.reconcile.report import conditions
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope
@@ -126,7 +125,7 @@ def _execute(scope: Scope, facts: Facts, step: Step) -> Outcome:
                 _forget_tracked_creations(scope)
             result = (
                 _prepare_credentials(scope)
-                or (members.drain_before_destroy(scope) if operation == "destroy" else None)
+                or (scope.adapter.before_destroy(scope) if operation == "destroy" else None)
                 or start.start_job(scope, StartRequest(operation, reason))
             )
             if isinstance(result, Blocker):

@@ -136,7 +136,7 @@ def _snapshot(scope: Scope) -> Snapshot:
         state_hash=scope.state_hash,
         current_hash=result.hash if result is not None else None,
         restore=scope.restore.start is not None,
-        last_apply_failed=scope.apply_stays_due or scope.members.apply_due,
+        last_apply_failed=scope.apply_stays_due or scope.children.apply_due,
         backoff=backoff,
         schedule=_schedule(scope),
         remediation=Remediation(

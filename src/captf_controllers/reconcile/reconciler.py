@@ -34,7 +34,6 @@ from captf_controllers.reconcile import (
 )
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.next_job import UP_TO_DATE
-from captf_controllers.reconcile.pool import members
 from captf_controllers.reconcile.scope import Adapter, Outcome, Scope
 from captf_runtime.client.errors import ApiError, NotFound
 from captf_runtime.controller import Context, Request, Result
@@ -42,10 +41,15 @@ from captf_runtime.objects import has_finalizer, is_deleting
 from captf_runtime.queue import DEFAULT, LOW
 
 
+def reconcile_children(scope: Scope) -> None:
+    """Let the adapter update the objects that only its kind owns."""
+    scope.children = scope.adapter.reconcile_children(scope)
+
+
 def reconcile_normal_or_delete(scope: Scope) -> Outcome:
     """Choose and execute the object's next step. This is the last phase."""
     outcome = delete.reconcile_delete(scope) if scope.deleting else normal.reconcile_normal(scope)
-    if scope.members.retry:
+    if scope.children.retry:
         outcome = replace(outcome, requeue_after=delays.shortest((outcome.requeue_after, delays.GATE)))
     return replace(outcome, requeue_after=delays.LAG) if scope.must_retry else outcome
 
@@ -58,7 +62,7 @@ PHASES: tuple[Callable[[Scope], Outcome | None], ...] = (
     delete.reconcile_delete_before_state,  # Ends it after a successful destroy, or while a cluster has machines.
     state.reconcile_state,
     outputs.reconcile_outputs,
-    members.reconcile_members,
+    reconcile_children,
     reconcile_normal_or_delete,
 )
 

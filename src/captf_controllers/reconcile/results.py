@@ -116,14 +116,13 @@ class Outputs:
 
 
 @dataclass(slots=True)
-class Members:
-    """The result of the reconcile phase that adds and removes the members of a pool."""
+class Children:
+    """The result of the reconcile phase that updates the objects that only one kind owns, such as a pool's members."""
 
     condition: Observation | None = None
-    #: The TerraformMachinePoolMachines by name, if the phase read them and changed none.
+    #: The children by name, if the phase read them and changed none.
     unchanged: dict[str, Object] | None = None
-    #: The latest apply had a member that is drained now. The member's finalizer waits for another apply, even if the
-    #: latest one changed nothing and the inputs equal those of the state again.
+    #: A child waits for an apply, even if the inputs equal those of the state.
     apply_due: bool = False
     #: A change was not made and must be tried again.
     retry: bool = False

@@ -7,20 +7,19 @@ all conditions from those results.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
 import msgspec
 
-from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL
 from captf_controllers.api.workspace import IdentityRef
 from captf_controllers.cache.revalidation import RevalidatingClient
-from captf_controllers.inputs.build import InputsResult
+from captf_controllers.inputs.build import InputsRequest, InputsResult
 from captf_controllers.inputs.records import read_records
 from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.operations import BACKGROUND
-from captf_controllers.observe.evidence import Evidence
+from captf_controllers.observe.evidence import Blocker, Evidence
 from captf_controllers.observe.owners import Owners
 from captf_controllers.reconcile import results
 from captf_controllers.reconcile.config import EffectiveConfig, recorded_identity
@@ -70,7 +69,7 @@ class Scope(Evidence):
     active: results.ActiveJobCheck = field(default_factory=results.ActiveJobCheck)
     state_check: results.StateCheck = field(default_factory=results.StateCheck)
     outputs: results.Outputs = field(default_factory=results.Outputs)
-    members: results.Members = field(default_factory=results.Members)
+    children: results.Children = field(default_factory=results.Children)
     normal: results.Normal = field(default_factory=results.Normal)
     deletion: results.Deletion = field(default_factory=results.Deletion)
     start: results.JobStart = field(default_factory=results.JobStart)
@@ -118,8 +117,7 @@ class Scope(Evidence):
     @property
     def apply_stays_due(self) -> bool:
         """True if an earlier apply was incomplete, so that one is due even if the inputs match the state."""
-        partly = self.kind == TERRAFORM_MACHINE_POOL and self.exports_partly_applied
-        if self.records.unconfirmed_apply or self.jobs.last_apply_failed or partly:
+        if self.records.unconfirmed_apply or self.jobs.last_apply_failed or self.exports_partly_applied:
             return True
         # After a move or a restore, only the inputs record shows that other inputs were partly applied.
         attempt = self.records.durable
@@ -189,6 +187,22 @@ class Adapter:
 
     def on_health_sample(self, scope: Scope, health: Observation) -> None:
         """React to a new reading of the module's `health` output, which a refresh or an apply has produced."""
+
+    def reconcile_children(self, scope: Scope) -> results.Children:
+        """Update the objects that only this kind owns. No Job is active, and the outputs have been published."""
+        return results.Children()
+
+    def complete_inputs(self, scope: Scope, request: InputsRequest) -> InputsRequest:
+        """Return the request for the module inputs with the additions of this kind."""
+        return request
+
+    def before_destroy(self, scope: Scope) -> Blocker | None:
+        """Prepare for a destroy Job that is about to start. Return the reason if it must wait."""
+        return None
+
+    def conditions(self, scope: Scope) -> Mapping[str, Observation | None]:
+        """Return the changed conditions that only this kind has, by type. None removes a condition."""
+        return {}
 
     def after_reconcile(self, scope: Scope) -> None:
         """Update other objects after the status has been written. Not called for a paused or terminating object."""

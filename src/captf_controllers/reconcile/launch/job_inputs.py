@@ -34,7 +34,6 @@ from captf_controllers.jobs.policy import encode_environment
 from captf_controllers.jobs.views import JobFingerprints, fingerprint
 from captf_controllers.reconcile import run_requests
 from captf_controllers.reconcile.config import access_changes, identity_key, recorded_policy
-from captf_controllers.reconcile.pool import member_facts
 from captf_controllers.reconcile.scope import Scope
 from captf_controllers.state.backups import BackupSet
 from captf_runtime.client.errors import NotFound
@@ -90,19 +89,17 @@ def current(scope: Scope) -> Inputs | None:
     if scope.mutable:
         access = identity_key(scope.config.identity) + encode_environment(scope.config.jobs)
         request = replace(request, access=access, access_changed=bool(access_changes(scope, scope.config)))
-    if member_facts.has_members(scope):
-        request = replace(request, members=member_facts.members_input(scope))
     if not scope.deleting:
         plans = [plan for plan in scope.plans.items if plan.live and plan.reason == "ExportsChange"]
         request = replace(
             request,
-            owner_gate=scope.owners.gate or member_facts.converted_pool(scope),
+            owner_gate=scope.owners.gate,
             provisioned=scope.provisioned,
             pushed=scope.state is not None and scope.state.pushed,
             approved_hashes={plan.inputs_hash for plan in plans if plan.approved},
             planned_hashes={plan.inputs_hash for plan in plans},
         )
-    return gather(scope.client, request, scope.env.states)
+    return gather(scope.client, scope.adapter.complete_inputs(scope, request), scope.env.states)
 
 
 def choose_content(scope: Scope, operation: Operation) -> JobContent | None:

@@ -15,232 +15,77 @@ A member is removed in this order:
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any
 
 from captf_controllers.api import conditions as types
-from captf_controllers.api import finalizers, labels, names, reasons
-from captf_controllers.api.kinds import API_VERSION, MACHINE, TERRAFORM_MACHINE_POOL_MACHINE
+from captf_controllers.api import labels, names, reasons
+from captf_controllers.api.kinds import MACHINE, TERRAFORM_MACHINE_POOL_MACHINE
+from captf_controllers.api.machinepool import TerraformMachinePoolSpec
+from captf_controllers.inputs.build import InputsRequest
 from captf_controllers.inputs.contract import at, desired_replicas, strings_at, text_at
 from captf_controllers.observe.crds import read_crd
 from captf_controllers.observe.evidence import Blocker
 from captf_controllers.reconcile.launch import start
 from captf_controllers.reconcile.pool import member_facts, next_members
+from captf_controllers.reconcile.pool.member_client import MemberClient
+from captf_controllers.reconcile.pool.member_facts import PoolFacts
 from captf_controllers.reconcile.pool.member_status import (
     MemberView,
-    desired_status,
     facts_of,
     is_machine_drained,
     is_owned,
     waiting_for_drain,
 )
+from captf_controllers.reconcile.results import Children
 from captf_controllers.reconcile.scope import Scope
+from captf_controllers.status.events import Events
 from captf_controllers.status.observation import Observation
 from captf_controllers.status.rejections import safe_message
-from captf_runtime.client.errors import AlreadyExists, ApiError, Conflict, NotFound
-from captf_runtime.client.patches import patch_object, remove_finalizer
-from captf_runtime.objects import (
-    Object,
-    finalizers_of,
-    generation_of,
-    is_deleting,
-    labels_of,
-    name_of,
-    owner_references,
-    uid_of,
-)
+from captf_runtime.client.errors import AlreadyExists, ApiError, Conflict
+from captf_runtime.objects import Object, is_deleting, labels_of, name_of
+from captf_runtime.resources import narrow
 
-KIND = TERRAFORM_MACHINE_POOL_MACHINE
 _condition = partial(Observation, types.MEMBERS_READY)
 
 
-def reconcile_members(scope: Scope) -> None:
+def reconcile_members(scope: Scope) -> Children:
     """Update the pool's TerraformMachinePoolMachines, and add and remove members.
 
     A failed request is reported and does not end the reconcile, so that the pool still renews its bootstrap data.
     """
-    if scope.deleting or not member_facts.has_members(scope):
-        return
-    scope.update_status(infrastructure_machine_kind=KIND.kind)
-    pool, cluster = scope.owners.owner, scope.owners.cluster
+    pool, result = _pool_facts(scope), Children()
+    if scope.deleting or not pool.has_members:
+        return result
+    scope.update_status(infrastructure_machine_kind=TERRAFORM_MACHINE_POOL_MACHINE.kind)
+    cluster = scope.owners.cluster
     # A foreground deletion deletes the Machines before this object, whose deletion policy may be Retain.
-    if pool is None or cluster is None or is_deleting(pool) or is_deleting(cluster):
-        return
+    if not pool.machine_pool or cluster is None or is_deleting(pool.machine_pool) or is_deleting(cluster):
+        return result
     if scope.hold is not None or scope.retained_by or scope.push_pending or not scope.state_check.done:
         text = "No member is added or removed until the state can be used; see StateReadable"
-        scope.members.condition = _condition(types.UNKNOWN, reasons.MEMBERS_UNKNOWN, text)
-        return
+        return Children(_condition(types.UNKNOWN, reasons.MEMBERS_UNKNOWN, text))
     try:
-        _reconcile(scope, pool)
+        _reconcile(scope, pool, result)
     except (AlreadyExists, Conflict):
-        scope.members.retry = True
+        result.retry = True
     except ApiError as error:
         text = f"A request for the pool's members failed and will be retried: {safe_message(error)}"
-        scope.members.condition = _condition(types.FALSE, reasons.MEMBER_UPDATE_FAILED, text)
-        scope.members.retry = True
+        result.condition = _condition(types.FALSE, reasons.MEMBER_UPDATE_FAILED, text)
+        result.retry = True
+    return result
 
 
-def _reconcile(scope: Scope, pool: Object) -> None:
-    """Create lost member objects again, update all of them, and execute the changes of `next_members.decide`."""
-    listed = member_facts.list_members(scope)
-    if gate := member_facts.converted_pool(scope) or member_facts.unknown_members(scope):
-        scope.members.condition = _condition(types.UNKNOWN, gate.reason, gate.message)
-        return
-    machines = member_facts.list_machines(scope, names.pool_label_value(name_of(pool)))
-    applied = member_facts.applied_members(scope)
-    missing = applied.keys() - listed
-    # Cluster API would delete a new object as long as the member's previous Machine is terminating.
-    postponed = {name for name in missing if name in machines and is_deleting(machines[name])}
-    objects = listed | {
-        name: _create(scope, pool, name, applied[name]) for name in sorted(missing - postponed)
-    }
-    terminating = any(map(is_deleting, machines.values()))
-    view = partial(
-        MemberView,
-        pool=pool,
-        instances=member_facts.reported_instances(scope),
-        machine_crd=read_crd(scope.client, scope.env.api, MACHINE) if terminating else None,
-    )
-    views, written = {}, objects != listed
-    for name, obj in objects.items():
-        found = view(obj=obj, machine=machines.get(name), applied=name in applied)
-        stored = _update(scope, found)
-        if found.stage == "draining":
-            stored = _drop_if_terminated(scope, found) or stored
-        written |= stored != obj
-        if found.applied or not is_deleting(obj):
-            views[name] = replace(found, obj=stored)
-    if drained := {name for name, one in views.items() if member_facts.is_drained(one.obj)}:
-        attempted = member_facts.recorded_members(scope.records.durable) or ()
-        scope.members.apply_due = not drained.isdisjoint(attempted)
-
-    version, replicas = member_facts.desired_version(scope), desired_replicas(pool)
-    members = [facts_of(one, version) for one in views.values()]
-    members += (
-        next_members.Member(name=name, removable=False, waiting_for=waiting_for_drain(machines[name]))
-        for name in sorted(postponed)
-    )
-    if not members and replicas and not _can_add_members(scope, pool):
-        text = "Waiting for the cluster's infrastructure and the bootstrap data; see DependenciesReady"
-        scope.members.condition = _condition(types.FALSE, reasons.MEMBER_NOT_READY, text)
-        return
-    changes = next_members.decide(members, replicas, _failure_domains(scope, pool))
-    scope.members.condition = next_members.observe(members, changes, replicas)
-    removable = {one.name for one in members if one.removable} & changes.remove.keys()
-    # Cluster API can create a Machine from its cache after the member was deleted.
-    orphans = [
-        machine
-        for name, machine in machines.items()
-        if name not in objects and not is_deleting(machine) and is_owned(machine, pool)
-    ]
-    if not (changes.add or removable or orphans):
-        scope.members.unchanged = None if written else objects
-        return
-    if start.is_decision_stale(scope):
-        scope.members.retry = True
-        return
-    for machine in orphans:
-        _delete_machine(scope, machine, "its member no longer exists")
-    for name in sorted(removable):
-        _remove(scope, views[name], changes.remove[name])
-    for domain in changes.add:
-        name = names.new_member_name(scope.name)
-        created = _create(scope, pool, name, member_facts.settings(version, domain))
-        _update(scope, view(obj=created, machine=None, applied=False))
-
-
-def _can_add_members(scope: Scope, pool: Object) -> bool:
-    """Return whether the failure domains and the bootstrap data for the pool's first members exist."""
-    provisioned = at(scope.owners.cluster or {}, "status", "initialization", "infrastructureProvisioned")
-    return bool(provisioned and text_at(pool, "spec", "template", "spec", "bootstrap", "dataSecretName"))
-
-
-def _failure_domains(scope: Scope, pool: Object) -> Sequence[str]:
-    """Return the failure domains that the MachinePool requests, or else all of the cluster's."""
-    reported = at(scope.owners.terraform_cluster or {}, "status", "failureDomains") or ()
-    return strings_at(pool, "spec", "failureDomains") or [domain["name"] for domain in reported]
-
-
-def _create(scope: Scope, pool: Object, name: str, settings: Mapping[str, Any]) -> Object:
-    spec = {
-        "poolName": scope.name,
-        "version": settings["kubernetes_version"],
-        "failureDomain": settings["failure_domain"],
-    }
-    metadata = {
-        "name": name,
-        "namespace": scope.namespace,
-        "labels": {
-            **names.owner_labels(scope.kind.kind, scope.name),
-            labels.CLUSTER_NAME: scope.cluster_name,
-            labels.POOL_NAME: names.pool_label_value(name_of(pool)),
-        },
-        "ownerReferences": [scope.owner.reference().to_dict()],
-        "finalizers": [finalizers.POOL_MACHINE],
-    }
-    obj = {"apiVersion": API_VERSION, "kind": KIND.kind, "metadata": metadata}
-    return scope.client.create(KIND, obj | {"spec": {k: v for k, v in spec.items() if v}}, scope.namespace)
-
-
-def _update(scope: Scope, view: MemberView) -> Object:
-    """Write a member's provider ID, owner and status, or remove its finalizer. Return the stored object."""
-    obj = view.obj
-    if view.can_be_released:
-        return remove_finalizer(scope.client, KIND, obj, finalizers.POOL_MACHINE)
-    metadata, spec = dict(obj["metadata"]), dict(obj["spec"])
-    if view.instance is not None:
-        spec["providerID"] = view.instance.provider_id
-    if not is_deleting(obj):  # A restore can drop the finalizer and leaves an outdated owner UID.
-        metadata["finalizers"] = list(dict.fromkeys([*finalizers_of(obj), finalizers.POOL_MACHINE]))
-        references = owner_references(obj)
-        if not any(one.uid == scope.uid for one in references):
-            kept = [one for one in references if not scope.owner.is_named_by(one)]
-            metadata["ownerReferences"] = [one.to_dict() for one in (*kept, scope.owner.reference())]
-    # A change of the spec increments the generation. Recording that now saves one status write.
-    status = desired_status(view, scope.now) | {
-        "observedGeneration": generation_of(obj) + (spec != obj["spec"])
-    }
-    after = {**obj, "metadata": metadata, "spec": spec, "status": status}
-    return patch_object(scope.client, KIND, obj, after, optimistic_lock=metadata != obj["metadata"])
-
-
-def _remove(scope: Scope, view: MemberView, cause: str) -> None:
-    """Start the removal of a member. One that has neither a Machine nor an instance is deleted directly."""
-    if view.machine is not None:
-        _delete_machine(scope, view.machine, cause)
-        _drop_if_terminated(scope, view)
-    else:
-        with suppress(NotFound):
-            scope.client.delete(
-                KIND, view.name, scope.namespace, propagation_policy="Background", uid=uid_of(view.obj)
-            )
-
-
-def _drop_if_terminated(scope: Scope, view: MemberView) -> Object | None:
-    """Remove a member from the module's input without waiting for its drain, if its instance no longer exists.
-
-    Its Machine must be terminating. The apply that creates the replacement would otherwise create this instance again.
-    After an incomplete apply, the outputs may omit an instance that exists. Return the stored object if it changed.
-    """
-    if not view.is_terminated or not view.applied or scope.apply_stays_due:
-        return None
-    scope.client.delete(
-        KIND, view.name, scope.namespace, propagation_policy="Background", uid=uid_of(view.obj)
-    )
-    return scope.client.patch(
-        KIND, view.name, {"status": {"drained": True}}, scope.namespace, subresource="status"
-    )
-
-
-def _delete_machine(scope: Scope, machine: Object, cause: str) -> None:
-    with suppress(NotFound):
-        scope.client.delete(
-            MACHINE, name_of(machine), scope.namespace, propagation_policy="Background", uid=uid_of(machine)
-        )
-        scope.emit("Normal", reasons.EVENT_MACHINE_DELETED, f"Deleted Machine {name_of(machine)}: {cause}")
+def add_members_input(scope: Scope, request: InputsRequest) -> InputsRequest:
+    """Add the module input `captf_members` to the request, or the reason why the members are unknown."""
+    pool = _pool_facts(scope)
+    if not scope.deleting:
+        request = replace(request, owner_gate=request.owner_gate or member_facts.converted_pool(pool))
+    if not pool.has_members:
+        return request
+    listed = _client(scope).list_members() if scope.children.unchanged is None else scope.children.unchanged
+    return replace(request, members=member_facts.members_input(pool, listed))
 
 
 def drain_before_destroy(scope: Scope) -> Blocker | None:
@@ -249,18 +94,140 @@ def drain_before_destroy(scope: Scope) -> Blocker | None:
     There is no wait without a Cluster, because Cluster API then no longer reconciles the Machines. There is none in a
     terminating namespace either, where no destroy can start.
     """
-    if not member_facts.has_members(scope) or scope.owners.cluster is None or scope.namespace_terminating:
+    pool, client = _pool_facts(scope), _client(scope)
+    if not pool.has_members or scope.owners.cluster is None or scope.namespace_terminating:
         return None
-    if scope.owners.owner is not None:
-        pool_label = names.pool_label_value(name_of(scope.owners.owner))
+    if pool.machine_pool:
+        pool_label = names.pool_label_value(name_of(pool.machine_pool))
     else:
-        members = member_facts.list_members(scope).values()
+        members = client.list_members().values()
         pool_label = next((labels_of(one).get(labels.POOL_NAME, "") for one in members), "")
-    machines = member_facts.list_machines(scope, pool_label).values() if pool_label else ()
+    machines = client.list_machines(pool_label).values() if pool_label else ()
     if not (waiting := [machine for machine in machines if not is_machine_drained(machine)]):
         return None
     live = [machine for machine in waiting if not is_deleting(machine)]
     if live and not start.is_decision_stale(scope):
         for machine in live:
-            _delete_machine(scope, machine, "the pool is being deleted")
+            client.delete_machine(machine, "the pool is being deleted")
     return Blocker(reasons.WAITING_FOR_DRAIN, next_members.summarize(list(map(waiting_for_drain, waiting))))
+
+
+def _pool_facts(scope: Scope) -> PoolFacts:
+    outputs = scope.outputs.mapped
+    return PoolFacts(
+        name=scope.name,
+        has_members=bool(narrow(scope.spec, TerraformMachinePoolSpec).machine_pool_machines),
+        machine_pool=scope.owners.owner or {},
+        applied=scope.records.applied,
+        attempted=scope.records.durable,
+        has_applied_state=bool(scope.state_hash),
+        apply_incomplete=scope.apply_stays_due,
+        instances=outputs.pool.members if outputs is not None and outputs.pool is not None else None,
+    )
+
+
+def _client(scope: Scope) -> MemberClient:
+    events = Events(scope.env.recorder, scope.obj)
+    return MemberClient(scope.client, scope.owner, scope.cluster_name, events, scope.now)
+
+
+def _reconcile(scope: Scope, pool: PoolFacts, result: Children) -> None:
+    """Create lost member objects again, update all of them, and execute the changes of `next_members.decide`."""
+    client, owner = _client(scope), pool.machine_pool
+    listed = client.list_members()
+    if gate := member_facts.converted_pool(pool) or member_facts.unknown_members(pool):
+        result.condition = _condition(types.UNKNOWN, gate.reason, gate.message)
+        return
+    machines = client.list_machines(names.pool_label_value(name_of(owner)))
+    applied = member_facts.applied_members(pool)
+    missing = applied.keys() - listed
+    # Cluster API would delete a new object as long as the member's previous Machine is terminating.
+    postponed = {name for name in missing if name in machines and is_deleting(machines[name])}
+    objects = listed | {
+        name: client.create(owner, name, applied[name]) for name in sorted(missing - postponed)
+    }
+    terminating = any(map(is_deleting, machines.values()))
+    view = partial(
+        MemberView,
+        pool=owner,
+        instances=pool.instances,
+        machine_crd=read_crd(scope.client, scope.env.api, MACHINE) if terminating else None,
+    )
+    views, written = {}, objects != listed
+    for name, obj in objects.items():
+        found = view(obj=obj, machine=machines.get(name), applied=name in applied)
+        stored = client.update(found)
+        if found.stage == "draining" and _has_no_instance(pool, found):
+            stored = client.skip_drain(obj)
+        written |= stored != obj
+        if found.applied or not is_deleting(obj):
+            views[name] = replace(found, obj=stored)
+    if drained := {name for name, one in views.items() if member_facts.is_drained(one.obj)}:
+        # The member's finalizer waits for another apply, even if the latest one changed nothing.
+        result.apply_due = not drained.isdisjoint(member_facts.recorded_members(pool.attempted) or ())
+
+    replicas = desired_replicas(owner)
+    members = [facts_of(one, pool.version) for one in views.values()]
+    members += (
+        next_members.Member(name=name, removable=False, waiting_for=waiting_for_drain(machines[name]))
+        for name in sorted(postponed)
+    )
+    if not members and replicas and not _can_add_members(scope.owners.cluster or {}, owner):
+        text = "Waiting for the cluster's infrastructure and the bootstrap data; see DependenciesReady"
+        result.condition = _condition(types.FALSE, reasons.MEMBER_NOT_READY, text)
+        return
+    changes = next_members.decide(
+        members, replicas, _failure_domains(scope.owners.terraform_cluster or {}, owner)
+    )
+    result.condition = next_members.observe(members, changes, replicas)
+    removable = {one.name for one in members if one.removable} & changes.remove.keys()
+    # Cluster API can create a Machine from its cache after the member was deleted.
+    orphans = [
+        machine
+        for name, machine in machines.items()
+        if name not in objects and not is_deleting(machine) and is_owned(machine, owner)
+    ]
+    if not (changes.add or removable or orphans):
+        result.unchanged = None if written else objects
+        return
+    if start.is_decision_stale(scope):
+        result.retry = True
+        return
+    for machine in orphans:
+        client.delete_machine(machine, "its member no longer exists")
+    for name in sorted(removable):
+        _remove(client, pool, views[name], changes.remove[name])
+    for domain in changes.add:
+        settings = member_facts.settings(pool.version, domain)
+        created = client.create(owner, names.new_member_name(pool.name), settings)
+        client.update(view(obj=created, machine=None, applied=False))
+
+
+def _can_add_members(cluster: Object, pool: Object) -> bool:
+    """Return whether the failure domains and the bootstrap data for the pool's first members exist."""
+    provisioned = at(cluster, "status", "initialization", "infrastructureProvisioned")
+    return bool(provisioned and text_at(pool, "spec", "template", "spec", "bootstrap", "dataSecretName"))
+
+
+def _failure_domains(terraform_cluster: Object, pool: Object) -> Sequence[str]:
+    """Return the failure domains that the MachinePool requests, or else all of the cluster's."""
+    reported = at(terraform_cluster, "status", "failureDomains") or ()
+    return strings_at(pool, "spec", "failureDomains") or [domain["name"] for domain in reported]
+
+
+def _remove(client: MemberClient, pool: PoolFacts, view: MemberView, cause: str) -> None:
+    """Start the removal of a member. One that has neither a Machine nor an instance is deleted directly."""
+    if view.machine is None:
+        client.delete(view.obj)
+        return
+    client.delete_machine(view.machine, cause)
+    if _has_no_instance(pool, view):
+        client.skip_drain(view.obj)
+
+
+def _has_no_instance(pool: PoolFacts, view: MemberView) -> bool:
+    """Return whether the member's instance no longer exists, so that the next apply would create it again.
+
+    After an incomplete apply, the outputs may omit an instance that exists.
+    """
+    return view.is_terminated and view.applied and not pool.apply_incomplete

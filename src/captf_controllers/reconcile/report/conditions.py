@@ -51,6 +51,8 @@ def compute_conditions(scope: Scope) -> Observations:
     """
     known = _TYPES_WHEN_SKIPPED[scope.preflight.skip_reason] if scope.preflight.skip_reason else _RULES
     desired = {**scope.recorded_conditions, **{type_: _evaluate(scope, type_) for type_ in known}}
+    if not scope.preflight.skip_reason:
+        desired |= scope.adapter.conditions(scope)
     desired |= {condition.type: condition for condition in _external_conditions(scope)}
     return {
         type_: condition
@@ -538,11 +540,6 @@ def _endpoint_available(scope: Scope, current: MaybeCondition) -> MaybeCondition
     return _condition(TRUE, reasons.ENDPOINT_AVAILABLE)
 
 
-def _members_ready(scope: Scope, current: MaybeCondition) -> MaybeCondition:
-    """Report the members of a pool. A terminating pool reports their drain on `ApplyJobSucceeded` instead."""
-    return None if scope.deleting else scope.members.condition or current
-
-
 def _outputs_published(scope: Scope, current: MaybeCondition) -> MaybeCondition:
     if scope.outputs.published is None:
         return current
@@ -621,7 +618,6 @@ _RULES: dict[str, Rule] = {
     types.ENDPOINT_AVAILABLE: _endpoint_available,
     types.INFRASTRUCTURE_HEALTHY: _infrastructure_healthy,
     types.OUTPUTS_PUBLISHED: _outputs_published,
-    types.MEMBERS_READY: _members_ready,
     types.INPUTS_APPLIED: _inputs_applied,
     types.VARIABLES_VALID: _variables_valid,
 }

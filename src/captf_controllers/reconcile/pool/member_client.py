@@ -1,0 +1,131 @@
+"""Reads and writes the TerraformMachinePoolMachines of one pool, and deletes their Machines."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+from captf_controllers.api import finalizers, labels, names, reasons
+from captf_controllers.api.kinds import API_VERSION, MACHINE, TERRAFORM_MACHINE_POOL_MACHINE
+from captf_controllers.api.owner import Owner
+from captf_controllers.api.references import pool_member_of
+from captf_controllers.inputs.contract import at
+from captf_controllers.reconcile.pool.member_status import MemberView, desired_status
+from captf_controllers.status.events import Events
+from captf_runtime.client.errors import NotFound
+from captf_runtime.client.patches import patch_object, remove_finalizer
+from captf_runtime.client.verbs import Verbs
+from captf_runtime.objects import (
+    Kind,
+    Object,
+    finalizers_of,
+    generation_of,
+    is_deleting,
+    name_of,
+    owner_references,
+    uid_of,
+)
+
+KIND = TERRAFORM_MACHINE_POOL_MACHINE
+
+
+@dataclass(frozen=True, slots=True)
+class MemberClient:
+    """The requests for the members of the TerraformMachinePool `owner`."""
+
+    client: Verbs
+    owner: Owner
+    cluster_name: str
+    events: Events
+    now: datetime
+
+    def list_members(self) -> dict[str, Object]:
+        """Return the TerraformMachinePoolMachines by name.
+
+        They are read from the API server, because a member that is not cached yet would be created a second time.
+        """
+        found = self._list(KIND, f"{labels.OWNER_NAME}={names.label_value(self.owner.name)}")
+        return {name_of(obj): obj for obj in found if at(obj, "spec", "poolName") == self.owner.name}
+
+    def list_machines(self, pool_label: str) -> dict[str, Object]:
+        """Return the Machines of a MachinePool from the API server, by the name of their member."""
+        found = self._list(MACHINE, f"{labels.POOL_NAME}={pool_label}")
+        return {
+            name: obj for obj in found if names.is_member_name(self.owner.name, name := pool_member_of(obj))
+        }
+
+    def _list(self, kind: Kind, selector: str) -> list[Object]:
+        try:
+            return self.client.list(kind, self.owner.namespace, label_selector=selector).items
+        except NotFound:  # The CRD was deleted.
+            return []
+
+    def create(self, machine_pool: Object, name: str, settings: Mapping[str, Any]) -> Object:
+        """Create the object of a member. `settings` is its value in `captf_members`."""
+        owner = self.owner
+        spec = {
+            "poolName": owner.name,
+            "version": settings["kubernetes_version"],
+            "failureDomain": settings["failure_domain"],
+        }
+        metadata = {
+            "name": name,
+            "namespace": owner.namespace,
+            "labels": {
+                **names.owner_labels(owner.kind, owner.name),
+                labels.CLUSTER_NAME: self.cluster_name,
+                labels.POOL_NAME: names.pool_label_value(name_of(machine_pool)),
+            },
+            "ownerReferences": [owner.reference().to_dict()],
+            "finalizers": [finalizers.POOL_MACHINE],
+        }
+        obj = {"apiVersion": API_VERSION, "kind": KIND.kind, "metadata": metadata}
+        return self.client.create(KIND, obj | {"spec": {k: v for k, v in spec.items() if v}}, owner.namespace)
+
+    def update(self, view: MemberView) -> Object:
+        """Write a member's provider ID, owner and status, or remove its finalizer. Return the stored object."""
+        obj = view.obj
+        if view.can_be_released:
+            return remove_finalizer(self.client, KIND, obj, finalizers.POOL_MACHINE)
+        metadata, spec = dict(obj["metadata"]), dict(obj["spec"])
+        if view.instance is not None:
+            spec["providerID"] = view.instance.provider_id
+        if not is_deleting(obj):  # A restore can drop the finalizer and leaves an outdated owner UID.
+            metadata["finalizers"] = list(dict.fromkeys([*finalizers_of(obj), finalizers.POOL_MACHINE]))
+            references = owner_references(obj)
+            if not any(one.uid == self.owner.uid for one in references):
+                kept = [one for one in references if not self.owner.is_named_by(one)]
+                metadata["ownerReferences"] = [one.to_dict() for one in (*kept, self.owner.reference())]
+        # A change of the spec increments the generation. Recording that now saves one status write.
+        status = desired_status(view, self.now) | {
+            "observedGeneration": generation_of(obj) + (spec != obj["spec"])
+        }
+        after = {**obj, "metadata": metadata, "spec": spec, "status": status}
+        return patch_object(self.client, KIND, obj, after, optimistic_lock=metadata != obj["metadata"])
+
+    def delete(self, member: Object) -> None:
+        """Delete the object of a member. Its finalizer keeps it until it has no instance."""
+        self._delete(KIND, member)
+
+    def skip_drain(self, member: Object) -> Object:
+        """Remove a member from the module's input without waiting for its drain. Return the stored object."""
+        self.delete(member)
+        patch = {"status": {"drained": True}}
+        return self.client.patch(KIND, name_of(member), patch, self.owner.namespace, subresource="status")
+
+    def delete_machine(self, machine: Object, cause: str) -> None:
+        """Delete a Machine, so that Cluster API drains its Node, and emit an event with the cause."""
+        if self._delete(MACHINE, machine):
+            note = f"Deleted Machine {name_of(machine)}: {cause}"
+            self.events.emit("Normal", reasons.EVENT_MACHINE_DELETED, note)
+
+    def _delete(self, kind: Kind, obj: Object) -> bool:
+        with suppress(NotFound):
+            self.client.delete(
+                kind, name_of(obj), self.owner.namespace, propagation_policy="Background", uid=uid_of(obj)
+            )
+            return True
+        return False
