@@ -75,7 +75,6 @@ class Management:
 
     def install_captf(self, image: str, folder: Path, clusterctl_config: Path | None) -> None:
         """Install this checkout from a provider repository in `folder`, and Cluster API if it is missing."""
-
         version = f"v{__version__}"
         release.write(version, image)
         repository = Repository(folder, clusterctl_config)

@@ -18,6 +18,8 @@ from captf_runtime import log
 from captf_runtime.objects import ObjectKey
 
 LOG_FORMATS = ("text", "json")
+#: The value of `--v` from which Kubernetes components log debug messages.
+DEBUG_VERBOSITY = 4
 SECTIONS = ("generic", "leader election", "webhook", "runner", "diagnostics", "logs")
 WORKERS = {
     "terraformcluster": ("TerraformClusters", 10),
@@ -142,7 +144,7 @@ def main(ctx: click.Context, /, arguments: tuple[str, ...], **flags: Any) -> Non
             f"captf-manager takes no positional arguments, got: {' '.join(arguments)}", ctx
         )
     options = _options(flags)
-    found = _configure_log(options.log_level, options.log_format)
+    found = _configure_log(options)
     logger = log.get_logger("captf-manager")
     for param in sorted(ctx.command.params, key=lambda param: str(param.name)):
         if param.name in flags:
@@ -187,18 +189,21 @@ def _options(flags: dict[str, Any]) -> ManagerOptions:
     return ManagerOptions(concurrency=concurrency, **values)
 
 
-def _configure_log(level: str, format: str) -> list[str]:
+def _configure_log(options: ManagerOptions) -> list[str]:
     """Configure logging, and return an error message for each invalid log flag or environment variable."""
     found = []
 
-    def chosen(name: str, flag: str, known: Collection[str]) -> str:
-        variable = f"CAPTF_LOG_{name.upper()}"
-        value, named = (flag, f"--log-{name}") if flag else (os.environ.get(variable, ""), variable)
+    def first_set(known: Collection[str], variable: str, flags: dict[str, str]) -> str:
+        sources = {**flags, variable: os.environ.get(variable, "")}
+        name, value = next((source for source in sources.items() if source[1]), ("", ""))
         if value and value not in known:
-            found.append(f"{named}={value}: must be one of {', '.join(known)}")
+            found.append(f"{name}={value}: must be one of {', '.join(known)}")
         return value if value in known else ""
 
-    level, format = chosen("level", level, log.LEVELS), chosen("format", format, LOG_FORMATS)
+    verbose = "debug" if options.v >= DEBUG_VERBOSITY else ""
+    level = first_set(log.LEVELS, "CAPTF_LOG_LEVEL", {"--log-level": options.log_level, "--v": verbose})
+    formats = {"--log-format": options.log_format, "--logging-format": options.logging_format}
+    format = first_set(LOG_FORMATS, "CAPTF_LOG_FORMAT", formats)
     log.configure(
         level or "info", "text" if format == "text" or (not format and sys.stderr.isatty()) else "json"
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
@@ -53,6 +54,11 @@ class ManagerOptions:
     )
     state_backups: int = _flag(
         5, "Number of state backups to keep per object. 0 takes no new backups and keeps the existing ones."
+    )
+    feature_gates: tuple[str, ...] = _flag(
+        (),
+        "Feature gates as NAME=true or NAME=false, which the Cluster API Operator passes to every provider. CAPTF has "
+        "no feature gates, and ignores them.",
     )
     leader_elect: bool = _flag(
         False, "Enable leader election, so that only one replica runs the controllers.", "leader election"
@@ -139,6 +145,12 @@ class ManagerOptions:
         "Log format: text or json. Defaults to $CAPTF_LOG_FORMAT, or else text on a terminal and json elsewhere.",
         "logs",
     )
+    logging_format: str = _flag(
+        "", "The name that other providers use for --log-format, which takes precedence.", "logs"
+    )
+    v: int = _flag(
+        0, "Log verbosity as in other providers. 4 or more selects debug, unless --log-level is set.", "logs"
+    )
 
     @property
     def election_times(self) -> ElectionTimes:
@@ -159,7 +171,7 @@ def problems(options: ManagerOptions) -> list[str]:
     for kind, count in options.concurrency.items():
         if count < 1:
             found.append(f"--{kind}-concurrency={count}: must be at least 1")
-    for flag, count in values("max-active-jobs", "cluster-max-active-jobs", "state-backups"):
+    for flag, count in values("max-active-jobs", "cluster-max-active-jobs", "state-backups", "v"):
         if count < 0:
             found.append(f"--{flag}={count}: must not be negative")
     for flag, seconds in values("sync-period", "drift-default-interval"):
@@ -177,6 +189,11 @@ def problems(options: ManagerOptions) -> list[str]:
         f"--image-inspect-allowed-registries={host}: must be a host[:port], such as registry.example.com:5000"
         for host in options.image_inspect_allowed_registries
         if not is_registry(host)
+    ]
+    found += [
+        f"--feature-gates={gate}: must be NAME=true or NAME=false"
+        for gate in options.feature_gates
+        if not re.fullmatch(r"\w+=(?i:true|false)", gate)
     ]
     if not 0 <= options.webhook_port <= 65535:
         found.append(

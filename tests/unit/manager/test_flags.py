@@ -124,6 +124,9 @@ FLAGS = [param.opts[0][2:] for param in main.params if isinstance(param, Section
         ("--tls-curve-preferences=1", "1"),
         ("--log-level=loud", "must be one of debug, info, warning, error"),
         ("--log-format=xml", "must be one of text, json"),
+        ("--logging-format=xml", "must be one of text, json"),
+        ("--v=-1", "must not be negative"),
+        ("--feature-gates=MachinePool", "must be NAME=true or NAME=false"),
     ],
 )
 def test_invalid_flag_is_reported_with_its_value(
@@ -215,3 +218,19 @@ def test_every_flag_is_logged_once_with_its_value(started: list[ManagerOptions])
     }
     assert some.items() < set(logged)
     assert '"contract":"v1beta2"' in result.output
+
+
+@pytest.mark.parametrize(
+    ("arguments", "level"), [("--v=2", "info"), ("--v=4", "debug"), ("--v=5 --log-level=warning", "warning")]
+)
+def test_flags_of_the_cluster_api_operator_are_accepted(
+    started: list[ManagerOptions], arguments: str, level: str
+) -> None:
+    gates = "--feature-gates=ClusterTopology=true,MachinePool=false"
+    assert start(gates, *arguments.split()).exit_code == 0
+    assert log.get_level() == level
+
+
+def test_logging_format_selects_the_log_format(started: list[ManagerOptions]) -> None:
+    assert not start("--logging-format=text").output.startswith("{")
+    assert start("--logging-format=text", "--log-format=json").output.startswith("{")
