@@ -66,6 +66,7 @@ nav:
       - glossary.md
   - How-to guides:
       - operate.md
+      - monitoring.md
       - machine-health.md
       - gitops.md
       - existing-infrastructure.md

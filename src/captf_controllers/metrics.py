@@ -164,6 +164,7 @@ SERIES: Final = (
         "Status of the InfrastructureHealthy condition: 1 if True, 0 if False, -1 if Unknown or absent.",
     ),
     _series("captf_drift_detected", _OBJECT, "1 if the DriftDetected condition is True, otherwise 0."),
+    _series("captf_deletion_waiting", _OBJECT, "1 while the object is terminating and has no active Job."),
     _series(
         "captf_last_success_timestamp_seconds",
         f"{_OBJECT} op",
@@ -256,6 +257,7 @@ class ObjectGauges:
     Attributes:
         ready, healthy: The status of the Ready and InfrastructureHealthy conditions, or "" if absent.
         drift_detected: True if the DriftDetected condition is True.
+        deletion_waiting: True if the object is terminating and has no active Job.
         last_success: The time when each operation last succeeded.
         unscheduled: The operations that are not currently scheduled. Their last-success series is removed, so that
             no alert fires for an operation that is not supposed to run.
@@ -271,6 +273,7 @@ class ObjectGauges:
     last_success: Mapping[str, datetime] = field(default_factory=dict)
     unscheduled: frozenset[str] = frozenset()
     unhealthy_samples: int | None = None
+    deletion_waiting: bool = False
 
 
 class Metrics:
@@ -450,6 +453,7 @@ class Metrics:
         ):
             if value is not None:
                 self._set(series, key, value)
+        self._set("captf_deletion_waiting", key, gauges.deletion_waiting or None)
         for op in (gauges.last_success.keys() | gauges.unscheduled) & LAST_SUCCESS_OPS:
             at = None if op in gauges.unscheduled else gauges.last_success[op].timestamp()
             self._set("captf_last_success_timestamp_seconds", f'{key},op="{op}"', at)

@@ -82,7 +82,10 @@ def test_decisions_are_counted_and_series_are_removed_with_the_object(harness: H
     harness.provisioned(MACHINE, "m1")
     assert decided("apply", "NoState") == 1
     assert decided("none", "UpToDate") >= 1
-    assert metrics_of_object(harness, "m1") == set(PER_OBJECT) - {"captf_unhealthy_samples"}
+    assert metrics_of_object(harness, "m1") == set(PER_OBJECT) - {
+        "captf_unhealthy_samples",
+        "captf_deletion_waiting",
+    }
     harness.delete(MACHINE, "m1")
     harness.settle(MACHINE, "m1")
     assert decided("destroy", "Deleting") == 1
@@ -251,3 +254,18 @@ def test_series_are_removed_when_the_object_leaves_the_watch_filter(harness: Har
         harness.patch(MACHINE, "m1", {"metadata": {"labels": {WATCH_FILTER: owner}}})
         harness.settle(MACHINE, "m1")
         assert bool(metrics_of_object(harness, "m1")) is (owner == "mine")
+
+
+def test_deletion_is_reported_only_while_it_waits_without_a_job(harness: Harness) -> None:
+    def waiting() -> float | None:
+        harness.settle(CLUSTER, "prod")
+        return value(harness, "captf_deletion_waiting", kind=CLUSTER, namespace=TEAM, name="prod")
+
+    harness.provisioned(MACHINE, "m1", deletionPolicy="Retain")
+    assert waiting() is None
+    harness.delete(CLUSTER, "prod")
+    assert waiting() == 1
+    harness.delete(MACHINE, "m1")
+    harness.settle(MACHINE, "m1")
+    assert waiting() is None
+    assert harness.running_job("prod", op="destroy")

@@ -19,6 +19,7 @@ from prometheus_client.samples import Sample
 from tests.support.manifests import CONFIG, REPOSITORY, of_kind
 
 from captf_controllers.api.kinds import WORKLOAD_KINDS
+from captf_controllers.api.names import ELECTION_LEASE
 from captf_controllers.manager.wiring import ServedMetrics
 from captf_controllers.metrics import JobSample, ObjectGauges
 from captf_runtime.queue import WorkQueue
@@ -42,6 +43,8 @@ TABLE = [
     ("CAPTFStateNearSecretLimit", "warning", "15m"),
     ("CAPTFInputsNearLimit", "warning", "15m"),
     ("CAPTFNoRecentSuccess", "warning", "30m"),
+    ("CAPTFManagerDown", "critical", "10m"),
+    ("CAPTFDeletionWaiting", "warning", "1h"),
 ]
 #: The values that a label can take, as far as the rules name any.
 VALUES = {
@@ -60,12 +63,18 @@ def served() -> list[Sample]:
     library.reconcile_errors.labels("terraformcluster").inc()
     library.rest_requests.labels("200", "GET", "api").inc()
     library.add_queue("terraformcluster", WorkQueue().stats)
+    library.leader.labels(ELECTION_LEASE).set(1)
     metrics = library.own
+    metrics.build_info("1.0.0", "commit", "v1beta2")
     metrics.job_finished(kind, JobSample("destroy", "failed", duration=60, queued=10))
     metrics.state_unreadable(kind, "StateLost")
     metrics.active_jobs = lambda: {(kind, "apply"): 1}
     gauges = ObjectGauges(
-        drift_detected=True, state_bytes=1, inputs_bytes=1, last_success={"drift": datetime.now(UTC)}
+        drift_detected=True,
+        deletion_waiting=True,
+        state_bytes=1,
+        inputs_bytes=1,
+        last_success={"drift": datetime.now(UTC)},
     )
     metrics.record_object(kind, "team-a", "prod", gauges)
     families = text_string_to_metric_families(library.exposition().decode())
@@ -119,14 +128,17 @@ def test_the_rule_points_to_its_runbook_and_to_a_panel_of_its_series(rule: dict[
 
 def test_overlay_replaces_the_runbook_host(tmp_path: Path) -> None:
     """Build the overlay exactly as the documentation shows it."""
-    (overlay,) = re.findall(r"```yaml\n(.*?)```", (REPOSITORY / "docs" / "operate.md").read_text(), re.DOTALL)
+    (overlay,) = re.findall(
+        r"```yaml\n(.*?)```", (REPOSITORY / "docs" / "monitoring.md").read_text(), re.DOTALL
+    )
     beside = os.path.relpath(CONFIG, tmp_path.resolve())
     (tmp_path / "kustomization.yaml").write_text(overlay.replace("../captf/config", beside))
     rendered = subprocess.check_output([require("kubectl"), "kustomize", tmp_path])
     objects = [document for document in yaml.safe_load_all(rendered) if document]
     rules = of_kind(objects, "PrometheusRule")["spec"]["groups"][0]["rules"]
     assert [rule["annotations"]["runbook_url"] for rule in rules] == [
-        f"https://wiki.example.com/platform/captf/docs/operate.md#{rule['alert'].lower()}" for rule in rules
+        f"https://wiki.example.com/platform/captf/docs/monitoring.md#{rule['alert'].lower()}"
+        for rule in rules
     ]
     assert "runbooks" not in [obj["metadata"]["name"] for obj in objects], "the ConfigMap is not deployed"
 

@@ -100,7 +100,9 @@ def test_each_scrape_shows_the_current_gauges(served):
 
 
 def test_gauges_keep_unobserved_values_and_are_removed_per_object(served):
-    known = ObjectGauges("True", "Unknown", True, 3, 100, 50, {"apply": at(1)}, unhealthy_samples=2)
+    known = ObjectGauges(
+        "True", "Unknown", True, 3, 100, 50, {"apply": at(1)}, unhealthy_samples=2, deletion_waiting=True
+    )
     served.own.record_object(MACHINE, "ns", "web", known)
     before = nonzero_samples(served)
     assert {f"captf_{key.split()[0]}" for key in before} == set(PER_OBJECT)

@@ -102,6 +102,7 @@ def update_gauges(scope: Scope) -> None:
             ready=scope.conditions.status(types.READY) or "",
             healthy=scope.conditions.status(types.INFRASTRUCTURE_HEALTHY) or "",
             drift_detected=scope.conditions.is_true(types.DRIFT_DETECTED),
+            deletion_waiting=scope.deleting and scope.status.active_job is None,
             state_resources=state.managed_resources if state is not None else None,
             state_bytes=state.bytes if state is not None else None,
             inputs_bytes=scope.start.inputs_bytes,
