@@ -37,7 +37,8 @@ from captf_controllers.state.backups import list_backups, verify_backup
 from captf_controllers.state.lock import read_lock
 from captf_controllers.state.parsing import StateReading
 from captf_controllers.state.reader import read_state
-from captf_controllers.status.conditions import legible
+from captf_controllers.status.conditions import Conditions, legible
+from captf_controllers.status.observation import stored_observations
 from captf_runtime.client.errors import Forbidden, NotFound
 from captf_runtime.objects import (
     EVENTS_V1,
@@ -68,6 +69,9 @@ class Inspection(Evidence):
         super().__init__(obj=obj, now=clock.now())
         self.client, self.subject, self.suffix = client, self.owner, self.owner.suffix
         self.not_read: tuple[str, ...] = ()
+        #: The stored conditions. `recorded_conditions` adds the details in `status.conditionFacts`.
+        self.conditions = Conditions.of(self.status.conditions)
+        self.recorded_conditions = stored_observations(self.status)
         owner, namespace, attempt = self.owner, self.namespace, self._attempt
         self.title, self.short = (
             f"{owner.kind} {namespace}/{owner.name}",
@@ -123,9 +127,7 @@ class Inspection(Evidence):
             self.hold = None if self.confirms(hold) else hold
         if self.hold is not None:
             self.restore = find_restore(self.client, self, self.config.deletion_policy)
-        return gather_facts(
-            self, self.recorded_conditions, self.config.deletion_policy, self.config.jobs.failed_limit
-        )
+        return gather_facts(self, self.config.deletion_policy, self.config.jobs.failed_limit)
 
     @property
     def unconfirmed_job(self) -> str:

@@ -18,6 +18,7 @@ from captf_controllers.cli.target import Target
 from captf_controllers.cli.why import diagnose
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.run_requests import ANNOTATIONS
+from captf_controllers.status.conditions import Conditions
 from captf_runtime.client.errors import NotFound
 from captf_runtime.objects import format_micro_time, has_finalizer, uid_of
 
@@ -115,7 +116,8 @@ def _print_result(evidence: Evidence, request: RunRequest) -> None:
     if request.phase == "Failed":
         raise click.ClickException(message)
     click.echo(f"{message}.")
-    health, last = evidence.conditions.get(types.INFRASTRUCTURE_HEALTHY), evidence.status.last_run
+    health = Conditions.of(evidence.status.conditions).get(types.INFRASTRUCTURE_HEALTHY)
+    last = evidence.status.last_run
     if request.type == "refresh" and health is not None:
         detail = f": {one_line(health.message)}" if health.message else "."
         click.echo(f"{health.type} is {health.status} ({health.reason}){detail}")

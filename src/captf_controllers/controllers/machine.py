@@ -63,7 +63,7 @@ class MachineAdapter(Adapter):
         if machine is None or machine.provider_id != "":
             return health_observation(outputs.health)
         type_ = types.INFRASTRUCTURE_HEALTHY
-        before = scope.conditions.reason(type_)
+        before = scope.previous.health
         sampled = scope.status.last_refresh not in (None, scope.stored_status.last_refresh)
         if before == reasons.INSTANCE_TERMINATED or (before == reasons.PROVIDER_ID_MISSING and sampled):
             message = "The module no longer reports a provider ID, so the instance is considered terminated"
@@ -95,7 +95,7 @@ class MachineAdapter(Adapter):
             self._remediate(scope, live)
 
     def _remediate(self, scope: Scope, machine: Object) -> None:
-        name, health = name_of(machine), scope.conditions.reason(types.INFRASTRUCTURE_HEALTHY)
+        name, health = name_of(machine), scope.health
         samples = narrow(scope.status, TerraformMachineStatus).unhealthy_samples or 0
         if not (changes := remediation_annotations(machine, scope.config.remediation, health, samples)):
             return

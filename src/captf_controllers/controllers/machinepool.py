@@ -90,7 +90,8 @@ class MachinePoolAdapter(Adapter):
             self._write_back(scope, scope.client.get(MACHINE_POOL, name_of(pool), scope.namespace))
 
     def _write_back(self, scope: Scope, pool: Object) -> None:
-        autoscaling = scope.conditions.reason(types.AUTOSCALING_ACTIVE) in _AUTOSCALING
+        mode = scope.normal.inputs.autoscaling if scope.normal.inputs is not None else None
+        autoscaling = (mode.reason if mode is not None else scope.previous.autoscaling) in _AUTOSCALING
         replicas = narrow(scope.status, TerraformMachinePoolStatus).replicas
         patch = replicas_patch(pool, autoscaling=autoscaling, replicas=replicas)
         if patch is None:

@@ -33,6 +33,7 @@ from captf_controllers.observe.evidence import (
     Subject,
 )
 from captf_controllers.observe.holds import Hold
+from captf_controllers.observe.previous import FailedJob
 from captf_controllers.observe.recovery import RecoveryOption
 from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.status.conditions import next_attempt
@@ -222,9 +223,11 @@ def _held_as_side_effect(facts: Facts, side_effect: SideEffect) -> Wait:
 
 
 def _backoff(facts: Facts) -> Wait:
-    failed = facts.failed_destroy or _failure("DestroyFailed", "the last destroy failed")
-    error = failed.finding.rstrip(".:; ")
-    condition = failed._replace(message=f"{error}.{next_attempt(facts.next_attempt)}", detail=error)
+    failed = facts.failed_destroy or FailedJob("", "DestroyFailed", "the last destroy failed")
+    error = failed.error.rstrip(".:; ")
+    condition = _failure(
+        failed.reason, f"{error}.{next_attempt(facts.next_attempt)}", failed.name, detail=error
+    )
     options = (recovery.retry(facts.subject), *recovery.without_destroy(facts))
     return _wait("DeletingBackoff", facts.destroy_backoff, condition, options)
 

@@ -66,6 +66,12 @@ def apply_observation(job: FinishedJob) -> Observation | None:
     return _job_observation(job, FALSE, reason, detail)
 
 
+def ineffective_destroy_observation(job: str) -> Observation:
+    """Return the `ApplyJobSucceeded` condition after a destroy that succeeded on another state than the object's."""
+    why = "the destroy did not run on the current state, so resources may still exist"
+    return Observation(types.APPLY_JOB_SUCCEEDED, FALSE, reasons.DESTROY_FAILED, job_message(job, why), job)
+
+
 def drift_observation(job: FinishedJob) -> Observation:
     """Return the `DriftJobSucceeded` condition after a refresh or a drift check."""
     if job.succeeded:

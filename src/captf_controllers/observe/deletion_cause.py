@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from captf_controllers.api import conditions as types
-from captf_controllers.api import reasons
 from captf_controllers.api.annotations import DESTROY_INFRASTRUCTURE
 from captf_controllers.api.kinds import CLUSTER, MACHINE_OWNER_KINDS, OWNER_KINDS
 from captf_controllers.api.names import is_valid_object_name
@@ -40,15 +38,14 @@ def find_side_effect(
 ) -> SideEffect | None:
     """Return why the deletion of an object is not a request to destroy it, or None if it is one.
 
-    A side effect that the `Paused` condition reports stays until a user confirms the destroy, because its evidence
+    A side effect that an earlier reconcile found stays until a user confirms the destroy, because its evidence
     can disappear: Cluster API repairs owner references, and CRDs are installed again.
     """
     deleted = deletion_timestamp_of(evidence.obj)
     if deleted is None or evidence.annotation(DESTROY_INFRASTRUCTURE) == evidence.uid:
         return None
-    paused = evidence.recorded_conditions.get(types.PAUSED)
-    if paused is not None and paused.reason in reasons.SIDE_EFFECTS:
-        return SideEffect(paused.reason, paused.message)
+    if evidence.previous.side_effect is not None:
+        return evidence.previous.side_effect
     if evidence.status.active_job is not None and evidence.status.active_job.operation == "destroy":
         return None  # Checked before the Job was created.
     crds = _read_crds(client, discovery, evidence, owners)

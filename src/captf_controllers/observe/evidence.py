@@ -14,7 +14,6 @@ from typing import Final, cast
 
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import conditions as types
 from captf_controllers.api import names, reasons
 from captf_controllers.api.definitions import RESOURCES
 from captf_controllers.api.finalizers import finalizer_of
@@ -30,6 +29,7 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import DeletionPolicy, WorkspaceSpec, WorkspaceStatus
 from captf_controllers.identity.credentials import REFUSALS
 from captf_controllers.inputs.records import Records
+from captf_controllers.jobs import summaries
 from captf_controllers.jobs.history import History, backoff_remaining, retry_time
 from captf_controllers.observe.holds import (
     Hold,
@@ -39,6 +39,7 @@ from captf_controllers.observe.holds import (
     missing_state,
     present_state,
 )
+from captf_controllers.observe.previous import FailedJob, read_previous
 from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.state.backups import list_backups
 from captf_controllers.state.evidence import StartedApply, StateVersion, generated_spec_fields
@@ -46,8 +47,7 @@ from captf_controllers.state.lock import Lock
 from captf_controllers.state.parsing import State, StateReading
 from captf_controllers.state.reader import read_addresses
 from captf_controllers.state.restore import RestoreEvaluation, RestoreFacts, evaluate_restore
-from captf_controllers.status.conditions import Conditions
-from captf_controllers.status.observation import Observation, Observations, stored_observations
+from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (
@@ -146,8 +146,7 @@ class Facts:
     namespace_terminating: bool = False
     #: Retain would leave a state, a backup or the inputs of a held object in a terminating namespace.
     retain_loses_state: bool = False
-    #: The `ApplyJobSucceeded` condition, if the last destroy failed.
-    failed_destroy: Observation | None = None
+    failed_destroy: FailedJob | None = None
     #: The seconds until the next destroy may start, and the same point in time in RFC 3339 format.
     destroy_backoff: float = 0.0
     next_attempt: str = ""
@@ -195,9 +194,7 @@ class Evidence:
         self.mutable = kind in MUTABLE_KINDS
         self.spec = cast(WorkspaceSpec, spec_of(obj, RESOURCES[kind].spec))
         self.status = cast(WorkspaceStatus, status_of(obj, RESOURCES[kind].status or WorkspaceStatus))
-        #: The conditions of the last reconcile. `recorded_conditions` adds the details in `status.conditionFacts`.
-        self.conditions = Conditions.of(self.status.conditions)
-        self.recorded_conditions = stored_observations(self.status)
+        self.previous = read_previous(self.owner, self.status)
 
     def annotation(self, key: str) -> str | None:
         return annotations_of(self.obj).get(key)
@@ -240,7 +237,7 @@ class Evidence:
 
         The first reconcile then sets the annotation. From then on, removing the annotation is enough to start fresh.
         """
-        first_read = types.STATE_READABLE not in self.recorded_conditions
+        first_read = not self.previous.state_checked
         return (
             first_read and self.annotation(keys.APPLIED_AS) is None and bool(generated_spec_fields(self.obj))
         )
@@ -303,18 +300,14 @@ class Evidence:
         )
 
 
-def gather_facts(
-    evidence: Evidence, conditions: Observations, policy: DeletionPolicy, failed_limit: int
-) -> Facts:
-    """Build the facts of a deletion from the evidence and the object's conditions. Pure."""
+def gather_facts(evidence: Evidence, policy: DeletionPolicy, failed_limit: int) -> Facts:
+    """Build the facts of a deletion from the evidence. Pure."""
     failures, has_state = evidence.jobs.failures("destroy"), may_list_resources(evidence.state, evidence.lock)
-    newest, result = evidence.jobs.newest("apply", "destroy"), conditions.get(types.APPLY_JOB_SUCCEEDED)
+    newest = evidence.jobs.newest("apply", "destroy")
     if newest is not None:
         succeeded = newest.op == "destroy" and newest.succeeded and not evidence.ineffective_destroy
     else:  # The Jobs are deleted, and an earlier cleanup failed to remove the finalizer.
-        succeeded = bool(
-            result and result.status == types.TRUE and result.reason == reasons.DESTROY_SUCCEEDED
-        )
+        succeeded = evidence.previous.destroy_succeeded
     due = retry_time(failures, failed_limit)
     # A state that a user pushed and that was never applied here is not destroyed. The user still has the file.
     pushed = evidence.push_pending or (evidence.state is not None and evidence.state.pushed)
@@ -334,24 +327,32 @@ def gather_facts(
         side_effect=evidence.side_effect,
         namespace_terminating=evidence.namespace_terminating,
         retain_loses_state=evidence.namespace_terminating and worth_keeping,
-        failed_destroy=result if result and _reports_failed_destroy(evidence, result) else None,
+        failed_destroy=_failed_destroy(
+            evidence.jobs, evidence.previous.failed_destroy, evidence.ineffective_destroy
+        ),
         destroy_backoff=backoff_remaining(failures, failed_limit, evidence.now),
         next_attempt=format_time(due) if due else "",
     )
 
 
-def _reports_failed_destroy(evidence: Evidence, result: Observation) -> bool:
-    """Return True if the condition reports a destroy Job that failed, even if a restore has run since.
+def _failed_destroy(jobs: History, recorded: FailedJob | None, ineffective: str) -> FailedJob | None:
+    """Return the last destroy Job if it failed. A destroy that was interrupted or never created does not count.
 
-    A destroy that could not start or was interrupted does not count as failed.
+    `recorded` is the failure in the status. It has the error from the Job's pod, which is read only once.
     """
-    last_run, newest = evidence.status.last_run, evidence.jobs.newest("apply", "destroy")
-    return (
-        result.status == types.FALSE
-        and (last_run is not None and last_run.operation in {"destroy", "restore"})
-        and names.job_op(evidence.kind.kind, evidence.name, result.job) == "destroy"
-        and (newest is None or newest.op == "destroy")
-    )
+    job = next((one for one in jobs.finished if one.op == "destroy" and not one.interrupted), None)
+    if ineffective:
+        failure: Observation | None = summaries.ineffective_destroy_observation(ineffective)
+    elif job is None:
+        deleted = recorded is not None and all(one.name != recorded.name for one in jobs.views)
+        return recorded if deleted else None
+    elif job.succeeded:
+        return None
+    elif recorded is not None and recorded.name == job.name and not job.is_new:
+        return recorded
+    else:
+        failure = summaries.apply_observation(job)
+    return FailedJob(failure.job, failure.reason, failure.finding) if failure else None
 
 
 def find_hold(

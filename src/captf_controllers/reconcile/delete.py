@@ -41,7 +41,6 @@ from captf_controllers.observe.evidence import (
 )
 from captf_controllers.reconcile import state
 from captf_controllers.reconcile.launch import job_inputs, start
-from captf_controllers.reconcile.report import conditions
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.backups import backup_chunks
@@ -98,12 +97,7 @@ def reconcile_delete(scope: Scope) -> Outcome:
 
 
 def _facts(scope: Scope) -> Facts:
-    return gather_facts(
-        scope,
-        conditions.compute_conditions(scope),
-        scope.config.deletion_policy,
-        scope.config.jobs.failed_limit,
-    )
+    return gather_facts(scope, scope.config.deletion_policy, scope.config.jobs.failed_limit)
 
 
 def _execute(scope: Scope, facts: Facts, step: Step) -> Outcome:

@@ -8,7 +8,6 @@ from datetime import datetime, timedelta
 
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.images import SCHEMA_LABEL, is_image_reference, label_problem, split_reference
 from captf_controllers.api.kinds import role_of
@@ -36,7 +35,6 @@ from captf_controllers.reconcile.next_job import (
     apply_reason,
     decide,
 )
-from captf_controllers.reconcile.report import conditions
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.lock import LockKind
@@ -123,7 +121,7 @@ def _snapshot(scope: Scope) -> Snapshot:
 
     The facts about approval are added later, after obsolete TerraformPlans have been superseded.
     """
-    result = scope.rendered
+    result, drift = scope.rendered, scope.drift
     limit = scope.config.jobs.failed_limit
     backoff = {op: job_inputs.backoff(scope, op, scope.normal.inputs) for op in _OPERATIONS_WITH_BACKOFF}
     return Snapshot(
@@ -141,7 +139,7 @@ def _snapshot(scope: Scope) -> Snapshot:
         schedule=_schedule(scope),
         remediation=Remediation(
             enabled=scope.config.drift_action == "Remediate" and scope.mutable,
-            drift_detected=conditions.has_status_or_reason(scope, types.DRIFT_DETECTED, types.TRUE),
+            drift_detected=drift is not None and drift.detected,
             # A retry request allows one more attempt after the limit has been reached.
             failures=0
             if run_requests.served_by(scope, "apply")
@@ -183,12 +181,10 @@ def _schedule(scope: Scope) -> Schedule:
     last_refresh = scope.status.last_refresh
     due = finished is not None and (last_refresh is None or last_refresh < finished)
     if scope.provisioned:
-        pending = conditions.has_status_or_reason(
-            scope, types.INFRASTRUCTURE_HEALTHY, reasons.INSTANCE_PENDING
-        )
+        pending = scope.health == reasons.INSTANCE_PENDING
     else:
         # The object was applied but its outputs are incomplete. Refresh until they are complete.
-        pending = conditions.has_status_or_reason(scope, types.STATE_READABLE, types.TRUE)
+        pending = scope.state is not None and not scope.state_locked
     return Schedule(
         requested=run_requests.requested_check(scope),
         refresh_after_apply=due and scope.adapter.refresh_after_apply,
@@ -208,9 +204,7 @@ def _schedule(scope: Scope) -> Schedule:
 def _node_unhealthy_since(scope: Scope) -> datetime | None:
     """Return the time from which an unhealthy Node is a reason to refresh a machine, or None if it is no reason."""
     node = unhealthy_node(scope.owners.owner or {}) if scope.provisioned else None
-    if node is None or conditions.has_status_or_reason(
-        scope, types.INFRASTRUCTURE_HEALTHY, reasons.INSTANCE_TERMINATED
-    ):
+    if node is None or scope.health == reasons.INSTANCE_TERMINATED:
         return None
     return node.since + _NOT_READY_GRACE if node.kubelet_reports else node.since
 

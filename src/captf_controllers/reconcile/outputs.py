@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from dataclasses import replace
 from datetime import datetime
 
-from captf_controllers.api import conditions as types
 from captf_controllers.api import names, reasons
 from captf_controllers.api.workspace import Initialization
 from captf_controllers.identity.mirror import secret_bytes
@@ -94,10 +93,12 @@ def _keep_redactions(scope: Scope, health: Observation) -> Observation:
 
     The module's text may quote a credential that has been rotated since, which a new redaction would not recognize.
     """
-    previous = scope.recorded_conditions.get(types.INFRASTRUCTURE_HEALTHY)
-    if scope.state_check.new_serial or previous is None or previous.reason != health.reason:
+    previous = scope.previous
+    if scope.state_check.new_serial or previous.health != health.reason:
         return health
-    return health._replace(message=previous.message) if REPLACEMENT in previous.message else health
+    return (
+        health._replace(message=previous.health_message) if REPLACEMENT in previous.health_message else health
+    )
 
 
 def _credentials(scope: Scope) -> dict[str, bytes]:
@@ -156,7 +157,7 @@ def _write_published(scope: Scope, outputs: Mapping[str, Output]) -> None:
     wanted = {kind: published_data(kind, outputs) for kind in (SECRET, CONFIG_MAP)}
     name = names.published_outputs(scope.kind.kind, scope.name)
     targets = [f"{kind.kind} {name}" for kind, data in wanted.items() if data]
-    if not targets and scope.conditions.get(types.OUTPUTS_PUBLISHED) is None:
+    if not targets and not scope.previous.outputs_published:
         return
     problems = []
     for kind, data in wanted.items():

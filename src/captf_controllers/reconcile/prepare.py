@@ -8,10 +8,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from captf_controllers import delays
-from captf_controllers.api import conditions as types
 from captf_controllers.api import finalizers, labels, reasons
 from captf_controllers.api.annotations import DELETE_FOR_MOVE, DESTROY_INFRASTRUCTURE, MANAGED_BY, PAUSED
-from captf_controllers.api.kinds import CLUSTER, OWNER_KINDS
+from captf_controllers.api.kinds import OWNER_KINDS
 from captf_controllers.deletion.cleanup import KeptSecrets, clean_up, state_chunks
 from captf_controllers.deletion.decision import wait_for_rescue
 from captf_controllers.jobs.policy import restrict
@@ -80,7 +79,7 @@ def _find_owners(scope: Scope) -> Owners:
     That looks like a direct `kubectl delete`, but the cache may not yet show that the owner was deleted or replaced.
     """
     owners = find_owners(scope.env.cache, scope.kind, scope.obj)
-    first_reconcile = scope.deleting and not scope.conditions.is_true(types.DELETING)
+    first_reconcile = scope.deleting and scope.previous.deleting_since is None
     if first_reconcile and owners.owner is not None and not is_deleting(owners.owner):
         try:
             live = scope.client.get(
@@ -135,29 +134,20 @@ def _check_pause(scope: Scope) -> Outcome | None:
         # The garbage collector is about to delete the object. Keep the Paused condition, so that the next reconcile
         # knows that the owner was deleted during a pause.
         scope.preflight.paused = True
-    elif not scope.preflight.paused and scope.conditions.is_true(types.PAUSED):
+    elif not scope.preflight.paused and scope.previous.paused:
         scope.preflight.skip_reason = "resumed"
         return Outcome()
     return None
 
 
 def _move_evidence(scope: Scope) -> MoveEvidence:
-    paused_condition, deleting = scope.conditions.get(types.PAUSED), scope.conditions.get(types.DELETING)
-    paused = (
-        paused_condition is not None
-        and paused_condition.status == types.TRUE
-        and scope.recorded_conditions[types.PAUSED].cause == CLUSTER.kind
-    )
-    seen_before = deleting is not None and deleting.status == types.TRUE
     deleted = deletion_timestamp_of(scope.obj) or scope.now
     return MoveEvidence(
         confirmed=scope.annotation(DESTROY_INFRASTRUCTURE) == scope.uid,
         marked_for_move=scope.annotation(DELETE_FOR_MOVE) is not None,
         owner_missing=scope.owners.owner_gone,
-        paused_since=paused_condition.last_transition_time
-        if paused_condition is not None and paused
-        else None,
-        deleting_since=deleting.last_transition_time if deleting is not None and seen_before else None,
+        paused_since=scope.previous.cluster_paused_since,
+        deleting_since=scope.previous.deleting_since,
         pause_observable=scope.owners.labelled_cluster is not None
         or scope.reconciling_since.replace(microsecond=0) <= deleted,
     )

@@ -19,14 +19,16 @@ from captf_controllers.inputs.build import InputsRequest, InputsResult
 from captf_controllers.inputs.records import read_records
 from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.operations import BACKGROUND
+from captf_controllers.observe.drift import Drift, find_drift
 from captf_controllers.observe.evidence import Blocker, Evidence
 from captf_controllers.observe.owners import Owners
 from captf_controllers.reconcile import results
 from captf_controllers.reconcile.config import EffectiveConfig, recorded_identity
 from captf_controllers.reconcile.environment import Environment
+from captf_controllers.state.lock import LockKind
 from captf_controllers.state.outputs import OutputFacts, OutputsResult, health_observation
 from captf_controllers.status.events import RECONCILE, Action, Events, EventType
-from captf_controllers.status.observation import Observation
+from captf_controllers.status.observation import Observation, stored_observations
 from captf_controllers.status.transitions import EventSpec
 from captf_runtime.controller import Context
 from captf_runtime.objects import Kind, Object
@@ -80,6 +82,8 @@ class Scope(Evidence):
         #: The object and its status as stored on the API server. `obj` and `status` hold the desired values.
         #: For JSON data, `to_builtins` is a deep copy that is much faster than `copy.deepcopy`.
         self.before, self.stored_status = msgspec.to_builtins(self.obj), self.status
+        #: The conditions of `stored_status`. Only `report` reads them. Decisions use `previous`.
+        self.recorded_conditions = stored_observations(self.status)
         #: The events to emit after the status patch has succeeded.
         self.events: list[EventSpec] = []
 
@@ -103,6 +107,22 @@ class Scope(Evidence):
     @property
     def retaining(self) -> bool:
         return self.deleting and self.config.deletion_policy == "Retain"
+
+    @property
+    def health(self) -> str:
+        """The latest health of the infrastructure, such as `InstancePending`, or "" if there is none."""
+        return self.outputs.health.reason if self.outputs.health is not None else self.previous.health
+
+    @property
+    def drift(self) -> Drift | None:
+        """The drift according to the finished Jobs, or None if they add nothing to a status without drift."""
+        action, last_check = self.config.drift_action, self.status.last_drift_check
+        return find_drift(self.jobs, self.previous.drift, action, last_check)
+
+    @property
+    def state_locked(self) -> bool:
+        """True if a state exists and is locked by a process that is not a Job of the object."""
+        return self.state is not None and self.lock is not None and self.lock.kind is LockKind.FOREIGN
 
     @property
     def rendered(self) -> InputsResult | None:

@@ -60,9 +60,9 @@ def finish_reconcile(scope: Scope, outcome: Outcome) -> Outcome:
     if scope.obj.get("spec") != scope.before.get("spec"):
         generation += 1  # This patch increments the generation. Recording that now saves one status write.
     request_status.update_requests(scope, desired)
-    scope.conditions = kstatus.with_progress(scope, desired, conditions.with_ready(scope, desired))
+    written = kstatus.with_progress(scope, desired, conditions.with_ready(scope, desired))
     scope.update_status(
-        conditions=prepare_for_write(scope.conditions, generation),
+        conditions=prepare_for_write(written, generation),
         condition_facts=facts_to_store(desired),
         observed_generation=generation or None,
     )
@@ -75,7 +75,7 @@ def finish_reconcile(scope: Scope, outcome: Outcome) -> Outcome:
         return _write_status_and_remove_finalizer(scope, desired, outcome)
     if not scope.preflight.skip_reason:
         persistence.mirror_status(scope)
-        emission.update_gauges(scope)
+        emission.update_gauges(scope, written)
     after = {**scope.obj, "status": to_object(scope.status)}
     scope.write.stored = patch_object(scope.client, scope.kind, scope.before, after)
     emission.changes(scope, desired)

@@ -20,6 +20,7 @@ from captf_controllers.observe.evidence import (
     missing_inputs_blocker,
 )
 from captf_controllers.observe.holds import Hold
+from captf_controllers.observe.previous import FailedJob
 from captf_controllers.state.restore import RestoreEvaluation, RestoreRequest
 from captf_controllers.status.conditions import MAX_NOTE_BYTES
 from captf_controllers.status.observation import Observation
@@ -34,7 +35,7 @@ MIRROR_FAILED = credentials_blocker(
     Observation("CredentialsMirrored", "False", "MirrorFailed", "a foreign Secret has the name")
 )
 INPUTS_MISSING = missing_inputs_blocker(SUBJECT)
-FAILED = Observation("ApplyJobSucceeded", "False", "DestroyFailed", "Job j: boom", "j")
+FAILED = FailedJob("j", "DestroyFailed", "Job j: boom")
 STARTABLE = RestoreEvaluation(RestoreRequest(7, cast(Any, "a backup")))
 
 STATES: dict[str, dict[str, object]] = {
@@ -231,12 +232,11 @@ class TestMessages:
 
     @pytest.mark.parametrize("error", ["exit status 1. Output:", "it is used.", "no"])
     def test_terraform_error_is_followed_by_exactly_one_period(self, error: str) -> None:
-        failed = facts(
-            has_state=True, destroy_backoff=1, failed_destroy=FAILED._replace(message=f"j: {error}")
-        )
+        failed = facts(has_state=True, destroy_backoff=1, failed_destroy=FAILED._replace(error=f"j: {error}"))
         step = decision.decide(failed)
         assert isinstance(step, Wait)
-        assert decision.decide(replace(failed, failed_destroy=step.conditions[0])) == step
+        stored = FAILED._replace(error=step.conditions[0].finding)
+        assert decision.decide(replace(failed, failed_destroy=stored)) == step
         message = step.conditions[0].message
         assert f": {error.rstrip('.:')}. Next attempt after the backoff. Recovery options: " in message
 

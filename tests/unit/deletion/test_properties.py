@@ -115,7 +115,7 @@ def all_facts(draw: st.DrawFn) -> Facts:
         abandon=draw(abandons),
         restore=draw(restores),
         side_effect=draw(st.one_of(st.none(), st.none(), side_effects)),
-        failed_destroy=FAILED._replace(reason=failure, message=draw(texts)) if failure else None,
+        failed_destroy=FAILED._replace(reason=failure, error=draw(texts)) if failure else None,
         destroy_backoff=backoff,
         next_attempt=draw(st.sampled_from(("", "2026-09-25T12:01:00Z"))),
     )

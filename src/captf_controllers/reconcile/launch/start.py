@@ -12,7 +12,6 @@ from dataclasses import replace
 from shlex import quote
 
 from captf_controllers import delays
-from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.annotations import (
     ABANDON_INFRASTRUCTURE,
@@ -26,7 +25,6 @@ from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER, TERRAFORM_MA
 from captf_controllers.api.names import applied_inputs_secret
 from captf_controllers.api.workspace import ActiveJob
 from captf_controllers.identity.credentials import (
-    REFUSALS,
     Credentials,
     CredentialsRequest,
     prepare_credentials,
@@ -91,7 +89,6 @@ def ensure_credentials(scope: Scope) -> Credentials:
 
 
 def _prepare_credentials(scope: Scope) -> Credentials:
-    found = scope.conditions
     prepared = prepare_credentials(
         scope.client,
         CredentialsRequest(
@@ -101,8 +98,8 @@ def _prepare_credentials(scope: Scope) -> Credentials:
             job_running=scope.active.running is not None,
             deleting=scope.deleting,
             allowed_while_deleting=scope.deleting
-            and found.is_true(types.DELETING)
-            and found.reason(types.IDENTITY_ALLOWED) not in REFUSALS,
+            and scope.previous.deleting_since is not None
+            and not scope.previous.identity_denied,
             mirrors=tuple(scope.env.cache.list(SECRET, scope.namespace, label_selector=job_inputs.MIRRORS)),
         ),
         Events(scope.env.recorder, scope.obj),

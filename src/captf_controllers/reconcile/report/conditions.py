@@ -66,7 +66,7 @@ def compute_conditions(scope: Scope) -> Observations:
 def with_ready(scope: Scope, desired: Observations) -> Conditions:
     """Add transition times to the desired conditions, and summarize them in the `Ready` condition."""
     now, generation = scope.now, generation_of(scope.obj)
-    merged = Conditions.of(item for item in scope.conditions if item.type in desired)
+    merged = Conditions.of(item for item in scope.stored_status.conditions or () if item.type in desired)
     for type_, condition in desired.items():
         if condition != scope.recorded_conditions.get(type_):
             merged = merged.set(type_, condition.status, condition.reason, condition.message, now=now)
@@ -80,12 +80,6 @@ def with_ready(scope: Scope, desired: Observations) -> Conditions:
 
 def _evaluate(scope: Scope, type_: str) -> MaybeCondition:
     return _RULES[type_](scope, scope.recorded_conditions.get(type_))
-
-
-def has_status_or_reason(scope: Scope, type_: str, value: str) -> bool:
-    """Return whether a condition, computed from the results so far, has the given status or reason."""
-    current = _evaluate(scope, type_)
-    return current is not None and value in (current.status, current.reason)
 
 
 def _external_conditions(scope: Scope) -> Iterator[Observation]:
@@ -105,8 +99,8 @@ def _external_conditions(scope: Scope) -> Iterator[Observation]:
 def _paused(scope: Scope, current: MaybeCondition) -> MaybeCondition:
     """Return the `Paused` condition.
 
-    Later reconciles read from this condition whether the Cluster was paused, and whether the object's deletion is a
-    side effect of a move, a restore or an uninstall.
+    It stores two facts of `observe.previous`: that the Cluster was paused, and that the object's deletion is a side
+    effect of a move, a restore or an uninstall.
     """
     if side_effect := scope.side_effect:
         return _condition(TRUE, side_effect.reason, side_effect.message)
@@ -130,12 +124,11 @@ def _job_condition(job: str, status: types.Status, reason: str, detail: str = ""
 
 
 def _apply_job_succeeded(scope: Scope, current: MaybeCondition) -> MaybeCondition:
-    """Report the newest apply, plan or destroy Job. `jobs.reporting` provides the message for each outcome."""
+    """Report the newest apply, plan or destroy Job. `jobs.summaries` provides the message for each outcome."""
     type_ = types.APPLY_JOB_SUCCEEDED
     current = _job_status(scope, type_, current, _newest_apply_or_destroy)
     if scope.ineffective_destroy:
-        why = "the destroy did not run on the current state, so resources may still exist"
-        current = _job_condition(scope.ineffective_destroy, FALSE, reasons.DESTROY_FAILED, why)
+        current = summaries.ineffective_destroy_observation(scope.ineffective_destroy)
     elif scope.deleting:
         current = _withdrawn(current, UNKNOWN)
     elif scope.active.vanished_apply:
@@ -398,33 +391,17 @@ def _variables_valid(scope: Scope, current: MaybeCondition) -> MaybeCondition:
 
 
 def _drift_detected(scope: Scope, current: MaybeCondition) -> MaybeCondition:
-    """Report drift until a later check finds none or, with the Remediate action, a later apply succeeds."""
-    current = current or _condition(UNKNOWN, reasons.DRIFT_NOT_CHECKED, "No drift check has completed yet")
-    if not scope.finished.recorded:
-        return current
-    check = scope.jobs.newest_success("drift")
-    # A check without a result gives no information about drift, so the previous finding is kept.
-    if check is not None and check.is_new and check.result is not None:
-        found = check.result.drift
-        if found is None or not found.detected:
-            return _condition(FALSE, reasons.NO_DRIFT, f"Job {check.name} found no drift")
-        finding = (
-            f"Job {check.name} found drift: {found.create} to create, {found.update} to update, "
-            f"{found.replace} to replace, {found.delete} to delete"
-        )
-    elif current.status == TRUE:
-        finding = current.finding
-    else:
-        return current
+    drift = scope.drift if scope.finished.recorded else None
+    if drift is None:
+        return current or _condition(UNKNOWN, reasons.DRIFT_NOT_CHECKED, "No drift check has completed yet")
+    if not drift.detected:
+        return _condition(FALSE, reasons.NO_DRIFT, drift.finding)
     if scope.config.drift_action == "Remediate":
-        return _remediation(scope, finding)
-    return _condition(TRUE, reasons.DRIFT_REPORTED, finding)
+        return _remediation(scope, drift.finding)
+    return _condition(TRUE, reasons.DRIFT_REPORTED, drift.finding)
 
 
 def _remediation(scope: Scope, finding: str) -> MaybeCondition:
-    applied, since = scope.jobs.newest_success("apply"), scope.status.last_drift_check
-    if applied is not None and since is not None and applied.finished_at > since:
-        return _condition(FALSE, reasons.NO_DRIFT, f"Job {applied.name} applied after the drift was found")
     if running := _running_apply(scope):
         return _condition(
             TRUE,
@@ -467,7 +444,7 @@ def _state_readable(scope: Scope, current: MaybeCondition) -> MaybeCondition:
             f"runs until you restore a backup from status.stateBackups with the annotation {keys.RESTORE_STATE}"
         )
         return _condition(FALSE, reasons.STATE_LOST, text)
-    if scope.state is not None and scope.lock is not None and scope.lock.kind == "foreign":
+    if scope.state_locked and scope.lock is not None:
         # The lock does not block new Jobs. They wait for it and then fail.
         return _condition(FALSE, reasons.STATE_LOCKED, scope.lock.message)
     if scope.hold is not None:

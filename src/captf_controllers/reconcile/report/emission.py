@@ -11,7 +11,7 @@ from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.summaries import last_successes
 from captf_controllers.metrics import ObjectGauges
 from captf_controllers.reconcile.scope import Scope
-from captf_controllers.status.conditions import changed
+from captf_controllers.status.conditions import Conditions, changed
 from captf_controllers.status.observation import Observations
 from captf_controllers.status.transitions import JobReport, is_abnormal, transition_events
 from captf_runtime.objects import format_time
@@ -19,7 +19,7 @@ from captf_runtime.objects import format_time
 
 def changes(scope: Scope, desired: Observations) -> None:
     """Log, count and emit events for the conditions that changed, then emit the queued events."""
-    for condition in scope.conditions:
+    for condition in scope.status.conditions or ():
         before = scope.recorded_conditions.get(condition.type)
         if changed(before, condition):
             _count_transition(scope, condition)
@@ -87,7 +87,7 @@ def _count_transition(scope: Scope, condition: Condition) -> None:
         metrics.identity_denied(condition.reason)
 
 
-def update_gauges(scope: Scope) -> None:
+def update_gauges(scope: Scope, conditions: Conditions) -> None:
     """Update the object's gauge metrics."""
     state = scope.state if scope.state_check.done and scope.hold is None else None
     successes = (
@@ -99,9 +99,9 @@ def update_gauges(scope: Scope) -> None:
         scope.namespace,
         scope.name,
         ObjectGauges(
-            ready=scope.conditions.status(types.READY) or "",
-            healthy=scope.conditions.status(types.INFRASTRUCTURE_HEALTHY) or "",
-            drift_detected=scope.conditions.is_true(types.DRIFT_DETECTED),
+            ready=conditions.status(types.READY) or "",
+            healthy=conditions.status(types.INFRASTRUCTURE_HEALTHY) or "",
+            drift_detected=conditions.is_true(types.DRIFT_DETECTED),
             deletion_waiting=scope.deleting and scope.status.active_job is None,
             state_resources=state.managed_resources if state is not None else None,
             state_bytes=state.bytes if state is not None else None,
@@ -115,7 +115,7 @@ def update_gauges(scope: Scope) -> None:
 
 def _unscheduled(scope: Scope) -> frozenset[str]:
     """Return the periodic checks that will not run, so that alerts do not expect them to succeed."""
-    if scope.deleting or scope.conditions.is_true(types.PAUSED):
+    if scope.deleting or scope.preflight.paused:
         return frozenset({"drift", "refresh"})
     if not scope.finished.recorded:
         return frozenset()

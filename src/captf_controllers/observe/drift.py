@@ -1,0 +1,44 @@
+"""Determines whether an object has drifted from its configuration. All functions are pure."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import NamedTuple
+
+from captf_controllers.api.workspace import DriftAction
+from captf_controllers.jobs.history import History
+
+
+class Drift(NamedTuple):
+    """Whether the infrastructure differs from its configuration, and the sentence that describes the evidence."""
+
+    detected: bool
+    finding: str
+
+
+def find_drift(
+    jobs: History, known: str | None, action: DriftAction, last_check: datetime | None
+) -> Drift | None:
+    """Return the current drift, or None if none was known and no check has just finished.
+
+    Drift lasts until a later check finds none or, with the Remediate action, a later apply succeeds.
+
+    Args:
+        known: the description of the drift that the previous reconcile recorded.
+    """
+    check = jobs.newest_success("drift")
+    # A check without a result gives no information about drift, so the previous finding is kept.
+    if check is not None and check.is_new and check.result is not None:
+        found = check.result.drift
+        if found is None or not found.detected:
+            return Drift(False, f"Job {check.name} found no drift")
+        known = (
+            f"Job {check.name} found drift: {found.create} to create, {found.update} to update, "
+            f"{found.replace} to replace, {found.delete} to delete"
+        )
+    if known is None:
+        return None
+    apply = jobs.newest_success("apply")
+    if action == "Remediate" and apply and last_check and apply.finished_at > last_check:
+        return Drift(False, f"Job {apply.name} applied after the drift was found")
+    return Drift(True, known)
