@@ -53,7 +53,7 @@ def test_copied_files_exist_in_the_build_context(source: str) -> None:
 
 @pytest.mark.parametrize(
     "path",
-    [".git/config", "tests/support/environment.py", "config/crd/kustomization.yaml", ".venv/bin/python"],
+    [".git/config", "tests/conftest.py", "config/crd/kustomization.yaml", ".venv/bin/python"],
 )
 def test_build_context_excludes_unneeded_files(path: str) -> None:
     assert not in_context(path)
