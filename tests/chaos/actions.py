@@ -17,11 +17,11 @@ from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, ObjectRef, Run
 from tests.chaos.cloud_environment import ref_of
 from tests.chaos.invariants import CREDENTIALS_MARKER, VARIABLE_MARKER
 from tests.chaos.simulated_runner import Effect, pod_name
-from tests.chaos.steps import DENY_NAMESPACE
 from tests.support import cluster_backup
 from tests.support.cluster_backup import RestoreOptions
 from tests.support.environment import IDENTITY, KINDS, OPERATOR, TEAM, Outcome, secret
 from tests.support.fake_server import definitions
+from tests.support.situations import disallow_namespace
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names
@@ -337,7 +337,7 @@ def delete_retained_secrets(env: CheckedEnvironment, ref: ObjectRef) -> None:
 
 def deny_namespace(env: CheckedEnvironment, ref: ObjectRef) -> None:
     with _ignore_rejection:
-        env.client.patch(TERRAFORM_CLUSTER_IDENTITY, IDENTITY, DENY_NAMESPACE)
+        disallow_namespace(env)
 
 
 def delete_credentials(env: CheckedEnvironment, ref: ObjectRef) -> None:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from tests.chaos import steps
 from tests.chaos.profile import WATCHED
-from tests.chaos.steps import Step, run_steps, scenario_id, unfinished_jobs
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM, Harness
+from tests.support.steps import Step, do, given, inject, run_steps, scenario_id
 
 from captf_controllers.api import labels, names
 from captf_runtime.client.errors import ApiError
@@ -19,70 +18,70 @@ CLUSTER, MACHINE, POOL = "TerraformCluster", "TerraformMachine", "TerraformMachi
 CANCELLATIONS: list[tuple[str, tuple[Step, ...], list[Step]]] = [
     (
         MACHINE,
-        (steps.create,),
+        (given.unreconciled_object,),
         [
-            steps.pause,
-            steps.pause_cluster,
-            steps.manage_externally,
-            steps.deny_namespace,
-            steps.hold_run_lease,
-            steps.delete,
+            do.pause,
+            do.pause_cluster,
+            do.mark_externally_managed,
+            do.disallow_namespace,
+            do.hold_run_lease,
+            do.delete,
         ],
     ),
     (
         CLUSTER,
-        (steps.provision, steps.change_variables),
+        (given.provisioned, do.change_variables),
         [
-            steps.revert_variables,
-            steps.require_approval,
-            steps.delete,
-            steps.lose_state,
-            steps.corrupt_state,
-            steps.deny_namespace,
+            do.revert_variables,
+            do.require_manual_approval,
+            do.delete,
+            inject.lost_state,
+            inject.corrupt_state,
+            do.disallow_namespace,
         ],
     ),
     (
         MACHINE,
-        (steps.provision, steps.wait_for_drift_check),
-        [steps.delete, steps.lose_state, steps.deny_namespace],
+        (given.provisioned, do.wait_for_drift_check),
+        [do.delete, inject.lost_state, do.disallow_namespace],
     ),
     (
         MACHINE,
-        (steps.provision, steps.lose_state, steps.request_restore),
-        [steps.withdraw_requests, steps.pause],
+        (given.provisioned, inject.lost_state, do.request_restore),
+        [do.withdraw_requests, do.pause],
     ),
     (
         POOL,
-        (steps.provision, steps.delete),
+        (given.provisioned, do.delete),
         [
-            steps.set_retain,
-            steps.set_retain_on_cluster,
-            steps.lose_state,
-            steps.corrupt_state,
-            steps.pause_cluster,
+            do.set_retain_policy,
+            do.set_retain_policy_on_cluster,
+            inject.lost_state,
+            inject.corrupt_state,
+            do.pause_cluster,
         ],
     ),
     (
         CLUSTER,
-        (steps.provision, steps.delete),
-        [steps.add_machine, steps.manage_externally, steps.hold_run_lease],
+        (given.provisioned, do.delete),
+        [do.add_machine, do.mark_externally_managed, do.hold_run_lease],
     ),
     (
         MACHINE,
-        (steps.create, steps.deny_namespace, steps.settle, steps.delete),
-        [steps.push_state, steps.hold_run_lease, steps.pause, steps.pause_cluster],
+        (given.unreconciled_object, do.disallow_namespace, do.settle, do.delete),
+        [do.write_state, do.hold_run_lease, do.pause, do.pause_cluster],
     ),
     (
         MACHINE,
-        (steps.provision, steps.corrupt_state, steps.delete, steps.abandon),
-        [steps.withdraw_requests, steps.set_retain, steps.push_state, steps.pause_cluster],
+        (given.provisioned, inject.corrupt_state, do.delete, do.abandon),
+        [do.withdraw_requests, do.set_retain_policy, do.write_state, do.pause_cluster],
     ),
     (
         MACHINE,
-        (steps.provision, steps.set_retain, steps.delete),
-        [steps.set_destroy, steps.pause, steps.pause_cluster],
+        (given.provisioned, do.set_retain_policy, do.delete),
+        [do.set_destroy_policy, do.pause, do.pause_cluster],
     ),
-    (CLUSTER, (steps.provision, steps.manage_externally, steps.delete), [steps.stop_managing_externally]),
+    (CLUSTER, (given.provisioned, do.mark_externally_managed, do.delete), [do.unmark_externally_managed]),
 ]
 
 
@@ -96,7 +95,7 @@ def irreversible_actions(case: Case, reconciles: int, seconds: float = 0) -> lis
         except* ApiError:
             assert case.harness.cache.lags
         case.advance(seconds)
-        if seconds and unfinished_jobs(case):
+        if seconds and case.unfinished_jobs():
             case.end()
     actions = []
     for _, kind, old, new in (change for change in store.history if change.version > since):
@@ -117,17 +116,17 @@ def test_cancelled_action_does_not_run_while_caches_are_stale(
     harness: Harness, kind: str, setup: tuple[Step, ...], cancel: Step
 ) -> None:
     case = Case(harness, kind)
-    run_steps(case, setup)
+    run_steps(case, *setup)
     start = harness.checkpoint()
 
     def actions_after(*changes: Step, lag: float = 0) -> set[str]:
         harness.rewind(start)
         # Reconciles that stop only at the Lease have read, and may have cached, everything the action needs.
-        steps.hold_run_lease(case)
+        do.hold_run_lease(case)
         irreversible_actions(case, 3)
         harness.client.delete(LEASE, names.run_lease(case.suffix), TEAM, propagation_policy="Background")
         harness.cache.lag(dict.fromkeys(WATCHED, lag))
-        run_steps(case, changes)
+        run_steps(case, *changes)
         return set(irreversible_actions(case, 2))
 
     expected = actions_after(cancel)

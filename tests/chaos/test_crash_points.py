@@ -16,12 +16,11 @@ from enum import Enum, auto
 from typing import Any
 
 import pytest
-from tests.chaos import steps
 from tests.chaos.invariants import TERMINAL_EVENTS
-from tests.chaos.steps import Step, run_steps, scenario_id, unfinished_jobs
 from tests.support.deletion_case import Case, arguments_of
 from tests.support.environment import KINDS, TEAM, Crash, Harness
 from tests.support.owned_objects import mirror_owners
+from tests.support.steps import Step, do, given, inject, run_steps, scenario_id
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names
@@ -44,54 +43,54 @@ MAX_RECONCILES = 60
 DRIFT = {"create": 0, "update": 1, "replace": 0, "delete": 0, "resources": ["module.role.x"]}
 PLAN = DRIFT | {"hash": "p2:" + "1" * 64, "update": 0, "replace": 1, "resources": ["module.role.x (replace)"]}
 #: An object that owns one of everything: a state in several chunks, a state lock and a plan key.
-FULLY_EQUIPPED = steps.provision, steps.split_state, steps.add_lock_and_plan_key
+FULLY_EQUIPPED = given.provisioned, do.split_state_into_chunks, do.add_lock_and_plan_key
 #: A new object that finds the state retained by an earlier object of the same name.
 SUCCESSOR = (
-    steps.provision,
-    steps.set_retain,
-    steps.delete_completely,
-    steps.reconcile,
-    steps.collect_garbage,
-    steps.recreate,
-    steps.settle,
+    given.provisioned,
+    do.set_retain_policy,
+    do.delete_without_extra_finalizer,
+    do.reconcile_once,
+    do.collect_garbage,
+    do.recreate,
+    do.settle,
 )
 #: Scenarios that end in a deletion or an adoption. One kind is enough where the others are covered by another row.
 DELETIONS: dict[tuple[Step, ...], list[str]] = {
-    (*FULLY_EQUIPPED, steps.delete): [*KINDS],
-    (*FULLY_EQUIPPED, steps.set_retain, steps.delete): [*KINDS],
-    (*FULLY_EQUIPPED, steps.manage_externally, steps.delete): [CLUSTER],
-    (*FULLY_EQUIPPED, steps.corrupt_state, steps.delete, steps.abandon): [POOL],
-    (steps.provision, steps.add_lock_and_plan_key, steps.lose_state, steps.delete, steps.abandon): [*KINDS],
+    (*FULLY_EQUIPPED, do.delete): [*KINDS],
+    (*FULLY_EQUIPPED, do.set_retain_policy, do.delete): [*KINDS],
+    (*FULLY_EQUIPPED, do.mark_externally_managed, do.delete): [CLUSTER],
+    (*FULLY_EQUIPPED, inject.corrupt_state, do.delete, do.abandon): [POOL],
+    (given.provisioned, do.add_lock_and_plan_key, inject.lost_state, do.delete, do.abandon): [*KINDS],
     (
-        steps.provision,
-        steps.add_lock_and_plan_key,
-        steps.delete,
-        steps.reconcile,
-        steps.fail_job,
-        steps.reconcile,
-        steps.abandon,
+        given.provisioned,
+        do.add_lock_and_plan_key,
+        do.delete,
+        do.reconcile_once,
+        do.fail_job,
+        do.reconcile_once,
+        do.abandon,
     ): [MACHINE],
-    (steps.provision, steps.lose_state, steps.request_restore, steps.delete): [CLUSTER],
+    (given.provisioned, inject.lost_state, do.request_restore, do.delete): [CLUSTER],
     (
-        steps.create,
-        steps.settle,
-        steps.fail_job_in_init,
-        steps.settle,
-        steps.add_lock_and_plan_key,
-        steps.delete,
+        given.unreconciled_object,
+        do.settle,
+        do.fail_job_in_init,
+        do.settle,
+        do.add_lock_and_plan_key,
+        do.delete,
     ): [POOL],
     (
-        steps.create,
-        steps.settle,
-        steps.lose_apply,
-        steps.delete,
-        steps.reconcile,
-        steps.confirm_no_resources,
+        given.unreconciled_object,
+        do.settle,
+        do.delete_running_apply_job,
+        do.delete,
+        do.reconcile_once,
+        do.confirm_no_resources,
     ): [MACHINE],
-    (steps.create, steps.reconcile, steps.remove_owner_references, steps.delete): [MACHINE],
-    (*SUCCESSOR, steps.adopt): [*KINDS],
-    (*SUCCESSOR, steps.adopt, steps.delete): [MACHINE],
-    (*SUCCESSOR, steps.delete): [MACHINE],
+    (given.unreconciled_object, do.reconcile_once, do.remove_owner_references, do.delete): [MACHINE],
+    (*SUCCESSOR, do.adopt_retained_state): [*KINDS],
+    (*SUCCESSOR, do.adopt_retained_state, do.delete): [MACHINE],
+    (*SUCCESSOR, do.delete): [MACHINE],
 }
 
 
@@ -110,31 +109,31 @@ NO_DRIFT = {"DriftDetected": "False/NoDrift"}
 RESTORED = {"RestoreJobSucceeded": "True/StateRestored"}
 #: Scenarios of a live object: its kind, the steps, the module's behaviour, and the final condition.
 UPDATES: list[tuple[str, tuple[Step, ...], Module, dict[str, str]]] = [
-    (MACHINE, (steps.create,), Module.SUCCEEDS, READY),
-    (CLUSTER, (steps.create,), Module.FAILS_ONCE, READY),
-    (CLUSTER, (steps.provision, steps.change_image), Module.REPLACES, APPLIED),
-    (CLUSTER, (steps.provision, steps.require_approval, steps.change_image), Module.SUCCEEDS, APPLIED),
+    (MACHINE, (given.unreconciled_object,), Module.SUCCEEDS, READY),
+    (CLUSTER, (given.unreconciled_object,), Module.FAILS_ONCE, READY),
+    (CLUSTER, (given.provisioned, do.change_image), Module.REPLACES, APPLIED),
+    (CLUSTER, (given.provisioned, do.require_manual_approval, do.change_image), Module.SUCCEEDS, APPLIED),
     (
         CLUSTER,
-        (steps.provision, steps.change_image, steps.settle, steps.lose_apply),
+        (given.provisioned, do.change_image, do.settle, do.delete_running_apply_job),
         Module.SUCCEEDS,
         APPLIED,
     ),
-    (POOL, (steps.provision, steps.change_cluster_exports), Module.REPLACES, APPLIED),
-    (POOL, (steps.provision, steps.change_cluster_exports), Module.FAILS_ONCE, APPLIED),
+    (POOL, (given.provisioned, do.change_cluster_exports), Module.REPLACES, APPLIED),
+    (POOL, (given.provisioned, do.change_cluster_exports), Module.FAILS_ONCE, APPLIED),
     (
         POOL,
-        (steps.provision, steps.change_cluster_exports, steps.settle, steps.lose_apply),
+        (given.provisioned, do.change_cluster_exports, do.settle, do.delete_running_apply_job),
         Module.SUCCEEDS,
         APPLIED,
     ),
     (
         CLUSTER,
-        (steps.provision, steps.enable_remediation, steps.settle, steps.wait_for_drift_check),
+        (given.provisioned, do.enable_remediation, do.settle, do.wait_for_drift_check),
         Module.DRIFTS,
         NO_DRIFT,
     ),
-    (MACHINE, (steps.provision, steps.lose_state, steps.request_restore), Module.SUCCEEDS, RESTORED),
+    (MACHINE, (given.provisioned, inject.lost_state, do.request_restore), Module.SUCCEEDS, RESTORED),
 ]
 
 
@@ -166,7 +165,7 @@ def crash_at_each_write(case: Case, drive: Callable[[], None], stride: int = 1) 
 
 
 def startable_jobs(case: Case) -> list[Object]:
-    return [job for job in unfinished_jobs(case) if case.has_secret(names.per_run_secret(name_of(job)))]
+    return [job for job in case.unfinished_jobs() if case.has_secret(names.per_run_secret(name_of(job)))]
 
 
 @pytest.mark.acceptance("RA14", "CG10")
@@ -178,8 +177,8 @@ def startable_jobs(case: Case) -> list[Object]:
 def test_deletion_has_the_same_result_after_a_crash_at_any_write(
     harness: Harness, scenario: tuple[Step, ...], kind: str
 ) -> None:
-    case, stays = Case(harness, kind), scenario[-1] is steps.adopt
-    run_steps(case, scenario)
+    case, stays = Case(harness, kind), scenario[-1] is do.adopt_retained_state
+    run_steps(case, *scenario)
 
     def adopted() -> bool:
         owners = {reference.uid for secret in case.states() for reference in owner_references(secret)}
@@ -188,7 +187,7 @@ def test_deletion_has_the_same_result_after_a_crash_at_any_write(
     def drive() -> None:
         for _ in range(MAX_RECONCILES):
             requeue = case.reconcile()
-            if (adopted() if stays else case.released) and not unfinished_jobs(case):
+            if (adopted() if stays else case.released) and not case.unfinished_jobs():
                 return
             if startable_jobs(case):
                 case.end()
@@ -231,12 +230,12 @@ def test_update_has_the_same_result_after_a_crash_at_any_write(
 ) -> None:
     """To save time, only every fourth write is tested outside CI."""
     case, [(type_, wanted)] = Case(harness, kind), final.items()
-    run_steps(case, scenario)
+    run_steps(case, *scenario)
 
     def drive() -> None:
         idle = 0
         for _ in range(MAX_RECONCILES):
-            requeue, jobs = case.reconcile(), unfinished_jobs(case)
+            requeue, jobs = case.reconcile(), case.unfinished_jobs()
             for plan in harness.client.list(
                 TERRAFORM_PLAN, TEAM, label_selector="captf.io/plan-phase=Pending"
             ):

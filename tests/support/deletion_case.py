@@ -13,6 +13,7 @@ from captf_controllers.api import labels, names
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.kinds import OWNER_KINDS
 from captf_controllers.inputs.records import JOB_UID_FILE
+from captf_controllers.jobs.views import view_job
 from captf_controllers.state.protection import discard
 from captf_runtime.objects import JOB, LEASE, POD, SECRET, Object, labels_of, name_of, uid_of
 
@@ -106,6 +107,9 @@ class Case:
     def jobs(self, op: str = "") -> list[Object]:
         """Return the object's existing Jobs, oldest first."""
         return self.harness.jobs(self.name, op=op or None)
+
+    def unfinished_jobs(self) -> list[Object]:
+        return [job for job in self.jobs() if not view_job(job).is_finished]
 
     def created_jobs(self) -> list[str]:
         """Return the Job names in the object's JobCreated events, in order. Refreshes and drift checks have none."""

@@ -45,9 +45,20 @@ def run_steps(case: Case, *steps: Step) -> None:
     Scenario(*steps)(case)
 
 
-def scenarios(*variants: Scenario) -> pytest.MarkDecorator:
-    """Run the decorated test once for each scenario, which it receives as ``scenario``."""
-    return pytest.mark.parametrize("scenario", variants)
+def scenarios(*unnamed: Scenario, **by_name: Scenario) -> pytest.MarkDecorator:
+    """Run the decorated test once for each scenario, which it receives as ``scenario``.
+
+    The test ID is the scenario's keyword. A short scenario needs no keyword, because its ID lists its steps.
+    """
+    with_ids = (pytest.param(scenario, id=name) for name, scenario in by_name.items())
+    return pytest.mark.parametrize("scenario", [*unnamed, *with_ids])
+
+
+def scenario_id(value: object) -> str | None:
+    """Return the test ID of a parameter that is a step or a tuple of steps."""
+    if isinstance(value, tuple):
+        return "-".join(map(describe, value))
+    return getattr(value, "__name__", None)
 
 
 def named(name: str, step: Step) -> Step:

@@ -1,4 +1,4 @@
-"""Steps that act as a user, a Job or Kubernetes would. Only ``settle`` reconciles the object."""
+"""Steps that act as a user, a Job or Kubernetes would. Only ``reconcile_once`` and ``settle`` reconcile the object."""
 
 from __future__ import annotations
 
@@ -77,6 +77,14 @@ def set_retain_policy(case: Case) -> None:
     case.spec(deletionPolicy="Retain")
 
 
+def set_destroy_policy(case: Case) -> None:
+    case.spec(deletionPolicy="Destroy")
+
+
+def set_retain_policy_on_cluster(case: Case) -> None:
+    case.harness.patch("TerraformCluster", case.cluster, {"spec": {"deletionPolicy": "Retain"}})
+
+
 def adopt_retained_state(case: Case) -> None:
     case.spec(adoptRetainedState=True)
 
@@ -87,6 +95,15 @@ def set_default_retain_policy(case: Case) -> None:
 
 def require_manual_approval(case: Case) -> None:
     case.spec(applyPolicy="Manual")
+
+
+def enable_remediation(case: Case) -> None:
+    case.spec(drift={"action": "Remediate"})
+
+
+def withdraw_requests(case: Case) -> None:
+    """Remove the restore and the abandon annotation."""
+    case.annotate(restore_state=None, abandon_infrastructure=None)
 
 
 def request_restore(case: Case) -> None:
@@ -152,6 +169,10 @@ def mark_externally_managed(case: Case) -> None:
     case.patch({"metadata": {"annotations": {keys.MANAGED_BY: "somebody"}}})
 
 
+def unmark_externally_managed(case: Case) -> None:
+    case.patch({"metadata": {"annotations": {keys.MANAGED_BY: None}}})
+
+
 def remove_owner_references(case: Case) -> None:
     case.patch({"metadata": {"ownerReferences": None}})
 
@@ -177,6 +198,15 @@ def change_variables(case: Case) -> None:
     case.spec(variables={"size": 2})
 
 
+def revert_variables(case: Case) -> None:
+    case.spec(variables=None)
+
+
+def change_cluster_exports(case: Case) -> None:
+    outputs = OUTPUTS["TerraformCluster"] | {"exports": {"network_id": "net-2"}}
+    case.harness.write_state("TerraformCluster", case.cluster, outputs=outputs)
+
+
 def succeed_job(case: Case) -> None:
     case.end()
 
@@ -188,6 +218,10 @@ def fail_job(case: Case) -> None:
 def fail_job_in_validation(case: Case) -> None:
     """Fail the running Job before it can have changed a resource."""
     case.end("failed", steps=("init", "validate"))
+
+
+def fail_job_in_init(case: Case) -> None:
+    case.end("failed", steps=("init",))
 
 
 def crash_job_in_init(case: Case) -> None:
@@ -259,6 +293,11 @@ def collect_garbage(case: Case) -> None:
     case.harness.step()
 
 
+def reconcile_once(case: Case) -> None:
+    """Reconcile the object without checking the result."""
+    case.reconcile()
+
+
 def settle(case: Case) -> None:
     """Reconcile the object until it stops changing, without checking the results."""
     case.settle()
@@ -314,6 +353,11 @@ def recreate_credentials(case: Case) -> None:
     case.harness.create(SECRET, secret(f"{IDENTITY}-credentials", {"TOKEN": "t"}), OPERATOR)
 
 
+def hold_run_lease(case: Case) -> None:
+    """Create the run lease for a Job that does not exist yet. The Lease must not exist."""
+    case.harness.hold_run_lease(case.kind, case.name, "another-job")
+
+
 def hold_run_lease_for_missing_job(case: Case) -> None:
     hold_lease(case, names.run_lease(case.suffix), "captf-gone")
 
@@ -338,6 +382,11 @@ def free_job_slot(case: Case) -> None:
 
 def disable_cluster_operation_gate(case: Case) -> None:
     case.harness.restart(cluster_operation_gate=False)
+
+
+def wait_for_drift_check(case: Case) -> None:
+    """Advance the virtual clock beyond the default drift interval."""
+    case.advance(2400)
 
 
 def wait(seconds: float) -> Step:

@@ -6,6 +6,11 @@ from tests.support import situations
 from tests.support.deletion_case import Case
 
 
+def unreconciled_object(case: Case) -> None:
+    """Create the object without reconciling it."""
+    case.add()
+
+
 def new_object(case: Case) -> None:
     """Create the object and reconcile it once, which starts no Job yet."""
     case.add()
