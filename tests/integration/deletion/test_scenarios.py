@@ -19,10 +19,14 @@ from tests.support.steps import (
 
 @pytest.mark.acceptance("HD2", "CG3")
 @scenarios(
-    Scenario(given.new_object, do.delete, reconcile.releases_without_destroy),
-    Scenario(given.running_apply, do.fail_job_in_validation, do.delete, reconcile.releases_without_destroy),
-    Scenario(given.running_apply, do.crash_job_in_init, do.delete, reconcile.releases_without_destroy),
-    Scenario(
+    never_applied=Scenario(given.new_object, do.delete, reconcile.releases_without_destroy),
+    apply_failed_in_validation=Scenario(
+        given.running_apply, do.fail_job_in_validation, do.delete, reconcile.releases_without_destroy
+    ),
+    apply_crashed_in_init=Scenario(
+        given.running_apply, do.crash_job_in_init, do.delete, reconcile.releases_without_destroy
+    ),
+    empty_state_after_failed_validation=Scenario(
         given.running_apply,
         do.write_empty_state,
         do.fail_job_in_validation,
@@ -30,7 +34,7 @@ from tests.support.steps import (
         do.delete,
         reconcile.releases_without_destroy,
     ),
-    Scenario(
+    locked_empty_state=Scenario(
         given.running_apply,
         do.write_empty_state,
         do.fail_job_in_validation,
@@ -38,7 +42,7 @@ from tests.support.steps import (
         do.delete,
         reconcile.starts("destroy"),
     ),
-    Scenario(
+    empty_state_after_an_apply=Scenario(
         given.provisioned,
         do.write_empty_state,
         do.delete,
@@ -46,7 +50,7 @@ from tests.support.steps import (
         do.succeed_job,
         reconcile.finishes_destroy,
     ),
-    Scenario(
+    apply_succeeds_during_the_deletion=Scenario(
         given.running_apply,
         do.delete,
         reconcile.requeues(delays.POLL),
@@ -54,7 +58,7 @@ from tests.support.steps import (
         do.succeed_job,
         reconcile.starts("destroy"),
     ),
-    Scenario(
+    apply_job_lost_during_the_deletion=Scenario(
         given.running_apply,
         do.delete,
         reconcile.requeues(delays.POLL),
@@ -63,14 +67,14 @@ from tests.support.steps import (
         do.write_state,
         reconcile.starts("destroy"),
     ),
-    Scenario(
+    lost_apply_wrote_a_state=Scenario(
         given.running_apply,
         do.delete_running_apply_job,
         do.write_state,
         do.delete,
         reconcile.starts("destroy"),
     ),
-    Scenario(
+    confirmation_must_name_the_lost_apply=Scenario(
         given.running_apply,
         do.delete_running_apply_job,
         do.delete,
@@ -82,7 +86,7 @@ from tests.support.steps import (
         reconcile.requeues(delays.SHORT),
         reconcile.releases_without_destroy,
     ),
-    Scenario(
+    lost_apply_left_an_empty_state=Scenario(
         given.running_apply,
         do.delete_running_apply_job,
         do.write_empty_state,
@@ -92,7 +96,7 @@ from tests.support.steps import (
         do.confirm_no_resources,
         reconcile.releases_without_destroy,
     ),
-    Scenario(
+    apply_job_lost_while_paused=Scenario(
         given.running_apply,
         do.pause,
         do.delete_running_apply_job,
@@ -102,7 +106,7 @@ from tests.support.steps import (
         do.delete,
         reconcile.requeues(delays.POLL, "ApplyOutcomeUnknown"),
     ),
-    Scenario(
+    apply_job_lost_while_paused_and_deleting=Scenario(
         given.running_apply,
         do.pause,
         do.delete,
@@ -112,8 +116,10 @@ from tests.support.steps import (
         reconcile.does_not_requeue(),
         reconcile.requeues(delays.POLL, "ApplyOutcomeUnknown"),
     ),
-    Scenario(given.held_deletion, do.write_state, reconcile.starts("destroy")),
-    Scenario(given.running_destroy, do.succeed_job, do.write_state, reconcile.starts("destroy")),
+    state_reappears_during_a_hold=Scenario(given.held_deletion, do.write_state, reconcile.starts("destroy")),
+    state_has_resources_after_a_destroy=Scenario(
+        given.running_destroy, do.succeed_job, do.write_state, reconcile.starts("destroy")
+    ),
 )
 def test_destroy_is_skipped_only_if_nothing_was_created(case: Case, scenario: Scenario) -> None:
     run_steps(case, scenario)
@@ -121,11 +127,13 @@ def test_destroy_is_skipped_only_if_nothing_was_created(case: Case, scenario: Sc
 
 @pytest.mark.acceptance("HD9")
 @scenarios(
-    Scenario(
+    never_applied_and_paused=Scenario(
         given.new_object, do.remove_owner_references, do.pause, do.delete, reconcile.releases_without_destroy
     ),
-    Scenario(given.provisioned, do.remove_owner_references, do.delete, reconcile.starts("destroy")),
-    Scenario(
+    provisioned=Scenario(
+        given.provisioned, do.remove_owner_references, do.delete, reconcile.starts("destroy")
+    ),
+    apply_job_lost_before_the_owner=Scenario(
         given.running_apply,
         do.delete_running_apply_job,
         reconcile.requeues(delays.POLL),
@@ -133,14 +141,14 @@ def test_destroy_is_skipped_only_if_nothing_was_created(case: Case, scenario: Sc
         do.delete,
         reconcile.requeues(delays.POLL, "ApplyOutcomeUnknown"),
     ),
-    Scenario(
+    apply_job_lost_during_the_deletion=Scenario(
         given.running_apply,
         do.remove_owner_references,
         do.delete,
         do.delete_running_apply_job,
         reconcile.requeues(delays.POLL, "ApplyOutcomeUnknown"),
     ),
-    Scenario(
+    running_job_without_lease_or_status=Scenario(
         given.running_apply,
         inject.lost_run_lease,
         inject.lost_active_job_status,
@@ -148,7 +156,7 @@ def test_destroy_is_skipped_only_if_nothing_was_created(case: Case, scenario: Sc
         do.delete,
         reconcile.requeues(delays.POLL),
     ),
-    Scenario(
+    corrupt_state=Scenario(
         given.new_object,
         do.write_state,
         inject.corrupt_state,
@@ -156,7 +164,7 @@ def test_destroy_is_skipped_only_if_nothing_was_created(case: Case, scenario: Sc
         do.delete,
         reconcile.requeues(delays.POLL, "StateCorrupt"),
     ),
-    Scenario(
+    live_run_lease=Scenario(
         given.new_object,
         do.hold_run_lease_for_missing_job,
         do.remove_owner_references,
@@ -170,7 +178,7 @@ def test_ownerless_object_is_kept_if_it_may_have_infrastructure(case: Case, scen
 
 @pytest.mark.acceptance("HD15", "HD17", "HD25", "HD29", "HD30", "DJ27", "CG18")
 @scenarios(
-    Scenario(
+    ignored_if_the_destroy_succeeds=Scenario(
         given.provisioned,
         do.abandon,
         do.delete,
@@ -178,7 +186,7 @@ def test_ownerless_object_is_kept_if_it_may_have_infrastructure(case: Case, scen
         do.succeed_job,
         reconcile.finishes_destroy,
     ),
-    Scenario(
+    waits_for_a_failure_after_an_eviction=Scenario(
         given.provisioned,
         do.abandon,
         do.delete,
@@ -189,8 +197,10 @@ def test_ownerless_object_is_kept_if_it_may_have_infrastructure(case: Case, scen
         do.fail_job,
         reconcile.abandons,
     ),
-    Scenario(given.provisioned, do.lock_state, do.abandon, do.delete, reconcile.starts("destroy")),
-    Scenario(
+    ignored_while_the_state_is_locked=Scenario(
+        given.provisioned, do.lock_state, do.abandon, do.delete, reconcile.starts("destroy")
+    ),
+    ignored_while_waiting_for_a_slot=Scenario(
         given.provisioned,
         do.fill_job_slots,
         do.abandon,
@@ -199,7 +209,7 @@ def test_ownerless_object_is_kept_if_it_may_have_infrastructure(case: Case, scen
         do.wait(delays.SHORT),
         reconcile.requeues(delays.JOB_SLOT, jitter=True),
     ),
-    Scenario(
+    ignored_while_another_job_holds_the_lease=Scenario(
         given.provisioned,
         do.start_other_job,
         do.abandon,
@@ -208,7 +218,7 @@ def test_ownerless_object_is_kept_if_it_may_have_infrastructure(case: Case, scen
         do.wait(delays.SHORT),
         reconcile.requeues(delays.BLOCKED),
     ),
-    Scenario(
+    ignored_while_paused=Scenario(
         given.provisioned,
         do.pause,
         do.abandon,
@@ -217,7 +227,7 @@ def test_ownerless_object_is_kept_if_it_may_have_infrastructure(case: Case, scen
         do.wait(delays.SHORT),
         reconcile.does_not_requeue(),
     ),
-    Scenario(
+    ignored_while_the_cluster_is_paused=Scenario(
         given.provisioned,
         do.pause_cluster,
         do.abandon,
@@ -226,7 +236,7 @@ def test_ownerless_object_is_kept_if_it_may_have_infrastructure(case: Case, scen
         do.wait(delays.SHORT),
         reconcile.does_not_requeue(),
     ),
-    Scenario(
+    ignored_once_the_identity_is_allowed_again=Scenario(
         given.provisioned,
         do.disallow_namespace,
         do.delete,
@@ -235,14 +245,14 @@ def test_ownerless_object_is_kept_if_it_may_have_infrastructure(case: Case, scen
         do.abandon,
         reconcile.starts("destroy"),
     ),
-    Scenario(
+    ignored_for_the_retained_state_of_another_object=Scenario(
         given.provisioned,
         do.label_state_as_retained,
         do.abandon,
         do.delete,
         reconcile.releases_without_destroy,
     ),
-    Scenario(
+    waits_for_the_running_destroy=Scenario(
         given.running_destroy,
         inject.lost_state,
         do.abandon,
@@ -250,7 +260,7 @@ def test_ownerless_object_is_kept_if_it_may_have_infrastructure(case: Case, scen
         do.fail_job,
         reconcile.abandons,
     ),
-    Scenario(
+    wrong_value_does_not_stop_the_retry=Scenario(
         given.running_destroy,
         do.fail_job,
         reconcile.requeues(delays.FIRST_BACKOFF),
@@ -261,7 +271,7 @@ def test_ownerless_object_is_kept_if_it_may_have_infrastructure(case: Case, scen
         do.succeed_job,
         reconcile.finishes_destroy,
     ),
-    Scenario(
+    failed_destroy_job_was_deleted=Scenario(
         given.running_destroy,
         do.fail_job,
         reconcile.requeues(delays.FIRST_BACKOFF),
@@ -269,7 +279,7 @@ def test_ownerless_object_is_kept_if_it_may_have_infrastructure(case: Case, scen
         do.abandon,
         reconcile.abandons,
     ),
-    Scenario(
+    timed_out_destroy_job_was_deleted=Scenario(
         given.running_destroy,
         do.exceed_job_deadline,
         reconcile.requeues(delays.FIRST_BACKOFF),
@@ -277,7 +287,7 @@ def test_ownerless_object_is_kept_if_it_may_have_infrastructure(case: Case, scen
         do.abandon,
         reconcile.abandons,
     ),
-    Scenario(
+    failed_destroy_still_counts_after_a_restore=Scenario(
         given.running_destroy,
         do.fail_job,
         reconcile.requeues(delays.FIRST_BACKOFF),
@@ -289,8 +299,10 @@ def test_ownerless_object_is_kept_if_it_may_have_infrastructure(case: Case, scen
         do.abandon,
         reconcile.abandons,
     ),
-    Scenario(given.held_deletion, do.request_restore, do.abandon, reconcile.abandons),
-    Scenario(
+    precedes_a_requested_restore=Scenario(
+        given.held_deletion, do.request_restore, do.abandon, reconcile.abandons
+    ),
+    restore_has_no_credentials=Scenario(
         given.held_deletion,
         do.request_restore,
         inject.lost_identity,
@@ -299,10 +311,10 @@ def test_ownerless_object_is_kept_if_it_may_have_infrastructure(case: Case, scen
         do.abandon,
         reconcile.abandons,
     ),
-    Scenario(
+    wrong_value_does_not_stop_a_restore=Scenario(
         given.held_deletion, do.request_restore, do.abandon_with_wrong_value, reconcile.starts("restore")
     ),
-    Scenario(
+    waits_until_a_held_object_is_unpaused=Scenario(
         given.held_deletion,
         do.pause,
         do.abandon,
@@ -321,9 +333,11 @@ def test_abandon_takes_effect_only_if_the_destroy_failed_or_cannot_start(
 
 @pytest.mark.acceptance("RA15", "RA19", "RA32")
 @scenarios(
-    Scenario(given.held_deletion, do.abandon, do.set_retain_policy, reconcile.retains),
-    Scenario(given.held_deletion, do.request_restore, do.set_retain_policy, reconcile.retains),
-    Scenario(
+    precedes_abandon=Scenario(given.held_deletion, do.abandon, do.set_retain_policy, reconcile.retains),
+    precedes_a_requested_restore=Scenario(
+        given.held_deletion, do.request_restore, do.set_retain_policy, reconcile.retains
+    ),
+    waits_for_the_running_restore=Scenario(
         given.held_deletion,
         do.request_restore,
         reconcile.starts("restore"),
@@ -332,7 +346,7 @@ def test_abandon_takes_effect_only_if_the_destroy_failed_or_cannot_start(
         do.succeed_job,
         reconcile.retains,
     ),
-    Scenario(
+    waits_for_a_live_run_lease=Scenario(
         given.provisioned,
         do.hold_run_lease_for_missing_job,
         do.delete,
@@ -342,8 +356,10 @@ def test_abandon_takes_effect_only_if_the_destroy_failed_or_cannot_start(
         do.wait(delays.OVER_A_MINUTE),
         reconcile.retains,
     ),
-    Scenario(given.running_destroy, do.succeed_job, do.set_retain_policy, reconcile.finishes_destroy),
-    Scenario(
+    destroy_already_succeeded=Scenario(
+        given.running_destroy, do.succeed_job, do.set_retain_policy, reconcile.finishes_destroy
+    ),
+    adopted_state_is_destroyed=Scenario(
         given.retained_state_found,
         do.adopt_retained_state,
         do.delete,
@@ -359,7 +375,7 @@ def test_retain_takes_precedence_unless_the_destroy_already_succeeded(case: Case
 
 @pytest.mark.acceptance("HD11", "HD18", "HD19", "HD21")
 @scenarios(
-    Scenario(
+    corrupt_state_is_restored_and_destroyed=Scenario(
         given.provisioned,
         inject.corrupt_state,
         do.delete,
@@ -371,7 +387,7 @@ def test_retain_takes_precedence_unless_the_destroy_already_succeeded(case: Case
         do.succeed_job,
         reconcile.finishes_destroy,
     ),
-    Scenario(
+    restored_state_is_corrupt_again=Scenario(
         given.held_deletion,
         do.request_restore,
         reconcile.starts("restore"),
@@ -379,26 +395,26 @@ def test_retain_takes_precedence_unless_the_destroy_already_succeeded(case: Case
         inject.corrupt_state,
         reconcile.requeues(delays.POLL, "StateCorrupt"),
     ),
-    Scenario(
+    backup_is_incomplete=Scenario(
         given.held_deletion,
         inject.incomplete_backup,
         do.request_restore,
         reconcile.requeues(delays.POLL, "RestoreBackupNotFound"),
     ),
-    Scenario(
+    waits_for_the_run_lease=Scenario(
         given.held_deletion,
         do.hold_run_lease_for_missing_job,
         do.request_restore,
         reconcile.requeues(delays.BLOCKED, "WaitingForRunLease", "ApplySucceeded"),
     ),
-    Scenario(
+    waits_while_paused=Scenario(
         given.held_deletion,
         do.pause,
         do.request_restore,
         reconcile.does_not_requeue(),
         reconcile.does_not_requeue(),
     ),
-    Scenario(
+    restore_needs_no_inputs=Scenario(
         given.held_deletion,
         inject.no_usable_inputs,
         do.request_restore,
@@ -406,7 +422,7 @@ def test_retain_takes_precedence_unless_the_destroy_already_succeeded(case: Case
         do.succeed_job,
         reconcile.requeues(delays.NEEDS_USER, "DestroyFailed"),
     ),
-    Scenario(
+    restore_keeps_the_backoff_of_the_destroy=Scenario(
         given.running_destroy,
         do.fail_job,
         reconcile.requeues(delays.FIRST_BACKOFF),
@@ -426,7 +442,7 @@ def test_restore_ends_a_hold(case: Case, scenario: Scenario) -> None:
 
 @pytest.mark.acceptance("DJ18", "DJ23", "DJ24", "TN8")
 @scenarios(
-    Scenario(
+    credentials_are_missing=Scenario(
         given.provisioned,
         do.delete,
         inject.lost_credentials,
@@ -435,7 +451,7 @@ def test_restore_ends_a_hold(case: Case, scenario: Scenario) -> None:
         do.recreate_credentials,
         reconcile.starts("destroy"),
     ),
-    Scenario(
+    foreign_secret_has_the_name_of_the_mirror=Scenario(
         given.provisioned,
         do.delete,
         inject.foreign_secret_as_mirror,
@@ -443,7 +459,7 @@ def test_restore_ends_a_hold(case: Case, scenario: Scenario) -> None:
         inject.lost_mirror,
         reconcile.starts("destroy"),
     ),
-    Scenario(
+    foreign_role_binding=Scenario(
         given.provisioned,
         do.delete,
         inject.foreign_role_binding,
@@ -451,21 +467,21 @@ def test_restore_ends_a_hold(case: Case, scenario: Scenario) -> None:
         inject.lost_role_binding,
         reconcile.starts("destroy"),
     ),
-    Scenario(
+    mirror_lost_in_a_terminating_namespace=Scenario(
         given.provisioned,
         inject.lost_mirror,
         do.delete_namespace,
         do.delete,
         reconcile.requeues(delays.BLOCKED, "MirrorFailed"),
     ),
-    Scenario(
+    role_binding_lost_in_a_terminating_namespace=Scenario(
         given.provisioned,
         inject.lost_role_binding,
         do.delete_namespace,
         do.delete,
         reconcile.requeues(delays.BLOCKED, "Mirrored", "RBACFailed"),
     ),
-    Scenario(
+    run_lease_of_a_missing_job_expires=Scenario(
         given.provisioned,
         do.hold_run_lease_for_missing_job,
         do.delete,
@@ -473,7 +489,7 @@ def test_restore_ends_a_hold(case: Case, scenario: Scenario) -> None:
         do.wait(delays.OVER_A_MINUTE),
         reconcile.starts("destroy"),
     ),
-    Scenario(
+    backoff_counts_failures_but_not_evictions=Scenario(
         given.running_destroy,
         do.fail_job,
         do.wait(seconds=20),
@@ -485,7 +501,7 @@ def test_restore_ends_a_hold(case: Case, scenario: Scenario) -> None:
         do.fail_job,
         reconcile.requeues(delays.SECOND_BACKOFF),
     ),
-    Scenario(
+    no_free_job_slot=Scenario(
         given.provisioned,
         do.fill_job_slots,
         do.delete,
@@ -497,34 +513,34 @@ def test_restore_ends_a_hold(case: Case, scenario: Scenario) -> None:
         do.free_job_slot,
         reconcile.starts("destroy"),
     ),
-    Scenario(
+    only_the_lease_names_the_job=Scenario(
         given.running_destroy,
         inject.job_missing_from_cache,
         inject.lost_active_job_status,
         reconcile.requeues(delays.SHORT),
     ),
-    Scenario(
+    externally_managed_and_only_the_job_is_visible=Scenario(
         given.running_destroy,
         do.mark_externally_managed,
         inject.lost_active_job_status,
         inject.lost_run_lease,
         reconcile.requeues(delays.BLOCKED),
     ),
-    Scenario(
+    externally_managed_and_only_the_status_names_the_job=Scenario(
         given.running_destroy,
         do.mark_externally_managed,
         inject.job_missing_from_cache,
         inject.lost_run_lease,
         reconcile.requeues(delays.BLOCKED),
     ),
-    Scenario(
+    conflict_during_a_foreground_deletion=Scenario(
         given.provisioned,
         do.delete_in_foreground,
         inject.conflict_on_patch,
         reconcile.requeues(delays.IMMEDIATE),
         reconcile.starts("destroy"),
     ),
-    Scenario(
+    conflict_during_an_external_release=Scenario(
         given.provisioned,
         do.mark_externally_managed,
         do.delete,
@@ -539,7 +555,7 @@ def test_deletion_waits_until_its_blocker_is_resolved(case: Case, scenario: Scen
 
 @pytest.mark.acceptance("DJ11", "HD21", "HD25", "RA4")
 @scenarios(
-    Scenario(
+    abandon_waits_for_machines=Scenario(
         given.provisioned,
         inject.lost_state,
         do.add_machine,
@@ -547,7 +563,7 @@ def test_deletion_waits_until_its_blocker_is_resolved(case: Case, scenario: Scen
         do.delete,
         reconcile.requeues(delays.BLOCKED, "DependentsExist"),
     ),
-    Scenario(
+    machines_block_without_the_cluster_or_its_label=Scenario(
         given.provisioned,
         do.add_machine,
         do.remove_cluster_label,
@@ -555,14 +571,14 @@ def test_deletion_waits_until_its_blocker_is_resolved(case: Case, scenario: Scen
         do.delete_cluster,
         reconcile.requeues(delays.BLOCKED, "DependentsExist"),
     ),
-    Scenario(
+    machines_block_an_ownerless_cluster=Scenario(
         given.new_object,
         do.add_machine,
         do.remove_owner_references,
         do.delete,
         reconcile.requeues(delays.BLOCKED, "DependentsExist"),
     ),
-    Scenario(
+    retain_waits_for_machines=Scenario(
         given.provisioned,
         do.add_machine,
         do.delete,
@@ -571,25 +587,29 @@ def test_deletion_waits_until_its_blocker_is_resolved(case: Case, scenario: Scen
         do.set_retain_policy,
         reconcile.requeues(delays.BLOCKED, "DependentsExist"),
     ),
-    Scenario(given.provisioned, do.add_machine_to_other_cluster, do.delete, reconcile.starts("destroy")),
-    Scenario(
+    machines_of_another_cluster_do_not_block=Scenario(
+        given.provisioned, do.add_machine_to_other_cluster, do.delete, reconcile.starts("destroy")
+    ),
+    disabled_gate_ignores_machine_operations=Scenario(
         given.provisioned,
         do.start_machine_operation,
         do.disable_cluster_operation_gate,
         do.delete,
         reconcile.starts("destroy"),
     ),
-    Scenario(
+    restore_waits_for_machine_operations=Scenario(
         given.held_deletion,
         do.start_machine_operation,
         do.request_restore,
         reconcile.requeues(delays.BLOCKED, "WaitingForMachineOperations"),
     ),
-    Scenario(
+    restore_needs_no_approval=Scenario(
         given.held_deletion, do.require_manual_approval, do.request_restore, reconcile.starts("restore")
     ),
-    Scenario(given.provisioned, do.set_default_retain_policy, do.delete, reconcile.starts("destroy")),
-    Scenario(
+    default_policy_does_not_retain_the_cluster=Scenario(
+        given.provisioned, do.set_default_retain_policy, do.delete, reconcile.starts("destroy")
+    ),
+    failed_apply_is_no_cause_for_abandon=Scenario(
         given.provisioned,
         do.change_variables,
         reconcile.starts("apply"),
@@ -601,7 +621,7 @@ def test_deletion_waits_until_its_blocker_is_resolved(case: Case, scenario: Scen
         do.abandon,
         reconcile.starts("destroy"),
     ),
-    Scenario(
+    cluster_deleted_while_paused_is_left_behind=Scenario(
         given.provisioned,
         do.pause,
         reconcile.does_not_requeue(),
@@ -619,7 +639,7 @@ def test_deletion_rules_specific_to_clusters(cluster_case: Case, scenario: Scena
 
 
 @scenarios(
-    Scenario(
+    abandon_is_ignored_during_a_cluster_operation=Scenario(
         given.provisioned,
         do.start_cluster_operation,
         do.abandon,
@@ -628,7 +648,7 @@ def test_deletion_rules_specific_to_clusters(cluster_case: Case, scenario: Scena
         do.wait(delays.SHORT),
         reconcile.requeues(delays.BLOCKED),
     ),
-    Scenario(
+    destroy_runs_without_the_terraform_cluster=Scenario(
         given.provisioned,
         do.force_delete_terraform_cluster,
         do.delete,
@@ -637,7 +657,7 @@ def test_deletion_rules_specific_to_clusters(cluster_case: Case, scenario: Scena
         reconcile.finishes_destroy,
         check.cleaned_up,
     ),
-    Scenario(
+    no_identity_without_the_terraform_cluster_and_inputs=Scenario(
         given.provisioned,
         do.force_delete_terraform_cluster,
         inject.lost_inputs_secrets,
@@ -652,7 +672,7 @@ def test_deletion_rules_specific_to_machines_and_pools(member_case: Case, scenar
 
 @pytest.mark.acceptance("HD2", "HD18", "HD20", "HD22")
 @scenarios(
-    Scenario(
+    hold_names_the_job_to_confirm=Scenario(
         given.running_apply,
         do.delete_running_apply_job,
         do.delete,
@@ -660,7 +680,7 @@ def test_deletion_rules_specific_to_machines_and_pools(member_case: Case, scenar
         check.event_once("StateLost"),
         check.message_contains("StateReadable", "confirm-no-resources={job}"),
     ),
-    Scenario(
+    confirmation_works_without_secrets_or_jobs=Scenario(
         given.running_apply,
         do.crash_job,
         reconcile.requeues(delays.POLL),
@@ -671,7 +691,7 @@ def test_deletion_rules_specific_to_machines_and_pools(member_case: Case, scenar
         do.confirm_no_resources,
         reconcile.releases_without_destroy,
     ),
-    Scenario(
+    confirmation_for_another_job_stays=Scenario(
         given.running_apply,
         do.delete_running_apply_job,
         do.delete,
@@ -680,7 +700,7 @@ def test_deletion_rules_specific_to_machines_and_pools(member_case: Case, scenar
         reconcile.requeues(delays.POLL),
         check.annotated("confirm-no-resources"),
     ),
-    Scenario(
+    used_confirmation_is_removed=Scenario(
         given.running_apply,
         do.delete_running_apply_job,
         do.delete,
@@ -689,7 +709,7 @@ def test_deletion_rules_specific_to_machines_and_pools(member_case: Case, scenar
         reconcile.releases_without_destroy,
         check.not_annotated("confirm-no-resources"),
     ),
-    Scenario(
+    restore_is_ignored_if_the_state_is_readable=Scenario(
         given.provisioned,
         do.request_restore,
         do.delete,
@@ -697,7 +717,7 @@ def test_deletion_rules_specific_to_machines_and_pools(member_case: Case, scenar
         check.annotated("restore-state"),
         check.no_condition("RestoreJobSucceeded"),
     ),
-    Scenario(
+    invalid_serial_is_ignored_if_the_state_is_readable=Scenario(
         given.provisioned,
         do.request_restore_of("abc"),
         do.delete,
@@ -705,7 +725,7 @@ def test_deletion_rules_specific_to_machines_and_pools(member_case: Case, scenar
         check.annotated("restore-state"),
         check.no_condition("RestoreJobSucceeded"),
     ),
-    Scenario(
+    restore_is_consumed_while_paused=Scenario(
         given.held_deletion,
         do.request_restore,
         reconcile.starts("restore"),
@@ -714,7 +734,7 @@ def test_deletion_rules_specific_to_machines_and_pools(member_case: Case, scenar
         reconcile.does_not_requeue("StateRestored"),
         check.not_annotated("restore-state"),
     ),
-    Scenario(
+    restore_is_reported_once_after_a_conflict=Scenario(
         given.held_deletion,
         do.request_restore,
         reconcile.starts("restore"),
@@ -725,7 +745,7 @@ def test_deletion_rules_specific_to_machines_and_pools(member_case: Case, scenar
         reconcile.starts("destroy"),
         check.event_once("StateRestored"),
     ),
-    Scenario(
+    failed_restore_is_not_repeated=Scenario(
         given.held_deletion,
         do.request_restore,
         reconcile.starts("restore"),
@@ -743,7 +763,7 @@ def test_confirmation_and_restore_annotations_are_consumed_once(case: Case, scen
 
 @pytest.mark.acceptance("TN13")
 @scenarios(
-    Scenario(
+    provisioned_without_the_applied_as_annotation=Scenario(
         given.provisioned,
         do.delete_namespace,
         do.collect_garbage,
@@ -752,7 +772,7 @@ def test_confirmation_and_restore_annotations_are_consumed_once(case: Case, scen
         reconcile.requeues(delays.POLL, "StateLost"),
         check.event_once("StateLost"),
     ),
-    Scenario(
+    failed_apply_was_recorded=Scenario(
         given.running_apply,
         do.write_state,
         do.fail_job,
@@ -763,7 +783,7 @@ def test_confirmation_and_restore_annotations_are_consumed_once(case: Case, scen
         reconcile.requeues(delays.POLL),
         check.event_once("StateLost"),
     ),
-    Scenario(
+    failed_apply_was_not_recorded_yet=Scenario(
         given.running_apply,
         do.write_state,
         do.fail_job,
@@ -780,7 +800,7 @@ def test_state_lost_with_its_namespace_holds_the_deletion(case: Case, scenario: 
 
 @pytest.mark.acceptance("RA2", "RA15", "DJ2")
 @scenarios(
-    Scenario(
+    retain_cancels_the_destroy=Scenario(
         given.provisioned,
         do.delete,
         do.after_first_write(do.set_retain_policy),
@@ -788,7 +808,7 @@ def test_state_lost_with_its_namespace_holds_the_deletion(case: Case, scenario: 
         check.nothing_acquired,
         reconcile.retains,
     ),
-    Scenario(
+    retain_cancels_the_restore=Scenario(
         given.held_deletion,
         do.request_restore,
         do.after_first_write(do.set_retain_policy),
@@ -796,7 +816,7 @@ def test_state_lost_with_its_namespace_holds_the_deletion(case: Case, scenario: 
         check.nothing_acquired,
         reconcile.retains,
     ),
-    Scenario(
+    pause_cancels_the_destroy=Scenario(
         given.provisioned,
         do.delete,
         do.after_block_move(do.pause),
@@ -805,7 +825,7 @@ def test_state_lost_with_its_namespace_holds_the_deletion(case: Case, scenario: 
         reconcile.does_not_requeue(),
         check.message_contains("Deleting", "is unpaused"),
     ),
-    Scenario(
+    cluster_pause_cancels_the_destroy=Scenario(
         given.provisioned,
         do.delete,
         do.after_block_move(do.pause_cluster),
@@ -814,14 +834,14 @@ def test_state_lost_with_its_namespace_holds_the_deletion(case: Case, scenario: 
         reconcile.does_not_requeue(),
         check.message_contains("Deleting", "is unpaused"),
     ),
-    Scenario(
+    deletion_cancels_the_first_apply=Scenario(
         given.new_object,
         do.after_first_write(do.delete),
         reconcile.requeues(delays.SHORT),
         check.nothing_acquired,
         reconcile.releases_without_destroy,
     ),
-    Scenario(
+    restore_annotation_survives_the_release=Scenario(
         given.running_destroy,
         do.succeed_job,
         do.after_first_write(do.request_restore),
@@ -829,7 +849,7 @@ def test_state_lost_with_its_namespace_holds_the_deletion(case: Case, scenario: 
         reconcile.finishes_destroy,
         check.annotated("restore-state"),
     ),
-    Scenario(
+    abandon_annotation_survives_the_recording_of_a_job=Scenario(
         given.running_apply,
         do.fail_job_in_validation,
         do.after_first_write(do.abandon),
@@ -843,7 +863,7 @@ def test_change_during_a_reconcile_is_not_overwritten(case: Case, scenario: Scen
 
 @pytest.mark.acceptance("CG9", "RA14")
 @scenarios(
-    Scenario(
+    conflict_on_the_object_after_the_destroy=Scenario(
         given.running_destroy,
         do.succeed_job,
         inject.conflict_on_patch,
@@ -851,14 +871,14 @@ def test_change_during_a_reconcile_is_not_overwritten(case: Case, scenario: Scen
         reconcile.finishes_destroy,
         check.event_once("JobSucceeded"),
     ),
-    Scenario(
+    conflict_on_the_mirror_after_the_destroy=Scenario(
         given.running_destroy,
         do.succeed_job,
         inject.conflict_on_mirror,
         reconcile.requeues(delays.SHORT),
         reconcile.finishes_destroy,
     ),
-    Scenario(
+    destroy_job_deleted_after_failed_patches=Scenario(
         given.running_destroy,
         do.succeed_job,
         inject.failing_object_patches,
@@ -868,7 +888,7 @@ def test_change_during_a_reconcile_is_not_overwritten(case: Case, scenario: Scen
         do.wait(delays.OVER_A_MINUTE),
         reconcile.finishes_destroy,
     ),
-    Scenario(
+    namespace_is_unreadable_during_retain=Scenario(
         given.provisioned,
         do.set_retain_policy,
         do.delete,
@@ -877,7 +897,7 @@ def test_change_during_a_reconcile_is_not_overwritten(case: Case, scenario: Scen
         inject.clear_api_faults,
         reconcile.retains,
     ),
-    Scenario(
+    secrets_of_an_ownerless_object_cannot_be_listed=Scenario(
         given.new_object,
         do.remove_owner_references,
         do.delete,
@@ -886,14 +906,14 @@ def test_change_during_a_reconcile_is_not_overwritten(case: Case, scenario: Scen
         inject.clear_api_faults,
         reconcile.releases_without_destroy,
     ),
-    Scenario(
+    hold_keeps_its_message=Scenario(
         given.held_deletion,
         inject.no_version_lookups,
         inject.forbidden_secret_lists,
         reconcile.raises(),
         check.message_contains("StateReadable", "Recovery options"),
     ),
-    Scenario(
+    identity_is_unreadable=Scenario(
         given.provisioned,
         do.delete,
         inject.failing_identity_reads,
@@ -901,7 +921,7 @@ def test_change_during_a_reconcile_is_not_overwritten(case: Case, scenario: Scen
         inject.clear_api_faults,
         reconcile.starts("destroy"),
     ),
-    Scenario(
+    job_quota_is_exceeded=Scenario(
         given.provisioned,
         do.delete,
         inject.exceeded_job_quota,
@@ -910,7 +930,7 @@ def test_change_during_a_reconcile_is_not_overwritten(case: Case, scenario: Scen
         reconcile.starts("destroy"),
         check.message_contains("Deleting", "Waiting for destroy Job {job}"),
     ),
-    Scenario(
+    job_quota_keeps_the_option_to_abandon=Scenario(
         given.running_destroy,
         do.fail_job,
         reconcile.requeues(delays.FIRST_BACKOFF),
@@ -921,7 +941,7 @@ def test_change_during_a_reconcile_is_not_overwritten(case: Case, scenario: Scen
         do.abandon,
         reconcile.abandons,
     ),
-    Scenario(
+    secrets_are_unreadable_after_a_restart=Scenario(
         given.running_destroy,
         do.restart_manager,
         inject.failing_secret_reads,
@@ -938,7 +958,7 @@ def test_failed_reconcile_keeps_its_progress_and_is_retried(case: Case, scenario
 
 @pytest.mark.acceptance("DJ10", "DJ13", "RA6", "RA12", "RA20")
 @scenarios(
-    Scenario(
+    another_job_holds_the_run_lease=Scenario(
         given.provisioned,
         do.start_other_job,
         do.delete,
@@ -951,7 +971,7 @@ def test_failed_reconcile_keeps_its_progress_and_is_retried(case: Case, scenario
         do.fail_job,
         reconcile.requeues(delays.FIRST_BACKOFF),
     ),
-    Scenario(
+    message_names_the_lease_holder=Scenario(
         given.provisioned,
         do.start_other_job,
         do.abandon,
@@ -959,7 +979,7 @@ def test_failed_reconcile_keeps_its_progress_and_is_retried(case: Case, scenario
         reconcile.requeues(delays.BLOCKED, "WaitingForRunLease"),
         check.message_contains("ApplyJobSucceeded", do.OTHER_JOB),
     ),
-    Scenario(
+    retain_waits_for_the_running_destroy=Scenario(
         given.running_destroy,
         do.set_retain_policy,
         reconcile.requeues(delays.POLL),
@@ -969,7 +989,7 @@ def test_failed_reconcile_keeps_its_progress_and_is_retried(case: Case, scenario
         do.fail_job,
         reconcile.retains,
     ),
-    Scenario(
+    retain_in_a_terminating_namespace=Scenario(
         given.provisioned,
         do.set_retain_policy,
         do.delete_namespace,
@@ -977,7 +997,7 @@ def test_failed_reconcile_keeps_its_progress_and_is_retried(case: Case, scenario
         reconcile.requeues(delays.POLL),
         check.message_contains("Deleting", "captf rescue"),
     ),
-    Scenario(
+    retain_waits_while_paused=Scenario(
         given.provisioned,
         do.pause,
         do.set_retain_policy,
@@ -988,7 +1008,7 @@ def test_failed_reconcile_keeps_its_progress_and_is_retried(case: Case, scenario
         reconcile.does_not_requeue(),
         reconcile.retains,
     ),
-    Scenario(
+    cluster_is_paused=Scenario(
         given.provisioned,
         do.pause_cluster,
         do.delete,
@@ -999,13 +1019,13 @@ def test_failed_reconcile_keeps_its_progress_and_is_retried(case: Case, scenario
         reconcile.does_not_requeue(),
         reconcile.starts("destroy"),
     ),
-    Scenario(
+    new_object_has_no_owner=Scenario(
         given.new_object,
         do.remove_owner_references,
         reconcile.requeues(delays.BLOCKED, "WaitingForOwner", "ReadyUnknown"),
         check.message_contains("Ready", "WaitingForOwner:"),
     ),
-    Scenario(
+    no_free_job_slot=Scenario(
         given.provisioned,
         do.fill_job_slots,
         do.delete,
@@ -1013,12 +1033,12 @@ def test_failed_reconcile_keeps_its_progress_and_is_retried(case: Case, scenario
         check.condition("ApplyJobSucceeded", "Unknown", "WaitingForJobSlot"),
         check.offers_retain("ApplyJobSucceeded"),
     ),
-    Scenario(
+    provisioned_object_has_no_owner=Scenario(
         given.provisioned,
         do.remove_owner_references,
         reconcile.requeues(delays.BLOCKED, "WaitingForOwner", "Ready"),
     ),
-    Scenario(
+    identity_is_not_allowed=Scenario(
         given.provisioned,
         do.disallow_namespace,
         do.delete,
@@ -1027,7 +1047,7 @@ def test_failed_reconcile_keeps_its_progress_and_is_retried(case: Case, scenario
         check.event_once("IdentityNotAllowed"),
         check.event_once("JobFailed"),
     ),
-    Scenario(
+    no_usable_inputs=Scenario(
         given.provisioned,
         inject.no_usable_inputs,
         do.delete,
@@ -1035,7 +1055,7 @@ def test_failed_reconcile_keeps_its_progress_and_is_retried(case: Case, scenario
         reconcile.requeues(delays.NEEDS_USER),
         check.event_once("JobFailed"),
     ),
-    Scenario(
+    credentials_are_missing=Scenario(
         given.provisioned,
         inject.lost_credentials,
         do.delete,
@@ -1048,7 +1068,7 @@ def test_wait_reports_its_reason_once(case: Case, scenario: Scenario) -> None:
 
 
 @scenarios(
-    Scenario(
+    paused_object_blocks_until_the_job_ends=Scenario(
         given.running_destroy,
         do.pause,
         reconcile.does_not_requeue(),
@@ -1057,7 +1077,7 @@ def test_wait_reports_its_reason_once(case: Case, scenario: Scenario) -> None:
         reconcile.does_not_requeue(),
         check.not_annotated("block-move"),
     ),
-    Scenario(
+    destroy_result_is_recorded_while_paused=Scenario(
         given.running_destroy,
         do.pause,
         do.succeed_job,
@@ -1066,20 +1086,20 @@ def test_wait_reports_its_reason_once(case: Case, scenario: Scenario) -> None:
         reconcile.does_not_requeue(),
         reconcile.finishes_destroy,
     ),
-    Scenario(
+    job_is_missing_from_the_cache=Scenario(
         given.running_destroy,
         inject.job_missing_from_cache,
         reconcile.requeues(delays.SHORT),
         reconcile.requeues(delays.SHORT),
         check.annotated("block-move"),
     ),
-    Scenario(
+    removed_annotation_is_set_again=Scenario(
         given.running_destroy,
         do.remove_block_move_annotation,
         reconcile.requeues(delays.POLL),
         check.annotated("block-move"),
     ),
-    Scenario(
+    paused_and_job_is_missing_from_the_cache=Scenario(
         given.running_apply,
         do.pause,
         inject.job_missing_from_cache,
@@ -1089,7 +1109,7 @@ def test_wait_reports_its_reason_once(case: Case, scenario: Scenario) -> None:
         reconcile.requeues(delays.SHORT),
         check.annotated("block-move"),
     ),
-    Scenario(
+    paused_and_job_has_no_owner=Scenario(
         given.running_destroy,
         inject.job_without_owner,
         do.pause,
@@ -1098,7 +1118,7 @@ def test_wait_reports_its_reason_once(case: Case, scenario: Scenario) -> None:
         reconcile.does_not_requeue(),
         check.not_annotated("block-move"),
     ),
-    Scenario(
+    externally_managed_and_job_has_no_owner=Scenario(
         given.running_destroy,
         inject.job_without_owner,
         do.mark_externally_managed,
@@ -1107,7 +1127,7 @@ def test_wait_reports_its_reason_once(case: Case, scenario: Scenario) -> None:
         do.succeed_job,
         reconcile.releases_external,
     ),
-    Scenario(
+    running_job_lost_its_owner=Scenario(
         given.running_destroy,
         inject.job_without_owner,
         reconcile.requeues(delays.SHORT),
@@ -1116,7 +1136,7 @@ def test_wait_reports_its_reason_once(case: Case, scenario: Scenario) -> None:
         do.succeed_job,
         reconcile.finishes_destroy,
     ),
-    Scenario(
+    running_job_lost_its_label=Scenario(
         given.running_destroy,
         inject.job_without_owner_label,
         reconcile.requeues(delays.SHORT),
@@ -1125,21 +1145,21 @@ def test_wait_reports_its_reason_once(case: Case, scenario: Scenario) -> None:
         do.succeed_job,
         reconcile.finishes_destroy,
     ),
-    Scenario(
+    finished_job_lost_its_owner=Scenario(
         given.running_destroy,
         do.succeed_job,
         inject.job_without_owner,
         reconcile.requeues(delays.SHORT),
         reconcile.finishes_destroy,
     ),
-    Scenario(
+    finished_job_lost_its_label=Scenario(
         given.running_destroy,
         do.succeed_job,
         inject.job_without_owner_label,
         reconcile.requeues(delays.SHORT),
         reconcile.finishes_destroy,
     ),
-    Scenario(
+    apply_job_was_orphaned_by_the_deletion=Scenario(
         given.running_apply,
         do.delete_and_orphan_dependents,
         do.collect_garbage,
@@ -1158,80 +1178,95 @@ def test_unfinished_job_is_always_tracked_and_blocks_a_move(case: Case, scenario
 FAILED = "the last destroy failed: ApplyJobSucceeded "
 NO_CREDENTIALS = "the destroy cannot start: it waits for its credentials: "
 APPLY, STATE = "ApplyJobSucceeded", "StateReadable"
-#: For each blocked deletion: the expected reconcile, the condition that lists the recovery options, and the cause
-#: that the event of an abandon reports.
+#: For each blocked deletion: the steps, the expected reconcile, the condition that lists the recovery options, and the
+#: cause that the event of an abandon reports.
 BLOCKED_DELETIONS = {
-    Scenario(given.provisioned, do.delete, inject.lost_state): (
+    "state_lost": (
+        Scenario(given.provisioned, do.delete, inject.lost_state),
         reconcile.requeues(delays.POLL, "StateLost"),
         STATE,
         "StateReadable StateLost",
     ),
-    Scenario(given.provisioned, do.delete, inject.corrupt_state): (
+    "state_corrupt": (
+        Scenario(given.provisioned, do.delete, inject.corrupt_state),
         reconcile.requeues(delays.POLL, "StateCorrupt"),
         STATE,
         "StateReadable StateCorrupt",
     ),
-    Scenario(given.running_apply, do.delete_running_apply_job, do.delete): (
+    "apply_outcome_unknown": (
+        Scenario(given.running_apply, do.delete_running_apply_job, do.delete),
         reconcile.requeues(delays.POLL, "ApplyOutcomeUnknown"),
         STATE,
         "StateReadable ApplyOutcomeUnknown",
     ),
-    Scenario(given.running_destroy, do.fail_job): (
+    "destroy_failed": (
+        Scenario(given.running_destroy, do.fail_job),
         reconcile.requeues(delays.FIRST_BACKOFF, "DestroyFailed"),
         APPLY,
         FAILED + "DestroyFailed",
     ),
-    Scenario(given.running_destroy, do.exceed_job_deadline): (
+    "destroy_timed_out": (
+        Scenario(given.running_destroy, do.exceed_job_deadline),
         reconcile.requeues(delays.FIRST_BACKOFF, "JobDeadlineExceeded"),
         APPLY,
         FAILED + "JobDeadlineExceeded",
     ),
-    Scenario(given.running_destroy, do.fail_job_on_image_layout): (
+    "image_invalid": (
+        Scenario(given.running_destroy, do.fail_job_on_image_layout),
         reconcile.requeues(delays.FIRST_BACKOFF, "ImageInvalid"),
         APPLY,
         FAILED + "ImageInvalid",
     ),
-    Scenario(given.running_destroy, do.fail_job_on_image_pull): (
+    "image_pull_failed": (
+        Scenario(given.running_destroy, do.fail_job_on_image_pull),
         reconcile.requeues(delays.FIRST_BACKOFF, "ImagePullFailed"),
         APPLY,
         FAILED + "ImagePullFailed",
     ),
-    Scenario(given.provisioned, inject.no_usable_inputs, do.delete): (
+    "no_usable_inputs": (
+        Scenario(given.provisioned, inject.no_usable_inputs, do.delete),
         reconcile.requeues(delays.NEEDS_USER, "DestroyFailed"),
         APPLY,
         "the destroy cannot start: the durable",
     ),
-    Scenario(given.provisioned, do.delete, do.disallow_namespace): (
+    "identity_not_allowed": (
+        Scenario(given.provisioned, do.delete, do.disallow_namespace),
         reconcile.requeues(delays.BLOCKED, "IdentityNotAllowed"),
         APPLY,
         NO_CREDENTIALS + "IdentityAllowed is False",
     ),
-    Scenario(given.provisioned, do.delete, inject.lost_identity): (
+    "identity_missing": (
+        Scenario(given.provisioned, do.delete, inject.lost_identity),
         reconcile.requeues(delays.BLOCKED, "IdentityNotAllowed"),
         APPLY,
         NO_CREDENTIALS + "IdentityAllowed",
     ),
-    Scenario(given.provisioned, do.delete, inject.lost_credentials): (
+    "credentials_missing": (
+        Scenario(given.provisioned, do.delete, inject.lost_credentials),
         reconcile.requeues(delays.BLOCKED, "SecretNotFound", "ApplySucceeded"),
         "Deleting",
         NO_CREDENTIALS + "Identity",
     ),
-    Scenario(given.held_deletion, do.request_restore, inject.lost_credentials): (
+    "restore_without_credentials": (
+        Scenario(given.held_deletion, do.request_restore, inject.lost_credentials),
         reconcile.requeues(delays.BLOCKED, "SecretNotFound"),
         "Deleting",
         "StateReadable StateLost",
     ),
-    Scenario(given.provisioned, do.delete, inject.foreign_secret_as_mirror): (
+    "foreign_secret_as_mirror": (
+        Scenario(given.provisioned, do.delete, inject.foreign_secret_as_mirror),
         reconcile.requeues(delays.BLOCKED, "MirrorFailed"),
         "Deleting",
         NO_CREDENTIALS + "CredentialsMirrored",
     ),
-    Scenario(given.provisioned, do.delete, inject.lost_mirror, inject.exceeded_secret_quota): (
+    "secret_quota_exceeded": (
+        Scenario(given.provisioned, do.delete, inject.lost_mirror, inject.exceeded_secret_quota),
         reconcile.requeues(delays.BLOCKED, "MirrorFailed"),
         "Deleting",
         NO_CREDENTIALS + "Credentials",
     ),
-    Scenario(given.provisioned, do.delete, inject.foreign_role_binding): (
+    "foreign_role_binding": (
+        Scenario(given.provisioned, do.delete, inject.foreign_role_binding),
         reconcile.requeues(delays.BLOCKED, "RBACFailed"),
         "Deleting",
         NO_CREDENTIALS + "RunnerRBACReady",
@@ -1241,11 +1276,11 @@ BLOCKED_DELETIONS = {
 
 @pytest.mark.acceptance("DJ7", "DJ8", "DJ16", "DJ17", "DJ22", "RA16", "RA17")
 @pytest.mark.acceptance("HD24", "HD25", "HD26", "HD27", "HD28", "HD34")
-@scenarios(*BLOCKED_DELETIONS)
+@pytest.mark.parametrize("blocked", BLOCKED_DELETIONS)
 def test_blocked_deletion_is_reported_once_and_both_retain_and_abandon_release_it(
-    case: Case, scenario: Scenario
+    case: Case, blocked: str
 ) -> None:
-    wait, type_, cause = BLOCKED_DELETIONS[scenario]
+    scenario, wait, type_, cause = BLOCKED_DELETIONS[blocked]
     run_steps(case, scenario)
     not_reconciled = case.harness.checkpoint()
     run_steps(case, wait)
