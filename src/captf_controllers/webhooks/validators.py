@@ -17,6 +17,7 @@ from captf_controllers.api.annotations import DELETE_FOR_MOVE
 from captf_controllers.api.references import infrastructure_reference, reference_group
 from captf_controllers.identity.usage import users_of
 from captf_controllers.webhooks.configuration import path_of
+from captf_controllers.webhooks.gitops import retain_warnings
 from captf_controllers.webhooks.identity import check_identity, read_check_due
 from captf_controllers.webhooks.plan import check_plan
 from captf_controllers.webhooks.policy import forbidden
@@ -82,6 +83,7 @@ def _validate(kind: Kind, client: Client, manager: str, request: AdmissionReques
         found += check_plan(new, old, requester=requester, by_manager=by_manager)
     elif kind in kinds.WORKLOAD_KINDS:
         found = check_workload(kinds.role_of(kind.kind), new, old, by_manager=by_manager)
+        warnings = retain_warnings(new, old, requester)
     elif kind != kinds.TERRAFORM_MACHINE_POOL_MACHINE:
         role = kinds.role_of(kind.kind.removesuffix("Template"))
         found, warnings = check_template(role, new, old, dry_run=request.dry_run)

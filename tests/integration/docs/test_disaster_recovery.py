@@ -13,13 +13,15 @@ from tests.support import backups
 from tests.support.deletion_case import Case
 from tests.support.environment import KINDS, TEAM, Harness
 from tests.support.fake_server import definitions
+from tests.support.flux import sync_like_flux
 from tests.support.kubectl import Shell
 from tests.support.paths import REPOSITORY
 from tests.support.runbooks import runbooks_of
 from tests.support.uninstall import delete_crd, reinstall_crds, wait_until_crd_is_gone
 
+from captf_controllers.api.annotations import APPLIED_AS
 from captf_controllers.api.kinds import ALL_KINDS, CLUSTER, GROUP, MACHINE, OWNER_KINDS
-from captf_runtime.objects import SECRET, Object, name_of, uid_of
+from captf_runtime.objects import SECRET, Object, annotations_of, name_of, uid_of
 from captf_runtime.testing.programs import require
 
 PAGE = REPOSITORY / "docs" / "disaster-recovery.md"
@@ -104,12 +106,30 @@ def test_back_up_and_restore(operator: Operator) -> None:
     operator.run("pause", "backup", "resume")
     backups.wipe(harness)
     operator.run("restore")
+    for kind, name in OBJECTS:
+        assert APPLIED_AS in annotations_of(sync_like_flux(harness.client, KINDS[kind], name, TEAM))
     assert harness.client.get(CLUSTER, "prod", TEAM)["spec"]["paused"] is True
     harness.step()
     operator.act_as_cluster_api()
     operator.reconcile()
     operator.run("resume")
     operator.assert_recovered(states)
+
+
+@pytest.mark.real_apiserver
+def test_flux_keeps_the_changes_of_the_runbooks(operator: Operator) -> None:
+    client, (kind, name) = operator.harness.client, OBJECTS[1]
+
+    def sync() -> Object:
+        sync_like_flux(client, CLUSTER, "prod", TEAM)
+        return sync_like_flux(client, KINDS[kind], name, TEAM)
+
+    by_hand = f"""kubectl patch {kind} -n {TEAM} {name} --type merge -p '{{"spec":{{"deletionPolicy":"Retain"}}}}'"""
+    assert operator.shell.run(by_hand).code == 0
+    assert "deletionPolicy" not in sync()["spec"], "Flux undoes a plain kubectl patch"
+    operator.run("pause", "retain-all")
+    assert sync()["spec"]["deletionPolicy"] == "Retain"
+    assert client.get(CLUSTER, "prod", TEAM)["spec"]["paused"] is True
 
 
 @pytest.mark.real_apiserver

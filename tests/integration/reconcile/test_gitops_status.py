@@ -18,7 +18,7 @@ from captf_runtime.objects import SECRET, Object, name_of
 
 CLUSTER, MACHINE, POOL = "TerraformCluster", "TerraformMachine", "TerraformMachinePool"
 CURRENT, IN_PROGRESS, FAILED = "Current/Healthy", "InProgress/Progressing", "Failed/Degraded"
-(SNIPPET,) = re.findall(r"```yaml\n(.*?)```", (REPOSITORY / "docs/gitops.md").read_text(), re.DOTALL)
+(SNIPPET,) = re.findall(r"```yaml\n(data:.*?)```", (REPOSITORY / "docs/gitops.md").read_text(), re.DOTALL)
 (HEALTH_CHECK,) = set(yaml.safe_load(SNIPPET)["data"].values())
 
 

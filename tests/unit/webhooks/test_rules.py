@@ -226,6 +226,25 @@ def test_template_metadata_is_validated_and_missing_identity_warns() -> None:
     assert warned == [CLUSTER_TEMPLATE]
 
 
+@pytest.mark.parametrize("kind", kinds.WORKLOAD_KINDS, ids=lambda kind: kind.kind)
+@pytest.mark.parametrize(
+    ("metadata", "tool"),
+    [
+        ({"labels": {"kustomize.toolkit.fluxcd.io/name": "fleet"}}, "Flux"),
+        ({"annotations": {"argocd.argoproj.io/tracking-id": "fleet:x"}}, "Argo CD"),
+    ],
+)
+def test_manual_retain_on_an_object_from_git_warns(kind: Kind, metadata: Object, tool: str) -> None:
+    plain, retained = workload(kind), workload(kind, deletionPolicy="Retain")
+    old, new = plain | {"metadata": metadata}, retained | {"metadata": metadata}
+    (warning,) = review(kind, new, old).warnings
+    assert warning.startswith(f"{tool} manages this object")
+    assert "in Git" in warning
+    assert not review(kind, new, old, "system:serviceaccount:gitops:controller").warnings
+    assert not review(kind, new, new).warnings
+    assert not review(kind, retained, plain).warnings
+
+
 SHARED = {"secretRef": {"name": "keys", "namespace": "captf-system"}}
 BAD_SELECTORS = [
     {"matchExpressions": [{"key": "a", "operator": "In"}]},

@@ -1,0 +1,87 @@
+"""The documented commands and health checks work for clusters that Flux manages."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+import yaml
+from tests.support.environment import Harness
+from tests.support.paths import REPOSITORY
+
+from captf_runtime.client import Invalid
+from captf_runtime.objects import Kind, Object
+
+(SNIPPET,) = re.findall(r"```yaml\n(spec:.*?)```", (REPOSITORY / "docs/gitops.md").read_text(), re.DOTALL)
+CURRENT = {check["kind"]: check["current"] for check in yaml.safe_load(SNIPPET)["spec"]["healthCheckExprs"]}
+PROBE = Kind("test.captf.io", "v1", "HealthProbe", "healthprobes", namespaced=False)
+#: The conditions of Cluster API's objects when all machines work, and those that a failing machine changes.
+HEALTHY = {
+    "Cluster": ("Available", "ControlPlaneMachinesReady", "WorkerMachinesReady", "InfrastructureReady"),
+    "MachineDeployment": ("Available", "MachinesReady", "MachinesUpToDate"),
+}
+FAILING = {
+    "Cluster": ("ControlPlaneMachinesReady", "WorkerMachinesReady"),
+    "MachineDeployment": ("MachinesReady",),
+}
+
+
+def test_documented_commands_that_set_a_field_name_a_field_manager() -> None:
+    sets_a_field = re.compile(r"^ *kubectl (?:patch|annotate|label) (?!job ).*", re.MULTILINE)
+    only_removes = re.compile(r"""(?:-|"finalizers":null}}')$""")
+    commands = [
+        command
+        for page in REPOSITORY.glob("docs/*.md")
+        for block in re.findall(r"```sh\n(.*?)```", page.read_text(), re.DOTALL)
+        for command in sets_a_field.findall(block)
+        if not only_removes.search(command)
+    ]
+    assert len(commands) > 10
+    assert [command for command in commands if "--field-manager=captf" not in command] == []
+
+
+def probe_definition() -> Object:
+    """Return a CRD that accepts an object only if the documented expression is true, as the API server's CEL says."""
+    text = {"type": "string", "maxLength": 64}
+    condition = {"type": "object", "properties": {"type": text, "status": text}}
+    status = {
+        "type": "object",
+        "properties": {"conditions": {"type": "array", "maxItems": 32, "items": condition}},
+    }
+    checked = {
+        kind: status
+        | {"x-kubernetes-validations": [{"rule": rule.replace("status.conditions", "self.conditions")}]}
+        for kind, rule in CURRENT.items()
+    }
+    schema = {"openAPIV3Schema": {"type": "object", "properties": checked}}
+    return {
+        "metadata": {"name": f"{PROBE.plural}.{PROBE.group}"},
+        "spec": {
+            "group": PROBE.group,
+            "scope": "Cluster",
+            "names": {"kind": PROBE.kind, "plural": PROBE.plural},
+            "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
+        },
+    }
+
+
+@pytest.mark.real_apiserver
+def test_health_check_expressions_fail_while_a_machine_fails(harness: Harness) -> None:
+    def is_current(kind: str, status: Object) -> bool:
+        try:
+            harness.client.create(PROBE, {"metadata": {"name": "probe"}, kind: status}, dry_run=True)
+        except Invalid as error:
+            if "failed rule" not in str(error):
+                raise
+            return False
+        return True
+
+    def status(kind: str, failing: str = "") -> Object:
+        return {"conditions": [{"type": name, "status": str(name != failing)} for name in HEALTHY[kind]]}
+
+    harness.server.apply_definition(probe_definition())
+    assert CURRENT.keys() == HEALTHY.keys()
+    for kind in CURRENT:
+        assert is_current(kind, status(kind))
+        assert not is_current(kind, {})
+        assert [name for name in FAILING[kind] if is_current(kind, status(kind, name))] == []
