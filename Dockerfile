@@ -5,6 +5,8 @@ FROM debian:bookworm-slim AS runner
 RUN apt-get update \
  && apt-get install --yes --no-install-recommends binutils ca-certificates libc-bin libpython3.11 patchelf python3 python3-venv \
  && rm -rf /var/lib/apt/lists/*
+# StaticX has a wheel only for amd64. Elsewhere pip compiles it.
+RUN [ "$(uname -m)" = x86_64 ] || { apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev; }
 WORKDIR /source
 # Copy only the runner's sources, so that other changes do not invalidate this layer.
 COPY hack/__init__.py hack/runner.py hack/runner-requirements.txt hack/

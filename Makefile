@@ -15,7 +15,7 @@ WORKERS ?= $(shell n=$$(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 2); echo $
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run quickstart quickstart-clean runner test test-lowest e2e aws docs lint bench bench-fleet bench-job manifests release lock image clean
+.PHONY: help setup run quickstart quickstart-clean runner test test-lowest e2e aws docs lint bench bench-fleet bench-job manifests release wheel publish-image publish-files lock image clean
 
 help: ## List the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 18
@@ -101,6 +101,22 @@ release: ## Write the release files for clusterctl to dist/ (IMAGE=repository:ta
 	@$(HAS_PYTHON)
 	@test "$(origin IMAGE)" != file || { echo "Name the manager's image: make release IMAGE=registry.example/captf-manager:$(VERSION)" >&2; exit 2; }
 	@PYTHONPATH=src VERSION="$(VERSION)" "$(PYTHON)" -m hack.release
+
+wheel: $(STAMP) ## Build the Python package in dist/
+	@$(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir dist .
+
+publish-image: ## Push the manager's image for amd64 and arm64 with an SBOM, and sign it (IMAGE=...; needs docker buildx and cosign)
+	@mkdir -p dist
+	docker buildx build --platform linux/amd64,linux/arm64 --sbom=true --provenance=true --push \
+	  --build-arg COMMIT="$$(git rev-parse HEAD)" --iidfile dist/image-digest --tag "$(IMAGE)" .
+	cosign sign --yes --recursive "$(IMAGE)@$$(cat dist/image-digest)"
+
+publish-files: release wheel ## Publish the clusterctl files and the wheel as a signed GitHub release (IMAGE=...; needs cosign and gh)
+	rm -rf dist/publish && mkdir dist/publish
+	cp dist/infrastructure-terraform/$(VERSION)/* dist/captf-$(VERSION:v%=%)-*.whl dist/publish/
+	cd dist/publish && sha256sum -- * >checksums.txt
+	cosign sign-blob --yes --bundle dist/publish/checksums.txt.sigstore.json dist/publish/checksums.txt
+	gh release create "$(VERSION)" --verify-tag --draft --notes "See CHANGELOG.md." dist/publish/*
 
 image: ## Build the manager's image (IMAGE=repository:tag, ENGINE=docker, podman or buildah; ARGS=...)
 	$(ENGINE) build --build-arg COMMIT="$$(git rev-parse HEAD)" --tag "$(IMAGE)" $(ARGS) .
