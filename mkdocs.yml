@@ -70,6 +70,7 @@ nav:
       - machine-health.md
       - gitops.md
       - existing-infrastructure.md
+      - captf-io.md
       - Docker modules: repository/examples/modules/docker/README.md
       - AWS modules: repository/examples/modules/aws/README.md
   - Runbooks:
@@ -79,6 +80,7 @@ nav:
       - reference/api.md
       - module-contract.md
       - cli.md
+      - module-commands.md
       - reference/conditions.md
       - reference/events.md
       - reference/annotations.md

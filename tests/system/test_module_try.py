@@ -96,6 +96,20 @@ def test_tutorial_and_scaffolded_modules_become_ready(
     assert done.stdout.count("health: Healthy") == done.stdout.count("was destroyed") == 3
 
 
+@pytest.mark.slow
+def test_write_to_the_module_directory_fails_the_trial(tmp_path: Path) -> None:
+    module = shutil.copytree(MODULES / "cluster", tmp_path / "cluster")
+    write_files(module, {"z.tf": RESOURCE % ("${path.module}", "touch kubeconfig", ".", "true")})
+    done = subprocess.run(
+        [Path(sys.executable).with_name("captf"), "module", "try", module],
+        env=os.environ | {"XDG_STATE_HOME": str(tmp_path), "CHECKPOINT_DISABLE": "1"},
+        capture_output=True,
+        text=True,
+    )
+    assert "The cluster module wrote kubeconfig below path.module" in done.stderr
+    assert (done.returncode, "The cluster was destroyed" in done.stdout) == (1, True)
+
+
 def test_no_check_skips_the_check(tmp_path: Path) -> None:
     module = shutil.copytree(MODULES / "machine", tmp_path / "machine")
     write_files(module, {"z.tf": 'variable "machine_name" {}\nvariable "size" {}'})

@@ -23,7 +23,12 @@ from captf_controllers.authoring.contents import copy_module
 from captf_controllers.authoring.findings import Rule, unsuppressed
 from captf_controllers.authoring.image import Layout
 from captf_controllers.authoring.portability import portability_findings
-from captf_controllers.authoring.providers import copy_providers, fetch_providers, install_providers
+from captf_controllers.authoring.providers import (
+    copy_providers,
+    fetch_providers,
+    install_providers,
+    required_providers,
+)
 from captf_controllers.authoring.repository import Reporter, Repository
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import Module, module_tree, read_module
@@ -118,7 +123,7 @@ class _Build:
             self._pack_providers(architecture, base)
         schema = variables_schema(module, options.role)
         if options.verify:
-            self._verify(schema["required"])
+            schema["required"] = sorted({*schema["required"], *self._verify(module)})
         labels = {CONTRACT_LABEL: CONTRACT, ROLE_LABEL: options.role, **options.labels}
         if not module.unparsed:  # An incomplete schema would make the manager reject valid variables.
             labels[SCHEMA_LABEL] = json.dumps(schema, separators=(",", ":"))
@@ -201,14 +206,17 @@ class _Build:
     def _pack_providers(self, architecture: str, base: BaseImage | None) -> None:
         options, target = self._options, self._providers(architecture)
         if options.providers:
-            binaries = copy_providers(options.providers, target, architecture)
+            local = self._runtime.local
+            needed = required_providers(local, self._module) if local else None
+            binaries = copy_providers(options.providers, target, architecture, needed)
         else:
             binaries = install_providers(options.runtimes[architecture], self._module, target, architecture)
         for binary in binaries:
             binary.require_loader(base)
 
-    def _verify(self, variables: Sequence[str]) -> None:
-        options, validated = self._options, False
+    def _verify(self, module: Module) -> set[str]:
+        """Verify the packed files, and return the variables that are required although they have a default."""
+        options, validated, required = self._options, False, set[str]()
         try:
             for architecture, runtime in options.runtimes.items():
                 providers = self._providers(architecture)
@@ -216,7 +224,7 @@ class _Build:
                     continue
                 self._reporter.note(f"Verifying the files for linux/{architecture}")
                 if runtime.runs_here or not any(providers.iterdir()):
-                    verify(runtime.local, self._module, providers, options.role, variables)
+                    required = verify(runtime.local, module, providers, options.role)
                     validated = True
                 else:
                     verify_foreign(runtime.local, self._module, providers, options.role, architecture)
@@ -225,7 +233,7 @@ class _Build:
                 fetch_providers(self._runtime.local, self._module, self._scratch / "local")
                 mirror = self._scratch / "local/providers"
                 mirror.mkdir(parents=True, exist_ok=True)
-                verify(self._runtime.local, self._module, mirror, options.role, variables)
+                required = verify(self._runtime.local, module, mirror, options.role)
                 validated = True
         except VerificationError as error:
             raise AuthoringError(
@@ -237,6 +245,7 @@ class _Build:
                 f"Warning: {self._runtime.command} validate was skipped, because the runtime and providers of the "
                 "image do not run on this machine. Run `captf module try` to test the module."
             )
+        return required
 
     def _advice(self, errors: str) -> str:
         """Suggest the `captf module build` option that probably fixes the errors of Terraform or OpenTofu."""

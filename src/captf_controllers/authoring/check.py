@@ -23,6 +23,8 @@ from captf_controllers.authoring.source import (
     is_local,
     is_override,
     read_utf8,
+    referenced,
+    references,
 )
 from captf_controllers.authoring.syntax import Node, Place, parse_expression
 from captf_controllers.inputs.contract import (
@@ -60,6 +62,13 @@ _OUTPUT_TYPES = {
 # The result of these functions does not reveal their argument.
 _ONE_WAY = {"md5", "sha1", "sha256", "sha512", "base64sha256", "base64sha512", "bcrypt", "length", "can"}
 _NOT_STORED = {"lifecycle", "provisioner", "connection", "count", "depends_on", "//"}
+# The inputs that every module must use, and the consequence if it does not.
+_ESSENTIAL_INPUTS = {
+    "bootstrap_data": "no Node can join the cluster. Pass it to the instance, for example as user data",
+    "captf_tags": "the resources cannot be traced to their object. Put it on every resource that supports tags",
+}
+# The types that write a file, and the argument with its path.
+_FILE_WRITERS = {"local_file": "filename", "local_sensitive_file": "filename", "archive_file": "output_path"}
 _MEMBER_ATTRIBUTE = re.compile(rb'\bmember"?\s*[=:]')
 _CREDENTIAL_NAME = re.compile(
     r"(^|_)(password|passphrase|token|(secret|access|api|private)_key|(client|credential)_secret)(_wo)?$"
@@ -121,6 +130,7 @@ def contract_findings(modules: Sequence[Module], role: Role) -> Iterator[Finding
     yield from _declarations(root, "variable", CONTRACT_INPUTS[role])
     yield from _declarations(root, "output", CONTRACT_OUTPUTS[role])
     yield from _inputs(root, role)
+    yield from _unused_inputs(root, role)
     yield from _outputs(root, role)
     if role == "machinepool" and MEMBERS_INPUT in root.variables:
         yield from _member_attribute(root)
@@ -132,6 +142,8 @@ def contract_findings(modules: Sequence[Module], role: Role) -> Iterator[Finding
     for module in modules:
         yield from _module_sources(module, root)
         yield from _literal_credentials(module)
+        yield from _written_files(module, is_root=module is root)
+        yield from _encryption(module)
         for name in ("backend", "cloud"):
             for block in module.files.find("terraform", name):
                 message = f"The {name} block is ignored, because CAPTF stores the state in Secrets."
@@ -180,6 +192,61 @@ def _inputs(module: Module, role: Role) -> Iterator[Finding]:
             yield Finding(block.place, Rule.INPUT_SENSITIVE, message, "warning")
 
 
+def _unused_inputs(module: Module, role: Role) -> Iterator[Finding]:
+    if module.unparsed:
+        return
+    blocks = (block for block in module.files.find("*") if block.name != "variable")
+    used = {name for block in blocks for name in references(block)}
+    for name, consequence in _ESSENTIAL_INPUTS.items():
+        if name in CONTRACT_INPUTS[role] and name in module.variables and f"var.{name}" not in used:
+            message = f"The variable {name} is never used, so {consequence}."
+            yield Finding(module.variables[name].place, Rule.UNUSED_INPUT, message, "warning")
+
+
+def _encryption(module: Module) -> Iterator[Finding]:
+    """Report OpenTofu's state encryption, which has an effect only in a root module."""
+    for block in module.files.find("terraform", "encryption"):
+        enforced = any(target.is_true("enforced") for target in block.find("*"))
+        message = (
+            "The encryption block is ignored, and CAPTF stores the state in Secrets without this encryption. "
+            "Remove the block, and enable encryption at rest for Secrets in the management cluster."
+        )
+        yield Finding(block.place, Rule.ENCRYPTION, message, "error" if enforced else "warning")
+
+
+def _written_files(module: Module, *, is_root: bool) -> Iterator[Finding]:
+    """Report files that a Job cannot write, or that the next Job does not find."""
+    in_module = _flow(module, {"path.module"})
+    stored = {
+        block.place
+        for kind in ("local_file", "local_sensitive_file")
+        for block in module.files.find("resource", kind, "*")
+    }
+    for resource_type, block in module.resources():
+        path = block.get(_FILE_WRITERS.get(resource_type, ""))
+        if path is None or not (block.place in stored or resource_type == "archive_file"):
+            continue
+        if any(_uses(path, in_module)):
+            message = (
+                f"{resource_type}.{block.name} writes below path.module, which is read-only in a Job. "
+                "Write below path.root instead."
+            )
+            certain = (
+                is_root and not (block.get("count") or block.get("for_each")) and _starts_in_module(path)
+            )
+            yield Finding(path.place, Rule.LOCAL_FILE, message, "error" if certain else "warning")
+        elif block.place in stored:
+            message = (
+                f"The file of {resource_type}.{block.name} is lost when its Job ends, and every apply creates it "
+                "again. To keep the content, make it an output and list it in spec.outputs."
+            )
+            yield Finding(block.place, Rule.LOCAL_FILE, message, "warning")
+
+
+def _starts_in_module(path: Node) -> bool:
+    return path.kind == "string" and [referenced(part) for part in path.parts[:1]] == ["path.module"]
+
+
 def _reserved_variable(block: Node, role: Role) -> Iterator[Finding]:
     """Report a variable that neither CAPTF nor a user can set."""
     name = block.name
@@ -196,7 +263,9 @@ def _reserved_variable(block: Node, role: Role) -> Iterator[Finding]:
 
 
 def _outputs(module: Module, role: Role) -> Iterator[Finding]:
-    secrets = {name for name, block in module.variables.items() if block.is_true("sensitive")}
+    secrets = _flow(
+        module, {f"var.{name}" for name, block in module.variables.items() if block.is_true("sensitive")}
+    )
     for name, block in module.outputs.items():
         value = block.get("value")
         if name.startswith(RESERVED_PREFIX):
@@ -208,7 +277,7 @@ def _outputs(module: Module, role: Role) -> Iterator[Finding]:
             expected = _type_of(_OUTPUT_TYPES[name], block.place)
             for place, message in _mismatches(module, value, expected, f"The output {name}", converts=False):
                 yield Finding(place, Rule.OUTPUT_TYPE, message)
-            if block.is_true("sensitive") or any(_uses(module, value, secrets, set())):
+            if block.is_true("sensitive") or any(_uses(value, secrets)):
                 message = f"The output {name} is sensitive, but anyone who can read the object can see it."
                 yield Finding(value.place, Rule.OUTPUT_SENSITIVE, message, "warning")
 
@@ -260,6 +329,7 @@ def _literal_credentials(module: Module) -> Iterator[Finding]:
 
 def _stored_bootstrap_data(module: Module, secrets: set[str], others: Sequence[Module]) -> Iterator[Finding]:
     """Report resources that store one of the `secrets` variables, and follow them into called modules."""
+    carriers = _flow(module, {f"var.{name}" for name in secrets})
     for resource_type, block in module.resources():
         fix = (
             "Store its sha256() instead."
@@ -267,31 +337,33 @@ def _stored_bootstrap_data(module: Module, secrets: set[str], others: Sequence[M
             else "Use a write-only argument if the provider has one."
         )
         message = f"{resource_type}.{block.name} stores bootstrap_data in the state as plain text. {fix}"
-        for place in _uses(module, block, secrets, set()):
+        for place in _uses(block, carriers):
             yield Finding(place, Rule.STORED_BOOTSTRAP_DATA, message, "warning")
     remaining = [other for other in others if other is not module]
     for call in module.calls.values():
-        passed = {value.name for value in call.find("*") if any(_uses(module, value, secrets, set()))}
+        passed = {value.name for value in call.find("*") if any(_uses(value, carriers))}
         if passed and (source := call.get("source")):
             directory = called_directory(module.directory, source.text)
             for called in (other for other in remaining if other.directory == directory):
                 yield from _stored_bootstrap_data(called, passed, remaining)
 
 
-def _uses(module: Module, node: Node, variables: Collection[str], seen: set[str]) -> Iterator[Place]:
-    """Yield the places at which the value of one of the variables flows into a node, also through locals."""
-    if node.kind == "reference":
-        scope, name, *_ = f"{node.text}.".split(".")
-        if scope == "var" and name in variables:
-            yield node.place
-        elif (local := f"{scope}.{name}") in module.locals and local not in seen:
-            seen.add(local)
-            if any(_uses(module, module.locals[local], variables, seen)):
-                yield node.place
+def _flow(module: Module, sources: set[str]) -> set[str]:
+    """Return the references in `sources`, and those of the local values into which their values flow."""
+    carriers = set(sources)
+    for level in module.local_levels:
+        carriers.update([name for name in level if any(_uses(module.locals[name], carriers))])
+    return carriers
+
+
+def _uses(node: Node, carriers: Collection[str]) -> Iterator[Place]:
+    """Yield the places at which the value of one of these references flows into a node."""
+    if referenced(node) in carriers:
+        yield node.place
     elif node.kind != "operation" and not (node.kind == "call" and node.text in _ONE_WAY):
         for part in node.parts:
             if part.name not in _NOT_STORED and not part.name.endswith("_wo"):
-                yield from _uses(module, part, variables, seen)
+                yield from _uses(part, carriers)
 
 
 def _type_of(constraint: str, place: Place) -> Node:

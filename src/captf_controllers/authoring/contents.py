@@ -25,13 +25,13 @@ _WORKING_FILES = (
     "*tfplan*",
     "crash.log",
 )
-_LOCK_FILE = ".terraform.lock.hcl"
+LOCK_FILE = ".terraform.lock.hcl"
 
 
 def is_excluded_by_name(path: Path, include: Sequence[str], *, hidden: bool) -> bool:
     """Return whether a relative path is a working file or, with `hidden`, a hidden file, and is not in `include`."""
     if any(
-        fnmatch(name, pattern) for name in (path.name, path.as_posix()) for pattern in (_LOCK_FILE, *include)
+        fnmatch(name, pattern) for name in (path.name, path.as_posix()) for pattern in (LOCK_FILE, *include)
     ):
         return False
     if hidden and path.name.startswith("."):
@@ -92,6 +92,6 @@ def temporary_root(module: Path) -> Iterator[Path]:
         root = Path(scratch).resolve()
         call = {"source": os.path.relpath(module.resolve(), root)}
         (root / "main.tf.json").write_text(json.dumps({"module": {"role": call}}))
-        if (module / _LOCK_FILE).exists():
-            (root / _LOCK_FILE).write_bytes(read_utf8(module / _LOCK_FILE))
+        if (module / LOCK_FILE).exists():
+            (root / LOCK_FILE).write_bytes(read_utf8(module / LOCK_FILE))
         yield root

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import zipfile
+from collections.abc import Collection
 from pathlib import Path
 
 from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.binaries import Binary
-from captf_controllers.authoring.contents import temporary_root
+from captf_controllers.authoring.contents import LOCK_FILE, temporary_root
 from captf_controllers.authoring.runtime import Runtime
 
 
@@ -16,6 +18,20 @@ def fetch_providers(runtime: Runtime, module: Path, data: Path) -> None:
     """Download the providers for this machine to `data/providers`, using the lock file and the CLI configuration."""
     with temporary_root(module) as root:
         runtime.run(root, data, "init", "-input=false")
+
+
+def required_providers(runtime: Runtime, module: Path) -> set[str] | None:
+    """Return the addresses of the providers that a module and its called modules need, as `host/namespace/type`.
+
+    Return None if the runtime cannot load the module.
+    """
+    with temporary_root(module) as root:
+        # With a lock file, `providers` fails until the locked providers are installed.
+        (root / LOCK_FILE).unlink(missing_ok=True)
+        environment = {"TF_DATA_DIR": str(root / "data")}
+        runtime.attempt(root, "get", environment=environment)
+        done = runtime.attempt(root, "providers", environment=environment)
+    return None if done.returncode else set(re.findall(r"provider\[([^]]+)]", done.stdout.lower()))
 
 
 def install_providers(runtime: Runtime, module: Path, target: Path, architecture: str) -> list[Binary]:
@@ -42,8 +58,13 @@ def install_providers(runtime: Runtime, module: Path, target: Path, architecture
         return copy_providers(mirror, target, architecture)
 
 
-def copy_providers(mirror: Path, target: Path, architecture: str) -> list[Binary]:
+def copy_providers(
+    mirror: Path, target: Path, architecture: str, only: Collection[str] | None = None
+) -> list[Binary]:
     """Copy the providers for one architecture from a packed or unpacked mirror, and return their binaries.
+
+    Args:
+        only: The addresses of the providers to copy. None copies all.
 
     Raises:
         AuthoringError: The directory is not a mirror, or a provider is damaged or missing for the architecture.
@@ -58,6 +79,8 @@ def copy_providers(mirror: Path, target: Path, architecture: str) -> list[Binary
     binaries = []
     for provider in providers:
         address = provider.relative_to(mirror)
+        if only is not None and address.as_posix().lower() not in only:
+            continue
         for directory in provider.glob(f"*/{platform}"):
             shutil.copytree(directory, target / directory.relative_to(mirror))
         for packed in provider.glob(f"terraform-provider-*_*_{platform}.zip"):

@@ -28,6 +28,14 @@ resource "terraform_data" "placeholder" {
   input = var.captf_tags
 }
 """
+_BOOTSTRAP_PLACEHOLDER = """
+# Replace this placeholder too: the instance needs var.bootstrap_data, which is base64-encoded, to join the cluster.
+resource "terraform_data" "bootstrap_placeholder" {
+  input = sha256(var.bootstrap_data)
+}
+"""
+# Azure and OpenStack forbid a slash in the name of a tag, and Google Cloud and OCI also forbid a dot.
+_PORTABLE_TAGS = '{ for name, value in var.captf_tags : replace(name, "/[./]/", "_") => value }'
 _HEALTH = ("Report what the cloud knows about the infrastructure.", '{ state = "running", healthy = true }')
 _ID = '"placeholder:///${var.captf_object.namespace}/${var.captf_object.name}'
 # For each output of the contract, a comment and a value with which the object becomes Ready.
@@ -106,7 +114,8 @@ def init_module(
         raise AuthoringError("--pool-machines needs --role machinepool and cannot be combined with --wrap.")
     link = None
     if wrap is None:
-        files = {"main.tf": _PLACEHOLDER, "outputs.tf": _outputs(role, None, pool_machines=pool_machines)}
+        main = _PLACEHOLDER + (_BOOTSTRAP_PLACEHOLDER if "bootstrap_data" in CONTRACT_INPUTS[role] else "")
+        files = {"main.tf": main, "outputs.tf": _outputs(role, None, pool_machines=pool_machines)}
     elif os.path.isdir(wrap):
         if version:
             raise AuthoringError("--version applies only to a module from a registry.")
@@ -162,7 +171,7 @@ def _wrapper(role: Role, wrapped: Module, call: Mapping[str, str]) -> dict[str, 
         if name in own or name in CONTRACT_INPUTS[role]
     }
     if "tags" in own and (declared := own["tags"].get("type")) and parse_type(declared).kind == "map":
-        arguments["tags"] = "merge(var.tags, var.captf_tags)"
+        arguments["tags"] = f"merge(var.tags, {_PORTABLE_TAGS})"
     variables = (
         _block(
             f'variable "{name}"',

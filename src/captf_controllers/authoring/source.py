@@ -6,8 +6,10 @@ import json
 import os
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 from captf_controllers.authoring import AuthoringError
@@ -15,12 +17,14 @@ from captf_controllers.authoring.syntax import Node, Place, parse_json, parse_na
 from captf_runtime.encoding import to_utf8
 
 CONFIGURATION_FILE = re.compile(r"([^.].*)\.(tf|tofu)(\.json)?")
+#: The most local values in a chain in which each refers to the previous one.
+MAX_LOCALS_CHAIN = 500
 #: Matches what the file system rejects with an error other than "not found": NUL, a lone surrogate and a long name.
 _NOT_A_PATH = re.compile(r"[\x00\ud800-\udfff]|[^/\\]{256}|^.{1024}")
 
 
 class SourceError(AuthoringError):
-    """A file cannot be decoded, is not valid JSON, or has a module source that is not a valid path."""
+    """A file cannot be decoded, is not valid JSON, exceeds a limit, or has a module source that is not a valid path."""
 
     def __init__(self, place: Place, cause: str) -> None:
         super().__init__(f"{place}: {cause}")
@@ -60,6 +64,20 @@ class Module:
         """The local values by their reference, such as `local.name`."""
         return {f"local.{value.name}": value for value in self.files.find("locals", "*")}
 
+    @cached_property
+    def local_levels(self) -> list[tuple[str, ...]]:
+        """The references of the local values, in groups that refer only to earlier groups. Cycles are left out."""
+        sorter = TopologicalSorter(
+            {name: references(value) & self.locals.keys() for name, value in self.locals.items()}
+        )
+        with suppress(CycleError):
+            sorter.prepare()
+        levels = []
+        while level := sorter.get_ready():
+            levels.append(level)
+            sorter.done(*level)
+        return levels
+
     def resources(self) -> Iterator[tuple[str, Node]]:
         """Yield the type and the block of each resource, data source and ephemeral resource."""
         for mode in ("resource", "data", "ephemeral"):
@@ -72,6 +90,16 @@ class Module:
             first = merged.get(block.name)
             merged[block.name] = replace(first, kind="list", parts=(first, block)) if first else block
         return merged
+
+
+def referenced(node: Node) -> str:
+    """Return the first two names of a reference, such as `var.name` for `var.name.attribute`, or "" for other nodes."""
+    return ".".join(node.text.split(".")[:2]) if node.kind == "reference" else ""
+
+
+def references(node: Node) -> set[str]:
+    """Return the variables, local values and other named values that a block or an expression refers to."""
+    return set(filter(None, map(referenced, node.walk())))
 
 
 def is_override(file: Path) -> bool:
@@ -121,8 +149,8 @@ def read_module(directory: Path, *, tofu: bool = True) -> Module:
     """Parse the configuration files of a directory. With `tofu=False`, ignore `*.tofu` files as Terraform does.
 
     Raises:
-        AuthoringError: The directory has no configuration file, a JSON file is malformed, or the source of a local
-            module is not a valid path.
+        AuthoringError: The directory has no configuration file, a JSON file is malformed, the source of a local
+            module is not a valid path, or a chain of local values is longer than `MAX_LOCALS_CHAIN`.
     """
     # If Terraform would load nothing, parse the *.tofu files so that the check can name them as the cause.
     files = configuration_files(directory, tofu=tofu) or configuration_files(directory)
@@ -140,6 +168,12 @@ def read_module(directory: Path, *, tofu: bool = True) -> Module:
         if is_local(source.text) and _NOT_A_PATH.search(source.text):
             cause = "The module source is not a valid path. Remove NUL and invalid Unicode characters, or shorten it."
             raise SourceError(source.place, cause)
+    for name, *_ in module.local_levels[MAX_LOCALS_CHAIN:]:
+        cause = (
+            f"{name} ends a chain of more than {MAX_LOCALS_CHAIN} local values that each refer to the previous one. "
+            "Shorten the chain."
+        )
+        raise SourceError(module.locals[name].place, cause)
     return module
 
 

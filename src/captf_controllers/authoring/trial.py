@@ -149,12 +149,14 @@ class Trial:
         """Apply the module of a role and print what CAPTF publishes. The cluster must be applied first.
 
         Raises:
-            AuthoringError: The object did not become Ready.
+            AuthoringError: The object did not become Ready, or the module wrote to its own directory.
             KeyboardInterrupt: The process received a signal.
         """
         if self._stopping:
             raise KeyboardInterrupt
         _print(f"\nApplying the {role}", bold=True)
+        module = self.folder / role / "module"
+        files_before = _file_versions(module)
         obj = self._manifest(role, bootstrap_data, control_plane)
         if variables:
             obj["spec"]["variables"] = variables
@@ -168,6 +170,11 @@ class Trial:
         if not _is_ready(obj):
             _print(_failure_message(obj))
             raise AuthoringError(f"The {role} did not become Ready.")
+        if written := sorted({name for name, _ in _file_versions(module) - files_before}):
+            raise AuthoringError(
+                f"The {role} module wrote {written[0]} below path.module, which is read-only in a real Job. "
+                "Write below path.root instead."
+            )
         if obj["spec"].get("machinePoolMachines"):
             self._require_instances(obj)
         if role == "cluster":
@@ -296,6 +303,15 @@ class Trial:
         for name, content in files.items():
             draft.write_bytes(content)
             draft.replace(draft.with_name(name))
+
+
+def _file_versions(directory: Path) -> set[tuple[Path, int]]:
+    """Return the relative path and the modification time of each file below a directory."""
+    return {
+        (path.relative_to(directory), path.stat().st_mtime_ns)
+        for path in directory.rglob("*")
+        if path.is_file()
+    }
 
 
 def _runtime_lines(log: Path) -> Iterator[str]:

@@ -12,12 +12,17 @@ from typing import TYPE_CHECKING, Any
 
 import yaml
 
+from captf_controllers.api.canonical import without_nulls
 from captf_controllers.api.kinds import Role
 from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.constraints import parse_type, user_variables
 from captf_controllers.authoring.runtime import Runtime, first_problem
 from captf_controllers.authoring.source import Module, read_utf8
 from captf_runtime.objects import Object
+
+#: The most bytes in a variable file, and the most characters after the aliases of a YAML file are expanded.
+MAX_FILE_BYTES = 1 << 20
+MAX_YAML_DEPTH = 100
 
 _TRUE = ("y", "Y", "yes", "Yes", "YES", "true", "True", "TRUE", "on", "On", "ON")
 _FALSE = ("n", "N", "no", "No", "NO", "false", "False", "FALSE", "off", "Off", "OFF")
@@ -74,8 +79,12 @@ def read_values(file: Path, runtime: Runtime) -> Object:
     """Read variable values from a file: `.tfvars` with Terraform or OpenTofu, `.json` as JSON, and others as YAML.
 
     Raises:
-        AuthoringError: The file is malformed. The message has the line and the cause, but no value.
+        AuthoringError: The file is malformed or too large. The message has the line and the cause, but no value.
     """
+    if file.stat().st_size > MAX_FILE_BYTES:
+        raise AuthoringError(
+            f"{file} is larger than 1 MiB, which is more than an object's variables can hold."
+        )
     data = read_utf8(file)
     try:
         if file.suffix == ".tfvars":
@@ -105,6 +114,7 @@ def read_values(file: Path, runtime: Runtime) -> Object:
 def _read_yaml(file: Path, text: str) -> Any:
     """Return the only document of a YAML file. Like kubectl, skip empty documents."""
     try:
+        _check_yaml_size(file, text)
         documents = [each for each in yaml.load_all(text, _KubectlLoader) if each is not None]
     except yaml.MarkedYAMLError as error:
         row = error.problem_mark.line if error.problem_mark else 0
@@ -117,6 +127,33 @@ def _read_yaml(file: Path, text: str) -> Any:
         raise AuthoringError(f"{file} has {len(documents)} YAML documents. Remove the `---` between them.")
     # The round trip through JSON converts the keys to strings.
     return json.loads(json.dumps(documents[0], default=str)) if documents else None
+
+
+def _check_yaml_size(file: Path, text: str) -> None:
+    """Raise `AuthoringError` if the values are nested too deeply or their aliases would expand too far."""
+    size, anchors = 0, dict[str | None, int]()
+    collections: list[tuple[str | None, int]] = []  # The anchor and the start of each open list or map.
+    for event in yaml.parse(text, _KubectlLoader):
+        if isinstance(event, yaml.AliasEvent):
+            size += anchors.get(event.anchor, 0)
+        elif isinstance(event, yaml.ScalarEvent):
+            anchors[event.anchor] = len(event.value) + 1
+            size += len(event.value) + 1
+        elif isinstance(event, yaml.CollectionStartEvent):
+            collections.append((event.anchor, size))
+            size += 1
+        elif isinstance(event, yaml.CollectionEndEvent):
+            anchor, start = collections.pop()
+            anchors[anchor] = size - start
+        line = event.start_mark.line + 1 if event.start_mark else 1
+        if len(collections) > MAX_YAML_DEPTH:
+            raise AuthoringError(
+                f"{file}:{line}: the values are nested more than {MAX_YAML_DEPTH} levels deep."
+            )
+        if size > MAX_FILE_BYTES and isinstance(event, yaml.AliasEvent):
+            raise AuthoringError(
+                f"{file}:{line}: the YAML aliases expand to more than 1 MiB. Use fewer aliases."
+            )
 
 
 def _read_tfvars(file: Path, text: str, runtime: Runtime) -> Any:
@@ -175,3 +212,18 @@ def assign_variables(
     if missing:
         raise AuthoringError(f"Variables without a default need a value: {' '.join(sorted(missing))}")
     return assigned
+
+
+def null_warnings(assigned: Mapping[Role, Object]) -> list[str]:
+    """Return a warning for each variable that contains a null, which `spec.variables` cannot pass to a module."""
+    names = {
+        name
+        for values in assigned.values()
+        for name, value in values.items()
+        if value is None or without_nulls(value) != value
+    }
+    return [
+        f"Warning: the null in the variable {name} is treated as unset, as in spec.variables, so a default applies. "
+        "In a cluster, a source in spec.variablesFrom with format: JSON can pass a null."
+        for name in sorted(names)
+    ]

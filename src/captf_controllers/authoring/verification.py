@@ -6,15 +6,17 @@ import json
 import os
 import re
 import shutil
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 from captf_controllers.api.kinds import Role
 from captf_controllers.authoring import AuthoringError
+from captf_controllers.authoring.constraints import user_variables
 from captf_controllers.authoring.runtime import Runtime
-from captf_controllers.authoring.source import is_inside, is_local
+from captf_controllers.authoring.source import Module, is_inside, is_local, references
+from captf_controllers.authoring.syntax import Node
 from captf_controllers.authoring.vendoring import installed_modules
 from captf_controllers.inputs.contract import MEMBERS_INPUT, contract_inputs
 from captf_controllers.inputs.rendering import MAIN_FILE, MODULE_SOURCE, render
@@ -25,32 +27,70 @@ class VerificationError(AuthoringError):
     """Terraform or OpenTofu rejects the module or the providers that were packed for the image."""
 
 
-def verify(runtime: Runtime, module: Path, providers: Path, role: Role, variables: Collection[str]) -> None:
+def verify(runtime: Runtime, module: Module, providers: Path, role: Role) -> set[str]:
     """Run `init` and `validate` with only these providers, which must be built for this machine.
 
-    Args:
-        variables: The user variables that have no default.
+    `validate` accepts any value for a variable that the root module passes, and checks the default of the others.
+
+    Returns:
+        The user variables that must be set although they have a default, because their validation rejects it.
 
     Raises:
         VerificationError: A command failed. The message has the runtime's errors.
     """
+    declared = user_variables(module, role)
+    defaults = {name: default for name, block in declared.items() if (default := block.get("default"))}
+    passed = declared.keys() - defaults.keys()
     with TemporaryDirectory() as scratch:
-        job = _Job(runtime, Path(scratch), module, role, variables)
+        job = _Job(runtime, Path(scratch), module.directory, role, passed)
         job.run("init", "-backend=false", "-input=false", f"-plugin-dir={providers.absolute()}")
         job.require_packed_modules()
         errors = job.validate()
-        # The caller does not know the variables in blocks that could not be parsed, or the optional input.
-        named = re.findall(
-            r'The argument "([\w-]+)" is required', " ".join(e.get("detail", "") for e in errors)
-        )
-        passable = {name for name in named if not variable_name_problem(role, name)}
-        passable |= contract_inputs(role, named).keys() & {MEMBERS_INPUT}
-        if missing := passable - set(variables):
-            own = [error for error in errors if error.get("range", {}).get("filename") == MAIN_FILE]
-            job.write_root({*variables, *(name for name in missing if f'\\"{name}\\"' in json.dumps(own))})
+        failed = list(_failed_validations(module, errors, job))
+        # A null default may also be rejected by a called module, or by a rule that compares two variables.
+        unset = {name for name, default in defaults.items() if default.kind == "null"}
+        unset |= {name for name, _ in failed if name in defaults} | _missing_arguments(errors, role)
+        if errors and unset - passed:
+            job.write_root(passed | unset)
             errors = job.validate()
         if errors:
             raise VerificationError(job.shown("\n".join(map(_describe, errors))))
+    return {name for name, rule in failed if name in defaults and not _depends_on_others(name, rule)}
+
+
+def _missing_arguments(errors: list[dict[str, Any]], role: Role) -> set[str]:
+    """Return the required variables that the parser does not know: those in unparsed blocks, and the optional input."""
+    own = (error for error in errors if error.get("range", {}).get("filename") == MAIN_FILE)
+    named = re.findall(
+        r'The argument "([\w-]+)" is required', " ".join(error.get("detail", "") for error in own)
+    )
+    passable = {name for name in named if not variable_name_problem(role, name)}
+    return passable | (contract_inputs(role, named).keys() & {MEMBERS_INPUT})
+
+
+def _failed_validations(
+    module: Module, errors: list[dict[str, Any]], job: _Job
+) -> Iterator[tuple[str, Node]]:
+    """Yield the variable's name and the `validation` block for each such block that is false or cannot be evaluated."""
+    lines: set[tuple[str, int]] = set()
+    for error in errors:
+        text = job.shown(_describe(error))
+        found = re.search(r"validation rule at\s+(.+?):(\d+),", text) or re.match(r"(.+?):(\d+): ", text)
+        lines.update([(found[1], int(found[2]))] if found else [])
+    for name, block in module.variables.items():
+        for rule in block.find("validation"):
+            last = max(node.place.line for node in rule.walk())
+            if any((rule.place.file.name, line) in lines for line in range(rule.place.line, last + 1)):
+                yield name, rule
+
+
+def _depends_on_others(name: str, rule: Node) -> bool:
+    """Return whether setting another variable might satisfy the validation rule of this variable."""
+    condition = rule.get("condition") or rule
+    return any(
+        each.startswith(("var.", "local.", "module.", "data."))
+        for each in references(condition) - {f"var.{name}"}
+    )
 
 
 def verify_foreign(runtime: Runtime, module: Path, providers: Path, role: Role, architecture: str) -> None:
@@ -117,6 +157,8 @@ class _Job:
 def _describe(error: dict[str, Any]) -> str:
     where = error.get("range", {"filename": MAIN_FILE})
     place = (
-        "root module" if where["filename"] == MAIN_FILE else f"{where['filename']}:{where['start']['line']}"
+        "root module"
+        if where["filename"] in (MAIN_FILE, "")
+        else f"{where['filename']}:{where['start']['line']}"
     )
     return f"{place}: {error['summary']}. {error.get('detail', '')}".strip()

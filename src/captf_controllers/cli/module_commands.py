@@ -378,7 +378,7 @@ def try_(
     from captf_controllers.authoring.findings import parse_rules
     from captf_controllers.authoring.runtime import Runtime
     from captf_controllers.authoring.trial import trial
-    from captf_controllers.authoring.variables import assign_variables, read_values
+    from captf_controllers.authoring.variables import assign_variables, null_warnings, read_values
     from captf_controllers.localenv.environment import find_runtime
     from captf_runtime.testing.programs import ProgramMissing
 
@@ -401,6 +401,8 @@ def try_(
             raise click.UsageError("Two modules have the same role. Specify at most one module per role.")
         values = read_values(var_file, chosen) if var_file else {}
         variables = assign_variables(modules, values, dict(each.split("=", 1) for each in var))
+        for warning in null_warnings(variables):
+            click.echo(warning, err=True)
         variables.setdefault("cluster", {})
         sources = {role: each.directory for role, each in modules.items()}
         with trial(chosen.path, sources, providers, environment, include) as running:

@@ -118,7 +118,7 @@ class MachineOutputs:
 
     Args:
         provider_id: The provider ID, or "" if the output is null or empty.
-        addresses: The addresses, sorted by `ADDRESS_ORDER`.
+        addresses: The addresses, sorted by `ADDRESS_ORDER`, and in the module's order within each type.
         failure_domain: The failure domain, or "" if the output is null.
         interruptible: Whether the instance can be interrupted. A null output means False.
     """
@@ -188,7 +188,7 @@ def _failure_domains(value: Any) -> tuple[FailureDomain, ...]:
 
 def _addresses(value: Any) -> tuple[MachineAddress, ...]:
     found = list_of(_ADDRESS, MAX_ADDRESSES)(value)
-    return tuple(sorted(found, key=lambda item: (ADDRESS_ORDER.index(item.type), item.address)))
+    return tuple(sorted(found, key=lambda item: ADDRESS_ORDER.index(item.type)))
 
 
 def _provider_ids(value: Any) -> tuple[str, ...]:

@@ -290,6 +290,37 @@ def test_variable_schema_is_recorded_without_values() -> None:
     }
 
 
+def test_variable_whose_validation_rejects_its_default_is_required() -> None:
+    def variable(name: str, default: str, condition: str) -> str:
+        rule = f'validation {{\ncondition = {condition}\nerror_message = "Set {name}."\n}}'
+        return f'variable "{name}" {{\ndefault = {default}\n{rule}\n}}\n'
+
+    variables = [
+        variable("site", "null", "var.site != null"),
+        variable("zones", "null", "length(var.zones) > 0"),
+        variable("size", '""', 'var.size != ""'),
+        variable("image_name", "null", 'var.image_name != ""'),
+        variable("image_id", "null", "var.image_id != null || var.image_name != null"),
+    ]
+    call = 'variable "key" { default = null }\nmodule "a" {\nsource = "./a"\nkey = var.key\n}\n'
+    write_files(
+        "module", {"z.tf": "".join(variables) + call, "a/z.tf": variable("key", "null", "var.key != null")}
+    )
+    result = build()
+    assert result.exit_code == 0, result.stderr
+    schema = json.loads(image_config()["config"]["Labels"]["io.captf.variables-schema"])
+    assert schema["required"] == ["site", "size", "zones"]
+
+
+def test_providers_of_the_mirror_that_the_module_does_not_require_are_left_out() -> None:
+    needs_libc = stub_binary("arm64", loader=GLIBC_LOADER)
+    write_files("mirror/example.com/a/unused", {"1.0.0/linux_arm64/terraform-provider-unused": needs_libc})
+    write_files("module", {"z.tf": 'module "a" { source = "./a" }', "a/toy.tf": NEEDS_TOY})
+    result = build("--providers mirror --no-verify")
+    assert result.exit_code == 0, result.stderr
+    assert [Path(name).name for name in image_files() if "providers" in name] == ["terraform-provider-toy"]
+
+
 def test_module_that_only_the_runtime_parses_is_built_without_a_schema() -> None:
     text = (
         'variable "n" {\n  validation {\n    condition = var.n < %s\n    error_message = "Too big."\n  }\n}\n'
@@ -313,6 +344,7 @@ def test_each_platform_gets_its_own_runtime_and_providers() -> None:
     def blob(digest: str) -> Path:
         return Path("image/blobs", *digest.strip().split(":"))
 
+    write_files("module", {"toy.tf": NEEDS_TOY})
     options = "--providers mirror --no-verify --runtime ./amd64 --platform linux/arm64"
     amd, arm = json.loads(blob(build(f"{options},linux/amd64").stdout.partition("@")[2]).read_text())[
         "manifests"

@@ -59,7 +59,8 @@ def test_wrapper_passes_variables_through_and_builds(remote: bool) -> None:
         == 0
     )
     call = " ".join(Path("new/main.tf").read_text().split())
-    assert "tags = merge(var.tags, var.captf_tags) kubernetes_version = var.kubernetes_version" in call
+    assert "tags = merge(var.tags, {" in call
+    assert "kubernetes_version = var.kubernetes_version" in call
     result = build("--strict", "new")
     assert result.exit_code == 0, result.stderr
     schema = json.loads(image_config()["config"]["Labels"]["io.captf.variables-schema"])
@@ -67,12 +68,13 @@ def test_wrapper_passes_variables_through_and_builds(remote: bool) -> None:
 
 
 @pytest.mark.parametrize(("passed", "expected"), [(None, "default"), ("v1.34.0", "v1.34.0")])
-def test_wrapped_variable_keeps_its_default_while_the_contract_input_is_null(
+def test_wrapped_module_gets_portable_tag_names_and_keeps_its_default_for_a_null_input(
     runtime: Runtime, passed: str | None, expected: str
 ) -> None:
     text = """
 variable "kubernetes_version" { default = "default" }
-output "selected" { value = var.kubernetes_version }
+variable "tags" { type = map(string) }
+output "selected" { value = [var.kubernetes_version, var.tags] }
 """
     write_files("existing", {"main.tf": text})
     assert captf_module("init --role cluster --wrap existing new").exit_code == 0
@@ -80,14 +82,16 @@ output "selected" { value = var.kubernetes_version }
         "captf_contract": "v1alpha1",
         "captf_cluster": {"name": "a", "namespace": "a"},
         "captf_object": {"kind": "TerraformCluster", "name": "a", "namespace": "a"},
-        "captf_tags": {},
+        "captf_tags": {"captf.io/managed-by": "captf"},
+        "tags": {"team/name": "a"},
         "control_plane_initialized": False,
         "kubernetes_version": passed,
     }
     Path("new/terraform.tfvars.json").write_text(json.dumps(values))
     runtime.run(Path("new"), Path("data"), "get")
     runtime.run(Path("new"), Path("data"), "apply", "-auto-approve", "-input=false")
-    assert json.loads(Path("new/terraform.tfstate").read_text())["outputs"]["selected"]["value"] == expected
+    selected = json.loads(Path("new/terraform.tfstate").read_text())["outputs"]["selected"]["value"]
+    assert selected == [expected, {"captf_io_managed-by": "captf", "team/name": "a"}]
 
 
 def test_numbers_with_an_exponent_are_copied_as_written() -> None:

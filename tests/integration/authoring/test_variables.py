@@ -15,7 +15,7 @@ from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.constraints import variables_schema
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import read_module
-from captf_controllers.authoring.variables import read_values
+from captf_controllers.authoring.variables import MAX_FILE_BYTES, null_warnings, read_values
 from captf_controllers.images.schema import variable_problems
 from captf_runtime.testing.programs import require
 
@@ -23,6 +23,25 @@ SCALARS = (
     "22:30 1:2:3.5 2026-01-01 2026-01-01T10:00:00Z y n Yes oFF off ~ 010 089 0o17 0x1F 0b11 -0x1 1_000 _1 1e3 "
     "1.10 .5 +1 1. 1e999 1.2.3 = 'yes' \"010\" [a,1] 0 -0.25E-2"
 )
+
+
+def aliases(levels: int) -> str:
+    """Return YAML in which each level has nine aliases of the previous one."""
+    return "a0: &a0 hunter2\n" + "".join(f"a{n + 1}: &a{n + 1} [{f'*a{n},' * 9}]\n" for n in range(levels))
+
+
+def test_file_at_the_limits_is_read(runtime: Runtime) -> None:
+    Path("a.yaml").write_text(f"{aliases(5)}deep: {'[' * 99}{']' * 99}\n".ljust(MAX_FILE_BYTES))
+    assert read_values(Path("a.yaml"), runtime)["a5"][8][8][8][8][8] == "hunter2"
+
+
+def test_null_in_a_variable_file_causes_a_warning(runtime: Runtime) -> None:
+    Path("a.tfvars").write_text("hour = null\ndisk = { size = null }\nzone = 1\n")
+    warnings = null_warnings({"cluster": read_values(Path("a.tfvars"), runtime)})
+    assert [re.findall(r"in the variable (\w+) is treated as unset", each) for each in warnings] == [
+        ["disk"],
+        ["hour"],
+    ]
 
 
 def test_yaml_is_read_as_kubectl_reads_it(runtime: Runtime) -> None:
@@ -67,6 +86,13 @@ def test_every_format_is_read_in_every_encoding(
         ("a.yaml", "a: !!bool hunter2", "a.yaml: invalid YAML"),
         ("a.yaml", "a: !!timestamp hunter2", "a.yaml: invalid YAML"),
         pytest.param("a.json", "[" * 200_000, "nested too deeply", id="deep"),
+        pytest.param(
+            "a.yaml", "[" * 101 + "]" * 101, "a.yaml:1: the values are nested more than 100", id="deep YAML"
+        ),
+        pytest.param("a.yaml", "a: hunter2".ljust(MAX_FILE_BYTES + 1), "larger than 1 MiB", id="large"),
+        pytest.param(
+            "a.yaml", aliases(9), "a.yaml:7: the YAML aliases expand to more than 1 MiB", id="aliases"
+        ),
         ("a.yaml", 'a = "hunter2"', "must be named *.tfvars"),
         ("a.json", '{\n"a": hunter2}', "a.json:2: invalid JSON: Expecting value"),
         ("a.tfvars", 'a = 1\nb = = "hunter2"', "a.tfvars:2: Invalid expression"),

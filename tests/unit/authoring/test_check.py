@@ -13,6 +13,7 @@ from tests.support.paths import REPOSITORY
 
 from captf_controllers.authoring.findings import Rule
 from captf_controllers.authoring.runtime import Runtime
+from captf_controllers.authoring.source import MAX_LOCALS_CHAIN
 from captf_controllers.inputs.contract import CONTRACT_INPUTS
 
 EXAMPLES = REPOSITORY / "examples" / "modules"
@@ -103,6 +104,8 @@ def test_json_syntax_is_checked_like_native_syntax(tmp_path: Path) -> None:
         ("z.tf", 'locals {\na = "%{ for x in y }${x}%{ endfor }"\nb = provider::a::b(c[*].d, e.0, -f...)\n}'),
         ("z.tf", b"# gr\xf6\xdfer\n"),
         ("z.tf", 'provider "aws" { alias = "west" }'),
+        ("z.tf", 'data local_file a { filename = "${path.module}/a" }'),
+        ("z.tf", 'data archive_file a { output_path = "${path.root}/a.zip" }'),
         ("z.tf", 'module "a" { source = "a/vpc/aws" }'),
         ("z.tf", "resource vm a { value_wo = var.bootstrap_data }"),
         ("z.tf", 'resource vm a { x = var.bootstrap_data == "" ? 0 : 1 }'),
@@ -135,6 +138,15 @@ def test_valid_configuration_has_no_findings(tmp_path: Path, file: str, text: st
         ("z.tf", "variable captf_size { default = 1 }", "1 warning reserved-name"),
         ("z.tf", "output captf_size { value = 1 }", "1 warning reserved-name"),
         ("z.tf", 'variable "machine_name" {}', "1 error duplicate"),
+        ("z.tf", "terraform {\nencryption {\nstate { enforced = true }\n}\n}", "2 error encryption"),
+        ("z.tf", "terraform {\nencryption {\nstate { method = a.b }\n}\n}", "2 warning encryption"),
+        ("z.tf", 'resource local_sensitive_file a { filename = "kubeconfig" }', "1 warning local-file"),
+        ("z.tf", 'resource local_file a {\nfilename = "${path.module}/a"\n}', "2 error local-file"),
+        (
+            "z.tf",
+            'locals { a = path.module }\ndata archive_file a { output_path = "${local.a}/a.zip" }',
+            "2 warning local-file",
+        ),
         (
             "z.tf",
             "resource terraform_data a { input = var.bootstrap_data }",
@@ -176,6 +188,23 @@ def test_rule_reports_its_line_and_severity(
 ) -> None:
     assert findings(tmp_path, {file: text}) == [f"{file}:{expected}"]
     assert "hunter2" not in str(check(tmp_path))
+
+
+@pytest.mark.parametrize("name", ["bootstrap_data", "captf_tags"])
+def test_essential_input_that_is_never_used_is_reported(tmp_path: Path, name: str) -> None:
+    main = MACHINE.replace(f"var.{name}", '""')
+    line = line_of(main, f'variable "{name}"')
+    assert findings(tmp_path, {"main.tf": main}) == [f"main.tf:{line} warning unused-input"]
+
+
+@pytest.mark.parametrize(
+    ("length", "expected"),
+    [(MAX_LOCALS_CHAIN, "1 warning stored-bootstrap-data"), (MAX_LOCALS_CHAIN + 1, "503 error syntax")],
+)
+def test_chain_of_locals_is_followed_up_to_the_limit(tmp_path: Path, length: int, expected: str) -> None:
+    chain = "".join(f"l{n + 1} = [local.l{n}]\n" for n in range(1, length))
+    text = f"resource vm a {{ x = local.l{length} }}\nlocals {{\nl1 = var.bootstrap_data\n{chain}}}"
+    assert findings(tmp_path, {"z.tf": text}) == [f"z.tf:{expected}"]
 
 
 def test_roles_can_share_a_variables_file(tmp_path: Path) -> None:
@@ -247,7 +276,7 @@ def test_strict_fails_on_warnings_unless_they_are_ignored(tmp_path: Path) -> Non
 
 
 def test_every_rule_is_documented() -> None:
-    page = (REPOSITORY / "docs" / "cli.md").read_text()
+    page = (REPOSITORY / "docs" / "module-commands.md").read_text()
     assert [rule for rule in Rule if f"| `{rule}` |" not in page] == []
 
 

@@ -1,4 +1,4 @@
-"""docs/cli.md knows every command and option, and no other."""
+"""docs/cli.md and docs/module-commands.md know every command and option, and no other."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.support.paths import REPOSITORY
 
 from captf_controllers.cli.captf import main
 
-PAGE = (REPOSITORY / "docs" / "cli.md").read_text()
+PAGE = "".join((REPOSITORY / "docs" / name).read_text() for name in ("cli.md", "module-commands.md"))
 
 
 def commands(group: click.Group, path: str) -> Iterator[tuple[str, click.Command]]:

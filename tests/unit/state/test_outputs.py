@@ -176,8 +176,8 @@ def test_machine_outputs_are_mapped() -> None:
     machine = result.machine
     assert machine.addresses is not None
     assert [(item.type, item.address) for item in machine.addresses] == [
+        ("InternalIP", "10.0.0.2"),  # The module lists its primary address first.
         ("InternalIP", "10.0.0.1"),
-        ("InternalIP", "10.0.0.2"),
         ("ExternalIP", "1.2.3.4"),
         ("Hostname", "h"),
     ]
