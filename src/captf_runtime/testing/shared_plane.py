@@ -36,6 +36,7 @@ _EVERYTHING = {
     "range_end": base64.b64encode(b"/registry0").decode(),
 }
 _NAMESPACE_PREFIX = b"/registry/namespaces/"
+_CRD_PREFIX = b"/registry/apiextensions.k8s.io/customresourcedefinitions/"
 _TRANSACTION_LIMIT = 128
 #: The kind of the object that probes admission in a namespace. Tests are unlikely to define webhooks for it.
 _PROBE = Kind("", "v1", "PodTemplate", "podtemplates")
@@ -131,6 +132,14 @@ class SharedPlane(RealControlPlane):
                 written = self._etcd("put", {"key": key, "value": entry["value"]})
                 entry["mod_revision"] = written["header"]["revision"]
 
+    def read_crd(self, name: str) -> str:
+        """Return a CRD as etcd stores it, for `write_crd`."""
+        return str(self._etcd("range", {"key": _crd_key(name)})["kvs"][0]["value"])
+
+    def write_crd(self, name: str, stored: str) -> None:
+        """Write a CRD directly to etcd. The API server serves it once its informer has observed the write."""
+        self._etcd("put", {"key": _crd_key(name), "value": stored})
+
     @contextmanager
     def _waiting_for_namespace_admission(self) -> Iterator[None]:
         """After the block, wait until admission has observed which namespaces are no longer terminating.
@@ -155,6 +164,10 @@ class SharedPlane(RealControlPlane):
                 raise ControlPlaneError(f"etcd rejected a {verb} request: {response.read().decode()}")
             body: Object = json.load(response)
         return body
+
+
+def _crd_key(name: str) -> str:
+    return base64.b64encode(_CRD_PREFIX + name.encode()).decode()
 
 
 def _terminating_namespaces(admin: Client) -> set[str]:

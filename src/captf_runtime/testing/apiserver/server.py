@@ -15,6 +15,7 @@ from queue import SimpleQueue
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
+import msgspec
 from urllib3.util import wait_for_read
 
 from captf_runtime.client import AlreadyExists, ApiError, Client, Conflict
@@ -45,6 +46,9 @@ _PROBE = Kind("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses", nam
 _JSON = "application/json"
 _REQUEST_HEADERS = ("accept", "content-type", "user-agent", "impersonate-user", "impersonate-uid")
 _RESPONSE_HEADERS = ("warning", "retry-after", "location", "audit-id")
+
+#: For each list of CRDs that this process has installed: all CRDs but the last by name, as etcd stored them.
+_installed_crds: dict[bytes, dict[str, str]] = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,10 +148,26 @@ class ApiServer(Front):
         opened.callback(self._disconnect)
         if self._crds or not self._controllers:
             self._plane.stop_controllers()
-        self.apply_definition(*self._crds)
+        self._install_crds()
         self._new_kinds = False
         if self._controllers:
             self._plane.start_controllers()
+
+    def _install_crds(self) -> None:
+        """Install the CRDs. If an earlier server had the same ones, copy them into etcd, which is much faster.
+
+        The last CRD is always created through the API. Its status then shows that the API server has observed the
+        others too, because it observes changes in order.
+        """
+        key = msgspec.json.encode(self._crds)
+        if key in _installed_crds:
+            for name, stored in _installed_crds[key].items():
+                self._plane.write_crd(name, stored)
+            self.apply_definition(*self._crds[-1:])
+        else:
+            self.apply_definition(*self._crds)
+            others = set(map(name_of, self._crds)) - set(map(name_of, self._crds[-1:]))
+            _installed_crds[key] = {name: self._plane.read_crd(name) for name in sorted(others)}
 
     def _reset_garbage_collector(self) -> None:
         """Stop the controllers if the test installed CRDs.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -128,6 +129,19 @@ def test_restoring_a_snapshot_produces_watch_events(api_server: ApiServer) -> No
     api_server.restore(snapshot)
     watch = raw.watch(f"{CONFIG_MAPS}?watch=1&resourceVersion={version}")
     assert watch.events(2) == [("DELETED", "new"), ("ADDED", "old")]
+
+
+def test_crds_of_an_earlier_server_are_served_again_without_their_objects() -> None:
+    gadgets = json.loads(json.dumps(WIDGETS).replace("idget", "adget"))
+    uids = set()
+    for _ in range(3):
+        with (
+            ApiServer(crds=[WIDGETS, gadgets], controllers=False) as server,
+            Client.from_config(kubeconfig=server.kubeconfig()) as client,
+        ):
+            client.create(WIDGET, {"metadata": {"name": "only"}}, "default")
+            uids.add(client.get(CUSTOM_RESOURCE_DEFINITION, name_of(WIDGETS))["metadata"]["uid"])
+    assert len(uids) == 1, "the CRD should be copied, not created again"
 
 
 def test_terminating_namespace_accepts_objects_right_after_a_restore() -> None:
