@@ -1,7 +1,8 @@
 """Tests CAPTF with the lowest version of each dependency that `pyproject.toml` allows.
 
 Usage: `python -m hack.lowest_versions DIRECTORY [PYTEST ARGUMENTS]`. The script creates a virtual environment in
-DIRECTORY. Test tools and indirect dependencies get their newest versions.
+DIRECTORY. uv and the test tools are locked in hack/lowest-requirements.txt. Indirect dependencies get their newest
+versions.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import venv
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[1]
-TEST_TOOLS = ("pytest", "pytest-timeout", "hypothesis")
+TOOLS = "--requirement=hack/lowest-requirements.txt"
 
 #: Fast tests that use each dependency.
 TESTS = {
@@ -36,7 +37,7 @@ def main(directory: str, *pytest_arguments: str) -> int:
     venv.create(environment, clear=True, with_pip=True)
     install = [python, "-m", "uv", "pip", "install", "--python", python]
     for command in (
-        [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "uv"],
+        [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--require-hashes", TOOLS],
         [
             *install,
             "--resolution=lowest-direct",
@@ -45,7 +46,6 @@ def main(directory: str, *pytest_arguments: str) -> int:
             "--extra=module",
         ],
         [*install, "--quiet", "--no-deps", "--editable=."],
-        [*install, "--quiet", *TEST_TOOLS],
     ):
         subprocess.run(command, cwd=REPOSITORY, check=True)
     paths = [path for group in TESTS.values() for path in group]
