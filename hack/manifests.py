@@ -106,6 +106,8 @@ RUNNER_RULES: Final = (
     rule("", ["secrets"], "get list create update delete"),
     rule("coordination.k8s.io", ["leases"], "get create update"),
     rule("events.k8s.io", ["events"], "create"),
+    # No API serves this resource. The admission policy runner-tokens recognizes the accounts of Jobs by this rule.
+    rule("captf.io", ["modules"], "run"),
 )
 VIEWER_RULES: Final = (
     rule(GROUP, _plurals(*ALL_KINDS), READ),

@@ -28,3 +28,9 @@ rules:
   - events
   verbs:
   - create
+- apiGroups:
+  - captf.io
+  resources:
+  - modules
+  verbs:
+  - run

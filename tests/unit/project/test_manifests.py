@@ -139,6 +139,7 @@ def test_runner_election_and_user_roles_grant_the_expected_permissions(install: 
         *(("core", "secrets", verb) for verb in ("get", "list", "create", "update", "delete")),
         *(("coordination.k8s.io", "leases", verb) for verb in ("get", "create", "update")),
         ("events.k8s.io", "events", "create"),
+        ("captf.io", "modules", "run"),
     }
     election = of_kind(install, "Role", "captf-leader-election-role")
     assert election["metadata"]["namespace"] == "captf-system"
@@ -299,10 +300,12 @@ def test_the_certificate_is_for_the_service_that_the_webhooks_name(
     assert mount["mountPath"] == defaults["webhook_cert_dir"].rstrip("/")
 
 
-def test_plan_approval_policy_is_bound_and_fails_closed(install: list[Object]) -> None:
-    policy = of_kind(install, "ValidatingAdmissionPolicy")
-    binding = of_kind(install, "ValidatingAdmissionPolicyBinding")
-    assert policy["metadata"]["name"] == binding["spec"]["policyName"] == "captf-plan-approval"
+@pytest.mark.parametrize("name", ["captf-plan-approval", "captf-runner-tokens"])
+def test_admission_policy_is_bound_and_fails_closed(install: list[Object], name: str) -> None:
+    policy = of_kind(install, "ValidatingAdmissionPolicy", name)
+    binding = of_kind(install, "ValidatingAdmissionPolicyBinding", name)
+    assert binding["spec"]["policyName"] == name
+    assert "namespace" not in policy["metadata"] | binding["metadata"]
     assert binding["spec"]["validationActions"] == ["Deny"]
     assert policy["spec"]["failurePolicy"] == "Fail"
 
