@@ -1,16 +1,17 @@
-"""Limits the number of concurrent Jobs, per manager and per cluster, and decides which object runs next.
+"""Limits the number of concurrent Jobs, per manager, namespace and cluster, and decides which object runs next.
 
 A *slot* is one of the limited number of Jobs that may run at the same time.
 
 * An object that gets no slot joins its cluster's queue. A slot that becomes free is reserved for the first object of
-  the cluster that holds the fewest slots, and that object is enqueued for a reconcile. A new request therefore never
-  overtakes a waiting object that could start.
+  the namespace, and within it the cluster, that holds the fewest slots. That object is enqueued for a reconcile. A new
+  request therefore never overtakes a waiting object that could start.
 * A destroy and a TerraformCluster's Job are *urgent*: they are ahead of the other Jobs in their cluster's queue.
 * While a queue is long, the last twentieth of a limit is kept for urgent Jobs and for clusters that run no Job. These
   start at once, instead of waiting for a Job of the burst to finish.
 * The limits are soft: concurrent reconciles can exceed them slightly.
-* Any user who may create Jobs can give one CAPTF's labels. A Job therefore takes a slot only if its controller is an
-  existing cluster, machine or pool, or if this process created it. All Jobs of one object share one slot.
+* Any user who may create Jobs can give one CAPTF's labels. A Job therefore takes a slot only if this process created
+  it, or if it is not suspended and its controller is an existing cluster, machine or pool. All Jobs of one object share
+  one slot. Jobs beyond the limit of their namespace do not count toward the manager's limit.
 * A Job keeps its slot until it ends, even if its object is deleted first, because its pod is still running.
 """
 
@@ -20,14 +21,14 @@ import threading
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from captf_controllers import delays
 from captf_controllers.api import names
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.operations import BACKGROUND
-from captf_controllers.jobs.views import view_job
+from captf_controllers.jobs.views import mapping_at, view_job
 from captf_runtime.clock import Clock
 from captf_runtime.objects import Object
 
@@ -60,6 +61,19 @@ class _QueueKey(NamedTuple):
     cluster_limit: int
 
 
+class _Usage(NamedTuple):
+    """The state of one limit, of which the Jobs of a queue may fill `percent`."""
+
+    description: str
+    limit: int
+    taken: int
+    percent: int
+
+    @property
+    def is_exhausted(self) -> bool:
+        return 0 < self.limit * self.percent <= self.taken * 100
+
+
 class _Hold(NamedTuple):
     holder: Hashable
     cluster: _Cluster
@@ -71,12 +85,16 @@ class JobSlots:
     """Enforces one manager's limits on concurrent Jobs. Each running Job takes one *slot* of a limit.
 
     The class is thread-safe, and accepts Job and object events in any order.
+
+    Args:
+        namespace_limit: the number of slots of each namespace, or 0 for no limit.
     """
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, namespace_limit: int = 0) -> None:
         #: Called with the kind, namespace and name of an object when a slot has been reserved for it.
         self.enqueue: Callable[[str, str, str], None] = lambda *_: None
         self._clock = clock
+        self._namespace_limit = namespace_limit
         self._lock = threading.Lock()
         self._objects: dict[_Name, Owner] = {}
         #: The taken slots. The key is a Job's namespace and name, or the `_Name` of an object with a reservation.
@@ -84,8 +102,11 @@ class JobSlots:
         self._reserved_until: dict[Hashable, float] = {}
         #: Running Jobs whose object the informer has not reported yet.
         self._ownerless: dict[Hashable, _Hold] = {}
-        #: The slot holders of each cluster. The key None has the holders of all clusters.
-        self._holders: dict[_Cluster | None, Counter[Hashable]] = {}
+        #: The slot holders of each cluster and of each namespace.
+        self._holders: dict[_Cluster | str, Counter[Hashable]] = {}
+        #: The number of slots that count toward the manager's limit.
+        self._total = 0
+        self._waiting_by_namespace: Counter[str] = Counter()
         self._queues: OrderedDict[_QueueKey, OrderedDict[_Name, None]] = OrderedDict()
         self._queue_of: dict[_Name, _QueueKey] = {}
         self._denied_in_reconcile: set[_Name] = set()
@@ -112,17 +133,15 @@ class JobSlots:
             if self._queue_of.get(name) != queue:
                 self._dequeue(name)
                 self._queue_of[name] = queue
+                self._waiting_by_namespace[owner.namespace] += 1
                 self._queues.setdefault(queue, OrderedDict())[name] = None
                 # As at the operation gate, a cluster has priority over its machines.
                 self._queues[queue].move_to_end(name, last=owner.kind != TERRAFORM_CLUSTER.kind)
             self._denied_in_reconcile.add(name)
             delay = delays.slot if len(self._queue_of) <= _SHORT_QUEUE else delays.slot_in_long_line
-            if self._manager_has_capacity(queue):
-                full, percent = self._taken(queue.cluster) >= cluster_limit, self._cluster_share(queue)
-                slots = f"cluster {cluster}'s {cluster_limit} Job slots (spec.maxActiveJobs of its TerraformCluster)"
-            else:
-                full, percent = self._taken(None) >= limit, self._manager_share(queue)
-                slots = f"this manager's {limit} Job slots (--max-active-jobs)"
+            usage = next(usage for usage in self._usages(queue) if usage.is_exhausted)
+        slots = usage.description.format(limit=usage.limit, namespace=owner.namespace, cluster=cluster)
+        full, percent = usage.taken >= usage.limit, usage.percent
         if background:
             share = f"a {op} Job starts only while less than {percent} %"
         else:
@@ -183,7 +202,8 @@ class JobSlots:
                 return
             reserved = key in self._reserved_until
             self._free(key)
-            if controller and view.of_workload and not view.is_finished:
+            suspended = not reserved and mapping_at(job, "spec").get("suspend")
+            if controller and view.of_workload and not (view.is_finished or suspended):
                 owner = Owner(controller.kind, view.namespace, controller.name, controller.uid)
                 hold = _Hold(owner, (view.namespace, view.cluster_name), view.uid, view.op)
                 if reserved or self._objects.get(_name(owner)) == owner:
@@ -210,9 +230,7 @@ class JobSlots:
         for key in [key for key, until in self._reserved_until.items() if until <= now]:
             self._free(key)
         while self._freed and (queues := list(filter(self._has_capacity, self._queues))):
-            queue = min(
-                queues, key=lambda queue: (queue.background, self._taken(queue.cluster), not queue.urgent)
-            )
+            queue = min(queues, key=self._rank)
             name = next(iter(self._queues[queue]))
             self._queues.move_to_end(queue)
             self._dequeue(name)
@@ -220,26 +238,46 @@ class JobSlots:
             self.enqueue(*name)
         self._freed = False
 
-    def _taken(self, cluster: _Cluster | None) -> int:
-        return len(self._holders.get(cluster, ()))
+    def _rank(self, queue: _QueueKey) -> tuple[bool, int, int, bool]:
+        return queue.background, self._taken(queue.cluster[0]), self._taken(queue.cluster), not queue.urgent
+
+    def _taken(self, where: _Cluster | str) -> int:
+        return len(self._holders.get(where, ()))
+
+    def _counted(self, namespace: str) -> int:
+        """Return how many of the namespace's slots count toward the manager's limit."""
+        taken = self._taken(namespace)
+        return min(taken, self._namespace_limit or taken)
 
     def _has_capacity(self, queue: _QueueKey) -> bool:
-        return self._manager_has_capacity(queue) and not (
-            0 < queue.cluster_limit * self._cluster_share(queue) <= self._taken(queue.cluster) * 100
+        return not any(usage.is_exhausted for usage in self._usages(queue))
+
+    def _usages(self, queue: _QueueKey) -> Iterator[_Usage]:
+        """Yield the limits that apply to a queue, from the widest to the narrowest."""
+        namespace, running = queue.cluster[0], self._taken(queue.cluster)
+        yield _Usage(
+            "this manager's {limit} Job slots (--max-active-jobs)",
+            queue.limit,
+            self._total,
+            _share(queue, waiting=len(self._queue_of) if running else 0),
         )
-
-    def _manager_has_capacity(self, queue: _QueueKey) -> bool:
-        return not 0 < queue.limit * self._manager_share(queue) <= self._taken(None) * 100
-
-    def _manager_share(self, queue: _QueueKey) -> int:
-        return _share(queue, waiting=len(self._queue_of) if self._taken(queue.cluster) else 0)
-
-    def _cluster_share(self, queue: _QueueKey) -> int:
-        return _share(queue, waiting=len(self._queues.get(queue, ())))
+        yield _Usage(
+            "namespace {namespace}'s {limit} Job slots (--namespace-max-active-jobs)",
+            self._namespace_limit,
+            self._taken(namespace),
+            _share(queue, waiting=self._waiting_by_namespace[namespace] if running else 0),
+        )
+        yield _Usage(
+            "cluster {cluster}'s {limit} Job slots (spec.maxActiveJobs of its TerraformCluster)",
+            queue.cluster_limit,
+            running,
+            _share(queue, waiting=len(self._queues.get(queue, ()))),
+        )
 
     def _dequeue(self, name: _Name) -> None:
         if queue := self._queue_of.pop(name, None):
             self._freed = True  # A queue that is no longer long may use the whole limit.
+            _decrement(self._waiting_by_namespace, queue.cluster[0])
             del self._queues[queue][name]
             if not self._queues[queue]:
                 del self._queues[queue]
@@ -251,21 +289,30 @@ class JobSlots:
     def _hold(self, key: Hashable, hold: _Hold) -> None:
         self._free(key)
         self._holds[key] = hold
-        for where in (None, hold.cluster):
+        namespace = hold.cluster[0]
+        self._total -= self._counted(namespace)
+        for where in (namespace, hold.cluster):
             self._holders.setdefault(where, Counter())[hold.holder] += 1
+        self._total += self._counted(namespace)
 
     def _free(self, key: Hashable) -> None:
         self._ownerless.pop(key, None)
         self._reserved_until.pop(key, None)
         if hold := self._holds.pop(key, None):
             self._freed = True
-            for where in (None, hold.cluster):
-                holders = self._holders[where]
-                holders[hold.holder] -= 1
-                if not holders[hold.holder]:
-                    del holders[hold.holder]
-                if not holders:
+            namespace = hold.cluster[0]
+            self._total -= self._counted(namespace)
+            for where in (namespace, hold.cluster):
+                _decrement(self._holders[where], hold.holder)
+                if not self._holders[where]:
                     del self._holders[where]
+            self._total += self._counted(namespace)
+
+
+def _decrement(counter: Counter[Any], key: Hashable) -> None:
+    counter[key] -= 1
+    if not counter[key]:
+        del counter[key]
 
 
 def _share(queue: _QueueKey, waiting: int) -> int:

@@ -240,11 +240,12 @@ def view_job(job: Mapping[str, Any]) -> JobView:
 
 
 def trim_job(job: Object) -> Object:
-    """Return the Job without the spec fields that `view_job` does not read, which saves most of its size in a cache."""
+    """Return the Job without the spec fields that the manager does not read. They are most of its size."""
     spec = mapping_at(job, "spec")
     image = _source(mapping_at(spec, "template", "spec").get("containers")).get("image", "")
     template = {"spec": {"containers": [{"name": SOURCE_CONTAINER, "image": image}]}}
-    return job | {"spec": {"activeDeadlineSeconds": spec.get("activeDeadlineSeconds"), "template": template}}
+    kept = {"activeDeadlineSeconds": spec.get("activeDeadlineSeconds"), "template": template}
+    return job | {"spec": kept | {"suspend": True} if spec.get("suspend") else kept}
 
 
 def owner_selector(kind: str, name: str) -> str:

@@ -47,6 +47,10 @@ class ManagerOptions:
     max_active_jobs: int = _flag(
         200, "Maximum number of concurrent Jobs across all clusters. 0 means no limit."
     )
+    namespace_max_active_jobs: int = _flag(
+        0,
+        "Maximum number of concurrent Jobs in one namespace. No field of an object overrides it. 0 means no limit.",
+    )
     cluster_max_active_jobs: int = _flag(
         20,
         "Maximum number of concurrent Jobs for one TerraformCluster with its machines and pools. "
@@ -171,7 +175,9 @@ def problems(options: ManagerOptions) -> list[str]:
     for kind, count in options.concurrency.items():
         if count < 1:
             found.append(f"--{kind}-concurrency={count}: must be at least 1")
-    for flag, count in values("max-active-jobs", "cluster-max-active-jobs", "state-backups", "v"):
+    for flag, count in values(
+        "max-active-jobs", "namespace-max-active-jobs", "cluster-max-active-jobs", "state-backups", "v"
+    ):
         if count < 0:
             found.append(f"--{flag}={count}: must not be negative")
     for flag, seconds in values("sync-period", "drift-default-interval"):

@@ -169,7 +169,7 @@ def build_manager(options: ManagerOptions, *, clock: Clock = SYSTEM_CLOCK) -> Ma
     )
     cache = partial(Cache, client, resync_period=options.sync_period, clock=clock, metrics=runtime_metrics)
     caches, pods = Caches(cache(), cache(), options.namespace), cache()
-    metrics, slots = runtime_metrics.own, JobSlots(clock)
+    metrics, slots = runtime_metrics.own, JobSlots(clock, options.namespace_max_active_jobs)
     metrics.active_jobs = lambda: slots.active() if caches.main.has_synced() else {}
     metrics.build_info(__version__, commit(), CONTRACT)
     connect_job_slots(slots, caches)

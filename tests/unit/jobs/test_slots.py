@@ -10,6 +10,7 @@ from tests.support.job_objects import job_object
 from captf_controllers.api import labels
 from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.slots import JobSlots
+from captf_controllers.jobs.views import trim_job
 from captf_runtime.testing.clock import VirtualClock
 
 
@@ -26,9 +27,9 @@ def job_of(of, job="", reference=(), **more):
 
 
 class Slots(JobSlots):
-    def __init__(self, *limits):
+    def __init__(self, *limits, namespace_limit=0):
         self.clock, self.limits, self.enqueued = VirtualClock(), limits or (0, 0), []
-        super().__init__(self.clock)
+        super().__init__(self.clock, namespace_limit)
         self.enqueue = lambda kind, namespace, name: self.enqueued.append(name)
 
     def start(self, name, op="apply", kind="TerraformMachine"):
@@ -220,3 +221,50 @@ def test_whole_limit_is_used_again_when_the_queue_is_short():
     assert not slots.enqueued
     slots.reconcile_finished("TerraformMachine", "ns", "a40")
     assert slots.enqueued == ["a20"]
+
+
+NEIGHBOUR = Owner("TerraformMachine", "other", "neighbour", "uid")
+
+
+def test_namespace_limit_applies_across_clusters_whatever_their_own_limit():
+    slots = Slots(10, 1000, namespace_limit=2)
+    assert not slots.start("a")
+    assert not slots.start("b")
+    assert "all of namespace ns's 2 Job slots (--namespace-max-active-jobs)" in slots.start("c").message
+    assert not slots.request(NEIGHBOUR, "apply", "a", 10, 0)
+    slots.end("a")
+    assert slots.enqueued == ["c"]
+
+
+def test_jobs_beyond_the_namespace_limit_take_no_slot_from_other_namespaces():
+    slots = Slots(namespace_limit=2)
+    for name in "abcde":
+        slots.owner_seen(owner(name))
+        slots.job_seen(job_of(name))
+    assert not slots.request(NEIGHBOUR, "apply", "", 3, 0)
+    for name in "abc":
+        slots.end(name)
+        assert slots.request(NEIGHBOUR, "apply", "", 2, 0)
+    slots.end("d")
+    assert slots.enqueued == ["neighbour"]
+
+
+@pytest.mark.parametrize(("created_by_manager", "taken"), [(False, 0), (True, 1)])
+def test_suspended_job_takes_a_slot_only_if_the_manager_created_it(created_by_manager, taken):
+    slots, job = Slots(), job_of("a")
+    slots.owner_seen(owner("a"))
+    if created_by_manager:
+        slots.reserve("ns", "a", "a")
+    slots.job_seen(trim_job(job | {"spec": {"suspend": True}}))
+    assert slots.taken() == taken
+    slots.job_seen(trim_job(job))
+    assert slots.taken() == 1
+
+
+def test_namespace_with_many_clusters_does_not_starve_another_namespace():
+    slots = Slots(2, 0)
+    for name in "abcd":
+        slots.start(name)
+    assert slots.request(NEIGHBOUR, "apply", "a", 2, 0)
+    slots.end("a")
+    assert slots.enqueued == ["neighbour"]

@@ -109,6 +109,7 @@ FLAGS = [param.opts[0][2:] for param in main.params if isinstance(param, Section
         *((f"--{flag}=0", "must be at least 1") for flag in FLAGS if flag.endswith("concurrency")),
         ("--max-active-jobs=-1", "must not be negative"),
         ("--cluster-max-active-jobs=-1", "must not be negative"),
+        ("--namespace-max-active-jobs=-1", "must not be negative"),
         ("--image-inspect-allowed-registries=a/b", "must be a host"),
         ("--state-backups=-1", "must not be negative"),
         ("--sync-period=0", "must be greater than 0"),
