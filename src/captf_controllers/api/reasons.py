@@ -711,7 +711,10 @@ EVENT_IDENTITY_SECRET_NOT_FOUND: Final = _event(
     on="identity",
 )
 EVENT_MIRROR_REMOVED: Final = _event(
-    "MirrorRemoved", "The namespace's copy of the credentials was deleted.", type="Normal"
+    "MirrorRemoved",
+    "The namespace's copy of the credentials was deleted.",
+    type="Normal",
+    on="cluster, machine, pool, identity",
 )
 EVENT_DESTROYED: Final = _event(
     "Destroyed", "The destroy succeeded, and the state and the inputs were deleted.", type="Normal"

@@ -35,7 +35,7 @@ from captf_controllers.controllers.pool_machine import (
     pool_of_member,
     release_member,
 )
-from captf_controllers.identity.reconciler import IdentityReconciler, identity_requests
+from captf_controllers.identity.reconciler import IdentityReconciler, identity_requests, namespace_requests
 from captf_controllers.identity.sources import SourceWatches
 from captf_controllers.jobs.slots import JobSlots
 from captf_controllers.jobs.views import trim_job
@@ -222,6 +222,9 @@ def identity_controller(env: Environment, caches: Caches, concurrency: int) -> C
                 enqueue_mapped(identity_requests),
                 watches.is_mirror,
                 watches.not_only_mirror_owners_changed,
+            ),
+            caches.watch(
+                NAMESPACE, enqueue_mapped(partial(namespace_requests, main)), predicates.labels_changed()
             ),
             *(caches.watch(kind, enqueue_mapped(all_unused), watches.deleted) for kind in ADAPTERS),
         ],

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from captf_controllers.api.identity import TerraformClusterIdentitySpec
-from captf_runtime.client import NotFound
+from captf_runtime.client import NotFound, Reader
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import NAMESPACE, labels_of, selector_from
 
@@ -43,8 +43,8 @@ def is_allowed(
     return labels is not None and selector.matches(labels)
 
 
-def namespace_allowed(client: Verbs, spec: TerraformClusterIdentitySpec, namespace: str) -> bool:
-    """Return whether the identity's spec allows the namespace, reading its labels from the API server if needed.
+def namespace_allowed(reader: Reader, spec: TerraformClusterIdentitySpec, namespace: str) -> bool:
+    """Return whether the identity's spec allows the namespace, reading the labels of the Namespace if needed.
 
     Raises:
         ApiError: the Namespace could not be read.
@@ -52,7 +52,9 @@ def namespace_allowed(client: Verbs, spec: TerraformClusterIdentitySpec, namespa
 
     def read_labels() -> Mapping[str, str] | None:
         try:
-            return labels_of(client.get(NAMESPACE, namespace, metadata_only=True))
+            if isinstance(reader, Verbs):
+                return labels_of(reader.get(NAMESPACE, namespace, metadata_only=True))
+            return labels_of(reader.get(NAMESPACE, namespace))
         except NotFound:
             return None
 

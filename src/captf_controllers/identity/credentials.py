@@ -323,14 +323,20 @@ def _revoke(client: Verbs, request: CredentialsRequest, identity: str, events: E
 
     Nothing is deleted while a Job is running.
     """
-    namespace = request.owner.namespace
-    if request.job_running or not remove_mirror(client, namespace, identity):
-        return
+    if not request.job_running:
+        revoke_mirror(client, request.owner.namespace, identity, events)
+
+
+def revoke_mirror(client: Verbs, namespace: str, identity: str, events: Events) -> bool:
+    """Delete the namespace's copy of an identity's Secret with an event, and return whether this call deleted it."""
+    if not remove_mirror(client, namespace, identity):
+        return False
     events.normal(
         reasons.EVENT_MIRROR_REMOVED,
         f"Secret {names.credential_mirror(identity)}, the mirror of TerraformClusterIdentity {identity}, was "
         f"removed from namespace {namespace}: the identity does not exist or does not allow it",
     )
+    return True
 
 
 def _leave_other_mirrors(client: Verbs, request: CredentialsRequest, events: Events) -> None:

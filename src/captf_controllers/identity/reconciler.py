@@ -2,13 +2,15 @@
 
 It reads the source Secret, sets the `Ready` condition, and lists in `status.namespaces` where a mirror of the identity
 is in use. It protects the source Secret while the identity is in use. It also removes the Secret's owner reference to
-the identity, which would let the garbage collector delete the credentials. Mirrors are written by the workload
-controllers, not by this one.
+the identity, which would let the garbage collector delete the credentials.
+
+Mirrors are written by the workload controllers. This controller deletes those in namespaces that the identity does not
+allow, because the objects there may be paused or otherwise not reconciled.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -21,20 +23,23 @@ from captf_controllers.api.definitions import to_object
 from captf_controllers.api.identity import TerraformClusterIdentitySpec, TerraformClusterIdentityStatus
 from captf_controllers.api.kinds import GROUP, TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.api.labels import IDENTITY_SOURCE, MIRRORED, is_watched
-from captf_controllers.identity.credentials import missing_keys
+from captf_controllers.identity.allowed import namespace_allowed
+from captf_controllers.identity.credentials import missing_keys, revoke_mirror
 from captf_controllers.identity.mirror import is_mirror_of, mirrored_identity
 from captf_controllers.identity.protection import deleted_message, protect, release
 from captf_controllers.identity.sources import Source, source_of
-from captf_controllers.identity.usage import users_of
+from captf_controllers.identity.usage import allowed_users, users_of
+from captf_controllers.jobs.views import view_job
 from captf_controllers.status.conditions import Conditions
 from captf_controllers.status.events import Events, EventSink
 from captf_controllers.status.observation import Observation
-from captf_runtime.client import NotFound, Reader
+from captf_runtime.client import ApiError, NotFound, Reader
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.clock import SYSTEM_CLOCK, Clock
 from captf_runtime.controller import Context, Request, Result
 from captf_runtime.log import get_logger
 from captf_runtime.objects import (
+    JOB,
     SECRET,
     Object,
     generation_of,
@@ -63,7 +68,7 @@ class IdentityReconciler:
 
     Attributes:
         bind: returns the API client for one reconcile.
-        cache: provides identities, Terraform objects and the metadata of managed Secrets.
+        cache: provides identities, Terraform objects, Jobs, and the metadata of Namespaces and managed Secrets.
         sink: receives events. None discards them.
         watch_filter: the watch filter label that an identity must have, or "" for none. It is checked here because
             events of mirrors enqueue identities without that label too.
@@ -81,16 +86,23 @@ class IdentityReconciler:
         For a deleted or terminating identity, only remove the protection finalizer from its credentials Secret.
         """
         client = self.bind(ctx)
-        self._release_sources(client)
+        released = self._release_sources(client)
+        result = self._reconcile_identity(client, request.name)
+        return result if released else Result(requeue_after=RECHECK_FAILED_SECONDS)
+
+    def _reconcile_identity(self, client: Verbs, name: str) -> Result | None:
         try:
-            identity = self.cache.get(TERRAFORM_CLUSTER_IDENTITY, request.name)
+            identity = self.cache.get(TERRAFORM_CLUSTER_IDENTITY, name)
         except NotFound:
             return None
         if is_deleting(identity) or not is_watched(identity, self.watch_filter):
             return None
         spec = spec_of(identity, TerraformClusterIdentitySpec)
         source = _read_source(client, spec)
-        namespaces = used_namespaces(self.cache, name_of(identity))
+        mirrors = _mirrors_of(self.cache, name)
+        denied = [one for one in mirrors if not namespace_allowed(self.cache, spec, namespace_of(one))]
+        revoked = self._revoke(client, name, denied)
+        namespaces = used_namespaces(self.cache, identity)
         if source is not None:
             source = _remove_owner_reference(client, identity, source)
             if namespaces:
@@ -99,11 +111,37 @@ class IdentityReconciler:
         self._update_status(client, identity, ready, namespaces)
         # The last user is deleted after its mirror, and that deletion does not enqueue the identity.
         release_pending = source is not None and not namespaces and has_finalizer(source, IDENTITY_SOURCE)
-        settled = ready.status == TRUE and not release_pending
+        settled = ready.status == TRUE and revoked and not release_pending
         return Result(requeue_after=RECHECK_READY_SECONDS if settled else RECHECK_FAILED_SECONDS)
 
-    def _release_sources(self, client: Verbs) -> None:
-        """Remove the protection finalizer from every credentials Secret that no identity in use refers to any more."""
+    def _revoke(self, client: Verbs, name: str, mirrors: Sequence[Object]) -> bool:
+        """Delete the mirrors in namespaces that the identity does not allow, and return whether none is left.
+
+        A mirror stays while a Job of one of its owners is active. A failure in one namespace affects no other.
+        """
+        done = True
+        for mirror in mirrors:
+            namespace = namespace_of(mirror)
+            try:
+                if _has_active_job(self.cache, mirror):
+                    done = False
+                    continue
+                # The cache may not show yet that the namespace was just allowed.
+                identity = client.get(TERRAFORM_CLUSTER_IDENTITY, name)
+                spec = spec_of(identity, TerraformClusterIdentitySpec)
+                done &= not namespace_allowed(client, spec, namespace) and revoke_mirror(
+                    client, namespace, name, Events(self.sink, identity)
+                )
+            except ApiError as error:
+                logger.warning("failed to delete a credential mirror", namespace=namespace, err=error)
+                done = False
+        return done
+
+    def _release_sources(self, client: Verbs) -> bool:
+        """Remove the protection finalizer from every credentials Secret that no identity in use refers to any more.
+
+        Return whether every removal succeeded.
+        """
         # Use the API server's watch cache to avoid reading every Secret from etcd. The next reconcile finds a Secret
         # that a stale list omits.
         marked = client.list(SECRET, label_selector=IDENTITY_SOURCE, metadata_only=True, resource_version="0")
@@ -115,10 +153,22 @@ class IdentityReconciler:
                 continue
             # Check the API server before a release, because the cache may be limited to one namespace.
             cached = name in mirrored and status_of(identity, TerraformClusterIdentityStatus).namespaces
-            if cached or any(users_of(client, name)):
+            if cached or any(allowed_users(client, identity)):
                 del unused[source]
+        done = True
         for secret in unused.values():
-            release(client, secret, IDENTITY_SOURCE)
+            try:
+                release(client, secret, IDENTITY_SOURCE)
+            except ApiError as error:
+                # Any tenant can put the label on a Secret, so this failure must not block the identities.
+                logger.warning(
+                    "failed to remove the finalizer from a credentials Secret",
+                    namespace=namespace_of(secret),
+                    name=name_of(secret),
+                    err=error,
+                )
+                done = False
+        return done
 
     def _update_status(
         self, client: Verbs, identity: Object, ready: Observation, namespaces: tuple[str, ...]
@@ -185,20 +235,39 @@ def ready_observation(spec: TerraformClusterIdentitySpec, source: Object | None)
     return Observation(types.READY, TRUE, reasons.SECRET_FOUND)
 
 
-def used_namespaces(cache: Reader, identity: str) -> tuple[str, ...]:
+def used_namespaces(cache: Reader, identity: Object) -> tuple[str, ...]:
     """Return up to `MAX_NAMESPACES` sorted namespaces in which the identity is in use.
 
-    Such a namespace contains both a copy (mirror) of the identity's Secret and an object that uses the identity.
-
-    A mirror alone does not count, because any tenant could create one to block the deletion of the identity.
+    The identity allows such a namespace, and the namespace contains both a copy (mirror) of the identity's Secret and
+    an object that uses the identity. Any tenant could create the last two to block the deletion of the identity.
     """
+    name, spec = name_of(identity), spec_of(identity, TerraformClusterIdentitySpec)
+    return tuple(
+        namespace
+        for namespace in sorted(map(namespace_of, _mirrors_of(cache, name)))
+        if namespace_allowed(cache, spec, namespace) and any(users_of(cache, name, namespace))
+    )[:MAX_NAMESPACES]
+
+
+def _mirrors_of(cache: Reader, identity: str) -> list[Object]:
     name = names.credential_mirror(identity)
-    holding = sorted(
-        namespace_of(mirror)
+    return [
+        mirror
         for mirror in cache.list(SECRET, label_selector=f"{MIRRORED}=true")
         if name_of(mirror) == name and not is_deleting(mirror) and is_mirror_of(mirror, identity)
-    )
-    return tuple(one for one in holding if any(users_of(cache, identity, one)))[:MAX_NAMESPACES]
+    ]
+
+
+def _has_active_job(cache: Reader, mirror: Object) -> bool:
+    owners = {owner.uid for owner in owner_references(mirror)}
+    jobs = map(view_job, cache.list(JOB, namespace_of(mirror)))
+    return any(job.owner_uid in owners and not job.is_finished for job in jobs)
+
+
+def namespace_requests(cache: Reader, namespace: Object) -> Iterable[Request]:
+    """Map a Namespace whose labels changed to reconcile requests for the identities that have a mirror in it."""
+    for mirror in cache.list(SECRET, name_of(namespace), label_selector=f"{MIRRORED}=true"):
+        yield from identity_requests(mirror)
 
 
 def identity_requests(secret: Object) -> Iterable[Request]:

@@ -7,10 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import cache, partial
 from itertools import chain
-from typing import Any
+from typing import Any, Final
+
+import msgspec
 
 from captf_controllers.api import labels
+from captf_controllers.api.identity import TerraformClusterIdentitySpec
 from captf_controllers.api.kinds import (
     CLUSTER,
     TERRAFORM_CLUSTER,
@@ -18,9 +22,11 @@ from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE_POOL,
 )
 from captf_controllers.api.references import infrastructure_reference, reference_group
+from captf_controllers.identity.allowed import namespace_allowed
 from captf_controllers.inputs.contract import at
 from captf_controllers.inputs.records import identities_of_record
 from captf_runtime.client import NotFound, Reader
+from captf_runtime.client.nesting import cut, is_deep
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (
     SECRET,
@@ -32,6 +38,19 @@ from captf_runtime.objects import (
     owner_references,
     uid_of,
 )
+from captf_runtime.resources import spec_of
+
+#: The number of nesting levels from an object down to `spec.defaults.identityRef` and its owner references.
+_LEVELS: Final = 4
+
+
+def allowed_users(reader: Reader, identity: Object) -> Iterator[Object]:
+    """Yield the objects that use the identity in the namespaces that it allows.
+
+    Any tenant can name any identity, so an object in another namespace must have no effect on the identity.
+    """
+    is_allowed = cache(partial(namespace_allowed, reader, spec_of(identity, TerraformClusterIdentitySpec)))
+    return (user for user in users_of(reader, name_of(identity)) if is_allowed(namespace_of(user)))
 
 
 def users_of(reader: Reader, identity: str, namespace: str = "") -> Iterator[Object]:
@@ -42,7 +61,7 @@ def users_of(reader: Reader, identity: str, namespace: str = "") -> Iterator[Obj
     namespace and name are returned. Terminating objects count. A reference of kind Secret does not, even if the Secret
     has the same name as the identity.
     """
-    clusters = sorted(reader.list(TERRAFORM_CLUSTER, namespace), key=name_of)
+    clusters = sorted(_list_objects(reader, TERRAFORM_CLUSTER, namespace), key=name_of)
     others: set[str] = set()
     for cluster in clusters:
         if _identity(at(cluster, "spec")) == identity:
@@ -105,8 +124,16 @@ def _by_cluster_name(
 def _list_objects(reader: Reader, kind: Kind, namespace: str) -> Iterable[Object]:
     """Iterate over objects, using paginated lists on the API server so that a large fleet fits in memory."""
     if isinstance(reader, Verbs):
-        return chain.from_iterable(reader.pages(kind, namespace))
+        return (
+            _decode(bytes(item), kind) for page in reader.raw_pages(kind, namespace) for item in page.items
+        )
     return reader.list(kind, namespace)
+
+
+def _decode(item: bytes, kind: Kind) -> Object:
+    """Decode a list item. Of one that is nested too deeply, decode only the levels that name its identity."""
+    obj: Object = msgspec.json.decode(cut(item, _LEVELS)[0] if is_deep(item) else item)
+    return obj | {"kind": kind.kind}
 
 
 def _cluster_name(obj: Object) -> tuple[str, str]:

@@ -15,7 +15,7 @@ from typing import Protocol
 from captf_controllers.api import kinds, labels
 from captf_controllers.api.annotations import DELETE_FOR_MOVE
 from captf_controllers.api.references import infrastructure_reference, reference_group
-from captf_controllers.identity.usage import users_of
+from captf_controllers.identity.usage import allowed_users
 from captf_controllers.webhooks.configuration import path_of
 from captf_controllers.webhooks.gitops import retain_warnings
 from captf_controllers.webhooks.identity import check_identity, read_check_due
@@ -142,7 +142,7 @@ def _may_read(client: Verbs, request: AdmissionRequest) -> list[Violation]:
 def _identity_in_use(client: Verbs, request: AdmissionRequest) -> list[Violation]:
     """Deny the deletion of an identity that is in use, because its users need it for their destroy."""
     identity = request.old_object or {}
-    if user := next(users_of(client, request.name or name_of(identity)), None):
+    if user := next(allowed_users(client, identity), None):
         kind = user.get("kind") or "object"
         return [
             forbidden(

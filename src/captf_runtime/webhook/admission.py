@@ -8,9 +8,13 @@ from typing import Any, Final, Literal, TypeAlias, cast
 
 import msgspec
 
+from captf_runtime.client.nesting import cut, is_deep
 from captf_runtime.objects import Object
 
 API_VERSION: Final = "admission.k8s.io/v1"
+
+_DECODABLE_LEVELS: Final = 800
+"""A nesting depth that every supported Python can decode."""
 
 ViolationType = Literal[
     "FieldValueRequired",
@@ -178,11 +182,28 @@ def review_request(body: bytes, review_kind: str) -> Object:
     except (msgspec.DecodeError, UnicodeDecodeError):
         raise ReviewError("the body is not JSON") from None
     except RecursionError:
-        raise ReviewError("the body is nested too deeply") from None
+        raise ReviewError("the body is nested too deeply", _uid_for_denial(body)) from None
     request = review.get("request") if isinstance(review, dict) else None
     if not isinstance(request, dict):
         raise ReviewError(f"the body is not {review_kind} with a request")
     return request
+
+
+def _uid_for_denial(body: bytes) -> str:
+    """Return the UID of a review that is nested too deeply, or "" to leave the decision to the failure policy.
+
+    The API server treats a response without the UID as a failed call, which the policy `Ignore` admits. That is wanted
+    only if the stored object is already too deep, because it could otherwise never be repaired or deleted.
+    """
+    try:
+        skeleton, parts = cut(body, 2)
+        request = _fields(_fields(msgspec.json.decode(skeleton)).get("request"))
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return ""
+    stored = request.get("oldObject")
+    if isinstance(stored, int) and 0 <= stored < len(parts) and is_deep(parts[stored], _DECODABLE_LEVELS):
+        return ""
+    return _text(request.get("uid"))
 
 
 def read_review(body: bytes) -> AdmissionRequest:

@@ -12,24 +12,28 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 import trustme
 from tests.support.captf_api import with_empty_collections
 from tests.support.environment import FOREIGN_FINALIZER as KEEP
 from tests.support.fake_server import definitions
+from tests.support.manifests import of_kind, rendered
 from tests.unit.webhooks.test_rules import ALICE, MANAGER, PHASE, PLAN, SHARED, by, review, spec
 
 from captf_controllers.api import kinds
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE, TERRAFORM_PLAN
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY as IDENTITY
+from captf_controllers.api.labels import RUNNER
+from captf_controllers.rbac.runner_access import ensure_runner_access
 from captf_controllers.webhooks import validators
 from captf_controllers.webhooks.configuration import TIMEOUT_SECONDS, webhook_configuration
 from captf_runtime import log, objects
-from captf_runtime.client import ApiError, Client, Invalid, NotFound
+from captf_runtime.client import ApiError, Client, Invalid, NotFound, TransportError
 from captf_runtime.client.config import ClientConfig
 from captf_runtime.client.transport import READ_TIMEOUT
 from captf_runtime.objects import Kind, Object, name_of
@@ -39,6 +43,13 @@ from captf_runtime.webhook import WebhookServer
 
 pytestmark = pytest.mark.real_apiserver
 each_workload = pytest.mark.parametrize("kind", kinds.WORKLOAD_KINDS, ids=lambda kind: kind.kind)
+RUNNERS = ("system:serviceaccount:default:captf-runner", "system:serviceaccount:default:own")
+GROUPS = {
+    "admin": "system:masters",
+    MANAGER: "system:masters",
+    ALICE: "team",
+    **dict.fromkeys(RUNNERS, "jobs"),
+}
 
 
 class AdmissionEnvironment:
@@ -113,7 +124,7 @@ def admission(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AdmissionEnv
             user: stack.enter_context(
                 Client.from_config(kubeconfig=server.kubeconfig(user=user, groups=[group]))
             )
-            for user, group in {"admin": "system:masters", MANAGER: "system:masters", ALICE: "team"}.items()
+            for user, group in GROUPS.items()
         }
         created = AdmissionEnvironment(users, tmp_path_factory.mktemp("certificate"))
         created.grant_alice("team", apiGroups=[kinds.GROUP], resources=["*"], verbs=["*"])
@@ -273,8 +284,11 @@ def test_sharing_a_secret_requires_permission_to_read_it(admission: AdmissionEnv
     eventually(lambda: admission.try_create_as_alice(IDENTITY, SHARED) == "created", timeout=120)
 
 
+SHARED_WITH_DEFAULT = SHARED | {"allowedNamespaces": {"list": ["default"]}}
+
+
 def test_identity_in_use_cannot_be_deleted(admission: AdmissionEnvironment) -> None:
-    created = admission.create(IDENTITY, SHARED)
+    created = admission.create(IDENTITY, SHARED_WITH_DEFAULT)
     user = admission.create(
         TERRAFORM_CLUSTER, spec(identityRef={"name": name_of(created)}), finalizers=[KEEP]
     )
@@ -289,6 +303,38 @@ def test_identity_in_use_cannot_be_deleted(admission: AdmissionEnvironment) -> N
     )
     with denied("status.namespaces", message="team-a, team-b"):
         admission.delete(mirrored)
+
+
+@pytest.mark.parametrize("allowed", [{"list": ["other"]}, {"selector": {"matchLabels": {"team": "other"}}}])
+def test_namespace_that_is_not_allowed_cannot_block_the_deletion_of_an_identity(
+    admission: AdmissionEnvironment, allowed: Object
+) -> None:
+    created = admission.create(IDENTITY, SHARED | {"allowedNamespaces": allowed})
+    admission.create(TERRAFORM_CLUSTER, spec(identityRef={"name": name_of(created)}), ALICE)
+    admission.delete(created)
+
+
+def test_deeply_nested_object_is_denied_and_does_not_affect_identities_if_it_is_stored(
+    admission: AdmissionEnvironment,
+) -> None:
+    used, unused = (admission.create(IDENTITY, SHARED_WITH_DEFAULT) for _ in range(2))
+    deep = admission.create(TERRAFORM_CLUSTER, spec(identityRef={"name": name_of(used)}), finalizers=[KEEP])
+    admission.delete(deep)
+    variables = {"v": msgspec.Raw(b"[" * 2000 + b"]" * 2000)}
+    with pytest.raises(ApiError, match=r"denied the request: .* nested too deeply"):
+        admission.patch(deep, ALICE, spec={"variables": variables})
+    admission.stop()
+    try:
+        with pytest.raises(TransportError):  # The patch is stored, but the client cannot decode the response.
+            admission.patch(deep, ALICE, spec={"variables": variables})
+    finally:
+        admission.start()
+    admission.delete(unused)
+    with denied("metadata", message=f"TerraformCluster default/{name_of(deep)}"):
+        admission.delete(used)
+    with suppress(TransportError):
+        admission.patch(deep, ALICE, metadata={"finalizers": None})
+    admission.delete(used)
 
 
 def test_approver_must_be_the_requester_even_for_a_terminating_plan(admission: AdmissionEnvironment) -> None:
@@ -323,6 +369,42 @@ def test_failed_or_slow_lookup_returns_an_internal_error(
             assert time.monotonic() - before < READ_TIMEOUT - 5, "the lookup must end before the read timeout"
     for response in (forbidden, late):
         assert (response.allowed, response.code, response.reason) == (False, 500, "InternalError")
+
+
+def test_runner_accounts_cannot_write_token_secrets(admission: AdmissionEnvironment) -> None:
+    admin, runners = admission.admin, [admission.users[user] for user in RUNNERS]
+    install = rendered("default")
+    for kind in ("ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding", "ClusterRole"):
+        obj = of_kind(install, kind, "captf-runner" if kind == "ClusterRole" else "captf-runner-tokens")
+        admin.create(admin.kind(obj["apiVersion"], kind), obj)
+    admin.create(
+        objects.SERVICE_ACCOUNT, {"metadata": {"name": "own", "labels": {RUNNER: "true"}}}, "default"
+    )
+    for account in ("captf-runner", "own"):
+        ensure_runner_access(admin, "default", account)
+    admission.grant_alice("secret-writer", apiGroups=[""], resources=["secrets"], verbs=["create"])
+
+    def token(name: str) -> Object:
+        metadata = {"name": name, "annotations": {"kubernetes.io/service-account.name": "gitops"}}
+        return {"metadata": metadata, "type": "kubernetes.io/service-account-token"}
+
+    def outcome(client: Client, secret: Object) -> str:
+        try:
+            client.create(objects.SECRET, secret, "default", dry_run=True)
+        except ApiError as error:
+            return error.message
+        return "created"
+
+    denial = "may not create or update token Secrets"
+    eventually(lambda: all(denial in outcome(runner, token("new")) for runner in runners), timeout=120)
+    eventually(lambda: outcome(admission.users[ALICE], token("new")) == "created", timeout=120)
+    existing = admin.create(objects.SECRET, token("existing"), "default")
+    for runner in runners:
+        assert denial in outcome(runner, token("new") | {"type": "bootstrap.kubernetes.io/token"})
+        with pytest.raises(ApiError, match=denial):
+            runner.update(objects.SECRET, existing | {"data": {"token": ""}})
+        state = runner.create(objects.SECRET, {"metadata": {"generateName": "tfstate-"}}, "default")
+        runner.update(objects.SECRET, state | {"data": {"tfstate": "e30="}})
 
 
 def test_only_terminating_objects_can_be_updated_without_a_manager(admission: AdmissionEnvironment) -> None:

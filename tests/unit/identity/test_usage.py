@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 
 import pytest
-from tests.support.job_objects import at
+from tests.support.job_objects import at, job_object
 from tests.support.memory_api import MemoryApi
 from tests.unit.identity.test_credentials import Sink
 
@@ -20,13 +20,14 @@ from captf_controllers.api.kinds import (
 from captf_controllers.identity.reconciler import (
     IdentityReconciler,
     identity_requests,
+    namespace_requests,
     used_namespaces,
 )
 from captf_controllers.identity.usage import users_of
 from captf_controllers.rbac.sweep import accounts_in_use, sweep_all, sweep_namespace
 from captf_runtime.client import InternalError, NotFound
 from captf_runtime.controller import Request
-from captf_runtime.objects import LEASE, ROLE_BINDING, SECRET, SERVICE_ACCOUNT, name_of
+from captf_runtime.objects import JOB, LEASE, NAMESPACE, ROLE_BINDING, SECRET, SERVICE_ACCOUNT, name_of
 from captf_runtime.testing.clock import VirtualClock
 
 
@@ -136,20 +137,23 @@ def mirror(api, namespace="ns", identity="aws", name="captf-creds-aws", mirrored
     )
 
 
+OPEN = {"metadata": {"name": "aws"}, "spec": {"allowedNamespaces": {"selector": {}}}}
+
+
 class TestUsedNamespaces:
     def test_namespace_with_a_mirror_and_a_user_is_listed(self, api):
         for namespace in ("b", "a"):
             mirror(api, namespace)
             put(api, TERRAFORM_CLUSTER, "c", namespace=namespace, **AWS)
-        assert used_namespaces(api, "aws") == ("a", "b")
+        assert used_namespaces(api, OPEN) == ("a", "b")
 
     def test_mirror_without_a_user_is_not_listed(self, api):
         mirror(api)
-        assert used_namespaces(api, "aws") == ()
+        assert used_namespaces(api, OPEN) == ()
 
     def test_user_without_a_mirror_is_not_listed(self, api):
         put(api, TERRAFORM_CLUSTER, "c", **AWS)
-        assert used_namespaces(api, "aws") == ()
+        assert used_namespaces(api, OPEN) == ()
 
     @pytest.mark.parametrize(
         "wrong",
@@ -163,20 +167,20 @@ class TestUsedNamespaces:
     def test_foreign_or_terminating_secret_is_not_a_mirror(self, api, wrong):
         mirror(api, **wrong)
         put(api, TERRAFORM_CLUSTER, "c", **AWS)
-        assert used_namespaces(api, "aws") == ()
+        assert used_namespaces(api, OPEN) == ()
 
     def test_list_is_limited_to_1000_namespaces(self, api):
         for i in range(1002):
             mirror(api, f"n{i:04}")
             put(api, TERRAFORM_CLUSTER, "c", namespace=f"n{i:04}", **AWS)
-        found = used_namespaces(api, "aws")
+        found = used_namespaces(api, OPEN)
         assert len(found) == 1000
         assert found[-1] == "n0999"
 
 
 class TestIdentityController:
-    def put_identity(self, api, keys=(), status=None, secret_ref=True):
-        spec = {"requiredKeys": list(keys)}
+    def put_identity(self, api, keys=(), status=None, secret_ref=True, allowed=None):
+        spec = {"requiredKeys": list(keys), "allowedNamespaces": allowed or {"list": ["ns"]}}
         if secret_ref:
             spec["secretRef"] = {"name": "source", "namespace": "captf-system"}
         obj = {"metadata": {"name": "aws", "generation": 3}, "spec": spec}
@@ -258,6 +262,64 @@ class TestIdentityController:
         api.delete(TERRAFORM_CLUSTER, "c", "ns")
         self.reconcile(api)
         assert "namespaces" not in api.find(TERRAFORM_CLUSTER_IDENTITY, "aws")["status"]
+
+    @pytest.mark.parametrize("allowed", [{"list": ["other"]}, {"selector": {"matchLabels": {"a": "b"}}}])
+    def test_namespace_that_is_not_allowed_loses_its_mirror_and_protects_nothing(self, api, allowed):
+        self.put_identity(api)
+        self.put_source(api, A="1")
+        api.put(NAMESPACE, {"metadata": {"name": "ns"}})
+        put(api, TERRAFORM_CLUSTER, "paused", **AWS)
+        mirror(api)
+        self.reconcile(api)
+        assert api.find(SECRET, "source", "captf-system")["metadata"]["finalizers"]
+        self.put_identity(api, allowed=allowed)
+        self.reconcile(api, sink := Sink())
+        assert api.find(SECRET, "captf-creds-aws", "ns") is None
+        assert sink.reasons == ["MirrorRemoved"]
+        assert not api.find(SECRET, "source", "captf-system")["metadata"].get("finalizers")
+        assert "namespaces" not in api.find(TERRAFORM_CLUSTER_IDENTITY, "aws")["status"]
+
+    def test_mirror_is_revoked_only_after_the_job_of_its_owner_has_ended(self, api):
+        self.put_identity(api, allowed={"list": ["other"]})
+        self.put_source(api, A="1")
+        user = put(api, TERRAFORM_MACHINE, "m", **AWS)["metadata"]["uid"]
+        mirror(api, ownerReferences=[{"kind": "TerraformMachine", "name": "m", "uid": user}])
+        api.put(JOB, job_object("job", owner="m", owner_uid=user))
+        assert self.reconcile(api).requeue_after == 30
+        assert api.find(SECRET, "captf-creds-aws", "ns")
+        assert not api.find(SECRET, "source", "captf-system")["metadata"].get("finalizers")
+        assert "namespaces" not in api.find(TERRAFORM_CLUSTER_IDENTITY, "aws")["status"]
+        api.put(JOB, job_object("job", owner="m", owner_uid=user, outcome="Complete"))
+        assert self.reconcile(api).requeue_after == 300
+        assert api.find(SECRET, "captf-creds-aws", "ns") is None
+
+    def test_stale_cache_does_not_revoke_a_namespace_that_was_just_allowed(self, api):
+        cache = MemoryApi(api.clock)
+        for each, allowed in ((cache, "other"), (api, "ns")):
+            self.put_identity(each, allowed={"list": [allowed]})
+            mirror(each)
+        IdentityReconciler(lambda ctx: api, cache, None, api.clock).reconcile(None, Request("", "aws"))
+        assert api.find(SECRET, "captf-creds-aws", "ns")
+
+    def test_failed_writes_in_a_tenant_namespace_do_not_block_the_status(self, api):
+        self.put_identity(api, allowed={"list": ["other"]})
+        self.put_source(api, A="1")
+        mirror(api)
+        forged = {"name": "forged", "namespace": "ns", "labels": {labels.IDENTITY_SOURCE: "true"}}
+        api.put(SECRET, {"metadata": forged})
+
+        def fail(verb, kind, name):
+            if kind == SECRET and verb in ("patch", "delete"):
+                raise InternalError("boom", code=500)
+
+        api.before = fail
+        assert self.reconcile(api).requeue_after == 30
+        assert self.ready(api)["status"] == "True"
+
+    def test_namespace_event_enqueues_the_identities_that_it_mirrors(self, api):
+        mirror(api)
+        mirror(api, "other", "gcp", "captf-creds-gcp")
+        assert list(namespace_requests(api, {"metadata": {"name": "ns"}})) == [Request("", "aws")]
 
     def test_only_the_identity_owner_reference_is_removed_from_the_source(self, api):
         identity = self.put_identity(api)
