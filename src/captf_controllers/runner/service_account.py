@@ -12,14 +12,15 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from captf_controllers.runner.executable import NAME, VERSION
+from captf_controllers import __version__
+from captf_controllers.runner.executable import NAME
 
 DIRECTORY = "/var/run/secrets/kubernetes.io/serviceaccount"
 DIRECTORY_VARIABLE = "CAPTF_SERVICE_ACCOUNT_DIR"
 _HEADERS = {
     "Accept": "application/json",
     "Content-Type": "application/json",
-    "User-Agent": f"{NAME}/{VERSION}",
+    "User-Agent": f"{NAME}/{__version__}",
 }
 
 

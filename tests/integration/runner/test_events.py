@@ -20,7 +20,7 @@ REFERENCE = "infrastructure.cluster.x-k8s.io/v1beta1/TerraformMachine/team-a/web
 #: Starts the runner with a longer event timeout, because a busy machine may need more than two seconds.
 PATIENT = """
 import sys
-from captf_controllers.runner import events
+from captf_controllers.runner.report import events
 assert events._TIMEOUT <= 2
 events._TIMEOUT = 120.0
 from captf_controllers.runner.cli import main
