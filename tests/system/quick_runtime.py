@@ -103,6 +103,15 @@ class Backend:
             sys.exit(f"Error: the state was not written: {response.get('message')}")
 
 
+def save_plan(path: str) -> None:
+    """Write a plan file whose refresh misses no resource."""
+    import zipfile
+
+    with zipfile.ZipFile(path, "w") as archive:
+        for name in ("tfstate-prev", "tfstate"):
+            archive.writestr(name, "{}")
+
+
 def main(arguments: list[str]) -> int:
     command = arguments[0]
     if command == "version":
@@ -116,6 +125,7 @@ def main(arguments: list[str]) -> int:
     elif command == "plan":
         if "-destroy" in arguments:
             DESTROY_PLANNED.touch()
+        save_plan(next(item.removeprefix("-out=") for item in arguments if item.startswith("-out=")))
         return 2 if "-detailed-exitcode" in arguments else 0
     elif command == "show":
         change = {"address": "quick.it", "change": {"actions": ["update"]}}

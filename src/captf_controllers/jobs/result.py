@@ -90,6 +90,10 @@ class PlanSummary(msgspec.Struct):
     move: Count = 0
     forget: Count = 0
     invoke: Count = 0
+    #: The resources of the state that the plan did not find, and that may exist in another account or region.
+    missing: Count = 0
+    #: The settings that differ from the verified values, as text for users.
+    changed_settings: str = msgspec.field(default="", name="changedSettings")
     output_changes: Count = msgspec.field(default=0, name="outputChanges")
     resources: tuple[str, ...] = ()
     truncated: bool = False
@@ -97,11 +101,28 @@ class PlanSummary(msgspec.Struct):
     def __post_init__(self) -> None:
         whole = tuple(legible(line, 4 * 600) for line in self.resources[:50] if 0 < len(line) <= 600)
         self.resources, self.truncated = whole, self.truncated or len(whole) < len(self.resources)
+        self.changed_settings = legible(self.changed_settings, 256)
 
     @property
     def is_empty(self) -> bool:
         """Whether the plan changes nothing."""
         return self.hash == EMPTY_PLAN_HASH
+
+
+class Verification(msgspec.Struct, frozen=True):
+    """The credentials that a Job ran with, and what they could see.
+
+    Attributes:
+        credentials: a salted fingerprint of the credentials data.
+        seen: the providers whose resources the Job found. It is empty if the Job did not check.
+        missing: the number of resources of the state that the Job did not find.
+        blocked: whether some of them may exist in another account or region.
+    """
+
+    credentials: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]*$", max_length=64)] = ""
+    seen: Annotated[tuple[Annotated[str, msgspec.Meta(max_length=64)], ...], msgspec.Meta(max_length=8)] = ()
+    missing: Count = 0
+    blocked: bool = False
 
 
 class _Runtime(msgspec.Struct, frozen=True):
@@ -118,6 +139,7 @@ class RunResult(msgspec.Struct):
     error: RunError | None = None
     changes: Changes | None = None
     plan: PlanSummary | None = None
+    verification: Verification | None = None
     #: A description, for users, of the resources that the run removed from the state without destroying them.
     forgotten: str = ""
     #: Why the runner could not upload the state of the run; "" if the stored state is current.

@@ -146,6 +146,12 @@ def _has_secret_name(name: str) -> bool:
     return any(word in name.upper() for word in _SECRET_NAME_WORDS)
 
 
+def credentials_directory(config: Path) -> Path:
+    """Return the mount point of the credentials Secret, given the mount point of the Job's inputs."""
+    # The inputs are in /captf/config, below another root if the pod is a local process.
+    return config.absolute().parent.parent / "var/run/captf/credentials"
+
+
 class MountedSecrets:
     """The files in a pod that may hold credentials. The kubelet updates them during a run when a Secret is rotated."""
 
@@ -161,9 +167,8 @@ class MountedSecrets:
         They are the credentials, the extra volumes and the ServiceAccount token. `config` is the directory at which the
         Job's inputs are mounted.
         """
-        captf = config.absolute().parent  # /captf, below another root if the pod is a local process
-        credentials = captf.parent / "var/run/captf/credentials"
-        return cls([(credentials, "*"), (captf / "volumes", "*/*"), (service_account, "token")])
+        volumes = config.absolute().parent / "volumes"
+        return cls([(credentials_directory(config), "*"), (volumes, "*/*"), (service_account, "token")])
 
     def scan(self, redactor: Redactor) -> None:
         """Add the content of new or changed credential files to the values that are redacted.

@@ -5,6 +5,7 @@ Guarantees:
 - A result document is always written, also after a signal or an internal error.
 - The steps of an operation run in order, and the first failure ends the run.
 - After a signal no further step starts, except the upload of a state that exists only in the pod.
+- A Job whose values differ from the verified ones writes nothing unless it can see the resources of its state.
 - All command output is redacted before it is logged. The JSON plan is neither logged nor written to disk.
 - The diff of a plan that needs approval, and the end of a failed run's log, are saved in Secrets.
 """
@@ -13,6 +14,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
+from dataclasses import replace
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
@@ -22,7 +24,15 @@ from captf_controllers.runner.log import Log
 from captf_controllers.runner.plan.module_imports import may_import, reject_module_imports
 from captf_controllers.runner.plan.resource_types import SideEffects
 from captf_controllers.runner.plan.summary import NO_CHANGES, Plan, PlanError, parse_plan
-from captf_controllers.runner.redaction import MountedSecrets, Redactor, add_environment, add_inputs, add_plan
+from captf_controllers.runner.plan.verification import observe, read_verification
+from captf_controllers.runner.redaction import (
+    MountedSecrets,
+    Redactor,
+    add_environment,
+    add_inputs,
+    add_plan,
+    credentials_directory,
+)
 from captf_controllers.runner.report.apply_progress import DestroyProgress, Progress, RecordMismatchError
 from captf_controllers.runner.report.attachments import save_report
 from captf_controllers.runner.report.document import Failure, Result, Step, round_seconds, write_result
@@ -51,6 +61,7 @@ JOB_UID_FILE = "job-uid"
 
 _MIN_KEY_BYTES = 32
 _FORGOTTEN_BYTES = 320
+_CHANGED_BYTES = 256
 _VARIABLES = "-var-file=terraform.tfvars.json"
 _ALLOW_FORGET = "annotate the object with captf.io/allow-forget=true"
 
@@ -121,11 +132,15 @@ class Run:
                 raise PrepareError(f"the restored state cannot be written: {error.strerror}") from None
         uid_file = self.root / JOB_UID_FILE
         self.expected_job_uid = uid_file.read_text("utf-8") if uid_file.exists() else ""
+        self.verification = read_verification(
+            self.root, credentials_directory(Path(settings.config)), environ
+        )
 
     def operate(self) -> None:
         """Run all steps of the Job's operation: apply, plan, destroy, refresh, drift or restore."""
         self._reject_restored_job()
         self._announce()
+        self.result.verification = self.verification.report()
         try:
             self.backend.initialise(self.backup)
             match self.settings.op:
@@ -183,7 +198,7 @@ class Run:
 
     def _apply(self) -> None:
         """Apply the configuration. On an existing state, plan first so that the plan can be checked and recorded."""
-        if not (self.guarded or self.settings.state_lineage or self._may_import):
+        if not (self.guarded or self.settings.state_lineage or self._may_import or self.verification.wanted):
             self._change("-auto-approve", _VARIABLES)
             return
         if self.guarded:
@@ -194,6 +209,7 @@ class Run:
                 return
         else:
             plan = self._plan("-json", ui=UiReader(self.redact))
+            self._reject_missing(plan)
         abandoned = [self.redact(change.name) for change in plan.resources if change.abandons_old_object]
         if abandoned and not (self.settings.expect_plan or self.settings.allow_forget):
             raise Failure(
@@ -215,6 +231,8 @@ class Run:
                 f"The plan changed after it was approved: the approved hash is {expected}, now it is "
                 f"{actual}. Nothing was applied; review and approve the new plan.",
             )
+        if not expected:  # Only the approval of this exact plan covers its missing resources.
+            self._reject_missing(plan)
         approved = expected or (allowed and allowed == self.settings.inputs_hash)
         if not approved and (changes := plan.needing_approval()):
             self._submit_for_approval(plan)
@@ -223,12 +241,37 @@ class Run:
             entries = [self.redact(str(change)) for change in changes]
             raise Failure("blocked", None, text + join_limited(entries, TAIL_LIMIT - len(text)))
 
+    def _reject_missing(self, plan: Plan) -> None:
+        """Raise `Failure` and submit the plan for approval if it treats missing resources as deleted."""
+        if plan.missing:
+            self.key = self.key or _read_key(self.settings.plan_key_file)
+            self._submit_for_approval(plan)
+            raise Failure("blocked", None, self.verification.explain(list(map(self.redact, plan.missing))))
+
+    def _find_missing(self) -> list[str]:
+        """Return the resources that the saved plan did not find, and that may exist in another account or region."""
+        if not self.verification.wanted:
+            return []
+        try:
+            observation = observe(self.saved_plan)
+        except PlanError as error:
+            self.runtime.reject(str(error))
+        self.result.verification = self.verification.report(observation)
+        return self.verification.unexplained(observation)
+
+    def _require_visible(self) -> None:
+        """Raise `Failure` if the saved plan of a refresh or destroy would lose track of resources."""
+        if missing := self._find_missing():
+            raise Failure("blocked", None, self.verification.explain(list(map(self.redact, missing))))
+
     def _submit_for_approval(self, plan: Plan) -> None:
         """Put the plan's summary into the result, and save its diff. The manager builds a TerraformPlan from both."""
         # This import is deferred because most runs need no diff.
         from captf_controllers.runner.plan.plan_diff import render_diff
 
         self.result.plan = summary = plan.summarise(self.key)
+        if changed := self.verification.changed:
+            summary["changedSettings"] = join_limited(changed, _CHANGED_BYTES)
         try:
             diff = render_diff(plan, self.redact)
         except RecursionError:
@@ -245,6 +288,7 @@ class Run:
         ui = UiReader(self.redact)
         try:
             self._save_plan("-destroy", "-json", ui=ui)
+            self._require_visible()
             if ui.forgotten and not self.settings.allow_forget:
                 raise Failure(
                     "blocked",
@@ -272,9 +316,16 @@ class Run:
         return numbers >= [major, minor]
 
     def _refresh(self) -> None:
-        arguments = (*self.locking, "-refresh-only", "-auto-approve", _VARIABLES)
+        arguments: tuple[str, ...] = ("-refresh-only", "-auto-approve", _VARIABLES)
+        if self.verification.wanted:
+            differs = self._save_plan("-refresh-only", "-json", ui=UiReader(self.redact))
+            self._require_visible()
+            if not differs:
+                self.backend.verify_lineage()
+                return
+            arguments = (self.saved_plan,)
         try:
-            self.runtime.step("apply-refresh-only", "apply", *arguments)
+            self.runtime.step("apply-refresh-only", "apply", *self.locking, *arguments)
         except Failure as failure:
             self._save_state(failure)
             raise
@@ -306,13 +357,16 @@ class Run:
     def _plan(self, *extra: str, ui: UiReader | None = None) -> Plan:
         """Create and return a plan. Its diff is logged after its sensitive values are registered for redaction."""
         with self.runtime.deferred_diff() as text:
-            if not self._save_plan(*extra, ui=ui, text=None if ui else text):
-                return NO_CHANGES
-            plan = self._read_plan()
-            add_plan(self.runtime.redactor, plan.document)
-        if self.settings.op in ("apply", "plan") and self._may_import:
+            plan = NO_CHANGES
+            if self._save_plan(*extra, ui=ui, text=None if ui else text):
+                plan = self._read_plan()
+                add_plan(self.runtime.redactor, plan.document)
+        if self.settings.op not in ("apply", "plan"):
+            return plan
+        if plan is not NO_CHANGES and self._may_import:
             reject_module_imports(plan, self.root)
-        return plan
+        missing = self._find_missing()
+        return replace(plan, missing=tuple(missing)) if missing else plan
 
     def _read_plan(self) -> Plan:
         captured = Capture(MAX_PLAN_BYTES)

@@ -89,11 +89,15 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """A parsed plan: the JSON document and its resource and output changes."""
+    """A parsed plan: the JSON document and its resource and output changes.
+
+    `missing` has the addresses that the plan treats as deleted, although they may exist in another account or region.
+    """
 
     document: dict[str, Any]
     resources: tuple[Change, ...]
     outputs: tuple[Change, ...]
+    missing: tuple[str, ...] = ()
 
     def needing_approval(self) -> list[Change]:
         """Return the planned changes that a user must approve.
@@ -113,16 +117,22 @@ class Plan:
     def summarise(self, key: bytes) -> dict[str, Any]:
         """Return the summary of the plan for the Job's JSON result. `key` is the HMAC key for the plan hash."""
         shown = (*self.resources, *filter(_moves_endpoint, self.outputs))
-        entries = sorted((encoded(change.name), str(change)) for change in shown if change.effective)
+        missing = [Change(address, ("missing",), "", {}) for address in self.missing]
+        entries = [(b"", str(change)) for change in missing]
+        entries += sorted((encoded(change.name), str(change)) for change in shown if change.effective)
         if_any = {
             "import": sum(change.imported for change in self.resources),
             "move": sum(bool(change.previous_address) for change in self.resources),
             **self._counts("forget", "invoke"),
+            "missing": len(missing),
             "outputChanges": sum(not change.noop for change in self.outputs),
             "resources": [text for _, text in entries[:MAX_PLAN_RESOURCES]],
             "truncated": len(entries) > MAX_PLAN_RESOURCES,
         }
-        always = {"hash": fingerprint((*self.resources, *self.outputs), key), **self._counts(*_DRIFT_KINDS)}
+        always = {
+            "hash": fingerprint((*self.resources, *self.outputs, *missing), key),
+            **self._counts(*_DRIFT_KINDS),
+        }
         return always | {name: value for name, value in if_any.items() if value}
 
     def drift(self) -> dict[str, Any]:

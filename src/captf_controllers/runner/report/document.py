@@ -61,6 +61,8 @@ class Result:
     error: Failure | None = None
     changes: dict[str, Any] | None = None
     plan: dict[str, Any] | None = None
+    #: The credentials that the Job ran with, and what they could see. See `Verification.report`.
+    verification: dict[str, Any] | None = None
     forgotten: str = ""
     #: Why the state of the run could not be uploaded; "" if the stored state is current.
     unsaved_state: str = ""
@@ -118,6 +120,8 @@ def _document(result: Result, redact: Callable[[str], str]) -> dict[str, Any]:
             document[name] = dict(part)
             if "resources" in part:
                 document[name]["resources"] = list(map(redact, part["resources"]))
+    if result.verification:
+        document["verification"] = result.verification
     if result.forgotten:
         document["forgotten"] = result.forgotten
     if result.unsaved_state:
@@ -149,5 +153,5 @@ def _shrink(document: dict[str, Any]) -> Iterator[dict[str, Any]]:
         del steps[-2]
         yield document
     least = {"error": error and {"kind": error["kind"]}, "plan": plan}
-    least["unsavedState"] = document.get("unsavedState")
+    least |= {name: document.get(name) for name in ("unsavedState", "verification")}
     yield {"version": VERSION, "op": document["op"]} | {name: part for name, part in least.items() if part}

@@ -1,0 +1,103 @@
+"""The runner changes and writes nothing in an account or region where it cannot see the resources of the state."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.support.fake_runtime import RunnerResult
+from tests.system.module_image import ModuleImage
+from tests.system.places import SERVERS, Places, write_mirror
+
+from captf_controllers.localenv.environment import find_runtime
+from captf_controllers.runner.plan.verification import REQUEST_FILE
+from captf_controllers.runner.redaction import credentials_directory
+from captf_runtime.testing.programs import require
+
+A, B = (f'module.role.local_file.server["{name}"]' for name in "ab")
+KUBECONFIG = 'resource "local_file" "kubeconfig" {\n  filename = "kubeconfig"\n  content = "x"\n}'
+
+
+class AppliedModule(ModuleImage):
+    """A module that has created the servers `a` and `b` in the account `prod`, and a file on the Job's disk."""
+
+    def __init__(self, folder: Path, binary: Path) -> None:
+        (folder / "captf").mkdir()
+        super().__init__(folder / "captf", runtime=binary)
+        self.cloud = Places(folder / "cloud")
+        self.cloud.write_runtime(self.runtime, binary)
+        write_mirror(self.directory / "providers")
+        (self.module / "servers.tf").write_text(SERVERS)
+        (self.module / "kubeconfig.tf").write_text(KUBECONFIG)
+        self.configure(servers=["a", "b"])
+        self.verified = ""
+        self.use_key("prod:key-1")
+        applied = self.verify("apply", allowMissing=True)
+        assert applied.steps == [("init", 0), ("apply", 0)]
+        self.verified = applied.result["verification"]["credentials"]
+
+    def use_key(self, key: str) -> None:
+        credentials_directory(self.config).mkdir(parents=True, exist_ok=True)
+        (credentials_directory(self.config) / "DEMO_TOKEN").write_text(key)
+        self.environ["DEMO_TOKEN"] = key
+
+    def verify(self, op: str, *flags: str, **request: Any) -> RunnerResult:
+        request = {"salt": "s", "credentials": self.verified, **request}
+        (self.config / REQUEST_FILE).write_text(json.dumps(request))
+        return self.run(op, *flags)
+
+    def blocked(self, op: str, *flags: str, **request: Any) -> RunnerResult:
+        """Run an operation that must stop without changing the state or the cloud."""
+        before = self.state_file.read_bytes(), self.cloud.servers()
+        ran = self.verify(op, *flags, **request)
+        assert (ran.exit, ran.error["kind"], ran.result["verification"]["blocked"]) == (1, "blocked", True)
+        assert (self.state_file.read_bytes(), self.cloud.servers()) == before
+        return ran
+
+
+@pytest.fixture
+def module(tmp_path: Path) -> AppliedModule:
+    return AppliedModule(tmp_path, find_runtime())
+
+
+@pytest.mark.parametrize("runtime", ["default", "tofu"])
+def test_key_of_another_account_blocks_every_operation(tmp_path: Path, runtime: str) -> None:
+    module = AppliedModule(tmp_path, require("tofu") if runtime == "tofu" else find_runtime())
+    module.use_key("staging:key-1")
+    for op in ("refresh", "destroy", "apply"):
+        tail = module.blocked(op).error["tail"]
+        assert tail.startswith(f"cannot find {A}, {B} after a change of credentials,")
+    module.use_key("prod:key-2")
+    destroyed = module.verify("destroy")
+    assert [name for name, _ in destroyed.steps] == ["init", "plan", "destroy"]
+    assert (destroyed.result["verification"]["missing"], module.cloud.servers()) == (0, [])
+
+
+def test_change_of_region_is_applied_only_with_the_approval_of_that_plan(module: AppliedModule) -> None:
+    module.configure(servers=["a"], region="west")
+    changed = ["variables.region"]
+    deletes_allowed = "--guard-deletes", "--inputs-hash=h", "--allow-deletes-hash=h"
+    plan = module.blocked("apply", *deletes_allowed, changed=changed).result["plan"]
+    assert (plan["missing"], plan["changedSettings"]) == (2, "variables.region")
+    assert plan["resources"][:2] == [f"{A} (missing)", f"{B} (missing)"]
+    assert module.verify("apply", f"--expect-plan={plan['hash']}", changed=changed).exit == 0
+    assert module.cloud.servers() == ["prod.east/a", "prod.east/b", "prod.west/a"]
+
+
+def test_rotated_key_that_sees_one_server_may_forget_a_deleted_one(module: AppliedModule) -> None:
+    module.use_key("prod:key-2")
+    module.cloud.delete("prod.east/a")
+    module.blocked("drift", changed=["jobs"])
+    found = module.verify("refresh").result["verification"]
+    assert (found["missing"], found["blocked"], "test/cloud" in found["seen"]) == (1, False, True)
+    assert "here/a" not in module.state_file.read_text()
+    assert found["credentials"] != module.verified
+
+
+def test_moved_resource_is_not_missing(module: AppliedModule) -> None:
+    moved = "moved {\n  from = local_file.server\n  to = local_file.node\n}"
+    (module.module / "servers.tf").write_text(SERVERS.replace('"server" {', '"node" {') + moved)
+    destroyed = module.verify("destroy", changed=["source.image"])
+    assert (destroyed.exit, destroyed.result["verification"]["missing"], module.cloud.servers()) == (0, 0, [])
