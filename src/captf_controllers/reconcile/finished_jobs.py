@@ -34,10 +34,8 @@ from captf_controllers.jobs.views import active_job, delete_job, list_jobs
 from captf_controllers.observe.evidence import retained_by
 from captf_controllers.reconcile import writes
 from captf_controllers.reconcile.config import applied_access
-from captf_controllers.reconcile.report import emission
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.restore import requested_serial
-from captf_controllers.status.transitions import interrupted_event
 from captf_runtime.client.errors import BadRequest, Forbidden, Invalid, RequestTooLarge
 
 #: API errors that a retry of the same write cannot fix.
@@ -177,9 +175,6 @@ def _delete_run_secrets(scope: Scope) -> None:
         if scope.leases.release(job):
             scope.finished.released_lease = job.name
         scope.env.metrics.job_finished(scope.kind.kind, sample_of(job, scope.jobs.finished))
-        if job.op == "destroy" and job.interrupted and not job.replaced:
-            spec = interrupted_event(emission.job_report(scope, job))
-            scope.emit(spec.type, spec.reason, spec.note, job.job.reference)
         if job.result is not None and job.result.forgotten:
             note = (
                 f"Job {job.name} removes resources from the state without destroying them, so they keep running "

@@ -19,6 +19,7 @@ from captf_controllers.inputs.build import InputsRequest, InputsResult
 from captf_controllers.inputs.records import read_records
 from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.operations import BACKGROUND
+from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.observe.drift import Drift, find_drift
 from captf_controllers.observe.evidence import Blocker, Evidence
 from captf_controllers.observe.owners import Owners
@@ -99,6 +100,11 @@ class Scope(Evidence):
         The finished Jobs are then not annotated as recorded, and the object is requeued.
         """
         return self.finished.restore_consumed is False or self.confirms(self.hold)
+
+    @property
+    def jobs_to_mark(self) -> Sequence[FinishedJob]:
+        """The Jobs whose outcome this reconcile records for good, or none if the next one must read them again."""
+        return () if self.must_retry or self.plans.needs_job_results else self.finished.to_mark
 
     @property
     def leases(self) -> Leases:

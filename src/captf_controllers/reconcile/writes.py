@@ -122,9 +122,7 @@ def after_finalizer_removed(scope: Scope, events: Iterable[EventSpec]) -> None:
 
 
 def _mark_jobs(scope: Scope) -> None:
-    if scope.must_retry or scope.plans.needs_job_results:
-        return
-    for job in scope.finished.to_mark:
+    for job in scope.jobs_to_mark:
         try:
             annotate_outcome(scope.client, job)
         except ApiError as error:

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from captf_controllers.api import annotations as keys
+from collections.abc import Iterable
+
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.workspace import Condition
-from captf_controllers.jobs.history import retry_note, retry_time
-from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.summaries import last_successes
 from captf_controllers.metrics import ObjectGauges
+from captf_controllers.reconcile.report.job_events import job_events
 from captf_controllers.reconcile.scope import Scope
 from captf_controllers.status.conditions import Conditions, changed
 from captf_controllers.status.observation import Observations
-from captf_controllers.status.transitions import JobReport, is_abnormal, transition_events
-from captf_runtime.objects import format_time
+from captf_controllers.status.transitions import EventSpec, is_abnormal, transition_events
 
 
 def changes(scope: Scope, desired: Observations) -> None:
@@ -28,11 +27,22 @@ def changes(scope: Scope, desired: Observations) -> None:
     restored = types.RESTORE_JOB_SUCCEEDED
     if scope.restore.not_found and desired.get(restored) != scope.recorded_conditions.get(restored):
         scope.env.metrics.restore(scope.kind.kind, "not_found")
-    jobs = {job.name: job_report(scope, job) for job in scope.jobs.finished}
-    for event in (*transition_events(scope.recorded_conditions, desired, jobs), *scope.events):
+    finished = {job.name for job in scope.jobs.finished}
+    for event in (
+        *_job_events(scope),
+        *transition_events(scope.recorded_conditions, desired, finished),
+        *scope.events,
+    ):
         metadata = {"namespace": scope.namespace, "name": event.job}
         job = {"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata} if event.job else None
         scope.emit(event.type, event.reason, event.note, job)
+
+
+def _job_events(scope: Scope) -> Iterable[EventSpec]:
+    if not scope.jobs_to_mark:
+        return ()
+    limit, ineffective = scope.config.jobs.failed_limit, scope.ineffective_destroy
+    return job_events(scope.jobs, scope.stored_status, failed_limit=limit, ineffective_destroy=ineffective)
 
 
 def _is_routine(first: bool, condition: Condition) -> bool:
@@ -45,33 +55,6 @@ def _is_routine(first: bool, condition: Condition) -> bool:
         first and condition.type != types.READY and condition.reason not in reasons.WAITS
     )
     return expected and not is_abnormal(condition)
-
-
-def job_report(scope: Scope, job: FinishedJob) -> JobReport:
-    """Return the details of a finished Job that events include."""
-    duration = job.finished_at - job.job.started if job.job.started is not None else None
-    changes = {}
-    if job.result is not None and job.result.changes is not None:
-        counted = job.result.changes
-        changes = {"added": counted.add, "changed": counted.change, "destroyed": counted.destroy}
-        if counted.imported:
-            changes["imported"] = counted.imported
-    due = retry_time(scope.jobs.failures(job.op), scope.config.jobs.failed_limit)
-    # If marking the Job as recorded failed, only the stored status shows that it was reported. A Job that the status
-    # names as active has reused the name of a deleted one.
-    last, active = scope.stored_status.last_run, scope.stored_status.active_job
-    reported = last is not None and last.job == job.name and (active is None or active.name != job.name)
-    return JobReport(
-        name=job.name,
-        op=job.op if job.is_new else "",
-        newly=job.is_new and not reported,
-        interrupted=job.interrupted,
-        duration=duration,
-        changes=changes,
-        retry_note=retry_note(scope.jobs.failures(job.op), scope.config.jobs.failed_limit),
-        next_attempt=format_time(due) if due else "",
-        approval_hash=job.job.annotations.get(keys.APPROVAL_HASH, ""),
-    )
 
 
 def _count_transition(scope: Scope, condition: Condition) -> None:
