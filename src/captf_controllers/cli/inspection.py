@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
+from dataclasses import replace
+from typing import Literal, TypeVar
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.labels import CLUSTER_NAME
@@ -19,6 +20,7 @@ from captf_controllers.inputs.records import Records, read_records
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.outcomes import collect_finished
+from captf_controllers.jobs.stuck import decide_stop, never_started
 from captf_controllers.jobs.views import JobView, active_job, list_jobs, list_pods, newest_pod
 from captf_controllers.observe.deletion_cause import find_side_effect
 from captf_controllers.observe.evidence import (
@@ -87,7 +89,8 @@ class Inspection(Evidence):
         self.active = active = active_job(views)
         finished = attempt(lambda: collect_finished(client, views)) or ()
         self.jobs = History(views, finished, active, self.status.failures or ())
-        self.pod = attempt(lambda: newest_pod(list_pods(client, namespace, active.name))) if active else None
+        self.pods = (attempt(lambda: list_pods(client, namespace, active.name)) if active else None) or ()
+        self.pod = newest_pod(self.pods)
         self.records = attempt(lambda: read_records(client, owner)) or Records()
         self.reading = reading = attempt(lambda: read_state(client, namespace, owner.suffix))
         self.state = reading.state if reading is not None else None
@@ -139,6 +142,20 @@ class Inspection(Evidence):
         """The serials (state version numbers) that have a complete and undamaged backup, newest backup first."""
         whole = [item for item in self.backups or () if item.complete and item.name not in self.damaged]
         return tuple(dict.fromkeys(item.serial for item in whole))
+
+    def stops_active_job(self, request: Literal["abandon", "retain"]) -> bool:
+        """Return whether the controller stops the active Job of a terminating object if a user makes this request."""
+        if self.active is None or self.paused or self.external or not self.deleting:
+            return False
+        signals = replace(self.stop_signals(self.config.deletion_policy), **{request: True})
+        stop = decide_stop(self.active, self.pods, self.now, signals)
+        return stop is not None and (stop.cause == "Unwanted" or stop.could_not_start)
+
+    @property
+    def destroy_has_begun(self) -> bool:
+        """True if the active Job is a destroy that may already have destroyed resources."""
+        job = self.active
+        return job is not None and job.op == "destroy" and not never_started(job, self.pods)
 
     def latest_progress_line(self, job: JobView) -> str:
         """Return the Job's latest progress line about a slow resource, from its `RunWaiting` events."""

@@ -19,7 +19,7 @@ from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.inventory import Inventory, of_state
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.watching import ConfirmOptions, ask, patch_inspected, poll_until
-from captf_controllers.cli.why import next_step
+from captf_controllers.cli.why import PARTIAL_DESTROY, next_step
 from captf_controllers.deletion.decision import AWAITING_RESCUE, Cleanup, Start, Wait
 from captf_runtime.objects import Object
 
@@ -71,8 +71,10 @@ def _when(inspection: Inspection, verb: Verb) -> str:
         return f"not before the object is deleted{caveat if verb == 'abandon' else ''}"
     if inspection.paused:
         return "not while the object is paused"
-    if inspection.active is not None:
-        return f"not before {inspection.active.op} Job {inspection.active.name} has finished"
+    if job := inspection.active:
+        if inspection.stops_active_job(verb):
+            return f"as soon as the controller has stopped {job.op} Job {job.name}"
+        return f"not before {job.op} Job {job.name} has finished"
     if inspection.facts is None:
         return f"unknown, because you lack the permission to {', '.join(inspection.not_read)}"
     facts = (
@@ -119,7 +121,10 @@ def preview(inspection: Inspection, verb: Verb, inventory: Inventory) -> Iterato
         yield f"They have the label {labels.RETAINED_FROM_UID}={earlier}."
         yield "Run captf why to see how to adopt or discard them."
         return
-    if verb == "abandon":
+    if inspection.destroy_has_begun and inspection.stops_active_job(verb):
+        yield f"{name}: its destroy Job is running and will be stopped."
+        yield f"Warning: {PARTIAL_DESTROY}, even if they are listed below."
+    elif verb == "abandon":
         yield f"{name}: its infrastructure will keep running and will no longer be tracked."
     else:
         yield f"{name}: its infrastructure will keep running, and its state will be kept for a later object."

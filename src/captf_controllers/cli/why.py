@@ -68,6 +68,9 @@ DUE_STEP_TIMEOUT = timedelta(minutes=3)
 #: A leader that has not renewed its election Lease for this long is reported as inactive.
 LEASE_AGE = timedelta(seconds=30)
 
+#: The consequence of stopping a destroy Job.
+PARTIAL_DESTROY = "the infrastructure is left partly destroyed: destroyed resources are not created again"
+
 #: Reasons that are consequences of other problems. They are shown only if there is no other finding.
 _CONSEQUENCES = frozenset(
     {reasons.NO_APPLY_YET, reasons.OUTPUTS_PENDING, reasons.PROVISIONING, reasons.WAITING_FOR_PROVISIONING}
@@ -495,7 +498,7 @@ def _job_running(inspection: Inspection, job: JobView) -> Finding:
     if inspection.lock is not None and inspection.lock.kind is LockKind.FOREIGN:
         message += f" The state is locked by {inspection.lock.holder}, and the Job waits for that lock."
     if inspection.deleting:
-        message += " Retain and abandon take effect after the Job has finished."
+        message += f" {_effect_on_job(inspection)}"
     return Finding(
         "JobRunning",
         f"the {job.op} Job is running",
@@ -504,6 +507,16 @@ def _job_running(inspection: Inspection, job: JobView) -> Finding:
         ends=f"the Job finishes, or reaches its deadline at {format_time(deadline)}",
         options=tuple(recovery_options.follow_job(inspection, job.name)),
     )
+
+
+def _effect_on_job(inspection: Inspection) -> str:
+    """Describe what Retain and abandon do to the active Job of a terminating object."""
+    if not inspection.stops_active_job("retain"):
+        return "Retain and abandon take effect after the Job has finished."
+    text = "Retain and abandon stop the Job."
+    if not inspection.stops_active_job("abandon"):
+        text = "Retain stops the Job, and abandon takes effect only if the Job fails."
+    return f"{text} If the Job is stopped, {PARTIAL_DESTROY}." if inspection.destroy_has_begun else text
 
 
 def _not_reconciled(inspection: Inspection, findings: list[Finding]) -> Finding | None:

@@ -31,6 +31,7 @@ from captf_controllers.identity.credentials import REFUSALS
 from captf_controllers.inputs.records import Records
 from captf_controllers.jobs import summaries
 from captf_controllers.jobs.history import History, backoff_remaining, retry_time
+from captf_controllers.jobs.stuck import StopSignals
 from captf_controllers.observe.holds import (
     Hold,
     HoldReason,
@@ -198,6 +199,17 @@ class Evidence:
 
     def annotation(self, key: str) -> str | None:
         return annotations_of(self.obj).get(key)
+
+    def stop_signals(self, policy: DeletionPolicy) -> StopSignals:
+        """Return the facts about a deletion that can stop the object's active Job. The object is not paused."""
+        if not self.deleting:
+            return StopSignals()
+        return StopSignals(
+            deleting=True,
+            retain=policy == "Retain",
+            abandon=self.annotation(keys.ABANDON_INFRASTRUCTURE) == self.uid,
+            destroy_failed=self.jobs.failures("destroy").n > 0,
+        )
 
     @property
     def push_pending(self) -> bool:

@@ -104,14 +104,9 @@ def _check_active_job(scope: Scope, job: JobView) -> bool:
         or (scope.now - job.created < stuck.FIRST_CHECK_AGE and not job.ready)
     ):
         return False
-    signals = stuck.StopSignals()
-    if scope.deleting and not scope.preflight.paused:
-        signals = stuck.StopSignals(
-            deleting=True,
-            retain=scope.retaining,
-            abandon=scope.annotation(keys.ABANDON_INFRASTRUCTURE) == scope.uid,
-            destroy_failed=scope.jobs.failures("destroy").n > 0,
-        )
+    signals = (
+        stuck.StopSignals() if scope.preflight.paused else scope.stop_signals(scope.config.deletion_policy)
+    )
     if job.ready and not (signals.retain or signals.abandon):
         scope.active.pod_unblocked = True
         return False

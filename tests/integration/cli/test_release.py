@@ -51,6 +51,36 @@ def test_predicted_immediate_effect_happens_in_the_next_reconcile(
     assert cause[:60] in case.event_messages(f"Infrastructure{verb.title()}ed")[0]
 
 
+def second_destroy(case: Case) -> None:
+    situations.failed_destroy_due_again(case)
+    case.reconcile()
+
+
+@pytest.mark.parametrize(
+    ("verb", "situation", "stopped"),
+    [
+        ("retain", situations.destroying, True),
+        ("abandon", situations.destroying, False),
+        ("abandon", second_destroy, True),
+    ],
+)
+def test_user_is_warned_if_and_only_if_a_running_destroy_is_stopped(
+    captf: CommandLine, machine_case: Case, verb: str, situation: situations.Situation, stopped: bool
+) -> None:
+    situation(case := machine_case)
+    case.harness.start_pod(case.job("destroy"))
+    case.advance(30)
+    explanation = captf.why(case)["findings"][0]["message"]
+    preview = captf.on(case, f"{verb} --yes").text
+    case.reconcile()
+    assert case.stopped == stopped
+    assert ("Warning: the infrastructure is left partly destroyed" in preview) == stopped
+    assert ("as soon as the controller has stopped destroy Job" in preview) == stopped
+    assert ("has finished" in preview) != stopped
+    assert "If the Job is stopped, the infrastructure is left partly destroyed" in explanation
+    assert ("Retain and abandon stop the Job" in explanation) == (situation is second_destroy)
+
+
 @pytest.mark.parametrize("situation", ["deleted", "run lease held", "slots taken"])
 def test_abandon_reports_that_a_destroy_runs_first(captf: CommandLine, case: Case, situation: str) -> None:
     DELETIONS[situation](case)
