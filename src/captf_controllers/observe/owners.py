@@ -33,6 +33,18 @@ from captf_runtime.objects import (
     uid_of,
 )
 
+#: The reasons that `Owners.gate` can have.
+GATE_REASONS = frozenset(
+    {
+        reasons.WAITING_FOR_OWNER,
+        reasons.WAITING_FOR_OWNER_MACHINE,
+        reasons.WAITING_FOR_OWNER_MACHINE_POOL,
+        reasons.OWNER_NOT_FOUND,
+        reasons.OWNER_MISMATCH,
+        reasons.CLUSTER_NOT_TERRAFORM,
+    }
+)
+
 
 @dataclass(frozen=True, slots=True)
 class Owners:

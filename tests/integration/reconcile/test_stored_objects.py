@@ -59,6 +59,8 @@ KINDS = {
 }
 #: The conditions that the current version reports more precisely than the release that wrote the object.
 CORRECTED = {"adopted": {"ApplyJobSucceeded": ("True", "ApplySucceeded")}}
+#: The conditions whose cause was already gone when the release wrote the object.
+STALE = {"retained": ("DependenciesReady", ("Unknown", "WaitingForOwner"))}
 
 
 def load(harness: Harness, recording: Path) -> list[Object]:
@@ -118,7 +120,10 @@ def test_objects_stored_by_a_release_stay_unchanged_and_can_be_recovered(
     for obj in workloads:
         kind, name = obj["kind"], name_of(obj)
         harness.settle(kind, name, namespace)
-        assert says(harness.get(kind, name, namespace)) == says(obj) | CORRECTED.get(name, {}), name
+        expected = dict(item for item in says(obj).items() if item != STALE.get(name)) | CORRECTED.get(
+            name, {}
+        )
+        assert says(harness.get(kind, name, namespace)) == expected, name
     assert stored() == before
 
     plans = {

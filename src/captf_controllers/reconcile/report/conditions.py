@@ -21,6 +21,7 @@ from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER
 from captf_controllers.approvals import changes
 from captf_controllers.approvals.plans import live_plan
 from captf_controllers.deletion.decision import Wait
+from captf_controllers.inputs.build import Inputs
 from captf_controllers.inputs.contract import at, valid_endpoint
 from captf_controllers.jobs import summaries
 from captf_controllers.jobs.operations import condition_type
@@ -29,6 +30,7 @@ from captf_controllers.jobs.views import JobView, Stop
 from captf_controllers.observe import messages, recovery
 from captf_controllers.observe.evidence import NO_INPUTS, retained_by
 from captf_controllers.observe.holds import Hold
+from captf_controllers.observe.owners import GATE_REASONS
 from captf_controllers.reconcile.next_job import STATE_HELD
 from captf_controllers.reconcile.scope import Scope
 from captf_controllers.status.conditions import Conditions, job_message, legible, set_ready
@@ -84,14 +86,10 @@ def _evaluate(scope: Scope, type_: str) -> MaybeCondition:
 
 def _external_conditions(scope: Scope) -> Iterator[Observation]:
     """Yield the conditions that other packages compute: those of the credentials, inputs and deletion steps."""
-    if scope.preflight.skip_reason == "owner-gate" and scope.owners.gate:
-        yield scope.owners.gate.observation()
     if scope.start.credentials is not None:
         yield from scope.start.credentials.observations
-    if scope.normal.inputs is not None:
-        yield scope.normal.inputs.dependencies()
-        if scope.normal.inputs.autoscaling is not None:
-            yield scope.normal.inputs.autoscaling
+    if scope.normal.inputs is not None and scope.normal.inputs.autoscaling is not None:
+        yield scope.normal.inputs.autoscaling
     for step in scope.deletion.steps:
         yield from step.conditions
 
@@ -348,6 +346,18 @@ def _withdrawn(current: MaybeCondition, status: types.Status) -> MaybeCondition:
 # Inputs and drift
 
 
+def _dependencies_ready(scope: Scope, current: MaybeCondition) -> MaybeCondition:
+    """Report the first dependency that is missing. A reconcile that builds no inputs checks only the owners."""
+    if scope.normal.inputs is not None:
+        return scope.normal.inputs.dependencies()
+    if scope.owners.gate is not None:
+        return scope.owners.gate.observation() if scope.preflight.skip_reason else current
+    if current is not None and scope.provisioned and not scope.mutable:
+        # A provisioned machine never builds its inputs again, so its owners are its only dependencies.
+        return Inputs(None, None).dependencies()
+    return None if current is not None and current.reason in GATE_REASONS else current
+
+
 def _inputs_applied(scope: Scope, current: MaybeCondition) -> MaybeCondition:
     """Report whether the current spec has been applied."""
     if scope.deleting:
@@ -581,7 +591,11 @@ def _deletion_waits(scope: Scope) -> MaybeCondition:
     return messages.not_started(request.operation, why, scope.deletion.steps[0].options) if why else None
 
 
-_TYPES_WHEN_SKIPPED = {"owner-gate": (), "externally-managed": (types.DELETING,), "resumed": (types.PAUSED,)}
+_TYPES_WHEN_SKIPPED = {
+    "owner-gate": (types.DEPENDENCIES_READY,),
+    "externally-managed": (types.DELETING,),
+    "resumed": (types.PAUSED,),
+}
 _RULES: dict[str, Rule] = {
     types.PAUSED: _paused,
     types.DELETING: _deleting,
@@ -597,4 +611,5 @@ _RULES: dict[str, Rule] = {
     types.OUTPUTS_PUBLISHED: _outputs_published,
     types.INPUTS_APPLIED: _inputs_applied,
     types.VARIABLES_VALID: _variables_valid,
+    types.DEPENDENCIES_READY: _dependencies_ready,
 }
