@@ -7,7 +7,7 @@ a secret would not be recognized. No error message contains a secret.
 from __future__ import annotations
 
 import base64
-import bisect
+import heapq
 import json
 import re
 import stat
@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, quote_plus
 
+from captf_controllers.runner.search import Needles, Phrases
 from captf_controllers.runner.text import at, json_object, list_at, quoted
 
 REPLACEMENT = "(sensitive)"
@@ -53,8 +54,8 @@ class Redactor:
     def __init__(self) -> None:
         self._values: set[str] = set()
         self._lines: dict[str, int] = {}
-        self._needles: list[str] = []
         self._phrases: set[str] = set()
+        self._built: tuple[Needles, Phrases] | None = None
 
     def add(self, secret: str, *, line_minimum: int = MIN_SECRET_BYTES) -> None:
         """Register a secret value, so that it is redacted from all later output.
@@ -66,7 +67,7 @@ class Redactor:
         """
         if _size(secret) < MIN_SECRET_BYTES:
             return
-        self._needles = []
+        self._built = None
         self._values.update(text for text in (secret, secret.strip()) if _size(text) >= MIN_SECRET_BYTES)
         lines = secret.splitlines()
         if len(lines) > 1:
@@ -77,16 +78,11 @@ class Redactor:
 
     def redact(self, text: str) -> str:
         """Return `text` with every secret replaced by `(sensitive)`."""
-        if not self._needles:
-            self._index()
-        spans = [match.span() for match in _GZIP_IN_BASE64.finditer(text)]
-        for needle in self._needles[: bisect.bisect_right(self._needles, len(text), key=len)]:
-            start = -1
-            while (start := text.find(needle, start + 1)) >= 0:
-                spans.append((start, start + len(needle)))
+        needles, _ = self._indexes()
+        compressed = (match.span() for match in _GZIP_IN_BASE64.finditer(text))
         pieces: list[str] = []
         done = 0
-        for start, end in sorted(spans):
+        for start, end in heapq.merge(compressed, needles.find(text)):
             if start >= done:
                 pieces += (text[done:start], REPLACEMENT)
             done = max(done, end)
@@ -96,25 +92,27 @@ class Redactor:
     def redact_line(self, line: str) -> str:
         """Redact one line of Terraform's human-readable output, which may have been wrapped inside a secret."""
         line = self.redact(line)
-        if len(line) > _MAX_WRAPPED_LINE:
+        if len(line) > _MAX_WRAPPED_LINE or not self._phrases:
             return line
-        for phrase in self._phrases:
-            if len(line) >= MIN_BULK_LINE_BYTES and f" {line} " in phrase:
-                return REPLACEMENT
-            # A line that is wrapped inside the secret ends with its first words. The next starts with its last words.
-            starts = (start for start in range(len(line)) if phrase.startswith(f"{line[start:]} "))
-            if (start := next(starts, len(line))) <= len(line) - MIN_SECRET_BYTES:
-                line = line[:start] + REPLACEMENT
-            ends = (end for end in range(len(line), 0, -1) if phrase.endswith(f" {line[:end]}"))
-            if (end := next(ends, 0)) >= MIN_SECRET_BYTES:
-                line = REPLACEMENT + line[end:]
+        _, phrases = self._indexes()
+        if len(line) >= MIN_BULK_LINE_BYTES and phrases.any_contains(line):
+            return REPLACEMENT
+        # A line that is wrapped inside the secret ends with its first words. The next starts with its last words.
+        starts = (start for start in range(len(line)) if phrases.any_starts_with(line[start:]))
+        if (start := next(starts, len(line))) <= len(line) - MIN_SECRET_BYTES:
+            line = line[:start] + REPLACEMENT
+        ends = (end for end in range(len(line), 0, -1) if phrases.any_ends_with(line[:end]))
+        if (end := next(ends, 0)) >= MIN_SECRET_BYTES:
+            line = REPLACEMENT + line[end:]
         return line
 
-    def _index(self) -> None:
-        texts = set(self._values)
-        texts.update(line for line, minimum in self._lines.items() if _size(line) >= minimum)
-        needles = {form for text in texts for form in _forms(text)}
-        self._needles = sorted(needles, key=len)
+    def _indexes(self) -> tuple[Needles, Phrases]:
+        if (built := self._built) is None:
+            texts = set(self._values)
+            texts.update(line for line, minimum in self._lines.items() if _size(line) >= minimum)
+            needles = Needles(form for text in texts for form in _forms(text))
+            built = self._built = needles, Phrases(self._phrases)
+        return built
 
 
 def add_environment(redactor: Redactor, environ: Mapping[str, str]) -> None:

@@ -3,6 +3,7 @@ from __future__ import annotations
 import base64
 import gzip
 import json
+import sys
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from captf_controllers.runner.redaction import REPLACEMENT, Redactor, add_environment, add_inputs, add_plan
+from captf_controllers.runner.search import Needles
 
 
 def redactor(*secrets: str, line_minimum: int = 4) -> Redactor:
@@ -127,3 +129,28 @@ def test_no_secret_survives(secrets: list[str], parts: list[str]) -> None:
 def test_compressed_data_is_redacted() -> None:
     rendered = base64.b64encode(gzip.compress(b"#cloud-config\ntoken: abcdef.0123456789abcdef\n")).decode()
     assert Redactor().redact_line(f'  + user_data = "{rendered}"') == '  + user_data = "(sensitive)"'
+
+
+@given(st.lists(st.text("ab", min_size=1, max_size=7)), st.text("abc", max_size=30))
+def test_index_finds_the_longest_needle_at_each_position(needles: list[str], text: str) -> None:
+    expected = [
+        (start, start + max(lengths))
+        for start in range(len(text))
+        if (lengths := [len(needle) for needle in needles if text.startswith(needle, start)])
+    ]
+    assert list(Needles(needles).find(text)) == expected
+
+
+@pytest.mark.parametrize("pattern", ["password-{}", "the password of user {} is long"])
+def test_work_for_a_line_does_not_depend_on_the_number_of_secrets(pattern: str) -> None:
+    def calls(count: int) -> int:
+        made, events = redactor(*map(pattern.format, range(count))), []
+        assert made.redact_line(pattern.format(count - 1)) == REPLACEMENT
+        sys.setprofile(lambda *_: events.append(None))
+        try:
+            made.redact_line('      + description = "the password-less login of user 5"')
+        finally:
+            sys.setprofile(None)
+        return len(events)
+
+    assert calls(1000) < 1.5 * calls(10)
