@@ -17,6 +17,15 @@ from typing import Any, NoReturn, TypeAlias, Union
 MAX_DEPTH = 200
 """The maximum nesting depth. Deeper values are rejected, to bound the recursion."""
 
+MAX_INPUT_DEPTH = MAX_DEPTH - 2
+"""The maximum nesting depth of a variable or of the exports. The inputs hash wraps them in two more levels."""
+
+MAX_INDENTED_BYTES = 2_000_000
+"""The maximum size of a JSON text plus the indentation that rendering adds. It is twice what an inputs Secret holds.
+
+The indentation counts because it bounds the number of values, and because deep nesting multiplies the rendered size.
+"""
+
 
 @dataclass(frozen=True, slots=True)
 class Number:
@@ -32,16 +41,19 @@ class JsonError(ValueError):
     """A value is not valid JSON, or does not have the required form. The message never quotes the value."""
 
 
-_BRACKETS = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[\[{\]}]', re.DOTALL)
-_DEEPER = {"[": 1, "{": 1, "]": -1, "}": -1}
+_TOKENS = re.compile(r'"(?:[^"\\]++|\\.)*+"?|(\[\]|\{\}|[\[{\]},])', re.DOTALL)
+_DEEPER = {"[": 1, "{": 1, "]": -1, "}": -1, ",": 0}
 _SURROGATE = re.compile("[\ud800-\udfff]")
 
 
-def parse(text: str | bytes) -> Json:
-    """Parse one JSON value. The last of duplicate keys wins. NaN and Infinity are rejected."""
+def parse(text: str | bytes, max_depth: int = MAX_DEPTH) -> Json:
+    """Parse one JSON value, after `measure` has checked its limits.
+
+    The last of duplicate keys wins. NaN and Infinity are rejected.
+    """
     try:
         text = text.decode() if isinstance(text, bytes) else text
-        _check_depth(text)
+        measure(text, max_depth)
         value: Json = json.loads(text, parse_int=Number, parse_float=Number, parse_constant=_no_constant)
     except UnicodeDecodeError:
         raise JsonError("not valid UTF-8") from None
@@ -56,12 +68,25 @@ def _no_constant(name: str) -> NoReturn:
     raise JsonError(f"not valid JSON: {name} is not a number")
 
 
-def _check_depth(text: str) -> None:
-    depth = 0
-    for match in _BRACKETS.finditer(text):
-        depth += _DEEPER.get(text[match.start()], 0)
-        if depth > MAX_DEPTH:
-            raise JsonError(f"nested deeper than {MAX_DEPTH} levels")
+def measure(text: str, max_depth: int = MAX_DEPTH) -> int:
+    """Return the length of a JSON text plus the line breaks and indentation of its rendered form, without parsing it.
+
+    Raises:
+        JsonError: The result exceeds `MAX_INDENTED_BYTES`, or the text is nested deeper than `max_depth`.
+    """
+    size, depth = len(text), 0
+    for match in _TOKENS.finditer(text):
+        token = match[1]
+        if token in _DEEPER:
+            depth += _DEEPER[token]
+            size += 1 + 2 * max(depth, 0)
+        if depth + (token in ("[]", "{}")) > max_depth:
+            raise JsonError(f"nested deeper than {max_depth} levels")
+        if size > MAX_INDENTED_BYTES:
+            break
+    if size > MAX_INDENTED_BYTES:
+        raise JsonError(f"larger than {MAX_INDENTED_BYTES} bytes as indented JSON")
+    return size
 
 
 def without_nulls(value: Any) -> Any:

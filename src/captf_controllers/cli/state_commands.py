@@ -45,7 +45,7 @@ from captf_controllers.state.parsing import (
     classify,
     parse_payload,
 )
-from captf_controllers.state.pushed import InvalidStateFileError, rewrite
+from captf_controllers.state.pushed import MAX_FILE_BYTES, InvalidStateFileError, rewrite
 from captf_controllers.state.reader import fetch_state
 from captf_runtime.objects import Object, annotations_of, format_time, labels_of, name_of
 
@@ -223,7 +223,9 @@ def push(connection: Connection, target: Target, file: BinaryIO, module: str, fl
     known = (present.serial if present else 0, inspection.status.last_restored_serial or 0)
     serial = max(*known, *(item.serial for item in sets)) + 1
     try:
-        pushed = rewrite(file.read(), module, serial=serial, guarded=not inspection.deleting)
+        pushed = rewrite(
+            file.read(MAX_FILE_BYTES + 1), module, serial=serial, guarded=not inspection.deleting
+        )
         base = names.state_secret(owner.suffix)
         secrets: list[Object] = [
             {

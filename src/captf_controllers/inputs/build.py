@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import msgspec
 
@@ -31,6 +31,7 @@ from captf_controllers.inputs.contract import (
     machine_inputs,
     may_be_copied,
     pool_inputs,
+    replicas_problem,
     text_at,
     was_copied,
 )
@@ -45,7 +46,7 @@ from captf_controllers.state.reader import StateCache
 from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.objects import CONFIG_MAP, SECRET, Object, labels_of, name_of, namespace_of
+from captf_runtime.objects import CONFIG_MAP, SECRET, Object, is_deleting, labels_of, name_of, namespace_of
 
 T = TypeVar("T")
 
@@ -251,6 +252,8 @@ def _build_for_machine_or_pool(
         bootstrap=bootstrap,
         members=_unless_gated(request.members),
     )
+    if not is_deleting(request.obj) and (problem := replicas_problem(cast("int", inputs["replicas"]))):
+        raise _GateClosed(Gate(types.FALSE, reasons.VARIABLES_INVALID, problem))
     current = _render_and_hash(request, role, inputs, variables)
     decision = decide_exports(
         records,

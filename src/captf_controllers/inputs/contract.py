@@ -18,6 +18,7 @@ from captf_controllers.api import labels, reasons
 from captf_controllers.api.canonical import Json
 from captf_controllers.api.hashes import CONTRACT
 from captf_controllers.api.kinds import Role
+from captf_controllers.api.machinepool import MAX_PROVIDER_IDS
 from captf_controllers.api.owner import Owner
 from captf_controllers.state.parsing import data_of
 from captf_controllers.status.observation import Observation
@@ -368,6 +369,13 @@ def desired_replicas(pool: Object) -> int:
     """Return `spec.replicas` of a MachinePool, which defaults to 1."""
     desired = integer_at(pool, "spec", "replicas")
     return 1 if desired is None else desired
+
+
+def replicas_problem(replicas: int) -> str:
+    """Return why a pool cannot have this many replicas, or "" if it can."""
+    if replicas <= MAX_PROVIDER_IDS:
+        return ""
+    return f"The MachinePool requests {replicas} replicas, but a pool can have {MAX_PROVIDER_IDS}. Use several pools"
 
 
 def pool_replicas(obj: Object, pool: Object, autoscaling: Autoscaling) -> int:

@@ -15,6 +15,9 @@ from captf_controllers.api.workspace import PublishedOutputs
 from captf_controllers.state.parsing import Output
 from captf_runtime.objects import CONFIG_MAP, SECRET, Kind
 
+MAX_PUBLISHED_BYTES: Final = 1 << 20
+"""The API server's limit for the data of a Secret or ConfigMap."""
+
 _PREFIXES: Final = {SECRET: "captf_secret_", CONFIG_MAP: "captf_config_map_"}
 
 

@@ -4,6 +4,7 @@ All functions are pure, and they guarantee that:
 
 - A message names the variable, the source and the key, but never contains a value.
 - The result does not depend on the order of the keys in a source.
+- At most `MAX_INDENTED_BYTES` are parsed, counted over all sources. Overridden values count too.
 """
 
 from __future__ import annotations
@@ -18,7 +19,16 @@ import msgspec
 
 from captf_controllers.api import conditions as types
 from captf_controllers.api import labels, reasons
-from captf_controllers.api.canonical import Json, JsonError, canonical, parse, without_nulls
+from captf_controllers.api.canonical import (
+    MAX_INDENTED_BYTES,
+    MAX_INPUT_DEPTH,
+    Json,
+    JsonError,
+    canonical,
+    measure,
+    parse,
+    without_nulls,
+)
 from captf_controllers.api.kinds import Role
 from captf_controllers.api.workspace import VariablesSource
 from captf_controllers.inputs.contract import CONTRACT_INPUTS
@@ -41,6 +51,8 @@ RESERVED_PREFIX: Final = "captf_"
 NAME_PATTERN: Final = "^[a-zA-Z_][a-zA-Z0-9_-]*$"
 
 _MAX_SHOWN_LENGTH = 128
+#: The size that the declaration of a variable adds to the rendered files at least.
+_DECLARATION_BYTES = 40
 
 
 def variable_name_problem(role: Role, name: str) -> str | None:
@@ -124,6 +136,7 @@ def merge_variables(
     """
     values: dict[str, Json] = {}
     sensitive: set[str] = set()
+    budget = _Budget()
     for ref, found in sources:
         if found is None or labels_of(found).get(labels.VARIABLES) != labels.TRUE:
             if ref.optional:
@@ -135,7 +148,9 @@ def merge_variables(
             if problem is not None:
                 return _invalid(f"key {shown_name(name)} of {ref} {problem}")
             try:
-                values[name] = _value(raw, ref.json)
+                text = _text(raw)
+                budget.spend(measure(text, MAX_INPUT_DEPTH) if ref.json else len(raw))
+                values[name] = parse(text) if ref.json else text
             except JsonError as error:
                 return _invalid(f"key {shown_name(name)} of {ref} is {error}")
             if ref.kind == "Secret":
@@ -150,7 +165,7 @@ def merge_variables(
             if problem is not None:
                 return _invalid(f"variable {shown_name(str(name))} of spec.variables {problem}")
             try:
-                canonical(inline[name])
+                budget.spend(measure(canonical(inline[name]), MAX_INPUT_DEPTH))
             except JsonError as error:
                 return _invalid(f"variable {shown_name(name)} of spec.variables is {error}")
             # `kubectl apply` keeps a null on create but removes it on update, so a null is treated as unset.
@@ -161,6 +176,21 @@ def merge_variables(
                 values[name] = inline[name] if kept else value
                 sensitive.discard(name)
     return Variables(dict(sorted(values.items())), frozenset(sensitive))
+
+
+class _Budget:
+    """Adds up the sizes of an object's variables."""
+
+    def __init__(self) -> None:
+        self._left = MAX_INDENTED_BYTES
+
+    def spend(self, size: int) -> None:
+        self._left -= size + _DECLARATION_BYTES
+        if self._left < 0:
+            raise JsonError(
+                f"too large: all variables together may have {MAX_INDENTED_BYTES} bytes as indented JSON. "
+                "Mount large data with spec.jobs.volumes"
+            )
 
 
 def _invalid(message: str) -> Gate:
@@ -176,9 +206,8 @@ def _entries(ref: SourceRef, found: Mapping[str, Any]) -> list[tuple[str, bytes]
     return sorted(entries.items())
 
 
-def _value(raw: bytes, json: bool) -> Json:
+def _text(raw: bytes) -> str:
     try:
-        text = raw.decode()
+        return raw.decode()
     except UnicodeDecodeError:
         raise JsonError("not valid UTF-8") from None
-    return parse(text) if json else text

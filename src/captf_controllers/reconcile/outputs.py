@@ -10,7 +10,7 @@ from datetime import datetime
 from captf_controllers.api import names, reasons
 from captf_controllers.api.workspace import Initialization
 from captf_controllers.identity.mirror import secret_bytes
-from captf_controllers.inputs.published import published_data
+from captf_controllers.inputs.published import MAX_PUBLISHED_BYTES, published_data
 from captf_controllers.inputs.redaction import build_redactor
 from captf_controllers.reconcile.results import Published
 from captf_controllers.reconcile.scope import Scope
@@ -161,6 +161,12 @@ def _write_published(scope: Scope, outputs: Mapping[str, Output]) -> None:
         return
     problems = []
     for kind, data in wanted.items():
+        if sum(len(text.encode()) for text in data.values()) > MAX_PUBLISHED_BYTES:
+            problems.append(
+                f"The outputs for {kind.kind} {name} have more than the {MAX_PUBLISHED_BYTES} bytes that it can hold; "
+                "list fewer or smaller outputs in spec.outputs"
+            )
+            continue
         try:
             if not _sync_output_object(scope, kind, name, data):
                 problems.append(

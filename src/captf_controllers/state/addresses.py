@@ -8,24 +8,35 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from typing import ClassVar
 
 import msgspec
 
-from captf_controllers.state.parsing import StateProblem, StateUnreadable, assemble, decompress
+from captf_controllers.state.parsing import (
+    MAX_STATE_BYTES,
+    Entry,
+    StateProblem,
+    StateUnreadable,
+    assemble,
+    decode_limited,
+    decompress,
+)
 from captf_runtime.objects import Object, name_of
 
 
-class _Instance(msgspec.Struct):
+class _Instance(Entry):
+    plural: ClassVar[str] = "resource instances"
+
     index_key: int | float | str | None = None
     deposed: str = ""
 
 
-class _Resource(msgspec.Struct):
+class _Resource(Entry):
     mode: str = ""
     type: str = ""
     name: str = ""
     module: str = ""
-    instances: list[_Instance] = []
+    instances: tuple[_Instance, ...] = ()
 
 
 class _Resources(msgspec.Struct):
@@ -51,19 +62,21 @@ def managed_addresses(base: str, secrets: Sequence[Object]) -> tuple[str, ...]:
         return ()
     payload = assemble(base, secrets)
     try:
-        document = _decode(decompress(payload))
+        document = decode_limited(_decode, decompress(payload))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         # The decoder's own message may quote a value.
         raise StateUnreadable(
             StateProblem.CORRUPT,
             f"the resources of the state in Secret {name_of(payload.secrets[0])} are malformed",
         ) from None
-    return tuple(
-        address
-        for resource in document.resources or ()
-        if resource.mode == "managed"
-        for address in _addresses(resource)
-    )
+    managed = [resource for resource in document.resources or () if resource.mode == "managed"]
+    # Each instance repeats the name of its resource, so the addresses can be far larger than the state.
+    if sum(len(one.module + one.type + one.name) * len(one.instances) for one in managed) > MAX_STATE_BYTES:
+        message = (
+            f"the addresses of the state's resources have more than {MAX_STATE_BYTES} characters in total"
+        )
+        raise StateUnreadable(StateProblem.CORRUPT, message, too_large=True)
+    return tuple(address for resource in managed for address in _addresses(resource))
 
 
 def _addresses(resource: _Resource) -> list[str]:
@@ -85,4 +98,8 @@ def _deposed(instance: _Instance) -> str:
 
 
 def _printable(text: str) -> str:
-    return "".join(char if char.isprintable() else "\N{REPLACEMENT CHARACTER}" for char in text)
+    if text.isprintable():
+        return text
+    return text.translate(
+        {ord(char): "\N{REPLACEMENT CHARACTER}" for char in set(text) if not char.isprintable()}
+    )

@@ -4,19 +4,32 @@ Output values may be secret. A message therefore names the output and its proble
 
 Terraform and OpenTofu omit a null root output from the state. An absent output is treated as null if the contract
 allows null, and as a contract violation otherwise.
+
+The size of an output is checked before it is decoded, because a decoded value can need 50 times the memory of its JSON.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import threading
+from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
+from itertools import accumulate
 from typing import Any, Final, TypeVar
 
 import msgspec
 
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
-from captf_controllers.api.canonical import Json, JsonError, compact, parse, without_nulls
+from captf_controllers.api.canonical import (
+    MAX_DEPTH,
+    MAX_INPUT_DEPTH,
+    Json,
+    JsonError,
+    compact,
+    parse,
+    without_nulls,
+)
 from captf_controllers.api.cluster import MAX_EXPORTS_BYTES, Endpoint, FailureDomain
 from captf_controllers.api.machine import AddressType, MachineAddress
 from captf_controllers.api.machinepool import MAX_INSTANCES, MAX_PROVIDER_IDS, InstanceState, PoolInstance
@@ -54,6 +67,22 @@ ADDRESS_ORDER: Final[tuple[AddressType, ...]] = (
 )
 MAX_FAILURE_DOMAINS: Final = 100
 MAX_ADDRESSES: Final = 256
+MAX_OUTPUT_VALUES: Final = 300_000
+"""The maximum number of JSON values in an output of the contract. That is 30 for each instance of the largest pool."""
+
+MAX_FIELD_BYTES: Final = 1 << 20
+"""The maximum size of a list that is copied to the object as a whole. etcd stores objects of up to 1.5 MiB."""
+
+MAX_POOL_BYTES: Final = 1408 << 10
+"""The maximum size of `spec.providerIDList` and `status.instances` together. The instances are truncated to fit."""
+
+MAX_HEALTH_TEXT: Final = 32_768
+"""The maximum number of characters in the message and the reasons of `health`, which is the limit of a condition."""
+
+#: Outputs with more values than this are decoded one at a time, to bound the memory of concurrent reconciles.
+_MANY_VALUES: Final = 10_000
+_LARGE_OUTPUT_LOCK: Final = threading.Lock()
+_UNREADABLE: Final = "is not readable: it is nested too deeply, damaged, or holds a number out of range"
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,7 +166,7 @@ class PoolOutputs:
         provider_id: The provider ID of the group, or "" if the output is null.
         provider_id_list: The provider IDs of the members, sorted and without duplicates.
         replicas: The observed number of replicas.
-        instances: The first `MAX_INSTANCES` members.
+        instances: The first `MAX_INSTANCES` members, or as many as fit into the object.
         members: All instances by their attribute `member`. It is also None if an instance lacks that attribute.
     """
 
@@ -183,7 +212,28 @@ def _failure_domains(value: Any) -> tuple[FailureDomain, ...]:
     domains = list_of(domain, MAX_FAILURE_DOMAINS)(value)
     if len({domain.name for domain in domains}) != len(domains):
         raise ContractError("names a failure domain twice")
-    return domains
+    return _fitting(domains)
+
+
+def _fitting(field_value: T) -> T:
+    if (size := _json_size(field_value)) > MAX_FIELD_BYTES:
+        raise ContractError(
+            f"has {size} bytes as JSON, more than the {MAX_FIELD_BYTES} that fit into the object"
+        )
+    return field_value
+
+
+def _json_size(value: object) -> int:
+    return len(msgspec.json.encode(value))
+
+
+def _health(state: InstanceState, healthy: bool, message: str = "", reasons: tuple[str, ...] = ()) -> Health:
+    # Truncating the text could cut a secret, whose first part would then not be redacted.
+    if len(message) + len(",".join(reasons)) > MAX_HEALTH_TEXT:
+        return Health(
+            state, healthy, f"The module's message is hidden: it has more than {MAX_HEALTH_TEXT} characters"
+        )
+    return Health(state, healthy, message, reasons)
 
 
 def _addresses(value: Any) -> tuple[MachineAddress, ...]:
@@ -192,14 +242,14 @@ def _addresses(value: Any) -> tuple[MachineAddress, ...]:
 
 
 def _provider_ids(value: Any) -> tuple[str, ...]:
-    return list_of(str, MAX_PROVIDER_IDS)(sorted(set(list_of(string(1, 512))(value))))
+    return _fitting(list_of(str, MAX_PROVIDER_IDS)(sorted(set(list_of(string(1, 512))(value)))))
 
 
 _NO_DOMAINS: Final[tuple[FailureDomain, ...]] = ()
 _ADDRESS: Final = object_of(MachineAddress, {"type": one_of(ADDRESS_ORDER), "address": string(1, 256)})
 _ENDPOINT: Final = object_of(Endpoint, {"host": string(1, 512), "port": whole(1, 65535)})
 _REPORT: Final = object_of(
-    Health, {"state": one_of(HEALTH_STATES), "healthy": boolean}, message=string(), reasons=list_of(string())
+    _health, {"state": one_of(HEALTH_STATES), "healthy": boolean}, message=string(), reasons=list_of(string())
 )
 _INSTANCE: Final = object_of(
     lambda **found: PoolInstance(**{name: value for name, value in found.items() if value}),
@@ -262,9 +312,14 @@ class _Collector:
 
 
 def _read(outputs: Mapping[str, Output], name: str, shape: Shape[T], null: T | None) -> T:
+    text = outputs[name].value if name in outputs else b"null"
     try:
-        value = decode(outputs[name].value) if name in outputs else None
-        return null if value is None and null is not None else shape(value)
+        values = 1 + sum(map(text.count, (b",", b"[", b"{")))  # an upper bound
+        if values > MAX_OUTPUT_VALUES:
+            raise ContractError(f"has more than {MAX_OUTPUT_VALUES} values")
+        with _LARGE_OUTPUT_LOCK if values > _MANY_VALUES else nullcontext():
+            value = decode(text)
+            return null if value is None and null is not None else shape(value)
     except ContractError as error:
         raise ContractError(f"output {name} {error}") from None
 
@@ -278,9 +333,7 @@ def decode(value: bytes) -> Any:
     try:
         return msgspec.json.decode(value)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        raise ContractError(
-            "is not readable: it is nested too deeply, damaged, or holds a number out of range"
-        ) from None
+        raise ContractError(_UNREADABLE) from None
 
 
 def map_outputs(kind: str, outputs: Mapping[str, Output], facts: OutputFacts) -> OutputsResult:
@@ -313,7 +366,10 @@ def _map_cluster(collector: _Collector, outputs: Mapping[str, Output]) -> Output
     exports: Any = None
     size = 0
     try:
-        text = compact(read_exports(outputs)).encode()
+        text = _exports_text(outputs)
+        # An escape such as \u003c is up to five bytes longer than its character.
+        if len(text) - 5 * text.count(b"\\u") <= MAX_EXPORTS_BYTES:
+            text = compact(_parse_exports(text, MAX_DEPTH)).encode()
         size = len(text)
         # A merge patch cannot store a null member. The status would never match, and every reconcile would patch it.
         exports = without_nulls(decode(text)) if size <= MAX_EXPORTS_BYTES else None
@@ -327,13 +383,22 @@ def read_exports(outputs: Mapping[str, Output]) -> Json:
     """Return the `exports` output of a cluster's state, with numbers kept exact. A null or absent output is `{}`.
 
     Raises:
-        ContractError: The exports are nested too deeply.
+        ContractError: The exports are too large or nested too deeply to be the input of a module.
     """
-    output = outputs.get("exports")
-    if output is None:
-        return {}
+    return _parse_exports(_exports_text(outputs), MAX_INPUT_DEPTH)
+
+
+def _exports_text(outputs: Mapping[str, Output]) -> bytes:
+    """Return the JSON of the exports without whitespace. No value is decoded."""
     try:
-        value = parse(output.value)
+        return msgspec.json.format(outputs["exports"].value, indent=-1) if "exports" in outputs else b"{}"
+    except (msgspec.DecodeError, RecursionError):
+        raise ContractError(_UNREADABLE) from None
+
+
+def _parse_exports(text: bytes, max_depth: int) -> Json:
+    try:
+        value = parse(text, max_depth)
     except JsonError as error:
         raise ContractError(f"cannot be passed to other modules: {error}") from None
     return {} if value is None else value
@@ -398,11 +463,18 @@ def _map_pool(collector: _Collector) -> OutputsResult:
     by_member = None
     if listed is not None and all(instance.member for instance in listed):
         by_member = {instance.member or "": instance for instance in listed}
-    if listed and len(listed) > MAX_INSTANCES:
-        text = f"output instances has {len(listed)} entries; status.instances holds the first {MAX_INSTANCES}"
+    if listed and len(listed) > (count := _instances_that_fit(listed, members)):
+        text = f"output instances has {len(listed)} entries; status.instances holds the first {count}"
         collector.note(reasons.INSTANCES_TRUNCATED, text)
-        listed = listed[:MAX_INSTANCES]
+        listed = listed[:count]
     return collector.result(pool=PoolOutputs(provider_id, members, replicas, listed, by_member))
+
+
+def _instances_that_fit(instances: Sequence[PoolInstance], provider_ids: Sequence[str] | None) -> int:
+    # If the provider IDs are invalid, the object keeps its earlier list.
+    room = MAX_POOL_BYTES - (MAX_FIELD_BYTES if provider_ids is None else _json_size(provider_ids))
+    sizes = accumulate(_json_size(instance) + 1 for instance in instances[:MAX_INSTANCES])
+    return sum(size <= room for size in sizes)
 
 
 def health_observation(health: Health | None) -> Observation:

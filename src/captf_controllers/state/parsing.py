@@ -3,7 +3,7 @@
 Guarantees:
 
 - Memory and time are bounded for any input. At most `MAX_SECRETS` chunks are read, at most `MAX_STATE_BYTES` are
-  decompressed, and resource instances are not kept.
+  decompressed, at most `MAX_RESOURCES` and `MAX_OUTPUTS` are decoded, and resource instances are not kept.
 - A message names Secrets, chunks, limits and versions, but never quotes the state's content.
 - The first failing check determines the error, so the same damage is always reported in the same way.
 """
@@ -13,11 +13,13 @@ from __future__ import annotations
 import binascii
 import re
 import zlib
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from enum import StrEnum
 from types import MappingProxyType
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, ClassVar, Final, TypeVar
 
 import msgspec
 
@@ -28,6 +30,10 @@ from captf_runtime.objects import Object, annotations_of, name_of
 DATA_KEY: Final = "tfstate"
 MAX_SECRETS: Final = 32
 MAX_STATE_BYTES: Final = 16 * 1024 * 1024
+MAX_RESOURCES: Final = 250_000
+"""The maximum number of resources, and of instances. Terraform cannot fit as many into `MAX_STATE_BYTES`."""
+
+MAX_OUTPUTS: Final = 10_000
 CHUNK_BYTES: Final = 1_048_576
 """The size at which Terraform splits the compressed state. A chunk of exactly this size is followed by another."""
 
@@ -41,6 +47,8 @@ STATE_VERSION: Final = b"4"
 
 PUSHED: Final = "captf_pushed"
 """The name of the only output of a pushed state. The root module does not declare it, so the first apply removes it."""
+
+T = TypeVar("T")
 
 _GZIP = zlib.MAX_WBITS | 16
 _JSON_OBJECT = re.compile(rb'\s*\{\s*"')
@@ -332,13 +340,44 @@ def _oversized(beginning: bytes) -> StateUnreadable:
 _INT64 = msgspec.Meta(ge=-(2**63), le=2**63 - 1)
 
 
-class _Output(msgspec.Struct):
+_decoded: ContextVar[Counter[str]] = ContextVar("decoded")
+
+
+class Entry(msgspec.Struct, gc=False):
+    """An entry of a state that counts toward a limit as soon as it is decoded. Decode it with `decode_limited`.
+
+    An entry can be as short as `{}`, so the size of a state does not bound the memory for its entries.
+    """
+
+    plural: ClassVar[str] = "resources"
+    limit: ClassVar[int] = MAX_RESOURCES
+
+    def __post_init__(self) -> None:
+        counts = _decoded.get()
+        counts[self.plural] += 1
+        if counts[self.plural] > self.limit:
+            message = (
+                f"the state is too large: it has more than the {self.limit} {self.plural} that CAPTF reads"
+            )
+            raise StateUnreadable(StateProblem.CORRUPT, message, too_large=True)
+
+
+def decode_limited(decode: Callable[[bytes], T], content: bytes) -> T:
+    """Decode a state, and raise `StateUnreadable` at the first `Entry` that exceeds its limit."""
+    _decoded.set(Counter())
+    return decode(content)
+
+
+class _Output(Entry):
+    plural: ClassVar[str] = "outputs"
+    limit: ClassVar[int] = MAX_OUTPUTS
+
     value: msgspec.Raw = msgspec.Raw(b"null")
     type: msgspec.Raw = msgspec.Raw(b"null")
     sensitive: bool = False
 
 
-class _Resource(msgspec.Struct):
+class _Resource(Entry):
     mode: str = ""
 
 
@@ -364,7 +403,7 @@ def parse_payload(payload: Payload) -> State:
     base = payload.secrets[0]
     content, surplus = _first_member(payload)
     try:
-        document = _decode_document(content)
+        document = decode_limited(_decode_document, content)
     except (msgspec.DecodeError, UnicodeDecodeError):
         # The decoder's own message may quote a value.
         raise StateUnreadable(

@@ -15,6 +15,9 @@ from captf_runtime.encoding import to_utf8
 MODULE: Final = "module.role"
 """The address of the user's module in the root module that CAPTF renders."""
 
+MAX_FILE_BYTES: Final = 8 * MAX_STATE_BYTES
+"""The maximum size of the file. It may exceed the limit of a state, because other modules are left out."""
+
 #: Providers that modules use without a `provider` block.
 _UNCONFIGURED: Final = re.compile(r'provider\["[^"]*/(terraform|null|random|time|tls|local|cloudinit)"\]')
 _KEY: Final = re.compile(r'\[(?:"(?:[^"\\]|\\.)*"|\d+)\]')
@@ -67,6 +70,10 @@ def rewrite(content: bytes, module: str, *, serial: int, guarded: bool) -> Pushe
     Raises:
         InvalidStateFileError: The file is not a state, is too large, or has no resources in `module`.
     """
+    if len(content) > MAX_FILE_BYTES:
+        raise InvalidStateFileError(
+            f"it is larger than the {MAX_FILE_BYTES >> 20} MiB that this command reads"
+        )
     try:
         document = msgspec.json.decode(to_utf8(content), type=_Document)
         if document.version != 4 or not document.lineage:

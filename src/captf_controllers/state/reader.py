@@ -6,6 +6,7 @@ The cached result is used if every Secret still has the same resourceVersion, so
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Sequence
 from contextlib import suppress
@@ -13,7 +14,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from cachetools import LRUCache
-from msgspec import to_builtins
+from msgspec import json, to_builtins
 
 from captf_controllers.api import names
 from captf_controllers.state.addresses import managed_addresses
@@ -29,6 +30,9 @@ from captf_controllers.state.parsing import (
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import SECRET, Object, resource_version_of, uid_of
 
+#: The approximate memory that a cached output needs in addition to its JSON.
+_OUTPUT_OVERHEAD_BYTES = 200
+
 
 class _Parse(NamedTuple):
     versions: frozenset[tuple[str, str]]
@@ -41,15 +45,22 @@ def _versions(secrets: Sequence[Object]) -> frozenset[tuple[str, str]]:
 
 def _size(parse: _Parse) -> int:
     """Return the size of a cache entry in bytes. The minimum of 128 KiB limits the number of entries."""
-    outputs = parse.reading.state.outputs if parse.reading.state else {}
-    return max(2**17, sum(len(name) + len(one.value) + len(one.type) for name, one in outputs.items()))
+    size = 0
+    if state := parse.reading.state:
+        size += sum(map(sys.getsizeof, (state.lineage, state.terraform_version, *state.outputs)))
+        size += sum(len(one.value) + len(one.type) + _OUTPUT_OVERHEAD_BYTES for one in state.outputs.values())
+        size += len(json.encode(state.secrets))
+    return max(2**17, size)
 
 
 class StateCache:
-    """An LRU cache of parsed states, limited by the total size of their outputs. It decodes at most four at a time."""
+    """An LRU cache of parsed states, limited by their total size.
+
+    It decodes at most two at a time, because a state of `MAX_SECRETS` full chunks needs about 130 MiB meanwhile.
+    """
 
     def __init__(self, max_bytes: int = 64 * 2**20) -> None:
-        self.lock, self.decoding = threading.Lock(), threading.BoundedSemaphore(4)
+        self.lock, self.decoding = threading.Lock(), threading.BoundedSemaphore(2)
         self.parses: LRUCache[tuple[str, str], _Parse] = LRUCache(max_bytes, _size)
 
     def clear(self) -> None:

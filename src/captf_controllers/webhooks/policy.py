@@ -6,6 +6,9 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
+import msgspec
+
+from captf_controllers.api.canonical import MAX_INPUT_DEPTH
 from captf_controllers.api.images import is_image_reference
 from captf_controllers.api.kinds import Role
 from captf_controllers.api.workspace import DEFAULT_ACTIVE_DEADLINE_SECONDS, DEFAULT_LOCK_TIMEOUT_SECONDS
@@ -13,6 +16,7 @@ from captf_controllers.inputs.contract import at
 from captf_controllers.inputs.variables import variable_name_problem
 from captf_controllers.jobs.policy import is_reserved_env
 from captf_controllers.jobs.security import unsafe_container_settings, unsafe_pod_settings
+from captf_runtime.client.nesting import is_deep
 from captf_runtime.objects import Object
 from captf_runtime.webhook import Violation
 
@@ -51,10 +55,15 @@ def check_content(role: Role, spec: Object, before: Object, path: str) -> Iterat
 
 
 def check_policies(spec: Object, before: Object, path: str) -> Iterator[Violation]:
-    """Yield the validation errors in the Job settings `jobs` and `defaults.jobs`.
+    """Yield the validation errors in the Job settings `jobs` and `defaults.jobs`, and in the nesting of `variables`.
 
-    Settings that are the same in `before`, the previous spec, are skipped.
+    These rules also apply to a terminating object. Fields that are unchanged from the spec `before` are skipped.
     """
+    variables = msgspec.json.encode(spec.get("variables"))
+    if is_deep(variables, MAX_INPUT_DEPTH + 1) and variables != msgspec.json.encode(before.get("variables")):
+        yield invalid(
+            f"{path}.variables", f"must not have a value that is nested deeper than {MAX_INPUT_DEPTH} levels"
+        )
     for place in (("jobs",), ("defaults", "jobs")):
         if (jobs := at(spec, *place)) and jobs != at(before, *place):
             yield from _check_jobs(jobs, ".".join((path, *place)))

@@ -347,6 +347,19 @@ def test_outputs_do_not_overwrite_a_foreign_secret(harness: Harness) -> None:
     assert harness.status_and_reason(CLUSTER_KIND, "prod", "Ready") == "True/Ready"
 
 
+@pytest.mark.parametrize(("size", "published"), [(1 << 20, True), ((1 << 20) + 1, False)])
+def test_published_outputs_are_limited_to_the_size_of_a_secret(
+    harness: Harness, size: int, published: bool
+) -> None:
+    harness.add(CLUSTER_KIND, "prod", outputs={"secret": ["key"]})
+    apply_with(harness, CLUSTER_KIND, "prod", captf_secret_key="x" * size)
+    assert harness.exists(SECRET, PUBLISHED) is published
+    assert (
+        "1048576 bytes" in harness.condition(CLUSTER_KIND, "prod", "OutputsPublished")["message"]
+    ) is not published
+    assert harness.status_and_reason(CLUSTER_KIND, "prod", "Ready") == "True/Ready"
+
+
 def test_variables_source_without_its_label_is_reported(beside_a_cluster: Harness) -> None:
     harness = beside_a_cluster
     harness.patch(CLUSTER_KIND, "prod", {"spec": {"variablesFrom": [{"configMapRef": {"name": "net"}}]}})

@@ -24,7 +24,7 @@ from captf_controllers.api import labels, names, reasons
 from captf_controllers.api.kinds import MACHINE, TERRAFORM_MACHINE_POOL_MACHINE
 from captf_controllers.api.machinepool import TerraformMachinePoolSpec
 from captf_controllers.inputs.build import InputsRequest
-from captf_controllers.inputs.contract import at, desired_replicas, strings_at, text_at
+from captf_controllers.inputs.contract import at, desired_replicas, replicas_problem, strings_at, text_at
 from captf_controllers.observe.crds import read_crd
 from captf_controllers.observe.evidence import Blocker
 from captf_controllers.reconcile.launch import start
@@ -167,6 +167,9 @@ def _reconcile(scope: Scope, pool: PoolFacts, result: Children) -> None:
         result.apply_due = not drained.isdisjoint(member_facts.recorded_members(pool.attempted) or ())
 
     replicas = desired_replicas(owner)
+    if problem := replicas_problem(replicas):
+        result.condition = _condition(types.FALSE, reasons.MEMBER_NOT_READY, problem)
+        return
     members = [facts_of(one, pool.version) for one in views.values()]
     members += (
         next_members.Member(name=name, removable=False, waiting_for=waiting_for_drain(machines[name]))
