@@ -66,6 +66,7 @@ nav:
       - glossary.md
   - How-to guides:
       - operate.md
+      - identities.md
       - monitoring.md
       - machine-health.md
       - gitops.md
@@ -86,6 +87,7 @@ nav:
       - reference/annotations.md
       - reference/flags.md
       - reference/metrics.md
+      - limits.md
       - benchmarks.md
       - Changelog: repository/CHANGELOG.md
   - Library:
