@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shutil
-import sys
 from collections.abc import Iterator
 from hashlib import sha256
 from pathlib import Path
@@ -17,12 +16,8 @@ from tests.system.tenant import Tenant
 from captf_controllers.localenv.environment import MODULES, LocalEnvironment, find_runtime
 
 ADDITIONS = Path(__file__).with_name("modules")
-QUICK_RUNTIME = Path(__file__).with_name("quick_runtime.py")
 LARGE_CLUSTER = "example.com/tests/large-cluster:v1"
 LEAKING_MACHINE = "example.com/tests/leaking-machine:v1"
-#: Modules with a runtime that only writes the state, in a tenth of the time that a real one takes.
-QUICK_CLUSTER = "example.com/tests/quick-cluster:v1"
-QUICK_MACHINE = "example.com/tests/quick-machine:v1"
 
 
 @pytest.fixture(scope="module")
@@ -34,8 +29,6 @@ def images(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
         (tenants.CLOUD_MACHINE, "machine", ["servers.tf"]),
         (LARGE_CLUSTER, "cluster", ["ballast.tf", "exports_override.tf"]),
         (LEAKING_MACHINE, "machine", ["leak.tf"]),
-        (QUICK_CLUSTER, "cluster", []),
-        (QUICK_MACHINE, "machine", []),
     ):
         folder = tmp_path_factory.mktemp("images") / role
         shutil.copytree(MODULES / role, folder)
@@ -46,18 +39,9 @@ def images(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
 
 
 @pytest.fixture(scope="module")
-def runtimes(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
-    """Return the runtime of each image that does not use real Terraform."""
-    quick = tmp_path_factory.mktemp("runtimes") / "quick"
-    quick.write_text(f"#!{sys.executable} -IS\n" + QUICK_RUNTIME.read_text())
-    quick.chmod(0o755)
-    return {QUICK_CLUSTER: quick, QUICK_MACHINE: quick}
-
-
-@pytest.fixture(scope="module")
-def local_env(images: dict[str, Path], runtimes: dict[str, Path]) -> Iterator[LocalEnvironment]:
+def local_env(images: dict[str, Path]) -> Iterator[LocalEnvironment]:
     """Start the local environment of a test module. No manager runs until a test starts one."""
-    with LocalEnvironment(runtime=find_runtime(), modules=images, runtimes=runtimes) as local_env:
+    with LocalEnvironment(runtime=find_runtime(), modules=images) as local_env:
         yield local_env
         assert rbac_denials(local_env) == []
 

@@ -8,7 +8,7 @@ import re
 from urllib.request import urlopen
 
 import pytest
-from tests.system.conftest import LEAKING_MACHINE, QUICK_CLUSTER
+from tests.system.conftest import LEAKING_MACHINE
 from tests.system.tenant import Tenant
 
 from captf_controllers.api import annotations as keys
@@ -47,7 +47,7 @@ def test_module_error_is_reported_without_secrets(tenant: Tenant) -> None:
     note = manifests.secret("note", namespace, {"note": NOTE})
     note["metadata"]["labels"] = {labels.VARIABLES: "true"}
     tenant.ensure(SECRET, note)
-    tenant.ready_cluster(image=QUICK_CLUSTER, identityRef={"name": namespace})
+    tenant.ready_cluster(image=manifests.CLUSTER_IMAGE, identityRef={"name": namespace})
     machine = tenant.machine(
         "m1",
         image=LEAKING_MACHINE,

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from tests.system.conftest import QUICK_CLUSTER, QUICK_MACHINE
 from tests.system.tenant import TIMEOUT, Tenant
 
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
@@ -40,12 +39,12 @@ def outage(local_env: LocalEnvironment) -> Iterator[None]:
 
 @pytest.mark.timeout(900 + OUTAGE)
 def test_manager_survives_an_outage_and_handles_the_changes_it_missed(tenant: Tenant) -> None:
-    cluster = tenant.ready_cluster(image=QUICK_CLUSTER)
-    first = tenant.machine("m1", image=QUICK_MACHINE)
+    cluster = tenant.ready_cluster(image=manifests.CLUSTER_IMAGE)
+    first = tenant.machine("m1", image=manifests.MACHINE_IMAGE)
     first.wait_ready()
     with outage(tenant.local_env):
         first.delete()
-        second = tenant.machine("m2", image=QUICK_MACHINE)
+        second = tenant.machine("m2", image=manifests.MACHINE_IMAGE)
         threading.Event().wait(OUTAGE)
         assert not first.jobs("destroy"), "the manager must not start a Job during the outage"
     first.wait_deleted()
@@ -111,7 +110,7 @@ def test_leader_that_lost_its_lease_exits_and_its_successor_continues(local_env:
         local_env.client, namespace="outage-leader", timeout=TIMEOUT, on_poll=deployment.ensure_running
     )
     scenario.prepare()
-    scenario.create_cluster(source={"image": QUICK_CLUSTER})
+    scenario.create_cluster()
     scenario.wait_ready(TERRAFORM_CLUSTER, manifests.CLUSTER_NAME)
     eventually(deployment.is_leader, "a manager is the leader", timeout=TIMEOUT)
     with outage(local_env):
