@@ -263,7 +263,9 @@ def _consume_restore(scope: Scope) -> None:
     scope.update_status(last_restored_serial=serial)
     if not restore.succeeded:
         return
-    inputs_records.clear_after_restore(scope.client, scope.owner)
+    durable = scope.records.durable
+    if durable and (durable.may_have_applied or durable.unconfirmed_apply or not durable.applied_marker):
+        inputs_records.clear_after_restore(scope.client, scope.owner)
     for key in (keys.UNCONFIRMED_APPLY, keys.STARTED_APPLY, keys.OBSERVED_STATE):
         scope.annotate(key, None)
     scope.read_records()
