@@ -19,6 +19,7 @@ from captf_controllers.api.annotations import ANNOTATIONS
 from captf_controllers.api.catalog import Catalog, Entry
 from captf_controllers.api.kinds import WORKLOAD_KINDS
 from captf_controllers.api.labels import LABELS
+from captf_controllers.api.ledger_keys import LEDGER_KEYS
 from captf_controllers.manager.main import SECTIONS, SectionedOption
 from captf_controllers.manager.main import main as manager_command
 from captf_runtime import metrics as runtime_metrics
@@ -136,6 +137,10 @@ def annotation_page() -> str:
 
     parts = ["# Annotations, labels and finalizers\n", "## Annotations\n"]
     parts += [f"### {title}\n\n{keys(entries)}" for title, entries in _sections(ANNOTATIONS)]
+    parts.append(
+        "## Storage keys\n\nCAPTF stores its own data here. Change a key only if a condition asks you to.\n"
+    )
+    parts += [f"### {title}\n\n{keys(entries)}" for title, entries in _sections(LEDGER_KEYS)]
     parts.append(f"## Labels\n\n{keys(LABELS.items())}")
     rows = ([kind.kind, code(finalizers.finalizer_of(kind.kind))] for kind in WORKLOAD_KINDS)
     secrets = ["Secrets of state, backups and inputs", code(finalizers.STATE_PROTECTION)]

@@ -24,7 +24,7 @@ from tests.support.fake_server import definitions
 from tests.support.situations import disallow_namespace
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
+from captf_controllers.api import labels, ledger_keys, names
 from captf_controllers.api.kinds import CLUSTER, OWNER_KINDS, TERRAFORM_CLUSTER_IDENTITY, TERRAFORM_PLAN
 from captf_controllers.api.workspace import RequestType
 from captf_runtime.client.errors import AlreadyExists, Forbidden, Invalid, NotFound
@@ -259,7 +259,7 @@ def request_run(env: CheckedEnvironment, ref: ObjectRef, type_: RequestType, val
 def confirm_no_resources(env: CheckedEnvironment, ref: ObjectRef, correct_job: bool) -> None:
     """Confirm that the apply with an unknown outcome created nothing, whether or not that is true."""
     holders = [env.object_of(ref) or {}, *env.secrets_of(ref)]
-    recorded = (annotations_of(found).get(keys.UNCONFIRMED_APPLY) for found in holders)
+    recorded = (annotations_of(found).get(ledger_keys.UNCONFIRMED_APPLY) for found in holders)
     job = next(filter(None, recorded), None)
     if correct_job and job:
         env.cloud.waive(ref, "a user confirmed that no resources exist")

@@ -16,6 +16,7 @@ from tests.support.cluster_backup import Backup
 from tests.support.environment import TEAM, Crash, secret
 
 from captf_controllers.api import annotations as keys
+from captf_controllers.api import ledger_keys
 from captf_controllers.api.labels import OP, RETAINED_FROM_UID
 from captf_runtime import log
 from captf_runtime.client.errors import ApiError
@@ -184,7 +185,9 @@ class CheckedEnvironment(CloudEnvironment):
         for found in self.secrets_of(ref):
             if "captf.io/state-backup-suffix" in labels_of(found):
                 return True
-            if {keys.APPLIED, keys.IMAGE_DIGEST, keys.UNCONFIRMED_APPLY} & set(annotations_of(found)):
+            if {ledger_keys.APPLIED, ledger_keys.IMAGE_DIGEST, ledger_keys.UNCONFIRMED_APPLY} & set(
+                annotations_of(found)
+            ):
                 return True
         obj = self.object_of(ref)
         if obj is not None:
@@ -193,9 +196,9 @@ class CheckedEnvironment(CloudEnvironment):
                 return True
             if (status.get("activeJob") or {}).get("operation") == "apply":
                 return True
-            if annotations_of(obj).get(keys.APPLIED_AS) == ref.suffix:
+            if annotations_of(obj).get(ledger_keys.APPLIED_AS) == ref.suffix:
                 return True
-            if {keys.UNCONFIRMED_APPLY, keys.STARTED_APPLY} & set(annotations_of(obj)):
+            if {ledger_keys.UNCONFIRMED_APPLY, ledger_keys.STARTED_APPLY} & set(annotations_of(obj)):
                 return True
         return any(labels_of(job)[OP] == "apply" and ref_of(job) == ref for job in self.stored(JOB))
 

@@ -15,7 +15,7 @@ from tests.chaos.simulated_runner import SimulatedRunner
 from tests.support.environment import KINDS, TEAM, Harness
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import names
+from captf_controllers.api import ledger_keys, names
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.kinds import CLUSTER, OWNER_KINDS
 from captf_controllers.api.labels import CLUSTER_NAME, OP, OWNER_KIND, OWNER_NAME
@@ -156,7 +156,7 @@ class CloudEnvironment(Harness):
         return "Retain" in (
             inherited,
             recorded,
-            annotations_of(obj).get(keys.INHERITED_DELETION_POLICY),
+            annotations_of(obj).get(ledger_keys.INHERITED_DELETION_POLICY),
         )
 
     def namespace_is_terminating(self) -> bool:

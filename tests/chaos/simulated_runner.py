@@ -19,12 +19,11 @@ from tests.support import state_secrets
 from tests.support.deletion_case import arguments_of, credentials_of
 from tests.support.environment import HEALTHY, OUTPUTS, TEAM, Outcome
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import names
+from captf_controllers.api import ledger_keys, names
 from captf_controllers.api.finalizers import STATE_PROTECTION
-from captf_controllers.inputs.records import JOB_UID_FILE
 from captf_controllers.inputs.rendering import TFVARS_FILE
 from captf_controllers.jobs.result import EMPTY_PLAN_HASH
+from captf_controllers.ledger.per_run import JOB_UID_FILE
 from captf_runtime.client.errors import Forbidden
 from captf_runtime.objects import (
     JOB,
@@ -271,7 +270,7 @@ class SimulatedRunner:
     def _progress(self, run: Run) -> Object | None:
         """Return the progress record if it belongs to this apply."""
         record = self.env.peek(SECRET, names.durable_inputs_secret(*run.ref))
-        progress = json.loads(annotations_of(record or {}).get(keys.APPLY_PROGRESS, "{}"))
+        progress = json.loads(annotations_of(record or {}).get(ledger_keys.APPLY_PROGRESS, "{}"))
         return progress if run.op == "apply" and progress.get("job") == run.name else None
 
     def _record_progress(self, run: Run, *, creating: bool = False, ended: bool = False) -> None:
@@ -283,7 +282,7 @@ class SimulatedRunner:
         self._write_progress(run, progress)
 
     def _write_progress(self, run: Run, progress: Object) -> None:
-        change = {"metadata": {"annotations": {keys.APPLY_PROGRESS: json.dumps(progress)}}}
+        change = {"metadata": {"annotations": {ledger_keys.APPLY_PROGRESS: json.dumps(progress)}}}
         self.env.client.patch(SECRET, names.durable_inputs_secret(*run.ref), change, TEAM)
 
     def _now(self) -> str:

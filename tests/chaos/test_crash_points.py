@@ -23,7 +23,7 @@ from tests.support.owned_objects import mirror_owners
 from tests.support.steps import Step, do, given, inject, run_steps, scenario_id
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
+from captf_controllers.api import labels, ledger_keys, names
 from captf_controllers.api.kinds import TERRAFORM_PLAN
 from captf_runtime.objects import (
     ROLE_BINDING,
@@ -341,7 +341,7 @@ def _describe_secret(case: Case, secret: Object) -> Object:
     return {"labels": labels_of(secret), "annotations": kept, "owners": owners, "data": _content(secret)}
 
 
-_VOLATILE_ANNOTATIONS = {keys.STATE_BACKUP_TAKEN_AT, keys.STATE_BACKUP_SOURCE_JOB, keys.JOB}
+_VOLATILE_ANNOTATIONS = {keys.STATE_BACKUP_TAKEN_AT, keys.STATE_BACKUP_SOURCE_JOB, ledger_keys.JOB}
 
 
 def _content(secret: Object) -> str:

@@ -27,7 +27,7 @@ from tests.support.deletion_case import NAMES
 from tests.support.environment import DIGEST, IDENTITY, IMAGE, KINDS, OPERATOR, OUTPUTS, TEAM, Harness, secret
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
+from captf_controllers.api import labels, ledger_keys, names
 from captf_controllers.api.kinds import CLUSTER, GROUP, MACHINE, MACHINE_POOL, OWNER_KINDS
 from captf_controllers.state.parsing import MAX_STATE_BYTES
 from captf_controllers.state.protection import discard
@@ -55,7 +55,7 @@ OBJECT_KEYS = (
     keys.RESTORE_STATE,
     keys.ABANDON_INFRASTRUCTURE,
     keys.CONFIRM_NO_RESOURCES,
-    keys.APPLIED_AS,
+    ledger_keys.APPLIED_AS,
     keys.BLOCK_MOVE,
     keys.ENDPOINT_SOURCE,
     keys.AUTOSCALER_MIN_SIZE,

@@ -10,7 +10,7 @@ from tests.chaos.cloud_environment import is_finished
 from tests.chaos.simulated_runner import pod_name
 from tests.support.environment import TEAM
 
-from captf_controllers.api import annotations as keys
+from captf_controllers.api import ledger_keys
 from captf_runtime.objects import JOB, NAMESPACE, POD, Object, annotations_of, name_of
 from captf_runtime.testing import faults
 
@@ -57,7 +57,7 @@ def test_object_is_held_if_namespace_is_deleted_during_first_apply(
         env.runner.kill(job, "unrecorded")
     env.step()
     assert_held(env, ref, "ApplyOutcomeUnknown")
-    recorded = annotations_of(env.get(*ref))[keys.UNCONFIRMED_APPLY]
+    recorded = annotations_of(env.get(*ref))[ledger_keys.UNCONFIRMED_APPLY]
     assert recorded in env.condition(*ref, "StateReadable")["message"]
     # A user removes the resource at the provider and confirms that.
     env.cloud.waive(ref, "removed by hand")

@@ -12,8 +12,8 @@ from tests.support.environment import FOREIGN_FINALIZER, KINDS, TEAM, Harness, O
 from captf_controllers.api import labels, names
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.kinds import OWNER_KINDS
-from captf_controllers.inputs.records import JOB_UID_FILE
 from captf_controllers.jobs.views import view_job
+from captf_controllers.ledger.per_run import JOB_UID_FILE
 from captf_controllers.state.protection import discard
 from captf_runtime.objects import JOB, LEASE, POD, SECRET, Object, labels_of, name_of, uid_of
 

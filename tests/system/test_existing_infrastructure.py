@@ -9,10 +9,11 @@ from pathlib import Path
 import pytest
 from tests.system.module_image import ModuleImage
 
+from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import ResourceImport
 from captf_controllers.inputs.imports import entries_of, with_imports
-from captf_controllers.inputs.records import Records
 from captf_controllers.inputs.rendering import Files
+from captf_controllers.ledger.model import Ledger
 from captf_controllers.state.pushed import rewrite
 from captf_runtime.testing.programs import require
 
@@ -38,7 +39,12 @@ def configure(image: ModuleImage, imports: dict[str, str]) -> None:
         "module": {"role": {"source": "../../module"}},
     }
     entries = entries_of([ResourceImport(*item) for item in imports.items()])
-    files = with_imports(Files(json.dumps(root).encode(), b"{}"), entries, Records(), pushed=not imports)
+    files = with_imports(
+        Files(json.dumps(root).encode(), b"{}"),
+        entries,
+        Ledger(Owner("TerraformCluster", "team-a", "c1", "uid")),
+        pushed=not imports,
+    )
     image.write_root(json.loads(files.main), {})
 
 

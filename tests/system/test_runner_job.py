@@ -18,12 +18,14 @@ from tests.system.module_image import EXAMPLES, REPOSITORY, contract_inputs
 from captf_controllers.api import names
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import JobPolicy, Operation
-from captf_controllers.inputs.records import Attempt, read_records, write_attempt
 from captf_controllers.inputs.rendering import BACKEND_ONLY, Files, render
 from captf_controllers.jobs.outcomes import FinishedJob, classify
 from captf_controllers.jobs.podspec import Guard, JobRequest, JobTarget, Restore, build_job
 from captf_controllers.jobs.policy import merge_policies
 from captf_controllers.jobs.views import list_pods, view_job
+from captf_controllers.ledger import storage, transitions
+from captf_controllers.ledger.model import Ledger
+from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.localenv.environment import find_runtime, write_runtime
 from captf_runtime.client import Client
 from captf_runtime.objects import (
@@ -85,8 +87,9 @@ class Node:
         )
         self.client.create(JOB, build_job(request))
         if op == "apply":
-            attempt = Attempt(files, "h1:abc", MODULE_IMAGE, "", "", request.name)
-            write_attempt(self.client, self.owner, attempt, read_records(self.client, self.owner))
+            attempt = RunInputs(files, "h1:abc", MODULE_IMAGE, "", "", request.name)
+            ledger = storage.load(self.client, Ledger(self.owner))
+            storage.store(self.client, ledger, transitions.apply_started(ledger, attempt), {}.update)
         self.client.create(
             SECRET,
             {
@@ -240,7 +243,9 @@ def test_long_destroy_reports_its_progress(node: Node, tmp_path: Path) -> None:
     files = render("cluster", contract_inputs("cluster"))
     assert node.run("apply", files).succeeded
     job = node.start("destroy", files)
-    eventually(lambda: read_records(node.client, node.owner).step_of(job) == "1 of 2 resources", timeout=180)
+    eventually(
+        lambda: storage.load(node.client, Ledger(node.owner)).step_of(job) == "1 of 2 resources", timeout=180
+    )
     (tmp_path / "go").touch()
     assert node.finished(job).result.changes.destroy == 2
 

@@ -64,35 +64,9 @@ AUTOSCALER_MAX_SIZE: Final = _annotation(
 )
 
 _annotation = ANNOTATIONS.section("Set by CAPTF on API objects")
-APPLIED_AS: Final = _annotation(
-    "captf.io/applied-as", "The state suffix of an earlier apply. Remove it to start fresh without a state."
-)
-OBSERVED_STATE: Final = _annotation(
-    "captf.io/observed-state",
-    "`serial/resources/lineage` of the state after the last apply. Remove it to accept an older state.",
-)
-APPLIED_ACCESS: Final = _annotation(
-    "captf.io/applied-access",
-    "Fingerprints of the identity and Job environment that a cluster or pool was applied with.",
-)
-STARTED_APPLY: Final = _annotation(
-    "captf.io/started-apply",
-    "`job/suffix/uid` of the running apply. A restored copy of the object is held because of it.",
-)
-CONSUMED_RESTORE: Final = _annotation(
-    "captf.io/consumed-restore", "The serial in `captf.io/restore-state` whose restore has already run."
-)
 HANDLED_REQUESTS: Final = _annotation(
     "captf.io/handled-requests",
     "Hashes of the recent refresh, drift and retry requests that were handled, so that none runs twice.",
-)
-INHERITED_DELETION_POLICY: Final = _annotation(
-    "captf.io/inherited-deletion-policy",
-    "`Retain` while the object inherits that policy from its TerraformCluster.",
-)
-DESTROY_BASELINE: Final = _annotation(
-    "captf.io/destroy-baseline",
-    "Fingerprints of the spec when the destroy began. Later edits count as corrections.",
 )
 RESCUED_FROM: Final = _annotation(
     "captf.io/rescued-from", "The namespace from which `captf rescue` copied the object or Secret."
@@ -147,51 +121,8 @@ STATE_BACKUP_CHUNK: Final = _annotation(
 STATE_BACKUP_CHUNKS: Final = _annotation(
     "captf.io/state-backup-chunks", "The number of chunks in the backup."
 )
-IMAGE: Final = _annotation("captf.io/image", "The module image that the Job ran.")
-IMAGE_DIGEST: Final = _annotation("captf.io/image-digest", "The digest of the module image that the Job ran.")
 IDENTITY: Final = _annotation(
     "captf.io/identity", "The identity that a mirror was copied from, or that the recorded inputs ran with."
-)
-IDENTITY_KIND: Final = _annotation(
-    "captf.io/identity-kind", "`Secret` if the credentials came from a Secret in the object's namespace."
-)
-JOB_ENVIRONMENT: Final = _annotation(
-    "captf.io/job-environment", "The ServiceAccount, environment variables and volumes of the Job."
-)
-JOB: Final = _annotation("captf.io/job", "The Job that ran with the recorded inputs.")
-APPLIED: Final = _annotation("captf.io/applied", "Marks recorded inputs that were applied successfully.")
-UNCONFIRMED_APPLY: Final = _annotation(
-    "captf.io/unconfirmed-apply",
-    "The apply Job whose outcome is unknown. Set on the object itself if the Secret no longer exists.",
-)
-MADE_STATE: Final = _annotation(
-    "captf.io/made-state",
-    "The object's first applies found no state, so they created every resource in the state.",
-)
-APPLY_PROGRESS: Final = _annotation(
-    "captf.io/apply-progress",
-    "The progress of the most recent apply and the resources that it is creating. Written by the runner.",
-)
-DESTROY_PROGRESS: Final = _annotation(
-    "captf.io/destroy-progress",
-    "The progress of the most recent destroy, for display only. Written by the runner.",
-)
-MAY_HAVE_APPLIED: Final = _annotation(
-    "captf.io/may-have-applied", "An apply with an unknown outcome may have changed the infrastructure."
-)
-UNPULLABLE_IMAGES: Final = _annotation(
-    "captf.io/unpullable-images", "The images that could not be pulled, oldest first."
-)
-PENDING_CLUSTER_OUTPUTS: Final = _annotation(
-    "captf.io/pending-cluster-outputs",
-    "For a pool: a change of the cluster's exports that is waiting for approval.",
-)
-PARTIAL_CLUSTER_OUTPUTS: Final = _annotation(
-    "captf.io/partial-cluster-outputs",
-    "For a pool: a change of the cluster's exports that may be partly applied.",
-)
-APPLIED_CLUSTER_OUTPUTS_HASH: Final = _annotation(
-    "captf.io/applied-cluster-outputs-hash", "The hash of the cluster exports that were applied."
 )
 SOURCE_HASH: Final = _annotation(
     "captf.io/source-hash", "The hash of the credentials that were copied into the mirror."

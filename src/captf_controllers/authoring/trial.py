@@ -31,9 +31,10 @@ from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import read_module
 from captf_controllers.authoring.vendoring import vendor_modules
 from captf_controllers.inputs.contract import MEMBERS_INPUT
-from captf_controllers.inputs.records import read_records
 from captf_controllers.inputs.rendering import MAIN_FILE, TFVARS_FILE
 from captf_controllers.jobs.views import JobView, view_job
+from captf_controllers.ledger import storage
+from captf_controllers.ledger.model import Ledger
 from captf_controllers.localenv import manifests
 from captf_controllers.localenv.environment import MODULES, LocalEnvironment, ManagerExitedError
 from captf_controllers.localenv.status import condition
@@ -289,7 +290,7 @@ class Trial:
             self._shown[log] = len(lines)
 
     def _save_state(self, owner: Owner) -> None:
-        record = read_records(self._client, owner).to_reapply
+        record = storage.load(self._client, Ledger(owner)).to_reapply
         if record is None:
             return
         main = json.loads(record.files.main)

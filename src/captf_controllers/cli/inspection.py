@@ -16,12 +16,12 @@ from captf_controllers.api.labels import CLUSTER_NAME
 from captf_controllers.cli.connection import Connection, permission
 from captf_controllers.cli.target import Target
 from captf_controllers.deletion.cleanup import KeptSecrets, find_kept
-from captf_controllers.inputs.records import Records, read_records
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.outcomes import collect_finished
 from captf_controllers.jobs.stuck import decide_stop, never_started
 from captf_controllers.jobs.views import JobView, active_job, list_jobs, list_pods, newest_pod
+from captf_controllers.ledger import storage
 from captf_controllers.observe.deletion_cause import find_side_effect
 from captf_controllers.observe.evidence import (
     Evidence,
@@ -91,7 +91,9 @@ class Inspection(Evidence):
         self.jobs = History(views, finished, active, self.status.failures or ())
         self.pods = (attempt(lambda: list_pods(client, namespace, active.name)) if active else None) or ()
         self.pod = newest_pod(self.pods)
-        self.records = attempt(lambda: read_records(client, owner)) or Records()
+        self.ledger = (
+            attempt(lambda: storage.load(client, self.ledger, job_running=active is not None)) or self.ledger
+        )
         self.reading = reading = attempt(lambda: read_state(client, namespace, owner.suffix))
         self.state = reading.state if reading is not None else None
         self.kept = kept = attempt(lambda: find_kept(client, owner))
@@ -124,9 +126,9 @@ class Inspection(Evidence):
         self.dependents = find_dependents(self.client, self)
         self.has_secrets = bool(kept.states or kept.backups or kept.inputs)
         stored = self.state.secrets if self.state else (*kept.states, *kept.backups)
-        self.retained_by = retained_by([*self.records.secrets, *stored], other_than=self.uid)
+        self.retained_by = retained_by([*self.ledger.secrets, *stored], other_than=self.uid)
         if not self.retained_by:
-            hold = find_hold(self.client, self, reading, has_backups=bool(kept.backups), deleting=True)
+            hold = find_hold(self.client, self, reading, has_backups=bool(kept.backups))
             self.hold = None if self.confirms(hold) else hold
         if self.hold is not None:
             self.restore = find_restore(self.client, self, self.config.deletion_policy)
@@ -135,7 +137,7 @@ class Inspection(Evidence):
     @property
     def unconfirmed_job(self) -> str:
         """The name of the apply Job whose outcome is unknown, even if the controller has not recorded it yet."""
-        return self.signals(deleting=True).unconfirmed_job
+        return self.ledger.unfinished.unknown_job
 
     @property
     def complete_serials(self) -> tuple[int, ...]:

@@ -23,6 +23,7 @@ from captf_controllers.identity.sources import Source, source_of
 from captf_controllers.inputs.variables import source_refs
 from captf_controllers.jobs.attachments import read_saved_log
 from captf_controllers.jobs.views import list_pods
+from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH
 from captf_controllers.observe import recovery
 from captf_controllers.observe.recovery import RecoveryOption
 from captf_controllers.reconcile.config import recorded_identity
@@ -83,8 +84,8 @@ def for_unreadable_state(inspection: Inspection) -> Iterator[RecoveryOption]:
     yield restore(inspection)
     if (hold := inspection.hold) and hold.annotation:
         purposes = {
-            keys.APPLIED_AS: "start fresh with a first apply, only if none of the infrastructure exists",
-            keys.OBSERVED_STATE: "accept this state, only if it lists all resources that exist",
+            START_FRESH: "start fresh with a first apply, only if none of the infrastructure exists",
+            ACCEPT_STATE: "accept this state, only if it lists all resources that exist",
         }
         yield _option(purposes[hold.annotation], inspection.override_command(hold))
     if inspection.backups is not None and not inspection.complete_serials:

@@ -21,6 +21,7 @@ from captf_controllers.api.kinds import CLUSTER, WORKLOAD_KINDS, workload_kind
 from captf_controllers.api.owner import Owner
 from captf_controllers.cli.watching import ask
 from captf_controllers.deletion.cleanup import find_kept
+from captf_controllers.ledger.marks import START_FRESH
 from captf_controllers.observe.crds import read_crd
 from captf_controllers.observe.evidence import retained_by
 from captf_controllers.state.ownership import relabel
@@ -161,7 +162,7 @@ class Rescue:
         if _cluster(obj):
             meta["labels"][labels.CLUSTER_NAME] = _cluster(obj)
         if status.get("initialization", {}).get("provisioned"):
-            meta["annotations"][keys.APPLIED_AS] = names.state_suffix(self.target, obj["kind"], name_of(obj))
+            meta["annotations"][START_FRESH] = names.state_suffix(self.target, obj["kind"], name_of(obj))
         if self.retain:
             spec["deletionPolicy"] = "Retain"
         elif status.get("effectiveDeletionPolicy") == "Retain":

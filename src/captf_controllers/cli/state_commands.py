@@ -272,7 +272,7 @@ def _inspect_for_push(connection: Connection, target: Target) -> Inspection:
         raise click.ClickException(
             "an apply is running, and the pushed state would miss the resources that it creates: wait for it to finish"
         )
-    if not (inspection.mutable or inspection.deleting) and inspection.records and inspection.records.applied:
+    if not (inspection.mutable or inspection.deleting) and inspection.ledger.applied:
         raise click.ClickException(
             "this machine has already been applied and is immutable: restore a backup, or push to a new machine"
         )

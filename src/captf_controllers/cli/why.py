@@ -302,7 +302,7 @@ def _find_blocker(inspection: Inspection, operation: Literal["destroy", "restore
     if recorded.reason in (reasons.WAITING_FOR_JOB_SLOT, TOO_LARGE):
         return Blocker(recorded.reason, recorded.finding)
     unrendered = not inspection.mutable or (recorded.reason == reasons.DESTROY_FAILED and not recorded.job)
-    if operation == "destroy" and unrendered and not inspection.records.any:
+    if operation == "destroy" and unrendered and not inspection.ledger.has_inputs:
         return missing_inputs_blocker(inspection.owner)
     if recorded.reason in reasons.WAITS and (
         inspection.lease or recorded.reason != reasons.WAITING_FOR_RUN_LEASE
@@ -487,11 +487,7 @@ def _job_running(inspection: Inspection, job: JobView) -> Finding:
         for container in inspection.pod.waiting:
             detail = f": {container.message}" if container.message else ""
             message += f" Container {container.name} is waiting: {container.reason}{detail}."
-    if (
-        inspection.pod
-        and inspection.pod.phase == "Running"
-        and (step := inspection.records.step_of(job.name))
-    ):
+    if inspection.pod and inspection.pod.phase == "Running" and (step := inspection.ledger.step_of(job.name)):
         message += f" Progress: {step}."
     if last := inspection.latest_progress_line(job):
         message += f" Latest output: {last}."

@@ -13,7 +13,6 @@ from captf_controllers.api.cluster import (
     TerraformClusterStatus,
 )
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
-from captf_controllers.inputs.records import read_records
 from captf_controllers.reconcile.scope import Adapter, Scope
 from captf_controllers.state.outputs import ClusterOutputs, OutputsResult
 from captf_runtime.objects import annotations_of
@@ -72,8 +71,7 @@ class ClusterAdapter(Adapter):
         if endpoint is None or source == "user" or not (missing or (not source and present == endpoint)):
             return
         if not source:
-            records = read_records(scope.client, scope.owner)
-            rendered = records.applied.tfvars() if records.applied is not None else None
+            rendered = scope.ledger.applied.tfvars() if scope.ledger.applied is not None else None
             if rendered is None or rendered.get("control_plane_endpoint") is not None:
                 return
             scope.annotate(keys.ENDPOINT_SOURCE, "module")

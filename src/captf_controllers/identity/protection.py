@@ -11,7 +11,7 @@ from functools import partial
 
 from captf_controllers.api import labels
 from captf_controllers.api.kinds import WORKLOAD_KINDS
-from captf_controllers.inputs.records import identities_of_record
+from captf_controllers.ledger.storage import inputs_in_secret
 from captf_runtime.client import ApiError, Conflict, NotFound, retry_on_conflict
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import get_logger
@@ -77,9 +77,9 @@ def release_local(client: Verbs, namespace: str) -> None:
     if unused and users:
         for record in client.list(SECRET, namespace, label_selector=labels.OWNER_KIND, metadata_only=True):
             if any(owner.uid in users for owner in owner_references(record)):
-                for kind_name, name in identities_of_record(client, record):
-                    if kind_name == SECRET.kind:
-                        unused.pop(name, None)
+                for inputs in inputs_in_secret(client, record):
+                    if inputs.identity_kind == SECRET.kind:
+                        unused.pop(inputs.identity, None)
     for secret in unused.values():
         release(client, secret, labels.LOCAL_CREDENTIALS)
 

@@ -24,7 +24,7 @@ from captf_controllers.api.kinds import (
 from captf_controllers.api.references import infrastructure_reference, reference_group
 from captf_controllers.identity.allowed import namespace_allowed
 from captf_controllers.inputs.contract import at
-from captf_controllers.inputs.records import identities_of_record
+from captf_controllers.ledger.storage import inputs_in_secret
 from captf_runtime.client import NotFound, Reader
 from captf_runtime.client.nesting import cut, is_deep
 from captf_runtime.client.verbs import Verbs
@@ -93,7 +93,9 @@ def _users_by_record(reader: Reader, identity: str, namespace: str, uids: set[st
     else:
         secrets = reader.list(SECRET, namespace, label_selector=selector)
     for secret in secrets:
-        if ("", identity) in identities_of_record(reader, secret):
+        if any(
+            (one.identity_kind, one.identity) == ("", identity) for one in inputs_in_secret(reader, secret)
+        ):
             for owner in owner_references(secret):
                 if owner.uid in uids:
                     uids.remove(owner.uid)

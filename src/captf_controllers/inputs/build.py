@@ -39,9 +39,9 @@ from captf_controllers.inputs.exports import decide_exports, read_cluster_export
 from captf_controllers.inputs.gate import Gate
 from captf_controllers.inputs.imports import VARIABLE, entries_of, with_imports
 from captf_controllers.inputs.published import root_outputs
-from captf_controllers.inputs.records import Records
 from captf_controllers.inputs.rendering import Files, render
 from captf_controllers.inputs.variables import Variables, merge_variables, source_refs
+from captf_controllers.ledger.model import Ledger
 from captf_controllers.state.reader import StateCache
 from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import NotFound
@@ -60,8 +60,6 @@ class InputsRequest:
         owner_object: the owning Machine or MachinePool. It is None for a cluster, or if the owner was not found.
         terraform_cluster: the TerraformCluster of a machine or pool, or None if it does not exist.
         owner_gate: the problem that the owner lookup found, or None if the owners are valid.
-        records: the object's inputs records. With an empty `Records()`, the object counts as never applied.
-        provisioned: the value of `status.initialization.provisioned`.
         approved_hashes: the approval hashes of a pool's TerraformPlans in the phase Approved.
         planned_hashes: the approval hashes of a pool's Pending or Approved TerraformPlans, or None if they are unknown.
         pushed: whether a user uploaded the state with `captf state push` and no apply has run since.
@@ -75,9 +73,8 @@ class InputsRequest:
     cluster: Object | None = field(repr=False)
     owner_object: Object | None = field(repr=False)
     terraform_cluster: Object | None = field(repr=False)
-    records: Records
+    ledger: Ledger
     owner_gate: Gate | None = None
-    provisioned: bool = False
     approved_hashes: Collection[str] = ()
     planned_hashes: Collection[str] | None = None
     pushed: bool = False
@@ -209,28 +206,28 @@ def _read_variables(client: Verbs, request: InputsRequest, owner: Owner) -> Vari
         except NotFound:
             found.append((ref, None))
     inline = request.obj["spec"].get("variables", msgspec.UNSET)
-    applied = request.records.applied
+    applied = request.ledger.applied
     return merge_variables(owner.role, inline, found, applied.tfvars if applied is not None else dict)
 
 
 def _build_for_cluster(client: Verbs, request: InputsRequest, owner: Owner, cluster: Object) -> InputsResult:
-    variables, obj, records = (
+    variables, obj, ledger = (
         _unless_gated(_read_variables(client, request, owner)),
         request.obj,
-        request.records,
+        request.ledger,
     )
-    copied = may_be_copied(obj, cluster, recorded=records.any) and was_copied(
+    copied = may_be_copied(obj, cluster, recorded=ledger.has_inputs) and was_copied(
         client.get(CLUSTER, name_of(cluster), owner.namespace)  # Cached objects have no managedFields.
     )
-    endpoint = endpoint_input(obj, cluster, recorded=records.any, copied=copied)
-    inputs = cluster_inputs(obj, cluster, endpoint=endpoint.value, was_initialized=was_initialized(records))
+    endpoint = endpoint_input(obj, cluster, recorded=ledger.has_inputs, copied=copied)
+    inputs = cluster_inputs(obj, cluster, endpoint=endpoint.value, was_initialized=was_initialized(ledger))
     return replace(_render_and_hash(request, "cluster", inputs, variables), endpoint_record=endpoint.record)
 
 
 def _build_for_machine_or_pool(
     client: Verbs, request: InputsRequest, owner: Owner, cluster: Object, cache: StateCache | None
 ) -> InputsResult:
-    role, parent, records = owner.role, request.owner_object, request.records
+    role, parent, ledger = owner.role, request.owner_object, request.ledger
     assert request.terraform_cluster is not None  # Otherwise `_cluster_of` returned a gate.
     assert parent is not None
     from_cluster = _unless_gated(
@@ -256,10 +253,9 @@ def _build_for_machine_or_pool(
         raise _GateClosed(Gate(types.FALSE, reasons.VARIABLES_INVALID, problem))
     current = _render_and_hash(request, role, inputs, variables)
     decision = decide_exports(
-        records,
+        ledger,
         from_cluster.exports,
         approval_hash=current.approval_hash,
-        ever_applied=request.provisioned or records.ever_applied_marker or bool(records.any_digest),
         approved_hashes=request.approved_hashes,
         planned_hashes=request.planned_hashes,
     )
@@ -284,7 +280,7 @@ def _render_and_hash(
     hashed = {**variables.values, **{name: value for name, value in settings.items() if value}}
     covered = (role, request.spec.source.image, inputs, hashed, variables.sensitive)
     digest = inputs_hash(*covered)
-    recorded = {record.inputs_hash for record in (request.records.applied, request.records.durable) if record}
+    recorded = {record.inputs_hash for record in (request.ledger.applied, request.ledger.durable) if record}
     if request.access_changed or (request.access and recorded - {digest}):
         extended = (
             role,
@@ -296,7 +292,7 @@ def _render_and_hash(
         if (with_access := inputs_hash(*extended)) in recorded or request.access_changed:
             covered, digest = extended, with_access
     files = render(role, inputs, variables.values, variables.sensitive, published)
-    files = with_imports(files, imports, request.records, pushed=request.pushed)
+    files = with_imports(files, imports, request.ledger, pushed=request.pushed)
     return InputsResult(
         hash=digest,
         approval_hash=approval_hash(*covered) if role == "machinepool" else digest,
@@ -306,7 +302,7 @@ def _render_and_hash(
     )
 
 
-def was_initialized(records: Records) -> bool:
+def was_initialized(ledger: Ledger) -> bool:
     """Return whether an earlier apply of a cluster set the input `control_plane_initialized` to true.
 
     The value in either of the two inputs Secrets is enough, so it does not revert when the other Secret is unreadable
@@ -314,6 +310,6 @@ def was_initialized(records: Records) -> bool:
     """
     return any(
         (record.tfvars() or {}).get("control_plane_initialized") is True
-        for record in (records.durable, records.applied)
+        for record in (ledger.durable, ledger.applied)
         if record is not None
     )

@@ -14,8 +14,9 @@ from typing import Any, Final
 
 from captf_controllers.api.canonical import indented
 from captf_controllers.api.workspace import ResourceImport
-from captf_controllers.inputs.records import Record, Records
 from captf_controllers.inputs.rendering import TAKES_OVER, Files
+from captf_controllers.ledger.model import Ledger
+from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.state.pushed import MODULE
 
 VARIABLE: Final = "captf_imports"
@@ -26,19 +27,17 @@ def entries_of(imports: Sequence[ResourceImport] | None) -> list[list[str]]:
     return sorted([f"{MODULE}.{item.address.removeprefix(MODULE + '.')}", item.id] for item in imports or ())
 
 
-def with_imports(files: Files, entries: list[list[str]], records: Records, *, pushed: bool) -> Files:
+def with_imports(files: Files, entries: list[list[str]], ledger: Ledger, *, pushed: bool) -> Files:
     """Add the imports to the files, and mark the files if their apply takes over resources that CAPTF did not create.
 
     Args:
         pushed: whether a user uploaded the state with `captf state push` and no apply has run since.
     """
-    attempt = records.durable
-    takeover_incomplete = (
-        attempt and attempt.files.takes_over and (attempt.may_have_applied or attempt.unconfirmed_apply)
-    )
+    unfinished = ledger.unfinished
+    takeover_incomplete = ledger.takes_over and (unfinished.changed_resources or unfinished.unconfirmed_job)
     if not (entries or pushed or takeover_incomplete):
         return files
-    main, imported = json.loads(files.main), _imported_entries(records.applied)
+    main, imported = json.loads(files.main), _imported_entries(ledger.applied)
     # Terraform does not evaluate a variable's default as a template, unlike other strings, so an ID stays literal.
     main["variable"][VARIABLE] = {"default": entries}
     blocks = [
@@ -53,7 +52,7 @@ def with_imports(files: Files, entries: list[list[str]], records: Records, *, pu
     )
 
 
-def _imported_entries(applied: Record | None) -> list[Any]:
+def _imported_entries(applied: RunInputs | None) -> list[Any]:
     try:
         return list(json.loads(applied.files.main)["variable"][VARIABLE]["default"]) if applied else []
     except (ValueError, KeyError, TypeError, RecursionError):

@@ -8,7 +8,7 @@ from typing import Final
 
 from captf_controllers.api import names
 from captf_controllers.api.owner import Owner
-from captf_controllers.inputs.records import record_secret
+from captf_controllers.ledger.storage import owned_secret
 from captf_controllers.state.parsing import data_of
 from captf_runtime.client.errors import AlreadyExists, NotFound
 from captf_runtime.client.verbs import Verbs
@@ -32,7 +32,7 @@ def ensure_plan_key(client: Verbs, owner: Owner) -> str:
         found = client.get(SECRET, name, owner.namespace)
     except NotFound:
         try:
-            client.create(SECRET, record_secret(owner, name, {KEY: _new_key()}), owner.namespace)
+            client.create(SECRET, owned_secret(owner, name, {KEY: _new_key()}), owner.namespace)
         except AlreadyExists:
             found = client.get(SECRET, name, owner.namespace)
         else:

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from captf_controllers.inputs.records import Records
+from captf_controllers.ledger.model import Ledger
 from captf_controllers.runner.redaction import Redactor, add_credential, add_variables
 from captf_controllers.runner.text import json_object
 
 
-def build_redactor(records: Records, credentials: Mapping[str, bytes]) -> Redactor:
+def build_redactor(ledger: Ledger, credentials: Mapping[str, bytes]) -> Redactor:
     """Return a redactor for the credentials, and for the secrets of every apply that may have written the state.
 
     It follows the same rules as the runner does for the pod's log.
     """
     redactor = Redactor()
-    for attempt in (records.applied, records.durable, records.durable and records.durable.earlier):
-        if attempt:
-            files = attempt.files
+    for inputs in (ledger.applied, ledger.durable, ledger.durable and ledger.durable.earlier):
+        if inputs:
+            files = inputs.files
             add_variables(redactor, json_object(files.main) or {}, json_object(files.tfvars) or {})
     for name, value in credentials.items():
         add_credential(redactor, name, value.decode(errors="replace"))

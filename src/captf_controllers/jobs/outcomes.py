@@ -14,9 +14,9 @@ from typing import Final
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import names
-from captf_controllers.inputs.progress import Progress
 from captf_controllers.jobs.result import RunResult, parse_result
 from captf_controllers.jobs.views import JobPhase, JobView, PodFacts, list_pods, newest_pod
+from captf_controllers.ledger.unfinished import Progress
 from captf_controllers.metrics import JobResult
 from captf_controllers.state.lock import lock_unchanged, lock_version
 from captf_runtime.client.errors import ApiError, Conflict, Invalid, NotFound

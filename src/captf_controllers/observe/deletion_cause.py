@@ -8,7 +8,7 @@ from dataclasses import replace
 from captf_controllers.api.annotations import DESTROY_INFRASTRUCTURE
 from captf_controllers.api.kinds import CLUSTER, MACHINE_OWNER_KINDS, OWNER_KINDS
 from captf_controllers.api.names import is_valid_object_name
-from captf_controllers.inputs.records import read_records
+from captf_controllers.ledger import storage
 from captf_controllers.observe.crds import cascading_kinds, read_crd
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.observe.owners import Owners, owner_reference
@@ -119,7 +119,7 @@ def _stale_owner(client: Verbs, evidence: Evidence, owners: Owners) -> SideEffec
     if reference is None:
         return None
     verified = was_reconciled(evidence)
-    secrets = read_records(client, evidence.owner).secrets if owners.owner_gone or not verified else ()
+    secrets = storage.load(client, evidence.ledger).secrets if owners.owner_gone or not verified else ()
     return caused_by_stale_owner(
         Ownership(
             owner=f"{reference.kind} {reference.name}",

@@ -28,14 +28,17 @@ from captf_controllers.api.labels import CLUSTER_NAME, RETAINED_FROM_UID
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import DeletionPolicy, WorkspaceSpec, WorkspaceStatus
 from captf_controllers.identity.credentials import REFUSALS
-from captf_controllers.inputs.records import Records
 from captf_controllers.jobs import summaries
 from captf_controllers.jobs.history import History, backoff_remaining, retry_time
 from captf_controllers.jobs.stuck import StopSignals
+from captf_controllers.ledger import storage
+from captf_controllers.ledger.encoding import annotations_to_remove
+from captf_controllers.ledger.marks import StateVersion
+from captf_controllers.ledger.model import Ledger
+from captf_controllers.ledger.status_copies import restore_has_run
 from captf_controllers.observe.holds import (
     Hold,
     HoldReason,
-    Signals,
     may_list_resources,
     missing_state,
     present_state,
@@ -43,7 +46,6 @@ from captf_controllers.observe.holds import (
 from captf_controllers.observe.previous import FailedJob, read_previous
 from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.state.backups import list_backups
-from captf_controllers.state.evidence import StartedApply, StateVersion, generated_spec_fields
 from captf_controllers.state.lock import Lock
 from captf_controllers.state.parsing import State, StateReading
 from captf_controllers.state.reader import read_addresses
@@ -165,7 +167,8 @@ class Evidence:
     obj: Object
     now: datetime
     cluster_name: str = ""
-    records: Records = field(default_factory=Records)
+    #: Only the copies on the object itself until `storage.load` has read the Secrets.
+    ledger: Ledger = field(init=False)
     jobs: History = field(default_factory=History)
     lock: Lock | None = None
     #: The machines and pools of a cluster, or None if they have not been listed yet.
@@ -196,6 +199,7 @@ class Evidence:
         self.spec = cast(WorkspaceSpec, spec_of(obj, RESOURCES[kind].spec))
         self.status = cast(WorkspaceStatus, status_of(obj, RESOURCES[kind].status or WorkspaceStatus))
         self.previous = read_previous(self.owner, self.status)
+        self.ledger = storage.from_object(self.owner, obj, state_checked=self.previous.state_checked)
 
     def annotation(self, key: str) -> str | None:
         return annotations_of(self.obj).get(key)
@@ -226,16 +230,6 @@ class Evidence:
         """The hash of the inputs that produced the state, or "" if no apply has succeeded."""
         return self.state.inputs_hash if self.state is not None else ""
 
-    @property
-    def unconfirmed_apply(self) -> str:
-        """The name of the apply Job whose outcome is unknown, or "" if there is none.
-
-        An annotation that names the Job of another object is ignored, because it came with a copied manifest.
-        """
-        annotated = self.annotation(keys.UNCONFIRMED_APPLY) or ""
-        own = annotated and names.job_op(self.kind.kind, self.name, annotated) == "apply"
-        return self.records.unconfirmed_apply or (annotated if own else "")
-
     def confirms(self, hold: Hold | None) -> bool:
         """Return True if a user has confirmed that an apply Job of unknown outcome left no untracked resources.
 
@@ -243,73 +237,14 @@ class Evidence:
         """
         return hold is not None and bool(hold.job) and self.annotation(keys.CONFIRM_NO_RESOURCES) == hold.job
 
-    @property
-    def arrived_with_outputs(self) -> bool:
-        """True if a new object has outputs of an earlier apply in its spec, but no `captf.io/applied-as` annotation.
-
-        The first reconcile then sets the annotation. From then on, removing the annotation is enough to start fresh.
-        """
-        first_read = not self.previous.state_checked
-        return (
-            first_read and self.annotation(keys.APPLIED_AS) is None and bool(generated_spec_fields(self.obj))
-        )
-
-    @property
-    def applied_as(self) -> bool:
-        """True if the `captf.io/applied-as` annotation shows that this object has applied before.
-
-        The annotation holds the suffix of the state Secret's name. A copy of the object under another name has another
-        suffix, so the annotation does not count for it.
-        """
-        return self.annotation(keys.APPLIED_AS) == self.owner.suffix
-
-    @property
-    def observed_state(self) -> StateVersion | None:
-        """The version of the state after the object's last apply, if it is recorded."""
-        return StateVersion.parse(self.annotation(keys.OBSERVED_STATE)) if self.applied_as else None
-
-    @property
-    def restored_apply(self) -> str:
-        """The name of the apply Job that was running when the backup that this object came from was taken.
-
-        It is "" if the object was not restored from a backup, or if no apply was running.
-        """
-        started = StartedApply.parse(self.annotation(keys.STARTED_APPLY))
-        if started is None or started.suffix != self.owner.suffix or started.uid == self.uid:
-            return ""
-        return started.job if names.job_op(self.kind.kind, self.name, started.job) == "apply" else ""
-
     def override_command(self, hold: Hold) -> str:
         """Return the kubectl command that unblocks the object by removing the annotation `hold.annotation`.
 
         That annotation is the only evidence of an earlier apply. If it is `captf.io/applied-as`, the command also
         removes the annotations about an unfinished apply.
         """
-        removed = [hold.annotation]
-        if hold.annotation == keys.APPLIED_AS:
-            removed += filter(self.annotation, (keys.STARTED_APPLY, keys.UNCONFIRMED_APPLY))
+        removed = annotations_to_remove(self.ledger.marks, hold.annotation)
         return self.owner.command("annotate", " ".join(f"{key}-" for key in removed))
-
-    def signals(self, *, deleting: bool) -> Signals:
-        """Collect the evidence of earlier applies. An apply that is still running does not count as interrupted."""
-        records, apply, idle = self.records, self.jobs.newest("apply"), self.jobs.active is None
-        restored = self.restored_apply
-        progress, succeeded = records.progress_of(restored), records.applied
-        return Signals(
-            applied=self.provisioned
-            or records.ever_applied_marker
-            or bool(records.any_digest)
-            or (succeeded is not None and not deleting),
-            applied_as=self.applied_as or self.arrived_with_outputs,
-            has_attempt=records.durable is not None,
-            observed_state=self.observed_state,
-            restored_apply=restored,
-            restored_apply_ended=bool(progress and progress.ended)
-            or bool(succeeded and succeeded.job == restored),
-            unconfirmed_job=self.unconfirmed_apply or (records.interrupted_apply if idle else ""),
-            progress=records.progress if idle else None,
-            apply_succeeded=apply is not None and apply.succeeded,
-        )
 
 
 def gather_facts(evidence: Evidence, policy: DeletionPolicy, failed_limit: int) -> Facts:
@@ -367,16 +302,14 @@ def _failed_destroy(jobs: History, recorded: FailedJob | None, ineffective: str)
     return FailedJob(failure.job, failure.reason, failure.finding) if failure else None
 
 
-def find_hold(
-    client: Verbs, evidence: Evidence, reading: StateReading, *, has_backups: bool, deleting: bool
-) -> Hold | None:
+def find_hold(client: Verbs, evidence: Evidence, reading: StateReading, *, has_backups: bool) -> Hold | None:
     """Return why no Job may run on the state, or None. Backups and addresses are read only if they matter."""
     if reading.problem is not None:
         return Hold(cast(HoldReason, reading.problem.reason), reading.message, too_large=reading.too_large)
-    signals, suffix = evidence.signals(deleting=deleting), evidence.owner.suffix
+    ledger, suffix = evidence.ledger, evidence.owner.suffix
     secret = names.state_secret(suffix)
     if reading.state is None:
-        return missing_state(signals, secret, has_backups=has_backups)
+        return missing_state(ledger, secret, has_backups=has_backups)
 
     @cache
     def backups() -> list[StateVersion]:
@@ -388,8 +321,16 @@ def find_hold(
         return (started_for | {item.lineage for item in backups()}) - {""}
 
     listed = partial(read_addresses, client, evidence.namespace, suffix)
+    apply = evidence.jobs.newest("apply")
     return present_state(
-        signals, secret, reading.state, lineages, listed, evidence.ineffective_destroy, backups
+        ledger,
+        secret,
+        reading.state,
+        lineages,
+        listed,
+        evidence.ineffective_destroy,
+        backups,
+        apply_succeeded=apply is not None and apply.succeeded,
     )
 
 
@@ -402,7 +343,7 @@ def find_restore(client: Verbs, evidence: Evidence, policy: DeletionPolicy) -> R
         held=evidence.hold is not None,
         retain=policy == "Retain",
     )
-    return evaluate_restore(client, evidence.owner, request)
+    return evaluate_restore(client, evidence.owner, request, restore_has_run)
 
 
 def find_ineffective_destroy(jobs: History, read: Callable[[], State | None]) -> str:

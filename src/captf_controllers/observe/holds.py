@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final, Literal
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.inputs.progress import Progress
-from captf_controllers.state.evidence import StateVersion
+from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH, StateVersion
+from captf_controllers.ledger.model import Ledger
+from captf_controllers.ledger.unfinished import Progress, Unfinished
 from captf_controllers.state.lock import Lock, LockKind
 from captf_controllers.state.parsing import State
 from captf_controllers.status.conditions import legible
@@ -49,47 +49,27 @@ class Hold:
     too_large: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Signals:
-    """The evidence of an object's applies that is available without listing Secrets."""
-
-    #: The status or an inputs record shows that an apply succeeded.
-    applied: bool
-    #: `captf.io/applied-as` names the object's own state. An apply that failed halfway also sets it.
-    applied_as: bool = False
-    #: The durable inputs record exists, so the object's history is not lost.
-    has_attempt: bool = False
-    #: The version of the state after the last apply.
-    observed_state: StateVersion | None = None
-    #: The apply Job that was running when the backup was taken from which the object was restored.
-    restored_apply: str = ""
-    #: The inputs records show that this Job ended, because they were backed up later than the object.
-    restored_apply_ended: bool = False
-    unconfirmed_job: str = ""
-    #: The newest finished apply Job succeeded.
-    apply_succeeded: bool = False
-    #: The progress of the newest apply, if its runner reported any.
-    progress: Progress | None = None
-
-
-def missing_state(signals: Signals, base_secret: str, *, has_backups: bool) -> Hold | None:
+def missing_state(ledger: Ledger, base_secret: str, *, has_backups: bool) -> Hold | None:
     """Return why no Job may run if the Terraform state is missing, or None without evidence of an apply."""
-    if signals.applied or signals.applied_as or has_backups:
+    if ledger.ever_applied or has_backups:
         cause = f"the state Secret {base_secret} is missing although the object applied before"
-        return _state_lost(cause, annotation_only=not (signals.applied or has_backups))
-    if signals.restored_apply:
-        return _restored_during_apply(signals.restored_apply)
-    return _unknown_outcome(signals, has_state=False)
+        return _state_lost(cause, annotation_only=not (ledger.has_succeeded or has_backups))
+    unfinished = ledger.unfinished
+    if unfinished.restored_job:
+        return _restored_during_apply(unfinished.restored_job)
+    return _unknown_outcome(unfinished, has_state=False)
 
 
 def present_state(
-    signals: Signals,
+    ledger: Ledger,
     base_secret: str,
     state: State,
     known_lineages: Callable[[], Collection[str]],
     listed: Callable[[], Collection[str]],
     destroyed_by: str = "",
     backups: Callable[[], Iterable[StateVersion]] = tuple,
+    *,
+    apply_succeeded: bool = False,
 ) -> Hold | None:
     """Return why no Job may run on a readable Terraform state, or None if it lists all that the object created.
 
@@ -102,16 +82,21 @@ def present_state(
         listed: returns the addresses of the state's resources. Called only after an interrupted apply.
         destroyed_by: a destroy Job that ran on this state instead of the one that it was started for.
         backups: returns the versions of the object's backups. Called only for an empty state.
+        apply_succeeded: whether the newest finished apply Job succeeded.
     """
-    version, observed = StateVersion.of(state), signals.observed_state
+    version, observed, unfinished = StateVersion.of(state), ledger.observed_state, ledger.unfinished
     if (
         state.serial < 0 and observed is not None
     ):  # Terraform and OpenTofu never write this serial, so it does not indicate an age.
         version = version._replace(serial=observed.serial)
-    expects_resources = signals.applied or (signals.applied_as and not signals.has_attempt)
+    expects_resources = ledger.has_succeeded or (ledger.ever_applied and ledger.durable is None)
     if state.is_empty and (destroyed_by or expects_resources):
         superseded = any(backup.resources and version.is_older_than(backup) for backup in backups())
-        if destroyed_by or superseded or not _is_from_last_apply(signals, state.lineage, known_lineages()):
+        if (
+            destroyed_by
+            or superseded
+            or not _is_from_last_apply(state.lineage, known_lineages(), apply_succeeded)
+        ):
             found = (
                 "is empty although the object applied before"
                 if state.untouched
@@ -121,16 +106,16 @@ def present_state(
                 f"; destroy Job {destroyed_by} found nothing to destroy in it" if destroyed_by else ""
             )
             cause = f"the state Secret {base_secret} {found}{destroy_note}"
-            return _state_lost(cause, annotation_only=not (signals.applied or destroyed_by))
+            return _state_lost(cause, annotation_only=not (ledger.has_succeeded or destroyed_by))
     # A pushed state replaces the previous one on purpose, even if its restore Job failed after writing it.
     if observed is not None and not state.pushed and (hold := _outdated(version, observed, base_secret)):
         return hold
     advanced = not state.is_empty and (observed is None or observed.is_older_than(version))
-    if signals.restored_apply and not (signals.restored_apply_ended and advanced):
-        return _restored_during_apply(signals.restored_apply)
-    if state.untouched and (hold := _unknown_outcome(signals, has_state=True)):
+    if unfinished.restored_job and not (unfinished.restored_job_ended and advanced):
+        return _restored_during_apply(unfinished.restored_job)
+    if state.untouched and (hold := _unknown_outcome(unfinished, has_state=True)):
         return hold
-    progress = signals.progress
+    progress = unfinished.progress
     if progress is None or not progress.interrupted or not (progress.creating or progress.uncertain):
         return None
     return _untracked(progress, listed())
@@ -140,10 +125,10 @@ def _state_lost(cause: str, *, annotation_only: bool) -> Hold:
     if not annotation_only:
         return Hold("StateLost", cause)
     cause += (
-        f". The only evidence of that apply is the annotation {keys.APPLIED_AS}, which you can remove if none of "
+        f". The only evidence of that apply is the annotation {START_FRESH}, which you can remove if none of "
         "the infrastructure exists"
     )
-    return Hold("StateLost", cause, annotation=keys.APPLIED_AS)
+    return Hold("StateLost", cause, annotation=START_FRESH)
 
 
 def _outdated(version: StateVersion, observed: StateVersion, base_secret: str) -> Hold | None:
@@ -159,9 +144,9 @@ def _outdated(version: StateVersion, observed: StateVersion, base_secret: str) -
         return None
     cause = (
         f"the state Secret {base_secret} {found}, so it may not list all resources. If it does list them, remove "
-        f"the annotation {keys.OBSERVED_STATE}"
+        f"the annotation {ACCEPT_STATE}"
     )
-    return Hold("StateLost", cause, annotation=keys.OBSERVED_STATE)
+    return Hold("StateLost", cause, annotation=ACCEPT_STATE)
 
 
 def _restored_during_apply(job: str) -> Hold:
@@ -185,19 +170,19 @@ def may_list_resources(state: State | None, lock: Lock | None) -> bool:
     return state is not None and (locked or not state.is_empty)
 
 
-def _is_from_last_apply(signals: Signals, lineage: str, known: Collection[str]) -> bool:
+def _is_from_last_apply(lineage: str, known: Collection[str], apply_succeeded: bool) -> bool:
     """Return True if an empty state is the result of the last apply, which means that the module has no resources.
 
     A Job records the lineage of the state that it was started for, so a state that it created after the original was
     deleted has an unknown lineage. If no lineage is recorded at all, the apply was the first one and created this
     state.
     """
-    return lineage in known or (signals.apply_succeeded and not known)
+    return lineage in known or (apply_succeeded and not known)
 
 
-def _unknown_outcome(signals: Signals, *, has_state: bool) -> Hold | None:
+def _unknown_outcome(unfinished: Unfinished, *, has_state: bool) -> Hold | None:
     """Return why no Job may run if the state is missing or empty and the outcome of an apply Job is unknown."""
-    job, progress = signals.unconfirmed_job, signals.progress
+    job, progress = unfinished.unknown_job, unfinished.progress
     if progress is not None and progress.interrupted:
         if hold := _untracked(progress, ()):
             return hold

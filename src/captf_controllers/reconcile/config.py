@@ -16,7 +16,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from captf_controllers.api.annotations import APPLIED_ACCESS
 from captf_controllers.api.cluster import DEFAULT_APPLY_POLICY, ApplyPolicy, TerraformClusterSpec
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.api.machine import TerraformMachineSpec
@@ -32,16 +31,17 @@ from captf_controllers.api.workspace import (
     WorkspaceStatus,
 )
 from captf_controllers.identity.reference import effective_reference
-from captf_controllers.inputs import corrections
-from captf_controllers.inputs.records import Record, choose_record
 from captf_controllers.jobs.policy import (
     EffectivePolicy,
     encode_environment,
     merge_policies,
     with_environment,
 )
+from captf_controllers.ledger import corrections
+from captf_controllers.ledger.applied_values import find_applied_values
+from captf_controllers.ledger.marks import AccessFingerprints
+from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.observe.evidence import Evidence
-from captf_controllers.state.evidence import AccessFingerprints
 from captf_runtime.objects import Object
 from captf_runtime.resources import spec_of
 
@@ -157,7 +157,7 @@ def recorded_identity(evidence: Evidence, identity: IdentityRef | None) -> Ident
     if record is None or not record.identity:
         return identity
     if identity is not None and corrections.IDENTITY in corrections.find_corrections(
-        evidence.obj, evidence.records
+        evidence.obj, evidence.ledger
     ):
         return identity
     return _identity_of(record)
@@ -180,7 +180,7 @@ def unapplied_access(evidence: Evidence, config: EffectiveConfig) -> list[str]:
     applied = applied_access(evidence)
     if applied is None or _access_record(evidence) is not None:
         return []
-    corrected = corrections.find_corrections(evidence.obj, evidence.records)
+    corrected = corrections.find_corrections(evidence.obj, evidence.ledger)
     return [name for name in applied.changed_fields(_access_in(config)) if name not in corrected]
 
 
@@ -191,30 +191,34 @@ def applied_access(evidence: Evidence) -> AccessFingerprints | None:
     """
     if not evidence.mutable:
         return None
-    choice = choose_record(evidence.records, "")
-    if choice is not None and _has_run(evidence, choice.record):
-        return _access_of(choice.record)
-    return AccessFingerprints.parse(evidence.annotation(APPLIED_ACCESS)) if evidence.applied_as else None
+    choice = find_applied_values(evidence.ledger, "")
+    if choice is not None and _has_run(evidence, choice.inputs):
+        return _access_of(choice.inputs)
+    return (
+        AccessFingerprints.parse(evidence.ledger.marks.applied_access)
+        if evidence.ledger.is_annotated
+        else None
+    )
 
 
-def _has_run(evidence: Evidence, record: Record) -> bool:
+def _has_run(evidence: Evidence, record: RunInputs) -> bool:
     wrote_state = bool(evidence.state_hash) and record.inputs_hash == evidence.state_hash
-    return evidence.records.applied is not None or record.may_have_applied or wrote_state
+    return evidence.ledger.applied is not None or evidence.ledger.unfinished.changed_resources or wrote_state
 
 
-def _access_record(evidence: Evidence) -> Record | None:
+def _access_record(evidence: Evidence) -> RunInputs | None:
     """Return the record whose access settings replace those of the spec, or None if the spec is used."""
     if evidence.mutable and not evidence.deleting:
         return None
-    choice = choose_record(evidence.records, evidence.state_hash if evidence.deleting else "")
+    choice = find_applied_values(evidence.ledger, evidence.state_hash if evidence.deleting else "")
     if choice is None:
         return None
-    applied = None if _has_run(evidence, choice.record) else applied_access(evidence)
+    applied = None if _has_run(evidence, choice.inputs) else applied_access(evidence)
     # The only record that is left may belong to a blocked attempt to change these settings.
-    return None if applied and applied.changed_fields(_access_of(choice.record)) else choice.record
+    return None if applied and applied.changed_fields(_access_of(choice.inputs)) else choice.inputs
 
 
-def _access_of(record: Record) -> AccessFingerprints:
+def _access_of(record: RunInputs) -> AccessFingerprints:
     return AccessFingerprints.of(record.identity and identity_key(_identity_of(record)), record.environment)
 
 
@@ -227,7 +231,7 @@ def identity_key(identity: IdentityRef | None) -> str:
     return f"{identity.kind or TERRAFORM_CLUSTER_IDENTITY.kind}/{identity.name}" if identity else ""
 
 
-def _identity_of(record: Record) -> IdentityRef:
+def _identity_of(record: RunInputs) -> IdentityRef:
     kind: IdentityKind | None = "Secret" if record.identity_kind == "Secret" else None
     return IdentityRef(name=record.identity, kind=kind)
 
@@ -238,9 +242,11 @@ def recorded_policy(evidence: Evidence, policy: EffectivePolicy) -> EffectivePol
     The ServiceAccount, environment variables and volumes can select a cloud account or region. A terminating object
     and an applied machine therefore use those that they were applied with, unless the user has corrected them.
     """
-    was_applied = evidence.records.applied is not None or evidence.records.ever_applied_marker
+    was_applied = evidence.ledger.applied is not None or bool(
+        evidence.ledger.durable and evidence.ledger.durable.applied_marker
+    )
     record = _access_record(evidence) if evidence.deleting or was_applied else None
     if record is None:
         return policy
-    corrected = corrections.find_corrections(evidence.obj, evidence.records)
+    corrected = corrections.find_corrections(evidence.obj, evidence.ledger)
     return with_environment(policy, record.environment, lambda path: path in corrected)

@@ -6,12 +6,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 
-import msgspec
-
 from captf_controllers import delays
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
-from captf_controllers.api.annotations import APPLY_PROGRESS
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.api.labels import RETAINED_FROM_UID
 from captf_controllers.deletion.cleanup import KeptSecrets, clean_up
@@ -28,7 +25,7 @@ from captf_controllers.deletion.decision import (
 )
 from captf_controllers.identity.credentials import leave_mirror
 from captf_controllers.identity.mirror import MirrorResult
-from captf_controllers.inputs.records import annotate_durable
+from captf_controllers.ledger import transitions
 from captf_controllers.observe import messages
 from captf_controllers.observe.evidence import (
     TERMINATING,
@@ -89,7 +86,7 @@ def reconcile_delete(scope: Scope) -> Outcome:
         if not scope.retaining:
             state.repair_secrets(scope)
         state.evaluate_restore_request(scope)
-    scope.has_secrets = bool(scope.state_check.chunks or scope.state_check.backups or scope.records.secrets)
+    scope.has_secrets = bool(scope.state_check.chunks or scope.state_check.backups or scope.ledger.secrets)
     scope.namespace_terminating = scope.has_secrets and start.is_namespace_terminating(scope)
     # A correction ends the backoff.
     facts = replace(_facts(scope), destroy_backoff=job_inputs.destroy_backoff(scope))
@@ -116,7 +113,7 @@ def _execute(scope: Scope, facts: Facts, step: Step) -> Outcome:
         case Start(operation):
             scope.deletion.steps, reason = (step,), _START_REASONS[operation]
             if operation == "destroy":
-                _forget_tracked_creations(scope)
+                scope.record(transitions.creations_tracked(scope.ledger))
             result = (
                 _prepare_credentials(scope)
                 or (scope.adapter.before_destroy(scope) if operation == "destroy" else None)
@@ -130,19 +127,6 @@ def _execute(scope: Scope, facts: Facts, step: Step) -> Outcome:
                 result = Outcome(following.requeue_after, error=scope.start.error)
             record_decision(operation, reason)
             return result
-
-
-def _forget_tracked_creations(scope: Scope) -> None:
-    """Clear the list of resources that an interrupted apply was creating.
-
-    A destroy starts only if the state contains all of them. A destroy that fails halfway removes some of them from
-    the state, and they would then look like resources that the state never tracked.
-    """
-    progress = scope.records.progress
-    if progress is not None and progress.creating:
-        tracked = replace(progress, creating={}, replacing=frozenset())
-        annotate_durable(scope.client, scope.owner, {APPLY_PROGRESS: msgspec.json.encode(tracked).decode()})
-        scope.read_records()
 
 
 def _prepare_credentials(scope: Scope) -> Blocker | None:

@@ -17,8 +17,6 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons
 from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL
 from captf_controllers.api.workspace import SourceStatus
-from captf_controllers.inputs import records as inputs_records
-from captf_controllers.inputs.exports import PoolApply, record_pool_apply
 from captf_controllers.jobs import history, summaries
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.outcomes import (
@@ -31,6 +29,9 @@ from captf_controllers.jobs.outcomes import (
 )
 from captf_controllers.jobs.summaries import last_run, sample_of
 from captf_controllers.jobs.views import active_job, delete_job, list_jobs
+from captf_controllers.ledger import storage, transitions
+from captf_controllers.ledger.exports import PoolApply, pool_apply_finished
+from captf_controllers.ledger.per_run import inputs_of_apply
 from captf_controllers.observe.evidence import retained_by
 from captf_controllers.reconcile import writes
 from captf_controllers.reconcile.config import applied_access
@@ -43,9 +44,9 @@ PERMANENT_ERRORS = (Invalid, Forbidden, BadRequest, RequestTooLarge)
 
 
 def record_finished_jobs(scope: Scope) -> Outcome | None:
-    """Read the Jobs and inputs records, and record the outcome of each Job that has newly finished."""
+    """Read the Jobs and the ledger, and record the outcome of each Job that has newly finished."""
     views = list_jobs(scope.env.cache, scope.namespace, scope.kind.kind, scope.name, uid=scope.uid)
-    scope.read_records()
+    scope.ledger = storage.load(scope.client, scope.ledger, job_running=active_job(views) is not None)
     finished = collect_finished(scope.client, views)
     scope.jobs = History(views, finished, active_job(views), scope.status.failures or ())
     scope.update_status(failures=scope.jobs.to_record() or None)
@@ -60,88 +61,64 @@ def record_finished_jobs(scope: Scope) -> Outcome | None:
     _update_check_times(scope)
     _copy_last_run(scope)
     # Do not publish values from the records that an earlier object retained.
-    foreign = retained_by(scope.records.secrets, other_than=scope.uid)
-    _update_source_status(scope, image_digest=None if foreign else scope.records.pinned_digest or None)
+    foreign = retained_by(scope.ledger.secrets, other_than=scope.uid)
+    _update_source_status(scope, image_digest=None if foreign else scope.ledger.pinned_digest or None)
     _prune(scope)
     _consume_restore(scope)
     scope.finished.to_mark = [job for job in scope.jobs.finished if job.is_new]
     return Outcome(delays.LAG) if scope.must_retry else None
 
 
-def record_unconfirmed(scope: Scope, job: str) -> None:
-    """Record an apply Job whose outcome is unknown. The first such Job stays recorded until it is cleared.
-
-    The Job's name is stored on the durable inputs Secret. If that Secret is missing, for example because the namespace
-    is terminating, it is stored in an annotation of the object, so that the uncertainty is never lost.
-    """
-    if not scope.unconfirmed_apply and not inputs_records.record_unconfirmed(scope.client, scope.owner, job):
-        scope.annotate(keys.UNCONFIRMED_APPLY, job)
-
-
 def _promote(scope: Scope) -> None:
-    """Store the inputs and image digest of an apply Job that just succeeded in the applied inputs Secret."""
+    """Record the success of an apply Job that just finished, even if its inputs cannot be stored."""
     apply = scope.jobs.newest_success("apply")
     if apply is None or not apply.is_new:
         return
-    digest = pinned_digest(apply.job.image or scope.spec.source.image, apply.image_id)
+    if scope.ledger.applied is None or scope.ledger.applied.job != apply.name:
+        _record_applied_inputs(scope, apply)
+    # A paused object does not reach the state phase, and must not keep the fingerprints of an earlier apply.
+    access = applied_access(scope) if scope.ledger.applied is not None else None
+    scope.record(transitions.access_applied(transitions.annotated_as_applied(scope.ledger), access))
+    followed = apply.job.annotations.get(keys.AFTER_INTERRUPTED_APPLY, "")
+    try:
+        scope.record(transitions.apply_succeeded(scope.ledger, apply.name, followed=followed))
+    except PERMANENT_ERRORS as error:
+        scope.ctx.logger.warning("failed to mark the durable inputs as applied", job=apply.name, err=error)
+
+
+def _record_applied_inputs(scope: Scope, apply: FinishedJob) -> None:
     warn = partial(scope.emit, "Warning", job=apply.job.reference)
     unknown = reasons.EVENT_APPLIED_INPUTS_UNKNOWN
     lost = f"The inputs that Job {apply.name} applied could not be recorded"
+    digest = pinned_digest(apply.job.image or scope.spec.source.image, apply.image_id)
     try:
-        promotion = inputs_records.promote(scope.client, scope.owner, apply.name, digest, scope.records)
+        inputs = inputs_of_apply(scope.client, scope.ledger, apply.name)
+        if inputs is None:
+            warn(unknown, f"{lost}: they are no longer in the Job's Secret or in the durable inputs Secret")
+            return
+        scope.record(transitions.inputs_applied(scope.ledger, apply.name, inputs, digest))
     except PERMANENT_ERRORS as error:
         warn(unknown, f"{lost}: the API server rejected the write: {error.reason}")
-    else:
-        if promotion == "unknown":
-            warn(unknown, f"{lost}: they are no longer in the Job's Secret or in the durable inputs Secret")
-        if promotion == "no digest":
-            note = (
-                f"The pod of Job {apply.name} reported no image digest, so later Jobs use the image reference "
-                "without pinning it"
-            )
-            warn(reasons.EVENT_DIGEST_UNKNOWN, note)
-    _record_success(scope, apply)
-
-
-def _record_success(scope: Scope, apply: FinishedJob) -> None:
-    """Record that the object was applied, even if its inputs could not be stored.
-
-    A terminating namespace rejects new Secrets and deletes existing ones. The annotation is then the only evidence of
-    the apply. Without it, deleting the object would leave the infrastructure running.
-    """
-    scope.annotate(keys.APPLIED_AS, scope.owner.suffix)
-    scope.read_records()
-    # A paused object does not reach the state phase, and must not keep the fingerprints of an earlier apply.
-    access = applied_access(scope) if scope.records.applied is not None else None
-    scope.annotate(keys.APPLIED_ACCESS, str(access) if access else None)
-    unknown = scope.unconfirmed_apply
-    try:
-        if unknown and apply.job.annotations.get(keys.AFTER_INTERRUPTED_APPLY) == unknown:
-            inputs_records.clear_unconfirmed(scope.client, scope.owner)
-            scope.annotate(keys.UNCONFIRMED_APPLY, None)
-        inputs_records.record_success(scope.client, scope.owner, apply.name, scope.records)
-    except PERMANENT_ERRORS as error:
-        scope.ctx.logger.warning("failed to mark the inputs record as applied", job=apply.name, err=error)
-    scope.read_records()
+        return
+    if not scope.ledger.pinned_digest:
+        note = (
+            f"The pod of Job {apply.name} reported no image digest, so later Jobs use the image reference "
+            "without pinning it"
+        )
+        warn(reasons.EVENT_DIGEST_UNKNOWN, note)
 
 
 def _record_failed_apply(scope: Scope, apply: FinishedJob) -> None:
     """Record that a newly failed apply may have changed resources, and whether the state lacks those changes."""
-    suffix, attempt = scope.owner.suffix, scope.records.durable
-    changed = False
-    progress = scope.records.progress_of(apply.name)
+    suffix, progress = scope.owner.suffix, scope.ledger.progress_of(apply.name)
     may_have_applied = may_have_applied_now(scope.client, apply, suffix, progress)
-    if may_have_applied and attempt is not None and attempt.job == apply.name:
-        inputs_records.mark_may_have_applied(scope.client, scope.owner)
-        changed = True
-    if progress is not None and apply.result is not None and (cause := apply.result.unsaved_state):
-        changed |= inputs_records.record_unsaved_state(scope.client, scope.owner, progress, cause)
-    # If the attempt record is missing, the state that the apply wrote may be missing too.
-    if crashed(scope.client, apply, suffix, progress) or (may_have_applied and not scope.records.any):
-        record_unconfirmed(scope, apply.name)
-        changed = True
-    if changed:
-        scope.read_records()
+    if may_have_applied:
+        scope.record(transitions.resources_changed(scope.ledger, apply.name))
+    if apply.result is not None and (cause := apply.result.unsaved_state):
+        scope.record(transitions.state_unsaved(scope.ledger, apply.name, cause))
+    # If the durable inputs are missing, the state that the apply wrote may be missing too.
+    if crashed(scope.client, apply, suffix, progress) or (may_have_applied and not scope.ledger.has_inputs):
+        scope.record(transitions.outcome_unknown(scope.ledger, apply.name))
 
 
 def _record_pool_exports(scope: Scope, apply: FinishedJob) -> None:
@@ -152,15 +129,14 @@ def _record_pool_exports(scope: Scope, apply: FinishedJob) -> None:
         succeeded=apply.succeeded,
         blocked=apply.blocked,
         may_have_applied=may_have_applied_now(
-            scope.client, apply, scope.owner.suffix, scope.records.progress_of(apply.name)
+            scope.client, apply, scope.owner.suffix, scope.ledger.progress_of(apply.name)
         ),
         held=apply.job.marked(keys.HELD_CLUSTER_OUTPUTS),
         exports_hash=apply.job.annotations.get(keys.CLUSTER_OUTPUTS_HASH, ""),
         approval_hash=apply.job.annotations.get(keys.APPROVAL_HASH, ""),
         summary=", ".join(plan.resources) if plan is not None else "",
     )
-    if record_pool_apply(scope.client, scope.owner, scope.records, applied):
-        scope.read_records()
+    scope.record(pool_apply_finished(scope.ledger, applied))
 
 
 def _delete_run_secrets(scope: Scope) -> None:
@@ -263,12 +239,7 @@ def _consume_restore(scope: Scope) -> None:
     scope.update_status(last_restored_serial=serial)
     if not restore.succeeded:
         return
-    durable = scope.records.durable
-    if durable and (durable.may_have_applied or durable.unconfirmed_apply or not durable.applied_marker):
-        inputs_records.clear_after_restore(scope.client, scope.owner)
-    for key in (keys.UNCONFIRMED_APPLY, keys.STARTED_APPLY, keys.OBSERVED_STATE):
-        scope.annotate(key, None)
-    scope.read_records()
+    scope.record(transitions.state_restored(scope.ledger))
     if serial is None or requested_serial(scope.annotation(keys.RESTORE_STATE) or "") != serial:
         return
     scope.finished.restore_consumed = writes.consume_annotations(scope, keys.RESTORE_STATE)

@@ -94,7 +94,7 @@ def _execute(scope: Scope, decision: Decision, credentials: Credentials) -> Outc
 
 def _build_inputs(scope: Scope) -> None:
     if not scope.mutable and scope.provisioned and scope.state is not None:
-        scope.normal.inputs_lost = not scope.state_hash and scope.records.to_reapply is None
+        scope.normal.inputs_lost = not scope.state_hash and scope.ledger.to_reapply is None
     scope.normal.inputs = job_inputs.current(scope)
     if scope.rendered is not None and (source := scope.rendered.endpoint_record):
         scope.annotate(keys.ENDPOINT_SOURCE, None if source == "remove" else source)
@@ -155,7 +155,7 @@ def _approval(scope: Scope) -> Approval:
     wanted = None
     if result is not None:
         wanted = result.approval_hash if result.guarded else result.hash
-    elif not scope.mutable and (record := scope.records.to_reapply):
+    elif not scope.mutable and (record := scope.ledger.to_reapply):
         wanted = record.inputs_hash
     newest = scope.jobs.newest("apply", "restore")
     blocked = newest if newest is not None and newest.blocked else None

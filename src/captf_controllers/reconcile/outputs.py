@@ -77,9 +77,9 @@ def _redacted(scope: Scope, outputs: OutputsResult) -> OutputsResult:
     # The message about an invalid output may name a key of a map.
     if not has_text and condition.reason != reasons.OUTPUTS_INVALID:
         return outputs
-    redact = build_redactor(scope.records, _credentials(scope)).redact
+    redact = build_redactor(scope.ledger, _credentials(scope)).redact
     if health is not None and has_text:
-        if scope.records.any:
+        if scope.ledger.has_inputs:
             health = replace(
                 health, message=redact(health.message), reasons=tuple(map(redact, health.reasons))
             )

@@ -33,7 +33,7 @@ def reconcile_plans(scope: Scope) -> None:
 
 
 def _update_plans(scope: Scope) -> None:
-    if not (scope.mutable or scope.records.takes_over or any(job.blocked for job in scope.jobs.finished)):
+    if not (scope.mutable or scope.ledger.takes_over or any(job.blocked for job in scope.jobs.finished)):
         return
     scope.plans.items = store.list_plans(scope.env.cache, scope.owner)
     if scope.deleting:
@@ -45,7 +45,7 @@ def _update_plans(scope: Scope) -> None:
         if plan.shown != plan.phase:  # A move or an interrupted reconcile leaves a plan without a status.
             store.write_phase_status(scope.client, scope.namespace, plan, scope.now)
             _set_phase_in_memory(scope, plan, plan.phase)
-    pool = scope.kind == TERRAFORM_MACHINE_POOL and not scope.records.takes_over
+    pool = scope.kind == TERRAFORM_MACHINE_POOL and not scope.ledger.takes_over
     for new_plan in changes.plans_from_jobs(
         scope.jobs.finished, target=scope.name, pool=pool, policy=scope.config.apply_policy
     ):

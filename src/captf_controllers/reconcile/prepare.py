@@ -182,12 +182,12 @@ def _nothing_to_destroy(scope: Scope) -> bool:
         return False
     if not reading.no_state:
         return False
-    scope.read_records()
-    if retained_by(scope.records.secrets, other_than=scope.uid):
+    scope.load_ledger()
+    if retained_by(scope.ledger.secrets, other_than=scope.uid):
         # The phases also remove the finalizer in this case, and their event names the earlier object.
         return False
     has_backups = bool(backup_chunks(scope.client, scope.owner))
-    return find_hold(scope.client, scope, reading, has_backups=has_backups, deleting=True) is None
+    return find_hold(scope.client, scope, reading, has_backups=has_backups) is None
 
 
 def _release_externally_managed(scope: Scope) -> Outcome:

@@ -20,12 +20,12 @@ from captf_controllers.api.labels import is_watched
 from captf_controllers.cache.reads import Read, RecordingCache, versions_of
 from captf_controllers.cache.revalidation import RevalidatingClient, StaleCacheError
 from captf_controllers.cache.skipping import SkipCache
+from captf_controllers.ledger.status_copies import recovered_status
 from captf_controllers.reconcile import (
     delete,
     finished_jobs,
     normal,
     outputs,
-    persistence,
     plans,
     prepare,
     running_job,
@@ -72,7 +72,7 @@ def run_phases(scope: Scope) -> Outcome:
 
     If a step raises an error, the status so far is written and the error is raised again.
     """
-    persistence.recover_status(scope)
+    scope.status = recovered_status(scope.ledger, scope.status)
     if early_outcome := prepare.run_preflight_checks(scope):
         return writes.finish_reconcile(scope, early_outcome) if scope.preflight.skip_reason else early_outcome
     try:

@@ -10,14 +10,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from captf_controllers import delays
-from captf_controllers.api import annotations as keys
 from captf_controllers.api import names, reasons
 from captf_controllers.api.annotations import BLOCK_MOVE
 from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL
 from captf_controllers.api.workspace import ActiveJob
-from captf_controllers.inputs import records as inputs_records
-from captf_controllers.inputs.exports import record_vanished_pool_apply
-from captf_controllers.inputs.records import add_unpullable
 from captf_controllers.jobs import stuck
 from captf_controllers.jobs.operations import FALLBACK_OPS, next_image
 from captf_controllers.jobs.uncached import (
@@ -28,7 +24,8 @@ from captf_controllers.jobs.uncached import (
     readopt_job,
 )
 from captf_controllers.jobs.views import SOURCE_CONTAINER, JobView, PodFacts, Stop, list_pods
-from captf_controllers.reconcile import finished_jobs
+from captf_controllers.ledger import transitions
+from captf_controllers.ledger.exports import pool_apply_vanished
 from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.status.throttling import with_progress
@@ -52,20 +49,9 @@ def reconcile_active_job(scope: Scope) -> Outcome | None:
         return Outcome(delays.LAG)
     _record_vanished(scope)
     scope.annotate(BLOCK_MOVE, None)
-    _clear_started_apply(scope)
+    scope.record(transitions.no_job_running(scope.ledger, paused=scope.preflight.paused))
     scope.update_status(active_job=None)
     return Outcome() if scope.preflight.paused else None
-
-
-def _clear_started_apply(scope: Scope) -> None:
-    """Remove `captf.io/started-apply` after the Job has ended, unless it is the object's only evidence of an apply."""
-    attempt = scope.records.durable
-    # A paused object does not read its state, so a failed first apply has not set `captf.io/applied-as` yet.
-    unread = (
-        scope.preflight.paused and not scope.applied_as and attempt is not None and attempt.may_have_applied
-    )
-    if not (unread or scope.restored_apply):
-        scope.annotate(keys.STARTED_APPLY, None)
 
 
 def _wait_for(scope: Scope, job: JobView) -> Outcome:
@@ -89,7 +75,7 @@ def _update_active_job_status(scope: Scope, active: JobView) -> None:
         attempt=active.attempt or 1,
         start_time=(active.started or active.created).replace(microsecond=0),
     )
-    step = scope.records.step_of(active.name)
+    step = scope.ledger.step_of(active.name)
     scope.update_status(active_job=with_progress(job, scope.status.active_job, step, scope.now))
 
 
@@ -135,17 +121,17 @@ def _fall_back(scope: Scope, job: JobView, pods: Sequence[PodFacts]) -> bool:
     """Stop a Job whose image cannot be pulled, if a fallback image exists. Return whether one exists."""
     if (
         job.op not in FALLBACK_OPS
-        or scope.records.durable is None
+        or scope.ledger.durable is None
         or scope.now - job.created < stuck.FALLBACK_AGE
     ):
         return False
     if not any(pod.pull_failure and pod.pull_failure.name == SOURCE_CONTAINER for pod in pods):
         return False
     spec_image = job_inputs.fallback_image(scope, job.op)
-    fallback = next_image(job, spec_image, scope.records.unpullable_images)
+    fallback = next_image(job, spec_image, scope.ledger.unpullable_images)
     if not fallback:
         return False
-    add_unpullable(scope.client, scope.owner, job.image, scope.records)
+    scope.record(transitions.image_unpullable(scope.ledger, job.image))
     detail = f"image {job.image} cannot be pulled; the next Job runs {fallback}"
     if stuck.stop(scope.client, job, Stop("Unwanted", detail)):
         note = f"Stopped Job {job.name}: {detail}"
@@ -186,15 +172,11 @@ def _record_vanished(scope: Scope) -> None:
         scope.emit_after_patch("Warning", reasons.EVENT_JOB_INTERRUPTED, note, named.name)
     if named.operation != "apply" or not has_vanished(scope.client, scope.owner, named.name):
         return
-    vanished, progress = named.name, scope.records.progress_of(named.name)
+    vanished, progress = named.name, scope.ledger.progress_of(named.name)
     if progress is not None and not progress.since:
         return
-    owner = scope.owner
-    if scope.records.durable is not None and scope.records.durable.job == vanished:
-        inputs_records.mark_may_have_applied(scope.client, owner)
+    scope.record(transitions.resources_changed(scope.ledger, vanished))
     if scope.kind == TERRAFORM_MACHINE_POOL:
-        applied = scope.signals(deleting=False).applied
-        record_vanished_pool_apply(scope.client, owner, scope.records, vanished, ever_applied=applied)
-    finished_jobs.record_unconfirmed(scope, vanished)
-    scope.read_records()
+        scope.record(pool_apply_vanished(scope.ledger, vanished))
+    scope.record(transitions.outcome_unknown(scope.ledger, vanished))
     scope.active.vanished_apply = vanished

@@ -16,10 +16,11 @@ import msgspec
 from captf_controllers.api.workspace import IdentityRef
 from captf_controllers.cache.revalidation import RevalidatingClient
 from captf_controllers.inputs.build import InputsRequest, InputsResult
-from captf_controllers.inputs.records import read_records
 from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.outcomes import FinishedJob
+from captf_controllers.ledger import storage
+from captf_controllers.ledger.model import Ledger
 from captf_controllers.observe.drift import Drift, find_drift
 from captf_controllers.observe.evidence import Blocker, Evidence
 from captf_controllers.observe.owners import Owners
@@ -136,27 +137,24 @@ class Scope(Evidence):
         return self.normal.inputs.result if self.normal.inputs is not None else None
 
     @property
-    def exports_partly_applied(self) -> bool:
-        """True if a change of the cluster module's `exports` output may have been partly applied to this pool."""
-        return self.records.durable is not None and self.records.durable.partial_exports is not None
-
-    @property
     def apply_stays_due(self) -> bool:
         """True if an earlier apply was incomplete, so that one is due even if the inputs match the state."""
-        if self.records.unconfirmed_apply or self.jobs.last_apply_failed or self.exports_partly_applied:
-            return True
-        # After a move or a restore, only the inputs record shows that other inputs were partly applied.
-        attempt = self.records.durable
-        if attempt is None or not attempt.may_have_applied or self.jobs.newest("apply") is not None:
-            return False
-        return attempt.inputs_hash != self.state_hash or attempt.earlier is not None
+        has_job = self.jobs.newest("apply") is not None
+        return self.jobs.last_apply_failed or self.ledger.needs_another_apply(
+            self.state_hash, has_apply_job=has_job
+        )
 
-    def read_records(self) -> None:
-        """Read the Secrets with the inputs of the latest and the last successful apply into `records`.
+    def load_ledger(self) -> None:
+        """Read the ledger, including its Secrets. `record` keeps it current afterwards."""
+        self.ledger = storage.load(self.client, self.ledger, job_running=self.jobs.active is not None)
 
-        Call this again after every write to them.
-        """
-        self.records = read_records(self.client, self.owner)
+    def record(self, ledger: Ledger) -> None:
+        """Store a transition of `self.ledger`: its Secrets now, and its annotations in the final patch."""
+        self.ledger = storage.store(self.client, self.ledger, ledger, self._annotate_all)
+
+    def _annotate_all(self, changes: Mapping[str, str | None]) -> None:
+        for key, value in changes.items():
+            self.annotate(key, value)
 
     def annotate(self, key: str, value: str | None) -> None:
         """Set an annotation in memory, or remove it if `value` is None. The final patch stores the change."""
@@ -198,7 +196,7 @@ class Adapter:
 
         A partly failed apply may omit outputs.
         """
-        attempt = scope.records.durable
+        attempt = scope.ledger.durable
         return OutputFacts(applied=bool(scope.state_hash) and not (attempt and attempt.may_have_applied))
 
     def publish_outputs(self, scope: Scope, outputs: OutputsResult) -> None:

@@ -14,8 +14,9 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons
 from captf_controllers.api.workspace import StateBackup
 from captf_controllers.deletion.cleanup import adopt_secrets, state_chunks
-from captf_controllers.inputs import records as inputs_records
 from captf_controllers.jobs.operations import BACKGROUND
+from captf_controllers.ledger import transitions
+from captf_controllers.ledger.marks import generated_spec_fields
 from captf_controllers.observe.evidence import find_hold, find_restore, retained_by
 from captf_controllers.observe.holds import Hold
 from captf_controllers.reconcile import writes
@@ -23,7 +24,6 @@ from captf_controllers.reconcile.config import applied_access
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.adoption import Writer, adopt, hash_to_record
 from captf_controllers.state.backups import backup_chunks, list_backups, status_backups, take_backup
-from captf_controllers.state.evidence import StateVersion, generated_spec_fields
 from captf_controllers.state.lock import read_lock
 from captf_controllers.state.ownership import chunk_repairs, metadata_changes, relabel, repair_owners
 from captf_controllers.state.parsing import MAX_SECRETS, State, StateProblem, StateReading
@@ -44,28 +44,18 @@ def reconcile_state(scope: Scope) -> None:
     if scope.retained_by:
         return
     if (
-        retained_by([*scope.records.secrets, *scope.state_check.chunks, *scope.state_check.backups])
+        retained_by([*scope.ledger.secrets, *scope.state_check.chunks, *scope.state_check.backups])
         and not scope.retaining
     ):
         # A Retain was interrupted and then reverted. Remove the object's own retained label and read again.
         adopt_secrets(scope.client, scope.owner)
-        scope.read_records()
+        scope.load_ledger()
         reading = _fetch(scope)
-    check_hold = partial(
-        find_hold,
-        scope.client,
-        scope,
-        reading,
-        has_backups=bool(scope.state_check.backups),
-        deleting=scope.deleting,
-    )
+    check_hold = partial(find_hold, scope.client, scope, reading, has_backups=bool(scope.state_check.backups))
     hold = check_hold()
     scope.hold = hold = check_hold() if hold and hold.job and _consume_confirmation(scope, hold) else hold
-    # The object outlives its Secrets and its status, so other evidence of an apply is copied to the annotation.
-    if scope.records.ever_applied_marker or (hold and scope.arrived_with_outputs):
-        scope.annotate(keys.APPLIED_AS, scope.owner.suffix)
-    if hold and hold.job:
-        scope.annotate(keys.UNCONFIRMED_APPLY, hold.job)
+    if hold:
+        scope.record(transitions.state_held(scope.ledger, hold.job))
     if hold and not scope.status.state_backups and (scope.state_check.backups or scope.state):
         # The hold message refers to status.stateBackups, which is empty after a move or an adoption.
         _update_backups_status(
@@ -73,28 +63,8 @@ def reconcile_state(scope: Scope) -> None:
         )
     scope.state_check.done = True
     if hold is None:
-        scope.annotate(keys.STARTED_APPLY, None)
-        if scope.state is not None:
-            _record_readable_state(scope, scope.state)
-        _record_state_version(scope)
-        access = applied_access(scope) if scope.applied_as else None
-        scope.annotate(keys.APPLIED_ACCESS, str(access) if access else None)
+        _accept_state(scope)
         _clear_stale_outputs(scope)
-
-
-def _record_state_version(scope: Scope) -> None:
-    """Record the state's version on the object, so that an older state is recognized after a restore.
-
-    Refreshes and drift checks do not update the recorded version. They create nothing, and a backup tool that copies
-    the object and its Secrets moments apart would otherwise produce a mismatch.
-    """
-    if scope.state is None or scope.state.pushed or not scope.applied_as:
-        scope.annotate(keys.OBSERVED_STATE, None)
-        return
-    finished = scope.jobs.finished
-    refreshed = bool(finished) and finished[0].op in BACKGROUND
-    if scope.observed_state is None or not (refreshed or scope.state.serial < 0):
-        scope.annotate(keys.OBSERVED_STATE, str(StateVersion.of(scope.state)))
 
 
 def _clear_stale_outputs(scope: Scope) -> None:
@@ -127,7 +97,7 @@ def _fetch(scope: Scope) -> StateReading:
     else:
         scope.state_check.backups = backup_chunks(scope.client, scope.owner)
         scope.state_check.chunks = () if reading.no_state else state_chunks(scope.client, scope.owner)
-    secrets = [*scope.records.secrets, *scope.state_check.chunks, *scope.state_check.backups]
+    secrets = [*scope.ledger.secrets, *scope.state_check.chunks, *scope.state_check.backups]
     scope.retained_by = retained_by(secrets, other_than=scope.uid)
     return reading
 
@@ -154,30 +124,25 @@ def _consume_confirmation(scope: Scope, hold: Hold) -> bool:
     if scope.annotation(keys.CONFIRM_NO_RESOURCES) and not scope.confirms(hold):
         ignored = "the confirmation that no resources exist names another Job and is ignored"
         scope.ctx.logger.warning(ignored, job=hold.job)
-    if not scope.confirms(hold) or scope.annotation(keys.UNCONFIRMED_APPLY) != hold.job:
+    if not scope.confirms(hold) or not transitions.can_confirm(scope.ledger, hold.job):
         return False
-    inputs_records.clear_unconfirmed(scope.client, scope.owner)
-    used = [keys.CONFIRM_NO_RESOURCES, keys.UNCONFIRMED_APPLY]
-    if scope.restored_apply == hold.job:
-        used.append(keys.STARTED_APPLY)
-    if consumed := writes.consume_annotations(scope, *used):
-        scope.read_records()
-    return consumed
+    confirmed = transitions.outcome_confirmed(scope.ledger, hold.job)
+    return writes.consume_annotations(scope, keys.CONFIRM_NO_RESOURCES, ledger=confirmed)
 
 
-def _record_readable_state(scope: Scope, state: State) -> None:
-    """Record the serial and inputs hash of a readable state, mark the object as applied, and back up a new serial."""
+def _accept_state(scope: Scope) -> None:
+    """Record the serial and inputs hash of a state that causes no hold, and back up a new serial."""
     previous = scope.status.observed_state_serial or 0
-    # Terraform and OpenTofu never write a serial below 1, so such a serial is not recorded.
-    serial = max(state.serial, 0)
-    scope.state_check.new_serial = serial != previous
-    scope.update_status(observed_state_serial=serial or None)
-    _adopt(scope, state)
-    if scope.state_hash or scope.provisioned:
-        _mark_applied(scope)
-    elif state.managed_resources:
-        # A first apply failed halfway. Mark the object, so that it is held if all of its Secrets are lost.
-        scope.annotate(keys.APPLIED_AS, scope.owner.suffix)
+    if scope.state is not None:
+        # Terraform and OpenTofu never write a serial below 1, so such a serial is not recorded.
+        serial = max(scope.state.serial, 0)
+        scope.state_check.new_serial = serial != previous
+        scope.update_status(observed_state_serial=serial or None)
+        _adopt(scope, scope.state)
+    refreshed = bool(scope.jobs.finished) and scope.jobs.finished[0].op in BACKGROUND
+    scope.record(transitions.state_accepted(scope.ledger, scope.state, refreshed=refreshed))
+    access = applied_access(scope) if scope.ledger.is_annotated else None
+    scope.record(transitions.access_applied(scope.ledger, access))
     if scope.state_check.new_serial and not scope.deleting and scope.env.options.state_backups > 0:
         _back_up(scope, previous)
 
@@ -193,16 +158,6 @@ def _adopt(scope: Scope, state: State) -> None:
     if wanted != state.inputs_hash:
         adopt(scope.client, scope.owner, state.secrets, wanted)
         scope.state_check.adopted, scope.state = True, replace(state, inputs_hash=wanted)
-
-
-def _mark_applied(scope: Scope) -> None:
-    records = scope.records
-    if records.durable is not None and not records.ever_applied_marker:
-        inputs_records.mark_applied(scope.client, scope.owner)
-        scope.read_records()
-    scope.annotate(keys.APPLIED_AS, scope.owner.suffix)
-    # The annotation referred to an apply that left no state. An applied state exists now.
-    scope.annotate(keys.UNCONFIRMED_APPLY, None)
 
 
 def _back_up(scope: Scope, previous: int) -> None:
@@ -274,13 +229,12 @@ def repair_secrets(scope: Scope) -> None:
         scope.client,
         owner,
         states=chunks,
-        inputs=scope.records.secrets,
+        inputs=scope.ledger.secrets,
         backups=scope.state_check.backups,
         cluster=cluster,
     )
-    if any(metadata_changes(secret, owner) for secret in scope.records.secrets):
-        # Starting a Job updates the attempt record, which needs the current resourceVersion.
-        scope.read_records()
+    if any(metadata_changes(secret, owner) for secret in scope.ledger.secrets):
+        scope.load_ledger()  # The repair has changed their resourceVersions.
     if repaired:
         note = f"Repaired the owner references of the object's Secrets: {repaired}"
         scope.emit_after_patch("Normal", reasons.EVENT_OWNER_REFERENCES_REPAIRED, note)

@@ -8,21 +8,24 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterable
+from dataclasses import replace
 from functools import partial
 
 from cachetools import LRUCache
 
 from captf_controllers import delays
-from captf_controllers.api.annotations import BLOCK_MOVE, DESTROY_BASELINE, STARTED_APPLY
+from captf_controllers.api.annotations import BLOCK_MOVE, RESTORE_STATE
 from captf_controllers.api.definitions import to_object
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.cache.reads import CacheReader
 from captf_controllers.jobs.outcomes import annotate_outcome
+from captf_controllers.ledger import storage
+from captf_controllers.ledger.encoding import needed_before_job
+from captf_controllers.ledger.model import Ledger
+from captf_controllers.ledger.status_copies import status_copied
 from captf_controllers.rbac.sweep import sweep_namespace
-from captf_controllers.reconcile import persistence
 from captf_controllers.reconcile.report import conditions, emission, kstatus, request_status
 from captf_controllers.reconcile.scope import Outcome, Scope
-from captf_controllers.state.evidence import StartedApply
 from captf_controllers.status.conditions import prepare_for_write
 from captf_controllers.status.events import DELETE
 from captf_controllers.status.observation import Observations, facts_to_store
@@ -74,7 +77,9 @@ def finish_reconcile(scope: Scope, outcome: Outcome) -> Outcome:
     if outcome.release_events:
         return _write_status_and_remove_finalizer(scope, desired, outcome)
     if not scope.preflight.skip_reason:
-        persistence.mirror_status(scope)
+        scope.record(
+            status_copied(scope.ledger, scope.spec, scope.status, scope.annotation(RESTORE_STATE) or "")
+        )
         emission.update_gauges(scope, written)
     after = {**scope.obj, "status": to_object(scope.status)}
     scope.write.stored = patch_object(scope.client, scope.kind, scope.before, after)
@@ -147,41 +152,46 @@ def drop_finalizer(scope: Scope, finalizer: str) -> bool:
     return True
 
 
-def consume_annotations(scope: Scope, *used: str) -> bool:
+def consume_annotations(scope: Scope, *used: str, ledger: Ledger | None = None) -> bool:
     """Remove one-shot annotations immediately. Return False on a write conflict.
 
     The patch uses optimistic locking, so that it cannot remove a value that was set after the object was read.
+
+    Args:
+        ledger: the transition that the annotations requested. Its own annotations are part of the same patch.
     """
+    changes: dict[str, str | None] = dict.fromkeys(used)
+    stored = storage.store(scope.client, scope.ledger, ledger or scope.ledger, changes.update)
     try:
         _track_resource_version(
-            scope, _annotate(scope, dict.fromkeys(used), resourceVersion=resource_version_of(scope.before))
+            scope, _annotate(scope, changes, resourceVersion=resource_version_of(scope.before))
         )
     except Conflict:
+        scope.ledger = replace(stored, marks=scope.ledger.marks)
         return False
+    scope.ledger = stored
     return True
 
 
-def block_move(scope: Scope, *, blocked: bool, job: str = "") -> None:
+def block_move(scope: Scope, ledger: Ledger, *, blocked: bool) -> None:
     """Set or remove the block-move annotation, which makes `clusterctl move` wait, with an immediate patch.
 
-    It must be stored before the Job named `job` is created. Otherwise a crash could let the object move while that Job
-    runs.
+    It must be stored before a Job is created. Otherwise a crash could let the object move while that Job runs.
 
-    For an apply, the same patch sets `captf.io/started-apply`, so that a backup taken during the run shows the Job.
+    Args:
+        ledger: the transition that announces or withdraws the Job. Its annotations are part of the same patch.
     """
-    changes = {BLOCK_MOVE: "" if blocked else None}
-    if scope.start.request is not None and scope.start.request.operation == "apply":
-        changes[STARTED_APPLY] = str(StartedApply(job, scope.owner.suffix, scope.uid)) if blocked else None
-    if (baseline := scope.annotation(DESTROY_BASELINE)) is not None:
-        changes[DESTROY_BASELINE] = baseline  # must be stored before the first destroy Job is created
+    changes = {BLOCK_MOVE: "" if blocked else None, **needed_before_job(ledger.marks)}
+    ledger = storage.store(scope.client, scope.ledger, ledger, changes.update)
     if blocked and changes.items() <= annotations_of(scope.before).items():
         for key, value in changes.items():
             scope.annotate(key, value)
-        return
-    stored = _annotate(scope, changes)
-    # Use the new resourceVersion only if there was no concurrent change. Otherwise later locked writes must conflict.
-    if _content(stored) == _content(scope.before):
-        _track_resource_version(scope, stored)
+    else:
+        stored = _annotate(scope, changes)
+        # Use the new resourceVersion only without a concurrent change. Otherwise later locked writes must conflict.
+        if _content(stored) == _content(scope.before):
+            _track_resource_version(scope, stored)
+    scope.ledger = ledger
 
 
 def _annotate(scope: Scope, changes: dict[str, str | None], **lock: str) -> Object:

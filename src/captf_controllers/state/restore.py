@@ -7,6 +7,7 @@ and copied to the annotation `captf.io/consumed-restore`, which survives a move 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from captf_controllers.api import annotations as keys
@@ -16,7 +17,7 @@ from captf_controllers.api.workspace import StateBackup
 from captf_controllers.state.backups import BackupSet, list_backups, status_backups, verify_backup
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.objects import annotations_of, uid_of
+from captf_runtime.objects import Object, annotations_of, uid_of
 
 _MAX_INT64 = 2**63 - 1
 
@@ -88,10 +89,15 @@ def not_found_message(value: str) -> str:
     )
 
 
-def evaluate_restore(client: Verbs, owner: Owner, facts: RestoreFacts) -> RestoreEvaluation:
+def evaluate_restore(
+    client: Verbs, owner: Owner, facts: RestoreFacts, has_run: Callable[[Object, int], bool]
+) -> RestoreEvaluation:
     """Decide whether a user's request to restore a state backup starts a restore Job.
 
     Call it once per reconcile, after the state is read, with no Job active.
+
+    Args:
+        has_run: returns whether the current object shows that a Job has run for the restore of a serial.
 
     Raises:
         ApiError: A request failed.
@@ -118,7 +124,6 @@ def evaluate_restore(client: Verbs, owner: Owner, facts: RestoreFacts) -> Restor
     still_requested = (
         uid_of(live) == owner.uid
         and annotations_of(live).get(keys.RESTORE_STATE) == facts.annotation
-        and annotations_of(live).get(keys.CONSUMED_RESTORE) != str(serial)
-        and (live.get("status") or {}).get("lastRestoredSerial") != serial
+        and not has_run(live, serial)
     )
     return RestoreEvaluation(RestoreRequest(serial, backup) if still_requested else None, backups=listed)

@@ -8,7 +8,7 @@ from captf_controllers.api.annotations import DESTROY_IMAGE, ENDPOINT_SOURCE, US
 from captf_controllers.api.definitions import IMMUTABLE_OF_MACHINE
 from captf_controllers.api.images import is_image_reference
 from captf_controllers.api.kinds import Role
-from captf_controllers.inputs.corrections import is_correctable, requested_paths
+from captf_controllers.ledger.corrections import is_correctable, requested_paths
 from captf_controllers.webhooks import policy
 from captf_controllers.webhooks.policy import forbidden, invalid, required
 from captf_runtime.objects import Object, annotations_of, is_deleting

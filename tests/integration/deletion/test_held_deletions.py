@@ -30,7 +30,7 @@ from tests.support.steps import (
 )
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import names
+from captf_controllers.api import ledger_keys, names
 from captf_runtime.objects import SECRET, Object, annotations_of, name_of
 from captf_runtime.testing.faults import Match, internal_error
 
@@ -149,13 +149,13 @@ def leave_only(case: Case, signal: str) -> None:
     if signal != "applied-as":
         case.annotate(applied_as=None)
     marks: dict[str, dict[str, str | None]] = {
-        durable: {keys.APPLIED: None, keys.IMAGE_DIGEST: None},
-        applied: {keys.IMAGE_DIGEST: None},
+        durable: {ledger_keys.APPLIED: None, ledger_keys.IMAGE_DIGEST: None},
+        applied: {ledger_keys.IMAGE_DIGEST: None},
     }
     if signal == "marker":
-        del marks[durable][keys.APPLIED]
+        del marks[durable][ledger_keys.APPLIED]
     elif signal == "durable digest":
-        del marks[durable][keys.IMAGE_DIGEST]
+        del marks[durable][ledger_keys.IMAGE_DIGEST]
     elif signal == "applied digest":
         del marks[applied]
     for name, removed in marks.items():
@@ -190,7 +190,7 @@ def durable_annotations_after(case: Case, *steps: Step) -> dict[str, str]:
 
 @pytest.mark.acceptance("HD4")
 def test_applied_marker_is_set_by_the_first_successful_apply_and_kept(case: Case) -> None:
-    assert keys.APPLIED not in durable_annotations_after(
+    assert ledger_keys.APPLIED not in durable_annotations_after(
         case,
         given.running_apply,
         do.fail_job,
@@ -198,33 +198,36 @@ def test_applied_marker_is_set_by_the_first_successful_apply_and_kept(case: Case
         do.wait(delays.FIRST_BACKOFF),
         reconcile.starts("apply"),
     )
-    assert durable_annotations_after(case, do.succeed_job, do.settle)[keys.APPLIED] == "true"
+    assert durable_annotations_after(case, do.succeed_job, do.settle)[ledger_keys.APPLIED] == "true"
     if case.kind != "TerraformMachine":
         assert (
             durable_annotations_after(
                 case, do.change_image, do.change_variables, reconcile.starts("apply"), do.fail_job, do.settle
-            )[keys.APPLIED]
+            )[ledger_keys.APPLIED]
             == "true"
         )
     assert (
         durable_annotations_after(
             case, do.request_restore, reconcile.starts("restore"), do.succeed_job, do.settle
-        )[keys.APPLIED]
+        )[ledger_keys.APPLIED]
         == "true"
     )
 
 
 @pytest.mark.acceptance("HD5")
 def test_digest_is_recorded_on_success_and_removed_when_the_image_changes(mutable_case: Case) -> None:
-    assert keys.IMAGE_DIGEST not in durable_annotations_after(mutable_case, given.running_apply)
-    assert "@sha256:" in durable_annotations_after(mutable_case, do.succeed_job, do.settle)[keys.IMAGE_DIGEST]
+    assert ledger_keys.IMAGE_DIGEST not in durable_annotations_after(mutable_case, given.running_apply)
+    assert (
+        "@sha256:"
+        in durable_annotations_after(mutable_case, do.succeed_job, do.settle)[ledger_keys.IMAGE_DIGEST]
+    )
     assert (
         "@sha256:"
         in durable_annotations_after(mutable_case, do.change_variables, reconcile.starts("apply"))[
-            keys.IMAGE_DIGEST
+            ledger_keys.IMAGE_DIGEST
         ]
     )
-    assert keys.IMAGE_DIGEST not in durable_annotations_after(
+    assert ledger_keys.IMAGE_DIGEST not in durable_annotations_after(
         mutable_case, do.succeed_job, do.settle, do.change_image, reconcile.starts("apply")
     )
 

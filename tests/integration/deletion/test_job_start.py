@@ -20,7 +20,7 @@ from tests.support.steps import (
 )
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import names
+from captf_controllers.api import ledger_keys, names
 from captf_controllers.api.annotations import BLOCK_MOVE
 from captf_controllers.api.labels import OP
 from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES
@@ -56,7 +56,7 @@ def test_destroy_without_a_digest_uses_the_tag_and_records_an_event(case: Case) 
     case.provision()
     for name in case.inputs_secrets:
         case.harness.client.patch(
-            SECRET, name, {"metadata": {"annotations": {keys.IMAGE_DIGEST: None}}}, TEAM
+            SECRET, name, {"metadata": {"annotations": {ledger_keys.IMAGE_DIGEST: None}}}, TEAM
         )
     run_steps(
         case, do.change_image, do.delete, reconcile.starts("destroy"), check.event_once("DigestUnknown")

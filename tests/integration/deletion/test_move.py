@@ -12,7 +12,6 @@ from tests.support.environment import TEAM, Harness
 from tests.support.owned_objects import add_lock_lease_and_plan_key
 from tests.support.steps import Scenario, check, delays, do, given, reconcile, run_steps, scenarios
 
-from captf_controllers.api.annotations import APPLIED_AS
 from captf_controllers.api.kinds import (
     CLUSTER,
     MACHINE,
@@ -22,6 +21,7 @@ from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE_POOL,
     TERRAFORM_PLAN,
 )
+from captf_controllers.api.ledger_keys import APPLIED_AS
 from captf_controllers.controllers.setup import Caches, emptied_namespace_controller
 from captf_controllers.rbac.sweep import sweep_all
 from captf_controllers.state.protection import discard

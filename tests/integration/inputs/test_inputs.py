@@ -1,24 +1,19 @@
-"""Tests of how reconciles wait for dependencies, build inputs and record the inputs that Jobs ran with."""
+"""Tests of how reconciles wait for dependencies and build inputs."""
 
 from __future__ import annotations
 
 import json
-from typing import Any
 
 import pytest
 from tests.support.captf_api import with_empty_collections
 from tests.support.deletion_case import Case
-from tests.support.environment import DIGEST, IMAGE, TEAM, Harness, secret
+from tests.support.environment import TEAM, Harness, secret
 from tests.support.state_secrets import document, payload
 
 from captf_controllers.api.kinds import CLUSTER, MACHINE
 from captf_controllers.api.owner import Owner
-from captf_controllers.inputs import records
 from captf_controllers.inputs.plan_key import ensure_plan_key
-from captf_controllers.inputs.records import Attempt, Records, choose_record, record_of
-from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES, Files
-from captf_runtime.client import Conflict
-from captf_runtime.objects import CONFIG_MAP, SECRET, Object, annotations_of, labels_of, owner_references
+from captf_runtime.objects import CONFIG_MAP, SECRET, Object, labels_of, owner_references
 
 MAIN, TFVARS = "main.tf.json", "terraform.tfvars.json"
 
@@ -140,206 +135,15 @@ def test_either_record_latches_control_plane_initialized(
     assert rendered(case)["control_plane_initialized"] is True
 
 
-# Records -------------------------------------------------------------------------------------------
-
 OWNER = Owner("TerraformMachine", TEAM, "m1", "uid")
-DURABLE, APPLIED = "captf-inputs-m-m1", "captf-applied-m-m1"
-ATTEMPT_ANNOTATIONS = {"image": IMAGE, "identity": "aws", "inputs-hash": "h2:x"}
-HISTORY_ANNOTATIONS = {
-    "applied": "true",
-    "may-have-applied": "true",
-    "unconfirmed-apply": "j0",
-    "image-digest": DIGEST,
-}
-
-
-class Machine(Case):
-    """Writes the inputs records of a machine step by step, as reconciles would."""
-
-    @property
-    def records(self) -> Records:
-        return records.read_records(self.harness.client, OWNER)
-
-    def start(
-        self, job: str, main: bytes = b"", image: str = IMAGE, identity: str = "", uid: str = "u"
-    ) -> None:
-        attempt = Attempt(Files(main or job.encode(), b"{}"), "h2:x", image, "aws", identity, job)
-        records.write_attempt(self.harness.client, OWNER, attempt, self.records)
-        records.create_per_run(
-            self.harness.client, {"metadata": {"name": job, "namespace": TEAM, "uid": uid}}, attempt
-        )
-
-    def promote(self, job: str, digest: str = DIGEST) -> str:
-        outcome = records.promote(self.harness.client, OWNER, job, digest, self.records)
-        records.record_success(self.harness.client, OWNER, job, self.records)
-        return outcome
-
-    def annotate_durable(self, annotations: dict[str, str], **more: Any) -> bool:
-        return records.annotate_durable(
-            self.harness.client, OWNER, {f"captf.io/{key}": annotations[key] for key in annotations}, **more
-        )
-
-    def secret(self, name: str) -> Object:
-        return self.harness.client.get(SECRET, name, TEAM)
-
-    def annotations_on(self, name: str) -> dict[str, str]:
-        return {
-            key.removeprefix("captf.io/"): text for key, text in annotations_of(self.secret(name)).items()
-        }
-
-
-@pytest.fixture
-def machine(harness: Harness) -> Machine:
-    return Machine(harness, OWNER.kind)
-
-
-def test_earlier_attempt_does_not_displace_the_applied_exports(machine: Machine) -> None:
-    machine.start("j1", b"1" * 320_000)
-    machine.annotate_durable(
-        HISTORY_ANNOTATIONS, data=secret("", {records.EXPORTS_FILE: "x" * 320_000})["data"]
-    )
-    machine.start("j2", b"2" * 320_000)
-    assert len(machine.records.durable.applied_exports) == 320_000
-
-
-def test_apply_is_recorded_in_the_durable_per_run_and_applied_secrets(machine: Machine) -> None:
-    assert not machine.annotate_durable(HISTORY_ANNOTATIONS), "annotating must not create the durable Secret"
-    machine.start("j1", identity="Secret")
-    annotations = ATTEMPT_ANNOTATIONS | {"identity-kind": "Secret"}
-    assert machine.annotations_on("captf-run-j1") == annotations
-    assert labels_of(machine.secret("captf-run-j1")) == {"captf.io/managed": "true"}
-    assert machine.annotations_on(DURABLE) == annotations | {"job": "j1", "apply-progress": '{"job":"j1"}'}
-    machine.annotate_durable({"may-have-applied": "true", "unpullable-images": '["x"]'})
-    assert machine.promote("j1") == "recorded"
-    assert machine.annotations_on(APPLIED) == annotations | {"job": "j1", "image-digest": DIGEST}
-    assert not machine.annotations_on(DURABLE).keys() & {"may-have-applied", "unpullable-images"}
-    for name in (DURABLE, APPLIED):
-        assert machine.files_of(name) == {MAIN: b"j1", TFVARS: b"{}"}
-        assert owner_references(machine.secret(name)) == [OWNER.reference()]
-        assert labels_of(machine.secret(name)) == {
-            "captf.io/managed": "true",
-            "captf.infrastructure.cluster.x-k8s.io/owner-kind": "TerraformMachine",
-            "captf.infrastructure.cluster.x-k8s.io/owner-name": "m1",
-        }
-    before = machine.records
-    assert (machine.promote("j1"), machine.records) == ("recorded", before)
-    machine.remove_secret(APPLIED)
-    assert (machine.records.pinned_digest, machine.records.any_digest) == ("", DIGEST), (
-        "evidence of an apply remains"
-    )
-
-
-def test_history_annotations_survive_new_attempts_until_they_are_obsolete(
-    harness: Harness, machine: Machine
-) -> None:
-    machine.start("j1", identity="Secret")
-    machine.annotate_durable(HISTORY_ANNOTATIONS, data={"stray": "eA=="})
-    for image in "aba":
-        records.add_unpullable(harness.client, OWNER, image, machine.records)
-    earlier = OWNER.reference().to_dict() | {"uid": "earlier"}
-    harness.client.patch(SECRET, DURABLE, {"metadata": {"ownerReferences": [earlier]}}, TEAM)
-    machine.start("j2")
-    assert machine.files_of(DURABLE).keys() == {MAIN, TFVARS, "earlier-attempt.json"}
-    assert owner_references(machine.secret(DURABLE)) == [OWNER.reference()]
-    own = {"job": "j2", "apply-progress": '{"job":"j2"}', "unpullable-images": '["a","b"]'}
-    assert machine.annotations_on(DURABLE) == ATTEMPT_ANNOTATIONS | HISTORY_ANNOTATIONS | own
-    machine.start("j3", image="other:v2")
-    records.clear_after_restore(harness.client, OWNER)
-    assert machine.annotations_on(DURABLE).keys() & HISTORY_ANNOTATIONS == {"applied"}
-    ran = choose_record(machine.records, "").record
-    assert (ran.files.main, ran.image, ran.identity_kind) == (b"j1", IMAGE, "Secret")
-
-
-def test_attempt_overwrites_neither_its_progress_nor_a_concurrent_change(
-    harness: Harness, machine: Machine
-) -> None:
-    machine.start("j1")
-    stale = machine.records
-    machine.annotate_durable({"apply-progress": '{"job":"j1","since":"2026-09-25T12:00:00Z"}'})
-    with pytest.raises(Conflict):
-        records.write_attempt(harness.client, OWNER, stale.durable, stale)
-    machine.start("j1")  # A reconcile with a stale cache adopts the same Job.
-    assert machine.records.interrupted_apply == "j1"
-    machine.start("j2")
-    assert machine.records.interrupted_apply == ""
-    records.clear_unconfirmed(harness.client, OWNER)
-    assert machine.records.progress is None
-
-
-def test_recorded_exports_are_dropped_when_the_secret_would_be_too_large(machine: Machine) -> None:
-    machine.start("j")
-    machine.annotate_durable({}, data={"applied-cluster-outputs.json": "eHh4"})
-    for excess in (0, 1):
-        machine.start(f"j{excess}", b"x" * (MAX_INPUTS_BYTES - len("{}xxx") + excess))
-        assert machine.records.durable.applied_exports == (None if excess else b"xxx")
-
-
-def test_per_run_secret_is_replaced_only_for_a_job_with_another_uid(machine: Machine) -> None:
-    for uid, main, kept in (("u1", b"a", b"a"), ("u1", b"b", b"a"), ("u2", b"c", b"c")):
-        machine.start("j1", main, uid=uid)
-        assert machine.files_of("captf-run-j1")[MAIN] == kept
-        (reference,) = owner_references(machine.secret("captf-run-j1"))
-        assert (reference.kind, reference.uid, reference.controller) == ("Job", uid, False)
-
-
-def test_promotion_uses_the_inputs_of_the_successful_job(harness: Harness, machine: Machine) -> None:
-    machine.start("j1")
-    for job in ("j2", "j3"):
-        machine.start(job, image="other:v2")
-        machine.remove_secret(f"captf-run-{job}")
-    machine.annotate_durable({"may-have-applied": "true"})
-    assert (machine.promote("j1"), machine.promote("j2")) == ("recorded", "unknown")
-    assert machine.files_of(APPLIED)[MAIN] == b"j1"
-    later = machine.records.durable
-    assert (later.may_have_applied, later.progress.job, later.image_digest) == (True, "j3", "")
-    assert (machine.promote("j3"), machine.files_of(APPLIED)[MAIN]) == ("recorded", b"j3")
-
-
-def test_pinned_digest_is_kept_if_the_new_one_is_unknown_and_the_image_is_unchanged(machine: Machine) -> None:
-    machine.start("j1")
-    machine.promote("j1")
-    machine.start("j2")
-    assert (machine.promote("j2", ""), machine.records.pinned_digest) == ("recorded", DIGEST)
-    machine.start("j3", image="other:v2")
-    assert (machine.promote("j3", ""), machine.records.pinned_digest) == ("no digest", "")
-
-
-@pytest.mark.parametrize(
-    ("attempt", "applied", "state", "chosen"),
-    [
-        ("b", "a", "a", ("applied", False)),
-        ("b", "a", "b", ("attempt", False)),
-        ("b", "a", "c", ("applied", True)),
-        ("b", "a", "", ("applied", False)),
-        ("b marked", "a", "a", ("attempt", True)),
-        ("b marked", "a", "", ("attempt", False)),
-        ("a marked", "a", "a", ("applied", False)),
-        ("b", "", "c", ("attempt", True)),
-        ("b empty", "", "b", None),
-    ],
-)
-def test_destroy_uses_the_record_that_describes_the_infrastructure(
-    attempt: str, applied: str, state: str, chosen: Any
-) -> None:
-    def record(which: str, words: str) -> records.Record | None:
-        made = secret(which, {MAIN: "" if "empty" in words else which, TFVARS: "{}"})
-        annotations = dict.fromkeys(("captf.io/job", "captf.io/inputs-hash"), words[:1])
-        made["metadata"]["annotations"] = annotations | {
-            "captf.io/may-have-applied": json.dumps("marked" in words)
-        }
-        return record_of(made) if words else None
-
-    choice = choose_record(Records(record("attempt", attempt), record("applied", applied)), state)
-    assert (choice and (choice.record.files.main.decode(), choice.mismatch)) == chosen
 
 
 @pytest.mark.parametrize("damage", [None, "c2hvcnQ="])
-def test_plan_key_is_regenerated_only_if_it_is_damaged(
-    harness: Harness, machine: Machine, damage: str
-) -> None:
-    made = machine.secret(name := ensure_plan_key(harness.client, OWNER))
+def test_plan_key_is_regenerated_only_if_it_is_damaged(harness: Harness, damage: str) -> None:
+    name = ensure_plan_key(harness.client, OWNER)
+    made = harness.client.get(SECRET, name, TEAM)
     assert (name, owner_references(made)) == ("captf-plankey-m-m1", [OWNER.reference()])
     assert labels_of(made)["captf.io/managed"] == "true"
-    assert machine.secret(ensure_plan_key(harness.client, OWNER)) == made
+    assert harness.client.get(SECRET, ensure_plan_key(harness.client, OWNER), TEAM) == made
     harness.client.patch(SECRET, name, {"data": {"key": damage}}, TEAM)
-    assert len(machine.files_of(ensure_plan_key(harness.client, OWNER))["key"]) == 32
+    assert len(Case(harness, OWNER.kind).files_of(ensure_plan_key(harness.client, OWNER))["key"]) == 32

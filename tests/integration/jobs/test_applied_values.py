@@ -20,7 +20,7 @@ from tests.support.environment import (
 )
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
+from captf_controllers.api import labels, ledger_keys, names
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY, TERRAFORM_PLAN
 from captf_controllers.identity.usage import users_of
 from captf_controllers.jobs.result import EMPTY_PLAN_HASH
@@ -307,14 +307,14 @@ class TestIdentityChange:
 
     def test_change_that_is_applied_during_a_pause_is_recorded(self, mutable_case: Case) -> None:
         case = mutable_case
-        before = case.annotations[keys.APPLIED_ACCESS]
+        before = case.annotations[ledger_keys.APPLIED_ACCESS]
         case.spec(identityRef={"name": "new"})
         case.settle()
         case.patch({"metadata": {"annotations": {keys.PAUSED: ""}}})
         case.advance(1)
         case.end()
         case.settle()
-        assert case.annotations[keys.APPLIED_ACCESS] != before
+        assert case.annotations[ledger_keys.APPLIED_ACCESS] != before
 
     def test_plan_with_changes_waits_and_the_destroy_uses_the_applied_identity(
         self, mutable_case: Case

@@ -13,8 +13,10 @@ from tests.integration.runner.test_state import TEAM, Pod, pod
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.inputs.records import Records, record_of
+from captf_controllers.api import ledger_keys
+from captf_controllers.api.owner import Owner
+from captf_controllers.ledger.encoding import decode_durable
+from captf_controllers.ledger.model import Ledger
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.report import apply_progress as runner_progress
 from captf_controllers.runner.service_account import ServiceAccount
@@ -101,16 +103,18 @@ def test_destroy_progress_is_written_every_30_seconds_and_errors_are_ignored(
         pod.server.requests.clear()
         progress.count(done, 40)
         assert sum(entry.resource == "secrets" for entry in pod.server.requests) == requests
-        records = Records(record_of(pod.client.get(SECRET, RECORD, TEAM)), None)
-        assert records.step_of("destroy-a1") == (f"{shown} of 40 resources" if shown else "")
-    assert records.step_of("destroy-a2") == ""
+        ledger = Ledger(
+            Owner("TerraformMachine", TEAM, "m1", "uid"), decode_durable(pod.client.get(SECRET, RECORD, TEAM))
+        )
+        assert ledger.step_of("destroy-a1") == (f"{shown} of 40 resources" if shown else "")
+    assert ledger.step_of("destroy-a2") == ""
     assert recorded_progress(pod) == of_apply
 
 
 def test_destroy_progress_is_shown_in_the_status_and_the_cli(captf: CommandLine, case: Case) -> None:
     case.harness.start_pod(job := case.destroying())
     case.advance(30)
-    annotations = {keys.DESTROY_PROGRESS: json.dumps({"job": name_of(job), "count": [12, 40]})}
+    annotations = {ledger_keys.DESTROY_PROGRESS: json.dumps({"job": name_of(job), "count": [12, 40]})}
     case.harness.client.patch(
         SECRET,
         case.inputs_secrets[0],

@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 from tests.support.environment import TEAM, Harness
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import names
+from captf_controllers.api import ledger_keys, names
 from captf_controllers.state.protection import discard
 from captf_runtime.objects import NAMESPACE, annotations_of, name_of
 
@@ -33,7 +32,7 @@ def test_success_is_recorded_on_the_object_if_the_applied_secret_is_rejected(har
     assert not harness.released(KIND, NAME)
     assert harness.status_and_reason(KIND, NAME, "StateReadable") == "False/StateLost"
     suffix = names.state_suffix(TEAM, KIND, NAME)
-    assert annotations_of(harness.get(KIND, NAME))[keys.APPLIED_AS] == suffix
+    assert annotations_of(harness.get(KIND, NAME))[ledger_keys.APPLIED_AS] == suffix
 
 
 def test_restore_in_the_same_second_as_an_apply_triggers_a_new_apply(harness: Harness) -> None:

@@ -16,7 +16,7 @@ import pytest
 from tests.support.environment import Harness
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels
+from captf_controllers.api import labels, ledger_keys
 from captf_controllers.api.kinds import (
     ALL_KINDS,
     CLUSTER,
@@ -133,7 +133,7 @@ def test_objects_stored_by_a_release_stay_unchanged_and_can_be_recovered(
         approval = {"spec": {"approved": True, "approvedBy": "alice"}}
         harness.client.patch(TERRAFORM_PLAN, name_of(plan), approval, namespace)
     unknown = harness.get("TerraformCluster", "outcome-unknown", namespace)
-    job = annotations_of(unknown)[keys.UNCONFIRMED_APPLY]
+    job = annotations_of(unknown)[ledger_keys.UNCONFIRMED_APPLY]
     asked: dict[str, tuple[Object, str]] = {
         "state-lost": ({keys.RESTORE_STATE: "2"}, "restore"),
         "outcome-unknown": ({keys.CONFIRM_NO_RESOURCES: job}, "apply"),

@@ -29,7 +29,7 @@ from tests.support.environment import (
 )
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
+from captf_controllers.api import labels, ledger_keys, names
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER_IDENTITY, WORKLOAD_KINDS
 from captf_controllers.identity.usage import users_of
 from captf_runtime.client.errors import Invalid
@@ -461,7 +461,7 @@ def test_forged_status_does_not_fail_the_reconcile(applied: Case, status: str) -
     assert len(applied.jobs("destroy")) == 1
 
 
-RECORDED = {keys.IDENTITY: "../../team-b/secrets/x", keys.UNCONFIRMED_APPLY: "../../team-b/jobs/x"}
+RECORDED = {keys.IDENTITY: "../../team-b/secrets/x", ledger_keys.UNCONFIRMED_APPLY: "../../team-b/jobs/x"}
 
 
 @pytest.mark.parametrize("note", RECORDED)
@@ -663,8 +663,8 @@ def test_existing_secrets_with_the_record_names_do_not_fail_the_reconcile(
         "labels": {labels.MANAGED: "true", labels.OWNER_KIND: KIND, labels.OWNER_NAME: "other"},
         "annotations": {
             keys.INPUTS_HASH: ESCAPE,
-            keys.PENDING_CLUSTER_OUTPUTS: "[" * 9000,
-            keys.PARTIAL_CLUSTER_OUTPUTS: "{" * 9000,
+            ledger_keys.PENDING_CLUSTER_OUTPUTS: "[" * 9000,
+            ledger_keys.PARTIAL_CLUSTER_OUTPUTS: "{" * 9000,
         },
         "ownerReferences": [reference(harness.get(KIND, "m1", VICTIM), name="other")],
     }

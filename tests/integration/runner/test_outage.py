@@ -24,6 +24,7 @@ from tests.integration.runner.test_state import BASE, CONFIG, LINEAGE, STATE, TE
 from tests.support.fake_runtime import change
 
 from captf_controllers.api import annotations as keys
+from captf_controllers.api import ledger_keys
 from captf_runtime.objects import LEASE, SECRET
 from captf_runtime.testing.faults import Match, forbidden, unavailable
 from captf_runtime.testing.waiting import eventually
@@ -167,7 +168,7 @@ def set_job_uids(pod: Pod, created: str, running: str) -> None:
 
 def set_progress(pod: Pod, **fields: object) -> None:
     text = json.dumps({"job": JOB, "since": "2026-01-01T00:00:00Z", **fields})
-    pod.client.patch(SECRET, RECORD, {"metadata": {"annotations": {keys.APPLY_PROGRESS: text}}}, TEAM)
+    pod.client.patch(SECRET, RECORD, {"metadata": {"annotations": {ledger_keys.APPLY_PROGRESS: text}}}, TEAM)
 
 
 @pytest.mark.parametrize("op", ["apply", "destroy", "restore", "refresh", "drift", "plan"])

@@ -10,8 +10,8 @@ import pytest
 from tests.integration.runner.test_state import TEAM, Pod, pod
 from tests.support.fake_runtime import failure, prints
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.inputs.progress import Progress, initial_progress, parse_progress
+from captf_controllers.api import ledger_keys
+from captf_controllers.ledger.unfinished import Progress, encode_progress, parse_progress
 from captf_runtime.objects import SECRET, annotations_of
 from captf_runtime.testing.faults import Match, conflict, forbidden, internal_error
 from captf_runtime.testing.waiting import eventually
@@ -25,16 +25,20 @@ WAIT = 'while [ ! -e "$FAKE/go" ]; do sleep 0.05; done\n'
 
 def record(pod: Pod, job: str = JOB) -> None:
     pod.image.environ["KUBE_NAMESPACE"] = TEAM
-    annotations = {keys.APPLY_PROGRESS: initial_progress(job), keys.JOB: job, keys.APPLIED: "true"}
+    annotations = {
+        ledger_keys.APPLY_PROGRESS: encode_progress(Progress(job)),
+        ledger_keys.JOB: job,
+        ledger_keys.APPLIED: "true",
+    }
     secret = {"metadata": {"name": RECORD, "annotations": annotations}, "data": {"main.tf.json": "e30="}}
     pod.client.create(SECRET, secret, TEAM)
 
 
 def recorded_progress(pod: Pod) -> Progress:
     found = pod.client.get(SECRET, RECORD, TEAM)
-    assert annotations_of(found)[keys.APPLIED] == "true"
+    assert annotations_of(found)[ledger_keys.APPLIED] == "true"
     assert found["data"] == {"main.tf.json": "e30="}
-    progress = parse_progress(annotations_of(found)[keys.APPLY_PROGRESS], JOB)
+    progress = parse_progress(annotations_of(found)[ledger_keys.APPLY_PROGRESS], JOB)
     assert progress is not None
     return progress
 

@@ -15,7 +15,7 @@ from tests.support.environment import OUTPUTS, TEAM, Harness
 from tests.support.steps import Scenario, check, delays, do, given, reconcile, run_steps
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import names
+from captf_controllers.api import ledger_keys, names
 from captf_runtime.objects import SECRET, Object, name_of
 
 SERVER_FIELDS = ("uid", "resourceVersion", "creationTimestamp", "generation", "managedFields")
@@ -144,12 +144,12 @@ def test_printed_command_starts_fresh(case: Case, stripped: bool) -> None:
     case.provision()
     manifest = back_up(case).obj
     if stripped:
-        del manifest["metadata"]["annotations"][keys.APPLIED_AS]
+        del manifest["metadata"]["annotations"][ledger_keys.APPLIED_AS]
     restore(case, manifest)
     assert_held(case)
     assert generated_fields(case)
 
-    assert run_override_command(case) == [keys.APPLIED_AS]
+    assert run_override_command(case) == [ledger_keys.APPLIED_AS]
 
     assert generated_fields(case) == set()
     outputs = OUTPUTS[case.kind] | {"provider_id": "noop:///new"}
@@ -163,7 +163,7 @@ def test_printed_command_starts_fresh(case: Case, stripped: bool) -> None:
 
 
 def test_why_offers_to_start_fresh_only_without_other_evidence(captf: CommandLine, case: Case) -> None:
-    command = f"kubectl annotate {case.kind.lower()} -n {TEAM} {case.name} {keys.APPLIED_AS}-"
+    command = f"kubectl annotate {case.kind.lower()} -n {TEAM} {case.name} {ledger_keys.APPLIED_AS}-"
     case.provision()
     backup = back_up(case)
     restore(case, backup.obj)
@@ -171,13 +171,13 @@ def test_why_offers_to_start_fresh_only_without_other_evidence(captf: CommandLin
     restore_secrets(case, backup.backups)
     case.settle()
     assert command not in captf.commands(case)
-    assert keys.APPLIED_AS not in case.message("StateReadable")
+    assert ledger_keys.APPLIED_AS not in case.message("StateReadable")
 
 
 def test_deleting_a_held_object_does_not_release_it(case: Case) -> None:
     case.provision()
     manifest = back_up(case).obj
-    del manifest["metadata"]["annotations"][keys.APPLIED_AS]
+    del manifest["metadata"]["annotations"][ledger_keys.APPLIED_AS]
     restore(case, manifest)
     case.delete()
     assert_held(case)
@@ -187,7 +187,9 @@ def test_deleting_a_held_object_does_not_release_it(case: Case) -> None:
 def test_manifest_copied_from_another_namespace_starts_fresh(case: Case) -> None:
     case.provision()
     manifest = back_up(case).obj
-    manifest["metadata"]["annotations"][keys.APPLIED_AS] = names.state_suffix("other", case.kind, case.name)
+    manifest["metadata"]["annotations"][ledger_keys.APPLIED_AS] = names.state_suffix(
+        "other", case.kind, case.name
+    )
     restore(case, manifest)
     assert case.job("apply")
     assert generated_fields(case) == set()
@@ -198,7 +200,7 @@ def test_applied_record_alone_prevents_a_first_apply(case: Case) -> None:
     manifest = exported(case.add())
     case.harness.provision(case.kind, case.name)
     record = back_up(case).records[1]
-    del record["metadata"]["annotations"][keys.IMAGE_DIGEST]
+    del record["metadata"]["annotations"][ledger_keys.IMAGE_DIGEST]
     restore(case, manifest, [record])
     assert_held(case)
 
@@ -252,13 +254,13 @@ def test_hold_ends_when_secrets_from_after_the_apply_arrive(case: Case) -> None:
     run_steps(case, given.running_apply, do.start_job_pod)
     manifest = back_up(case).obj
     run_steps(case, do.succeed_job, do.settle)
-    assert keys.STARTED_APPLY not in case.annotations
+    assert ledger_keys.STARTED_APPLY not in case.annotations
     later = back_up(case)
     restore(case, manifest)
     assert_held(case, "ApplyOutcomeUnknown")
     restore_secrets(case, later.secrets)
     assert_continues_without_an_apply(case)
-    assert not case.annotations.keys() & {keys.STARTED_APPLY, keys.UNCONFIRMED_APPLY}
+    assert not case.annotations.keys() & {ledger_keys.STARTED_APPLY, ledger_keys.UNCONFIRMED_APPLY}
 
 
 def test_backup_taken_during_a_later_apply_is_held(mutable_case: Case) -> None:
@@ -315,7 +317,7 @@ def test_older_state_is_held(mutable_case: Case, recovery: str) -> None:
         run_steps(case, do.request_restore_of(2), reconcile.starts("restore"), do.succeed_job)
         assert_continues_without_an_apply(case)
     else:
-        assert run_override_command(case) == [keys.OBSERVED_STATE]
+        assert run_override_command(case) == [ledger_keys.OBSERVED_STATE]
         assert case.job("apply")
 
 

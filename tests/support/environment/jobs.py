@@ -17,7 +17,7 @@ from tests.support.environment.states import StateActions
 from tests.support.fake_server import ValidatingApiServer
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import names
+from captf_controllers.api import ledger_keys, names
 from captf_runtime.objects import (
     JOB,
     POD,
@@ -136,9 +136,9 @@ class JobActions(StateActions):
         owner = job["metadata"]["ownerReferences"][0]
         record = names.durable_inputs_secret(owner["kind"], owner["name"])
         found = self.server.objects.get(SECRET, namespace_of(job), record)
-        if found is None or annotations_of(found).get(keys.JOB) != name_of(job):
+        if found is None or annotations_of(found).get(ledger_keys.JOB) != name_of(job):
             return
-        annotations = {keys.APPLY_PROGRESS: json.dumps({"job": name_of(job), **progress})}
+        annotations = {ledger_keys.APPLY_PROGRESS: json.dumps({"job": name_of(job), **progress})}
         self.client.patch(SECRET, record, {"metadata": {"annotations": annotations}}, namespace_of(job))
 
     def finish_job(

@@ -15,7 +15,10 @@ from tests.unit.deletion.test_decision import FAILED, STARTABLE
 from captf_controllers.api.reasons import SIDE_EFFECTS
 from captf_controllers.deletion import decision
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step, Wait
-from captf_controllers.inputs.progress import Progress
+from captf_controllers.inputs.rendering import Files
+from captf_controllers.ledger.model import Ledger
+from captf_controllers.ledger.stored_inputs import DurableInputs
+from captf_controllers.ledger.unfinished import Progress
 from captf_controllers.observe.evidence import (
     NO_CREDENTIALS,
     NO_INPUTS,
@@ -30,7 +33,6 @@ from captf_controllers.observe.evidence import (
 from captf_controllers.observe.holds import (
     Hold,
     MoveEvidence,
-    Signals,
     is_left_behind,
     may_list_resources,
     present_state,
@@ -348,29 +350,31 @@ def progresses(draw: st.DrawFn) -> Progress | None:
     return Progress("the-apply", since, ended, {} if ended else creating, frozenset() if ended else replacing)
 
 
+def ledger_with(progress: Progress | None, *, applied: bool, unconfirmed: bool) -> Ledger:
+    durable = DurableInputs(Files(b"{}", b"{}"), "", "", "", "", "the-apply", progress=progress)
+    durable = dataclasses.replace(durable, unconfirmed_apply="the-apply" if unconfirmed else "")
+    return Ledger(Subject("TerraformMachine", "team-a", "m1", UID), durable, provisioned=applied)
+
+
 @st.composite
-def histories(draw: st.DrawFn) -> tuple[Signals, State, frozenset[str]]:
+def histories(draw: st.DrawFn) -> tuple[Ledger, State, frozenset[str]]:
     """Generate the evidence of an object's applies, its state, and the addresses that the state lists."""
     listed = draw(st.frozensets(addresses))
     progress = draw(progresses())
     crashed = draw(st.booleans()) if progress is None else progress.interrupted
     applied = draw(st.booleans())
-    signals = Signals(
-        applied=applied,
-        unconfirmed_job="the-apply" if crashed else "",
-        progress=progress,
-    )
+    ledger = ledger_with(progress, applied=applied, unconfirmed=crashed)
     state = State(1, draw(lineages), "", {}, len(listed), (), 1, "h2:a" if applied and listed else "")
-    return signals, state, listed
+    return ledger, state, listed
 
 
 class TestInterruptedApply:
     @given(histories())
     def test_object_is_held_while_a_created_resource_is_missing_from_the_state(self, history):
         """The same hold stops both a deletion and another apply."""
-        signals, state, listed = history
-        hold = present_state(signals, "base", state, lambda: ["known"], lambda: listed)
-        progress = signals.progress
+        ledger, state, listed = history
+        hold = present_state(ledger, "base", state, lambda: ["known"], lambda: listed)
+        progress = ledger.unfinished.progress
         missing = progress.untracked(listed) if progress is not None else {}
         if missing:
             assert hold is not None
@@ -382,14 +386,12 @@ class TestInterruptedApply:
     @given(histories(), st.booleans())
     def test_apply_that_never_began_or_ended_normally_causes_no_hold(self, history, ended):
         """A first apply that had not begun, or whose result is known, needs no confirmation."""
-        signals, state, listed = history
+        _, state, listed = history
         progress = (
             Progress("the-apply", "2026-09-25T12:00:00Z", ended=True) if ended else Progress("the-apply")
         )
         # A Job that was deleted after it finished is still recorded as unconfirmed.
-        known = dataclasses.replace(
-            signals, applied=False, progress=progress, unconfirmed_job="the-apply" if ended else ""
-        )
+        known = ledger_with(progress, applied=False, unconfirmed=ended)
         state = dataclasses.replace(state, inputs_hash="")
         assert present_state(known, "base", state, lambda: ["known"], lambda: listed) is None
         assert may_list_resources(state, None) is bool(listed)

@@ -4,23 +4,28 @@ from __future__ import annotations
 
 import base64
 import json
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from captf_controllers.api.canonical import Number
 from captf_controllers.api.hashes import exports_hash
-from captf_controllers.inputs.exports import decide_exports, exports_of_record
-from captf_controllers.inputs.records import Records, record_of
+from captf_controllers.api.owner import Owner
+from captf_controllers.inputs.exports import decide_exports
+from captf_controllers.ledger.encoding import decode_durable
+from captf_controllers.ledger.exports import exports_in
+from captf_controllers.ledger.model import Ledger
 
 OLD: Any = {"network": "old"}
 NEW: Any = {"network": "new"}
 APPROVAL = "h2:approval"
+POOL = Owner("TerraformMachinePool", "team-a", "p1", "uid")
 
 
 def durable(
     *, data: Any = None, hashed: Any = None, pending: Any = None, partial: str | None = None
-) -> Records:
+) -> Ledger:
     annotations = {"captf.io/inputs-hash": "h2:x"}
     if hashed is not None:
         annotations["captf.io/applied-cluster-outputs-hash"] = exports_hash(hashed)
@@ -35,13 +40,15 @@ def durable(
         if data is None
         else {"applied-cluster-outputs.json": base64.b64encode(json.dumps(data).encode()).decode()}
     )
-    return Records(durable=record_of({"metadata": {"name": "x", "annotations": annotations}, "data": stored}))
+    return Ledger(
+        POOL, decode_durable({"metadata": {"name": "x", "annotations": annotations}, "data": stored})
+    )
 
 
 BLOCKED = {"data": OLD, "hashed": OLD, "pending": NEW}
 UNGUARDED, GUARDED, HELD = (NEW, False, False), (NEW, False, True), (OLD, True, False)
 CASES = {
-    "a first apply": (Records(), {"ever_applied": False}, UNGUARDED),
+    "a first apply": (Ledger(POOL), {"ever_applied": False}, UNGUARDED),
     "before the first success": (durable(), {"ever_applied": False}, UNGUARDED),
     "applied last": (durable(data=NEW, hashed=NEW), {}, UNGUARDED),
     "applied last, by the hash alone": (durable(hashed=NEW), {}, UNGUARDED),
@@ -66,17 +73,19 @@ CASES = {
 }
 
 
-@pytest.mark.parametrize(("records", "facts", "expected"), CASES.values(), ids=CASES)
+@pytest.mark.parametrize(("ledger", "facts", "expected"), CASES.values(), ids=CASES)
 def test_changed_exports_are_guarded_and_held_while_they_await_approval(
-    records: Records, facts: Any, expected: Any
+    ledger: Ledger, facts: Any, expected: Any
 ) -> None:
-    found = decide_exports(records, NEW, approval_hash=APPROVAL, **{"ever_applied": True} | facts)
+    plans = {name: value for name, value in facts.items() if name != "ever_applied"}
+    ledger = replace(ledger, provisioned=facts.get("ever_applied", True))
+    found = decide_exports(ledger, NEW, approval_hash=APPROVAL, **plans)
     assert (found.exports, found.held, found.guarded) == expected
 
 
 def test_exports_are_read_from_the_recorded_variables() -> None:
     tfvars = base64.b64encode(b'{"captf_cluster_outputs": {"a": 1.50}}').decode()
-    record = record_of({"metadata": {"name": "x"}, "data": {"terraform.tfvars.json": tfvars}})
-    assert exports_of_record(record) == {"a": Number("1.50")}
-    assert exports_of_record(None) is None
-    assert exports_of_record(record_of({"metadata": {"name": "x"}, "data": {}})) is None
+    record = decode_durable({"metadata": {"name": "x"}, "data": {"terraform.tfvars.json": tfvars}})
+    assert exports_in(record) == {"a": Number("1.50")}
+    assert exports_in(None) is None
+    assert exports_in(decode_durable({"metadata": {"name": "x"}, "data": {}})) is None

@@ -9,13 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.support.job_objects import at, job, pod
 
-from captf_controllers.api import annotations as keys
+from captf_controllers.api import ledger_keys
+from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import OPERATIONS
-from captf_controllers.inputs.records import Records, record_of
 from captf_controllers.jobs.history import Failures, backoff_for, backoff_remaining
 from captf_controllers.jobs.stuck import StopSignals, decide_stop
 from captf_controllers.jobs.views import CREATION_FAILURES, PULL_FAILURES, JobFingerprints
-from captf_controllers.reconcile.launch.start import is_exempt_from_approval
+from captf_controllers.ledger.encoding import decode_durable
+from captf_controllers.ledger.model import Ledger
 
 SLOW = pod(phase="Pending", waiting="PodInitializing")
 CANNOT_START = [
@@ -73,9 +74,11 @@ def test_backoff_ends_only_when_a_known_fingerprint_changes(n, age, part):
     assert wait("a") == wait("") == backoff_remaining(failures, 3, at(age))
 
 
-@given(st.sets(st.sampled_from([keys.MADE_STATE, keys.APPLIED, keys.IMAGE_DIGEST])), st.booleans())
+@given(
+    st.sets(st.sampled_from([ledger_keys.MADE_STATE, ledger_keys.APPLIED, ledger_keys.IMAGE_DIGEST])),
+    st.booleans(),
+)
 def test_approval_is_skipped_only_for_own_resources_that_never_applied_successfully(annotations, provisioned):
-    records = Records(record_of({"metadata": {"annotations": dict.fromkeys(annotations, "true")}}))
-    assert is_exempt_from_approval(records, provisioned=provisioned) == (
-        annotations == {keys.MADE_STATE} and not provisioned
-    )
+    durable = decode_durable({"metadata": {"annotations": dict.fromkeys(annotations, "true")}})
+    ledger = Ledger(Owner("TerraformCluster", "team-a", "c1", "uid"), durable, provisioned=provisioned)
+    assert ledger.never_worked == (annotations == {ledger_keys.MADE_STATE} and not provisioned)

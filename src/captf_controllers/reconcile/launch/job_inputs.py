@@ -1,7 +1,7 @@
 """The files, inputs hash and image of a Job, and whether they have changed since the previous Job.
 
 An apply runs the current spec. A destroy runs the recorded values of the last apply, plus the user's corrections (see
-`captf_controllers.inputs.corrections`). A refresh or drift check of a cluster or pool uses the current inputs if they
+`captf_controllers.ledger.corrections`). A refresh or drift check of a cluster or pool uses the current inputs if they
 can be built. For a machine it always uses the recorded ones.
 """
 
@@ -21,17 +21,19 @@ from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.api.workspace import Operation
 from captf_controllers.identity.mirror import secret_bytes, source_hash
 from captf_controllers.identity.sources import source_of
-from captf_controllers.inputs import corrections
 from captf_controllers.inputs.build import Inputs, InputsRequest, gather
-from captf_controllers.inputs.corrections import Corrections, VariableSources
 from captf_controllers.inputs.gate import Gate
-from captf_controllers.inputs.records import Record, Records, choose_record
 from captf_controllers.inputs.rendering import BACKEND_ONLY, Files, user_variables, with_variables
 from captf_controllers.inputs.variables import Variables, merge_variables, source_refs
 from captf_controllers.jobs.history import backoff_for
 from captf_controllers.jobs.operations import ImageChoice, choose_image
 from captf_controllers.jobs.policy import encode_environment
 from captf_controllers.jobs.views import JobFingerprints, fingerprint
+from captf_controllers.ledger import corrections, transitions
+from captf_controllers.ledger.applied_values import find_applied_values
+from captf_controllers.ledger.corrections import Corrections, VariableSources
+from captf_controllers.ledger.model import Ledger
+from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.reconcile import run_requests
 from captf_controllers.reconcile.config import access_changes, identity_key, recorded_policy
 from captf_controllers.reconcile.scope import Scope
@@ -66,7 +68,7 @@ class JobContent:
     upgrade_image: bool = False
     never_applied: bool = False
     inputs: Inputs | None = None
-    record: Record | None = None
+    record: RunInputs | None = None
     backup: BackupSet | None = None
 
 
@@ -84,7 +86,7 @@ def current(scope: Scope) -> Inputs | None:
         cluster=scope.owners.cluster,
         owner_object=scope.owners.owner,
         terraform_cluster=scope.owners.terraform_cluster,
-        records=scope.records,
+        ledger=scope.ledger,
     )
     if scope.mutable:
         access = identity_key(scope.config.identity) + encode_environment(scope.config.jobs)
@@ -94,7 +96,6 @@ def current(scope: Scope) -> Inputs | None:
         request = replace(
             request,
             owner_gate=scope.owners.gate,
-            provisioned=scope.provisioned,
             pushed=scope.state is not None and scope.state.pushed,
             approved_hashes={plan.inputs_hash for plan in plans if plan.approved},
             planned_hashes={plan.inputs_hash for plan in plans},
@@ -113,39 +114,39 @@ def choose_content(scope: Scope, operation: Operation) -> JobContent | None:
         assert scope.restore.start is not None
         backup = scope.restore.start.backup
         found = _in_recorded_image(
-            scope, scope.records, BACKEND_ONLY, spec_image=fallback_image(scope, operation)
+            scope, scope.ledger, BACKEND_ONLY, spec_image=fallback_image(scope, operation)
         )
         return found and replace(found, inputs_hash=backup.inputs_hash, backup=backup)
-    choice = choose_record(scope.records, scope.state_hash)
-    if operation == "destroy" and choice is not None and _was_never_applied(scope, choice.record):
-        return _from_matching_spec(scope, choice.record)
+    choice = find_applied_values(scope.ledger, scope.state_hash)
+    if operation == "destroy" and choice is not None and _was_never_applied(scope, choice.inputs):
+        return _from_matching_spec(scope, choice.inputs)
     if operation == "destroy" and choice is not None:
-        found = _to_destroy(scope, choice.record)
-        return found and replace(found, mismatch=choice.why if choice.mismatch else "")
+        found = _to_destroy(scope, choice.inputs)
+        return found and replace(found, mismatch=choice.mismatch)
     inputs = current(scope) if operation == "destroy" and scope.mutable else scope.normal.inputs
     if scope.mutable and inputs is not None and inputs.result is not None:
-        found = _in_recorded_image(scope, scope.records, inputs.result.files)
+        found = _in_recorded_image(scope, scope.ledger, inputs.result.files)
         differs = operation == "destroy" and scope.state_hash not in ("", inputs.result.hash)
         mismatch = "the inputs Secrets are missing, so the current spec is used" if differs else ""
         return found and replace(found, inputs=inputs, mismatch=mismatch)
-    if choice is None or _was_never_applied(scope, choice.record):
+    if choice is None or _was_never_applied(scope, choice.inputs):
         return None
-    found = _in_recorded_image(scope, scope.records, choice.record.files, choice.record)
-    return found and replace(found, mismatch=choice.why if choice.mismatch else "")
+    found = _in_recorded_image(scope, scope.ledger, choice.inputs.files, choice.inputs)
+    return found and replace(found, mismatch=choice.mismatch)
 
 
-def _was_never_applied(scope: Scope, record: Record) -> bool:
+def _was_never_applied(scope: Scope, record: RunInputs) -> bool:
     """Return whether the only stored inputs, `record`, are those of an apply that never changed anything.
 
     This happens when the Secret with the inputs of the last successful apply is lost. A destroy must not use them.
     """
-    if not scope.mutable or scope.records.applied is not None or record.may_have_applied:
+    if not scope.mutable or scope.ledger.applied is not None or scope.ledger.unfinished.changed_resources:
         return False
-    accepted = corrections.VARIABLES in corrections.find_corrections(scope.obj, scope.records)
+    accepted = corrections.VARIABLES in corrections.find_corrections(scope.obj, scope.ledger)
     return scope.state_hash not in ("", record.inputs_hash) and not accepted
 
 
-def _from_matching_spec(scope: Scope, attempt: Record) -> JobContent:
+def _from_matching_spec(scope: Scope, attempt: RunInputs) -> JobContent:
     """Return Job content from the current spec if the hash of its inputs equals the state's inputs hash.
 
     Otherwise return the inputs of the latest started apply, `attempt`, marked as never applied so that no destroy runs
@@ -162,22 +163,22 @@ def _from_matching_spec(scope: Scope, attempt: Record) -> JobContent:
     )
 
 
-def _to_destroy(scope: Scope, record: Record) -> JobContent | None:
+def _to_destroy(scope: Scope, record: RunInputs) -> JobContent | None:
     """Return the files and image for a destroy: the applied ones, plus what the user has corrected in the spec."""
     if not scope.mutable:
-        return _in_recorded_image(scope, scope.records, record.files, record)
+        return _in_recorded_image(scope, scope.ledger, record.files, record)
     sources = _variable_sources(scope)
-    corrected = corrections.find_corrections(scope.obj, scope.records, sources)
+    corrected = corrections.find_corrections(scope.obj, scope.ledger, sources)
     files = _corrected_files(scope, record.files, sources, corrected)
-    pinned_image = (scope.records.applied or record).image
+    pinned_image = (scope.ledger.applied or record).image
     upgrade_image = _needs_upgrade_image(scope, record)
     image = record.image if upgrade_image else pinned_image
     if corrections.IMAGE in corrected and is_image_reference(scope.spec.source.image):
         image = scope.spec.source.image
     if image == pinned_image:
-        found = _in_recorded_image(scope, scope.records, files, record)
+        found = _in_recorded_image(scope, scope.ledger, files, record)
         return found and replace(found, corrected=files != record.files)
-    found = _in_recorded_image(scope, Records(), files, replace(record, image=image))
+    found = _in_recorded_image(scope, Ledger(scope.owner), files, replace(record, image=image))
     differs = files != record.files or image != record.image
     return found and replace(found, corrected=differs, upgrade_image=upgrade_image, unpinned=False)
 
@@ -188,10 +189,10 @@ def _to_apply(scope: Scope) -> JobContent | None:
         return JobContent(
             files=rendered.files, inputs_hash=rendered.hash, image=image, inputs=scope.normal.inputs
         )
-    record = scope.records.to_reapply
+    record = scope.ledger.to_reapply
     if record is None:
         return None
-    image = scope.records.pinned_digest or record.image or image
+    image = scope.ledger.pinned_digest or record.image or image
     return JobContent(files=record.files, inputs_hash=record.inputs_hash, image=image, record=record)
 
 
@@ -208,7 +209,7 @@ def fallback_image(scope: Scope, operation: str) -> str:
 
 
 def _in_recorded_image(
-    scope: Scope, records: Records, files: Files, record: Record | None = None, *, spec_image: str = ""
+    scope: Scope, ledger: Ledger, files: Files, record: RunInputs | None = None, *, spec_image: str = ""
 ) -> JobContent | None:
     """Return the Job content that runs `files` in the module image of an earlier apply.
 
@@ -216,11 +217,11 @@ def _in_recorded_image(
     image reference in the inputs Secrets. The spec's image is used when no image is recorded. `spec_image` adds it as
     the last fallback.
     """
-    known = record or records.applied or records.durable
+    known = record or ledger.applied or ledger.durable
     recorded_image = known.image if known is not None else ""
     if known is None or (scope.mutable and not recorded_image):
         spec_image = scope.spec.source.image
-    choice = choose_image(records.pinned_digest, recorded_image, spec_image, records.unpullable_images)
+    choice = choose_image(ledger.pinned_digest, recorded_image, spec_image, ledger.unpullable_images)
     if named := destroy_image_override(scope):
         choice = ImageChoice(named, ())
     if choice is None:
@@ -230,7 +231,7 @@ def _in_recorded_image(
         inputs_hash=scope.state_hash,
         image=choice.image,
         fallbacks=choice.fallbacks,
-        unpinned=not records.pinned_digest,
+        unpinned=not ledger.pinned_digest,
         record=record,
     )
 
@@ -290,10 +291,10 @@ def backoff(scope: Scope, op: str, inputs: Inputs | None) -> float:
 def destroy_backoff(scope: Scope) -> float:
     """Return the seconds until a destroy may start. The switch to the image of an upgrade does not wait."""
     remaining = backoff(scope, "destroy", None)
-    last, choice = scope.jobs.newest("destroy"), choose_record(scope.records, scope.state_hash)
+    last, choice = scope.jobs.newest("destroy"), find_applied_values(scope.ledger, scope.state_hash)
     if not remaining or last is None or last.job.uses.corrected or choice is None:
         return remaining
-    return 0.0 if _needs_upgrade_image(scope, choice.record) else remaining
+    return 0.0 if _needs_upgrade_image(scope, choice.inputs) else remaining
 
 
 def may_forget(scope: Scope) -> bool:
@@ -315,9 +316,9 @@ def store_baseline(scope: Scope) -> None:
 
     A field that differs from its hash later was corrected by the user, and the destroy uses its new value.
     """
-    if scope.records.any and corrections.stored_baseline(scope.obj, scope.records) is None:
-        baseline = corrections.new_baseline(scope.obj, scope.records, _variable_sources(scope))
-        scope.annotate(keys.DESTROY_BASELINE, baseline)
+    if scope.ledger.has_inputs and corrections.stored_baseline(scope.obj, scope.ledger) is None:
+        baseline = corrections.new_baseline(scope.obj, scope.ledger, _variable_sources(scope))
+        scope.record(transitions.destroy_attempted(scope.ledger, baseline))
 
 
 def ignored_access_fields(scope: Scope) -> list[str]:
@@ -351,13 +352,13 @@ def ignored_fields(scope: Scope, content: JobContent) -> list[str]:
     return paths
 
 
-def _needs_upgrade_image(scope: Scope, record: Record) -> bool:
+def _needs_upgrade_image(scope: Scope, record: RunInputs) -> bool:
     """Return whether a destroy must switch to the new module image of an upgrade that was only partly applied.
 
     That is the case if the image of the last successful apply has rejected the inputs of the upgrade.
     """
     last, last_run = scope.jobs.newest("destroy"), scope.status.last_run
-    if not scope.mutable or last is None or record.image == (scope.records.applied or record).image:
+    if not scope.mutable or last is None or record.image == (scope.ledger.applied or record).image:
         return False
     error = last_run.error if last_run is not None and last_run.job == last.name else None
     rejected = error is not None and (error.kind == "image-layout" or error.step == "validate")

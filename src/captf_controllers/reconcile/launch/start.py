@@ -29,10 +29,8 @@ from captf_controllers.identity.credentials import (
     CredentialsRequest,
     prepare_credentials,
 )
-from captf_controllers.inputs import records as inputs_records
-from captf_controllers.inputs.corrections import requested_paths
+from captf_controllers.identity.reference import is_local_secret
 from captf_controllers.inputs.plan_key import ensure_plan_key
-from captf_controllers.inputs.records import Attempt, Records
 from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES, too_large
 from captf_controllers.jobs.launch import Deferred, launch
 from captf_controllers.jobs.leases import Claim, Wait
@@ -42,6 +40,10 @@ from captf_controllers.jobs.policy import encode_environment
 from captf_controllers.jobs.result import EMPTY_PLAN_HASH
 from captf_controllers.jobs.stuck import stop_if_blocking
 from captf_controllers.jobs.views import view_job
+from captf_controllers.ledger import transitions
+from captf_controllers.ledger.corrections import requested_paths
+from captf_controllers.ledger.per_run import create_per_run
+from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.observe.evidence import TERMINATING, TOO_LARGE, Blocker, missing_inputs_blocker
 from captf_controllers.observe.owners import is_cluster_paused
 from captf_controllers.reconcile import run_requests, writes
@@ -184,9 +186,13 @@ def _start(scope: Scope, start_request: StartRequest, content: JobContent | None
         return _blocker_if_terminating(scope, error)
     if wait:
         return Blocker(wait.reason, wait.message, _clear_gate(scope, wait))
-    writes.block_move(scope, job=job_request.name, blocked=True)
+    apply = start_request.operation == "apply"
+    announced = transitions.apply_announced(scope.ledger, job_request.name) if apply else scope.ledger
+    writes.block_move(scope, announced, blocked=True)
     if is_decision_stale(scope):
-        writes.block_move(scope, blocked=False)
+        writes.block_move(
+            scope, transitions.apply_withdrawn(announced) if apply else announced, blocked=False
+        )
         claim.withdraw()
         return Outcome(delays.LAG)
     return _create(scope, start_request, content, job_request, claim)
@@ -265,7 +271,7 @@ def _job_request(scope: Scope, start_request: StartRequest, content: JobContent)
         image_fallbacks=content.fallbacks,
         drift_remediation=apply and remediation,
         after_failed_apply=apply and scope.apply_stays_due,
-        after_interrupted_apply=scope.unconfirmed_apply if apply else "",
+        after_interrupted_apply=scope.ledger.unfinished.unconfirmed_job if apply else "",
         cluster_outputs_hash=inputs.exports_hash if apply and inputs is not None else "",
         uses=job_inputs.uses(scope, content.inputs, upgrade_image=content.upgrade_image),
         state_lineage=scope.state.lineage if scope.state is not None else "",
@@ -293,14 +299,6 @@ def _name_is_taken(scope: Scope, job: str) -> bool:
     return found.of_workload and not found.is_of(scope.kind.kind, scope.name)
 
 
-def is_exempt_from_approval(records: Records, *, provisioned: bool) -> bool:
-    """Return whether an apply may replace resources without approval, because the object has never worked.
-
-    The resources that a failed first apply left behind are not in use. This function is pure.
-    """
-    return records.never_succeeded and not provisioned
-
-
 def _guard(scope: Scope, content: JobContent) -> Guard | None:
     """Return the settings that make an apply Job stop before unapproved destructive changes.
 
@@ -311,7 +309,9 @@ def _guard(scope: Scope, content: JobContent) -> Guard | None:
         wanted = inputs.approval_hash if inputs is not None else content.inputs_hash
         return Guard(wanted, wanted)
     if scope.kind == TERRAFORM_CLUSTER:
-        free = is_exempt_from_approval(scope.records, provisioned=scope.provisioned)
+        free = (
+            scope.ledger.never_worked
+        )  # The resources that a failed first apply left behind are not in use.
         return Guard(content.inputs_hash, allow_deletes_hash=content.inputs_hash if free else "")
     if scope.kind == TERRAFORM_MACHINE_POOL and inputs is not None and inputs.guarded:
         if scope.normal.decision is None or not scope.normal.decision.allow_deletes:
@@ -333,7 +333,7 @@ def _access_change_to_verify(scope: Scope) -> str:
     if approved or scope.state is None:
         return ""
     changes = access_changes(scope, scope.config)
-    if is_exempt_from_approval(scope.records, provisioned=scope.provisioned):
+    if scope.ledger.never_worked:
         # A failed first apply is repaired without approval, but another account would lose track of what it created.
         changes = [name for name in changes if name == "spec.identityRef" and scope.state.managed_resources]
     return " and ".join(changes)
@@ -363,8 +363,8 @@ def _create(
         scope.start.created_job, job["metadata"]["uid"] = name, launched.job.uid
         attempt, first = _attempt(scope, content, name), start_request.reason == "NoState"
         if start_request.operation == "apply":  # Only an apply changes the applied values.
-            inputs_records.write_attempt(scope.client, scope.owner, attempt, scope.records, makes_state=first)
-        inputs_records.create_per_run(scope.client, job, attempt)
+            scope.record(transitions.apply_started(scope.ledger, attempt, makes_state=first))
+        create_per_run(scope.client, job, attempt)
     except Forbidden as error:
         return _blocker_if_terminating(scope, error)
     finally:
@@ -384,16 +384,16 @@ def _create(
     return Outcome(delays.ACTIVE)
 
 
-def _attempt(scope: Scope, content: JobContent, job: str) -> Attempt:
+def _attempt(scope: Scope, content: JobContent, job: str) -> RunInputs:
     """Return the values to store in the Job's inputs Secrets: files, hash, image, identity and environment."""
     identity = scope.identity
-    return Attempt(
+    return RunInputs(
         files=content.files,
         inputs_hash=content.inputs_hash,
         # Record the reference from the spec, not the digest. Records are compared by this value.
         image=content.record.image if content.record is not None else content.image,
         identity=identity.name if identity is not None else "",
-        identity_kind=(identity.kind or "") if identity is not None else "",
+        identity_kind="Secret" if is_local_secret(identity) else "",
         job=job,
         environment=encode_environment(recorded_policy(scope, scope.config.jobs)),
     )

@@ -18,7 +18,7 @@ from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL
 from captf_controllers.api.machinepool import PoolInstance
 from captf_controllers.inputs.contract import MEMBERS_INPUT, at, text_at
 from captf_controllers.inputs.gate import Gate
-from captf_controllers.inputs.records import Record
+from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_runtime.objects import Object, is_deleting
 
 #: The value of `captf_members`: the Kubernetes version and the failure domain of each member, by name.
@@ -42,8 +42,8 @@ class PoolFacts:
     name: str
     has_members: bool
     machine_pool: Object
-    applied: Record | None
-    attempted: Record | None
+    applied: RunInputs | None
+    attempted: RunInputs | None
     has_applied_state: bool
     apply_incomplete: bool
     instances: Mapping[str, PoolInstance] | None
@@ -54,7 +54,7 @@ class PoolFacts:
         return text_at(self.machine_pool, "spec", "template", "spec", "version")
 
 
-def recorded_members(record: Record | None) -> Mapping[str, Any] | None:
+def recorded_members(record: RunInputs | None) -> Mapping[str, Any] | None:
     """Return the input `captf_members` of a recorded apply, or None if the apply did not have it."""
     # The search avoids parsing the inputs of every pool without members.
     if record is None or MEMBERS_INPUT.encode() not in record.files.tfvars:

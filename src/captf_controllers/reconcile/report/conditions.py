@@ -27,6 +27,7 @@ from captf_controllers.jobs import summaries
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.views import JobView, Stop
+from captf_controllers.ledger.marks import START_FRESH
 from captf_controllers.observe import messages, recovery
 from captf_controllers.observe.evidence import NO_INPUTS, retained_by
 from captf_controllers.observe.holds import Hold
@@ -134,7 +135,7 @@ def _apply_job_succeeded(scope: Scope, current: MaybeCondition) -> MaybeConditio
             "the Job disappeared while it was running and may have changed some resources; the current inputs "
             "will be applied again"
         )
-        if scope.kind == TERRAFORM_CLUSTER or scope.exports_partly_applied:
+        if scope.kind == TERRAFORM_CLUSTER or scope.ledger.exports_partly_applied:
             why += ", and any deletion will need approval"
         current = _job_condition(scope.active.vanished_apply, FALSE, reasons.APPLY_FAILED, why)
     if scope.normal.spec_error:
@@ -211,9 +212,17 @@ def _apply_from_records(scope: Scope) -> MaybeCondition:
 
     No Job is left after a `clusterctl move` or after the object adopted a retained state.
     """
-    applied, attempt = scope.records.applied, scope.records.durable
-    foreign = retained_by(scope.records.secrets, other_than=scope.uid)
-    if applied and applied.job and (attempt is None or attempt.job == applied.job) and not foreign:
+    applied, attempt = scope.ledger.applied, scope.ledger.durable
+    foreign = retained_by(scope.ledger.secrets, other_than=scope.uid)
+    just_started = (
+        attempt is not None and attempt.job == scope.start.created_job and not attempt.may_have_applied
+    )
+    if (
+        applied
+        and applied.job
+        and (attempt is None or attempt.job == applied.job or just_started)
+        and not foreign
+    ):
         return _job_condition(applied.job, TRUE, reasons.APPLY_SUCCEEDED)
     return _condition(UNKNOWN, reasons.NO_APPLY_YET, "No apply Job has finished yet")
 
@@ -478,7 +487,7 @@ def _hold_message(scope: Scope, hold: Hold) -> str:
         return f"{cause}. No Job runs until the state is smaller; {recovery.shrink().phrase}"
     override = ""
     if hold.annotation:
-        purpose = "start fresh" if hold.annotation == keys.APPLIED_AS else "accept this state"
+        purpose = "start fresh" if hold.annotation == START_FRESH else "accept this state"
         override = f". To {purpose} instead, run: {scope.override_command(hold)}"
     return (
         f"{cause}. No Job runs until the state is available, and the object continues automatically if a restore of "

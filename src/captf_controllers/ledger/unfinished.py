@@ -1,7 +1,4 @@
-"""Reads and encodes the progress record, which the runner of an apply writes to the durable inputs Secret.
-
-All functions are pure.
-"""
+"""Describes an apply that has not succeeded: its progress, and what is uncertain about its outcome."""
 
 from __future__ import annotations
 
@@ -65,27 +62,48 @@ class Progress:
         }
 
 
+@dataclass(frozen=True, slots=True)
+class Unfinished:
+    """What is known about the applies since the last successful one. It is false if none of them matters.
+
+    Attributes:
+        changed_resources: an apply that did not succeed may have changed resources.
+        unconfirmed_job: the apply Job that was recorded as having an unknown outcome.
+        restored_job: the apply Job that was running when the backup was taken from which the object was restored.
+        restored_job_ended: the Secrets show that this Job ended, because they were backed up later than the object.
+        progress: the progress of the latest apply. It is None while a Job runs, or if the runner reported none.
+    """
+
+    changed_resources: bool = False
+    unconfirmed_job: str = ""
+    restored_job: str = ""
+    restored_job_ended: bool = False
+    progress: Progress | None = None
+
+    @property
+    def unknown_job(self) -> str:
+        """The apply Job whose outcome is unknown, even if the controller has not recorded that yet, or ""."""
+        progress = self.progress
+        return self.unconfirmed_job or (progress.job if progress is not None and progress.interrupted else "")
+
+    def __bool__(self) -> bool:
+        return bool(self.changed_resources or self.unknown_job or self.restored_job)
+
+
 _decode: Final = msgspec.json.Decoder(Progress).decode
 
 
-def initial_progress(job: str) -> str:
-    """Return the progress record of a Job that was just created and has changed nothing."""
-    return msgspec.json.encode({"job": job}).decode()
-
-
-def with_unsaved_state(progress: Progress, cause: str) -> str:
-    """Return an apply's progress record, changed to show that the runner could not upload the Terraform state.
-
-    The controller uses this when the runner could not write that to the progress record itself.
-    """
-    unsaved = replace(progress, ended=False, uncertain=f"could not save its state: {cause}")
-    return msgspec.json.encode(unsaved).decode()
+def encode_progress(progress: Progress) -> str:
+    """Encode the progress of an apply. For a Job that has not begun, only the Job's name is stored."""
+    return msgspec.json.encode(
+        {"job": progress.job} if progress == Progress(progress.job) else progress
+    ).decode()
 
 
 def parse_progress(text: str | None, job: str) -> Progress | None:
-    """Parse the progress record, which the runner of an apply Job writes to the durable inputs Secret.
+    """Parse the progress that the runner of a Job writes to the durable inputs Secret.
 
-    Return None if the record is missing, malformed or belongs to another Job. None does not prove that the Job changed
+    Return None if the text is missing, malformed or belongs to another Job. None does not prove that the Job changed
     nothing.
     """
     try:

@@ -1,4 +1,4 @@
-"""Evidence of earlier applies that is stored on the object itself.
+"""The part of the ledger that is stored on the object itself.
 
 A move or a restore loses the status and the Jobs, and it may deliver the Secrets late, in part or not at all.
 Annotations and the spec always arrive with the object, so they are what prevents a second creation of the
@@ -8,16 +8,42 @@ infrastructure.
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
+from dataclasses import dataclass
 from hashlib import sha256
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from captf_controllers.api import annotations as keys
+from captf_controllers.api import ledger_keys
 from captf_controllers.state.parsing import State
-from captf_runtime.objects import Object, annotations_of
+from captf_runtime.objects import annotations_of
+
+#: The annotation that a user removes to apply again on a missing state.
+START_FRESH: Final = ledger_keys.APPLIED_AS
+#: The annotation that a user removes to accept a state that is older than the state of the last apply.
+ACCEPT_STATE: Final = ledger_keys.OBSERVED_STATE
 
 #: A module can write any lineage, so the annotation holds a bounded prefix. Terraform's own is a UUID.
 _MAX_LINEAGE: Final = 64
 _OBSERVED_STATE: Final = re.compile(r"([0-9]{1,19})/([0-9]{1,19})/(.*)", re.DOTALL)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Marks:
+    """The values of the ledger's annotations on the object. None means that an annotation is absent.
+
+    The values are not verified, because a copied manifest brings those of another object. Decisions use the properties
+    of `Ledger`, which ignore such values.
+    """
+
+    applied_as: str | None = None
+    observed_state: str | None = None
+    applied_access: str | None = None
+    started_apply: str | None = None
+    unconfirmed_apply: str | None = None
+    consumed_restore: str | None = None
+    inherited_deletion_policy: str | None = None
+    destroy_baseline: str | None = None
 
 
 class StateVersion(NamedTuple):
@@ -70,7 +96,7 @@ class StartedApply(NamedTuple):
 class AccessFingerprints(NamedTuple):
     """Fingerprints of the settings that select a cloud account or region. An unknown setting has the fingerprint "".
 
-    The string form is the value of `captf.io/applied-access`, which outlives the inputs Secrets.
+    The string form is the value of `captf.io/applied-access`, which outlives the durable and applied inputs.
     """
 
     identity: str
@@ -99,7 +125,7 @@ class AccessFingerprints(NamedTuple):
         return [name for name, differs in changed.items() if differs]
 
 
-def generated_spec_fields(obj: Object) -> list[str]:
+def generated_spec_fields(obj: Mapping[str, Any]) -> list[str]:
     """Return the names of the spec fields that the controller filled from the outputs of an apply.
 
     An object with `spec.imports` has none, because a user may state the identifiers of what is imported.

@@ -25,8 +25,8 @@ import msgspec
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.canonical import Json, canonical
 from captf_controllers.inputs.contract import at
-from captf_controllers.inputs.records import Records
 from captf_controllers.inputs.variables import Variables
+from captf_controllers.ledger.model import Ledger
 from captf_runtime.objects import Object, annotations_of, is_deleting, uid_of
 
 IMAGE: Final = "source.image"
@@ -81,28 +81,28 @@ def is_correctable(path: str) -> bool:
     return _FIELD_PATH.fullmatch(path) is not None
 
 
-def new_baseline(obj: Object, records: Records, sources: VariableSources) -> str:
+def new_baseline(obj: Object, ledger: Ledger, sources: VariableSources) -> str:
     """Return the current fingerprints of the spec as the value of `captf.io/destroy-baseline`."""
-    salt = _salt(obj, records)
+    salt = _salt(obj, ledger)
     baseline = Baseline(_hash(salt, ""), _field_hashes(salt, obj), _variable_hashes(salt, sources))
     if len(encoded := msgspec.json.encode(baseline)) > _MAX_BASELINE_BYTES:
         encoded = msgspec.json.encode(Baseline(baseline.salt_id, baseline.fields))
     return encoded.decode()
 
 
-def stored_baseline(obj: Object, records: Records) -> Baseline | None:
+def stored_baseline(obj: Object, ledger: Ledger) -> Baseline | None:
     """Return the spec hashes that were stored in `captf.io/destroy-baseline` at the first destroy attempt.
 
     Return None if the annotation is missing, malformed or belongs to another object.
     """
     try:
-        baseline = msgspec.json.decode(annotations_of(obj).get(keys.DESTROY_BASELINE, ""), type=Baseline)
+        baseline = msgspec.json.decode(ledger.marks.destroy_baseline or "", type=Baseline)
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return None
-    return baseline if baseline.salt_id == _hash(_salt(obj, records), "") else None
+    return baseline if baseline.salt_id == _hash(_salt(obj, ledger), "") else None
 
 
-def find_corrections(obj: Object, records: Records, sources: VariableSources | None = None) -> Corrections:
+def find_corrections(obj: Object, ledger: Ledger, sources: VariableSources | None = None) -> Corrections:
     """Return the spec fields whose current values a destroy uses instead of the values of the last apply.
 
     The annotation `captf.io/use-current` also counts on a non-terminating object, for the refreshes and drift checks of
@@ -112,8 +112,8 @@ def find_corrections(obj: Object, records: Records, sources: VariableSources | N
         sources: the current variables, or None if the caller is not interested in variables.
     """
     paths = set(requested_paths(annotations_of(obj).get(keys.USE_CURRENT, "")))
-    if is_deleting(obj) and (baseline := stored_baseline(obj, records)):
-        salt = _salt(obj, records)
+    if is_deleting(obj) and (baseline := stored_baseline(obj, ledger)):
+        salt = _salt(obj, ledger)
         paths |= _changed_keys(baseline.fields, _field_hashes(salt, obj))
         if sources is not None and baseline.variables is not None:
             edited = _edited_variables(baseline.variables, _variable_hashes(salt, sources))
@@ -173,13 +173,13 @@ def _variable_hashes(salt: str, sources: VariableSources) -> dict[str, dict[str,
     }
 
 
-def _salt(obj: Object, records: Records) -> str:
+def _salt(obj: Object, ledger: Ledger) -> str:
     """Return the salt for the spec hashes that are stored in an annotation of the object.
 
-    It includes the UID of an inputs Secret, so that a reader of the object cannot test guesses of a sensitive value.
+    It includes the UID of a Secret, so that a reader of the object cannot test guesses of a sensitive value.
     """
-    record = records.applied or records.durable
-    return f"{uid_of(obj)}/{uid_of(record.secret) if record else ''}"
+    inputs = ledger.applied or ledger.durable
+    return f"{uid_of(obj)}/{uid_of(inputs.secret) if inputs else ''}"
 
 
 def _hash(salt: str, value: Json) -> str:

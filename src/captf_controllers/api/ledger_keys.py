@@ -1,0 +1,82 @@
+"""The annotations in which the ledger is stored. Only `captf_controllers.ledger` imports this module."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from captf_controllers.api.catalog import Catalog
+
+LEDGER_KEYS: Final = Catalog()
+
+_key = LEDGER_KEYS.section("The ledger on clusters, machines and pools")
+APPLIED_AS: Final = _key(
+    "captf.io/applied-as", "The state suffix of an earlier apply. Remove it to start fresh without a state."
+)
+OBSERVED_STATE: Final = _key(
+    "captf.io/observed-state",
+    "`serial/resources/lineage` of the state after the last apply. Remove it to accept an older state.",
+)
+APPLIED_ACCESS: Final = _key(
+    "captf.io/applied-access",
+    "Fingerprints of the identity and Job environment that a cluster or pool was applied with.",
+)
+STARTED_APPLY: Final = _key(
+    "captf.io/started-apply",
+    "`job/suffix/uid` of the running apply. A restored copy of the object is held because of it.",
+)
+CONSUMED_RESTORE: Final = _key(
+    "captf.io/consumed-restore", "The serial in `captf.io/restore-state` whose restore has already run."
+)
+INHERITED_DELETION_POLICY: Final = _key(
+    "captf.io/inherited-deletion-policy",
+    "`Retain` while the object inherits that policy from its TerraformCluster.",
+)
+DESTROY_BASELINE: Final = _key(
+    "captf.io/destroy-baseline",
+    "Fingerprints of the spec when the destroy began. Later edits count as corrections.",
+)
+
+_key = LEDGER_KEYS.section("The ledger on the durable and applied inputs Secrets")
+IMAGE: Final = _key("captf.io/image", "The module image that the Job ran.")
+IMAGE_DIGEST: Final = _key("captf.io/image-digest", "The digest of the module image that the Job ran.")
+IDENTITY_KIND: Final = _key(
+    "captf.io/identity-kind", "`Secret` if the credentials came from a Secret in the object's namespace."
+)
+JOB_ENVIRONMENT: Final = _key(
+    "captf.io/job-environment", "The ServiceAccount, environment variables and volumes of the Job."
+)
+JOB: Final = _key("captf.io/job", "The Job that ran with the recorded inputs.")
+APPLIED: Final = _key("captf.io/applied", "Marks recorded inputs that were applied successfully.")
+UNCONFIRMED_APPLY: Final = _key(
+    "captf.io/unconfirmed-apply",
+    "The apply Job whose outcome is unknown. Set on the object itself if the Secret no longer exists.",
+)
+MADE_STATE: Final = _key(
+    "captf.io/made-state",
+    "The object's first applies found no state, so they created every resource in the state.",
+)
+APPLY_PROGRESS: Final = _key(
+    "captf.io/apply-progress",
+    "The progress of the most recent apply and the resources that it is creating. Written by the runner.",
+)
+DESTROY_PROGRESS: Final = _key(
+    "captf.io/destroy-progress",
+    "The progress of the most recent destroy, for display only. Written by the runner.",
+)
+MAY_HAVE_APPLIED: Final = _key(
+    "captf.io/may-have-applied", "An apply with an unknown outcome may have changed the infrastructure."
+)
+UNPULLABLE_IMAGES: Final = _key(
+    "captf.io/unpullable-images", "The images that could not be pulled, oldest first."
+)
+PENDING_CLUSTER_OUTPUTS: Final = _key(
+    "captf.io/pending-cluster-outputs",
+    "For a pool: a change of the cluster's exports that is waiting for approval.",
+)
+PARTIAL_CLUSTER_OUTPUTS: Final = _key(
+    "captf.io/partial-cluster-outputs",
+    "For a pool: a change of the cluster's exports that may be partly applied.",
+)
+APPLIED_CLUSTER_OUTPUTS_HASH: Final = _key(
+    "captf.io/applied-cluster-outputs-hash", "The hash of the cluster exports that were applied."
+)

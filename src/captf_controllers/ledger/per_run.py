@@ -1,0 +1,70 @@
+"""The per-run Secret, which contains the inputs of one Job. The Job's pod mounts it and cannot start without it."""
+
+from __future__ import annotations
+
+import base64
+from contextlib import suppress
+from typing import Final
+
+from captf_controllers.api import labels, names
+from captf_controllers.ledger.encoding import decode_inputs, encode_annotations
+from captf_controllers.ledger.model import Ledger
+from captf_controllers.ledger.storage import without_none
+from captf_controllers.ledger.stored_inputs import RunInputs
+from captf_runtime.client.errors import AlreadyExists, NotFound
+from captf_runtime.client.verbs import Verbs
+from captf_runtime.objects import (
+    JOB,
+    SECRET,
+    Object,
+    OwnerReference,
+    name_of,
+    namespace_of,
+    owner_references,
+    uid_of,
+)
+
+#: Data key of a per-run Secret: the UID of its Job. The runner does not run in a Job with another UID.
+JOB_UID_FILE: Final = "job-uid"
+
+
+def create_per_run(client: Verbs, job: Object, inputs: RunInputs) -> None:
+    """Create the per-run Secret of a Job. For an apply, store `transitions.apply_started` first.
+
+    If the Secret of an earlier Job with the same name still awaits garbage collection, it is deleted first.
+    """
+    name, namespace = names.per_run_secret(name_of(job)), namespace_of(job)
+    secret: Object = {
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {
+            "name": name,
+            "namespace": namespace,
+            "labels": {labels.MANAGED: labels.TRUE},
+            "annotations": without_none(encode_annotations(inputs)),
+            "ownerReferences": [
+                OwnerReference(JOB.api_version, JOB.kind, name_of(job), uid_of(job)).to_dict()
+            ],
+        },
+        "type": "Opaque",
+        "data": inputs.files.secret_data() | {JOB_UID_FILE: base64.b64encode(uid_of(job).encode()).decode()},
+    }
+    with suppress(AlreadyExists):
+        client.create(SECRET, secret, namespace)
+        return
+    with suppress(NotFound):
+        existing = client.get(SECRET, name, namespace, metadata_only=True)
+        if any(reference.uid == uid_of(job) for reference in owner_references(existing)):
+            return
+        client.delete(SECRET, name, namespace, propagation_policy="Background", uid=uid_of(existing))
+    client.create(SECRET, secret, namespace)
+
+
+def inputs_of_apply(client: Verbs, ledger: Ledger, job: str) -> RunInputs | None:
+    """Return the inputs of an apply Job from its per-run Secret or the durable inputs, or None if both are lost."""
+    with suppress(NotFound):
+        inputs = decode_inputs(client.get(SECRET, names.per_run_secret(job), ledger.owner.namespace))
+        if inputs.has_files:
+            return inputs
+    durable = ledger.started(job)
+    return durable if durable is not None and durable.has_files else None
