@@ -301,12 +301,30 @@ spec:
                             format: int32
                             maximum: 3600
                             minimum: 0
+                          logLevel:
+                            description: The level of the debug log of Terraform and its providers (TF_LOG). The
+                              log may contain credentials, so it is saved only in a Secret. Read it with captf logs
+                              --debug. Off by default.
+                            type: string
+                            enum:
+                            - Debug
+                            - Error
+                            - Info
+                            - Trace
+                            - Warn
                           nodeSelector:
                             description: The labels that a node must have to run the Job's pod.
                             type: object
                             additionalProperties:
                               type: string
                             maxProperties: 32
+                          parallelism:
+                            description: The number of resources that Terraform reads or changes concurrently. Lower
+                              it if a cloud API throttles requests. Defaults to 10.
+                            type: integer
+                            format: int32
+                            maximum: 256
+                            minimum: 1
                           podAnnotations:
                             description: Additional annotations for the Job's pod. Each key must be allowed by the
                               manager's --job-pod-keys flag.

@@ -227,6 +227,11 @@ def failed_log_secret(suffix: str) -> str:
     return f"captf-log-{suffix}"
 
 
+def debug_log_secret(suffix: str, operation: str) -> str:
+    """Return the name of the Secret that keeps Terraform's debug log of an object's last run of an operation."""
+    return f"captf-debug-{operation}-{suffix}"
+
+
 # Members of pools ----------------------------------------------------------------------------------
 
 

@@ -640,7 +640,7 @@ EVENT_STUCK_JOB_DELETED: Final = _event(
 )
 EVENT_RESERVED_ENV_DROPPED: Final = _event(
     "ReservedEnvDropped",
-    "Entries of spec.jobs.env were ignored because their names are reserved.",
+    "Entries of spec.jobs.env or keys of the credentials Secret were ignored because their names are reserved.",
     type="Warning",
 )
 EVENT_IMAGE_PULL_FALLBACK: Final = _event(

@@ -27,6 +27,7 @@ DeletionPolicy: TypeAlias = Literal["Destroy", "Retain"]
 DriftAction: TypeAlias = Literal["Report", "Remediate"]
 ImagePullPolicy: TypeAlias = Literal["IfNotPresent", "Always", "Never"]
 IdentityKind: TypeAlias = Literal["TerraformClusterIdentity", "Secret"]
+LogLevel: TypeAlias = Literal["Error", "Warn", "Info", "Debug", "Trace"]
 VariablesFormat: TypeAlias = Literal["String", "JSON"]
 Operation: TypeAlias = Literal["apply", "destroy", "drift", "refresh", "restore", "plan"]
 RunErrorKind: TypeAlias = Literal["image-layout", "step", "interrupted", "blocked", "plan-changed"]
@@ -144,6 +145,22 @@ class JobPolicy(Wire, frozen=True):
             "activeDeadlineSeconds. With 0, the Job does not wait. Defaults to 300.",
             0,
             3600,
+        ),
+    ] = None
+    log_level: Annotated[
+        LogLevel | None,
+        doc(
+            "The level of the debug log of Terraform and its providers (TF_LOG). The log may contain "
+            "credentials, so it is saved only in a Secret. Read it with captf logs --debug. Off by default."
+        ),
+    ] = None
+    parallelism: Annotated[
+        int | None,
+        integer(
+            "The number of resources that Terraform reads or changes concurrently. Lower it if a cloud API "
+            "throttles requests. Defaults to 10.",
+            1,
+            256,
         ),
     ] = None
     service_account_name: Annotated[

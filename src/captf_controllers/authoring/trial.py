@@ -156,7 +156,9 @@ class Trial:
         if self._stopping:
             raise KeyboardInterrupt
         _print(f"\nApplying the {role}", bold=True)
-        module = self.folder / role / "module"
+        module = self.local_env.module_directory(_ROLES[role][1])
+        # Each pod gets its own copy of a directory, but follows a link. The link makes a Job's writes visible here.
+        module.symlink_to(module.rename(self.local_env.folder / f"{role}-module"))
         files_before = _file_versions(module)
         obj = self._manifest(role, bootstrap_data, control_plane)
         if variables:

@@ -214,17 +214,27 @@ def unlock(connection: Connection, target: Target, lock_id: str, yes: bool) -> N
 @command(main, "logs", short_help="Print the log of the current or last run.")
 @click.option("-f", "--follow", is_flag=True, help="Wait for the pod, and print its log until the run ends.")
 @click.option("--failed", is_flag=True, help="Print the log of the last failed run instead.")
-def logs(connection: Connection, target: Target, follow: bool, failed: bool) -> None:
+@click.option(
+    "--debug",
+    type=click.Choice(["apply", "plan", "destroy", "refresh", "drift", "restore"]),
+    help="Print Terraform's debug log of the last run of this operation. Requires spec.jobs.logLevel.",
+)
+def logs(connection: Connection, target: Target, follow: bool, failed: bool, debug: str | None) -> None:
     """Print the log of the running Job of an object, or else of its last Job.
 
     If the pod of a failed run was deleted, the command prints the end of the log, which the run saved in a Secret. The
     exit status does not depend on the outcome of the run.
     """
-    from captf_controllers.cli.logs import show_logs
+    from captf_controllers.cli.logs import show_debug_log, show_logs
 
+    if debug and (follow or failed):
+        raise click.UsageError("--debug selects a run by its operation: remove --follow and --failed")
     if follow and failed:
         raise click.UsageError("--failed selects a run that has ended: remove --follow or --failed")
-    show_logs(connection, target, follow=follow, failed=failed)
+    if debug:
+        show_debug_log(connection, target, debug)
+    else:
+        show_logs(connection, target, follow=follow, failed=failed)
 
 
 @main.group("plan")

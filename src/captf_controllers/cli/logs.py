@@ -16,7 +16,7 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.cli.connection import Connection, one_line
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.watching import INTERVAL
-from captf_controllers.jobs.attachments import SavedLog, read_saved_log
+from captf_controllers.jobs.attachments import SavedLog, read_debug_log, read_saved_log
 from captf_controllers.jobs.outcomes import collect_finished
 from captf_controllers.jobs.stuck import find_start_blocker
 from captf_controllers.jobs.views import (
@@ -56,6 +56,23 @@ def show_logs(connection: Connection, target: Target, *, follow: bool, failed: b
         logs.print_last_failure(jobs)
     else:
         logs.print_last_run(obj, jobs, follow=follow)
+
+
+def show_debug_log(connection: Connection, target: Target, operation: str) -> None:
+    """Print Terraform's debug log of the object's last run of an operation.
+
+    Raises:
+        click.ClickException: no such run has saved a debug log.
+    """
+    saved = read_debug_log(connection.client, Owner.of(connection.get(target)), operation)
+    if saved is None:
+        raise click.ClickException(
+            f"{target.short} has no debug log of the operation {operation}. Set spec.jobs.logLevel to Debug, and "
+            "wait until the next such Job has ended"
+        )
+    part = "the end of the debug log" if saved.truncated else "the debug log"
+    _notice(f"Showing {part} of Job {saved.job}. It may contain credentials: review it before you share it.")
+    click.echo(saved.text.removesuffix("\n"))
 
 
 @dataclass(frozen=True, slots=True)

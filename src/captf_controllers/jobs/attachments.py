@@ -1,4 +1,4 @@
-"""Configures and reads the reports that the runner saves in Secrets: a plan's diff and the end of a failed run's log.
+"""Configures and reads the reports that the runner saves in Secrets: a plan's diff and the logs of a run.
 
 The reports come from the module's pod, so their content is untrusted.
 """
@@ -6,6 +6,7 @@ The reports come from the module's pod, so their content is untrusted.
 from __future__ import annotations
 
 import json
+import zlib
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -13,6 +14,7 @@ from captf_controllers.api import labels, names
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.plan import MAX_DIFF_LENGTH
 from captf_controllers.jobs.views import time_of
+from captf_controllers.runner.report.attachments import MAX_DEBUG_BYTES
 from captf_controllers.runner.text import printable
 from captf_controllers.state.parsing import data_of
 from captf_runtime.client.errors import NotFound
@@ -30,15 +32,28 @@ class SavedLog:
     text: str
 
 
-def reports_variable(owner: Owner, job: str) -> Object:
+@dataclass(frozen=True, slots=True)
+class DebugLog:
+    """The debug log of Terraform and its providers. If it is `truncated`, its beginning is missing."""
+
+    job: str
+    text: str
+    truncated: bool
+
+
+def reports_variable(owner: Owner, job: str, *, debug: str | None = None) -> Object:
     """Return the environment variable that tells the runner where to save its reports.
 
     It is not a flag, because an older `--runner-image` would reject an unknown flag.
+
+    Args:
+        debug: the Job's operation, if the Job saves Terraform's debug log.
     """
     config = {
         "job": job,
         "plan": names.plan_diff_secret(owner.suffix),
         "log": names.failed_log_secret(owner.suffix),
+        **({"debug": names.debug_log_secret(owner.suffix, debug)} if debug else {}),
         "metadata": {
             "labels": {labels.MANAGED: labels.TRUE},
             "ownerReferences": [owner.reference().to_dict()],
@@ -62,6 +77,18 @@ def read_saved_log(client: Verbs, owner: Owner) -> SavedLog | None:
     if not (text := _text(secret, "log")):
         return None
     return SavedLog(_text(secret, "job"), _text(secret, "job-uid"), time_of(_text(secret, "time")), text)
+
+
+def read_debug_log(client: Verbs, owner: Owner, operation: str) -> DebugLog | None:
+    """Return the debug log that the object's last run of this operation saved, or None if there is none."""
+    secret = _read(client, owner, names.debug_log_secret(owner.suffix, operation))
+    if not (packed := data_of(secret, "log.zlib")):
+        return None
+    try:
+        text = zlib.decompressobj().decompress(packed, MAX_DEBUG_BYTES).decode(errors="replace")
+    except zlib.error:
+        return None
+    return DebugLog(_text(secret, "job"), printable(text), bool(_text(secret, "truncated")))
 
 
 def _read(client: Verbs, owner: Owner, name: str) -> Object:

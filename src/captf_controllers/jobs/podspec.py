@@ -23,6 +23,7 @@ from captf_controllers.jobs.attachments import reports_variable
 from captf_controllers.jobs.operations import FALLBACK_OPS, MUTATING
 from captf_controllers.jobs.policy import EffectivePolicy
 from captf_controllers.jobs.views import SOURCE_CONTAINER, JobFingerprints
+from captf_controllers.runner.flags import LOG_LEVEL_VARIABLE, PARALLELISM_VARIABLE
 from captf_runtime.objects import JOB, Object
 
 TERMINATION_GRACE_SECONDS: Final = 600
@@ -324,6 +325,8 @@ def _source_container(request: JobRequest) -> Object:
     ]
     if request.needs_plan_key:
         mounts.append({"name": "plan-key", "mountPath": _PLAN_KEY, "readOnly": True})
+    debug = policy.log_level is not msgspec.UNSET
+    options = {LOG_LEVEL_VARIABLE: policy.log_level, PARALLELISM_VARIABLE: policy.parallelism}
     env: list[Object] = [
         {"name": "TF_IN_AUTOMATION", "value": "1"},
         {"name": "TF_INPUT", "value": "0"},
@@ -333,7 +336,13 @@ def _source_container(request: JobRequest) -> Object:
         {"name": "CHECKPOINT_DISABLE", "value": "1"},
         # The runner compares this with the UID in the per-run Secret, to detect a Job restored from a backup.
         {"name": "CAPTF_JOB_UID", "valueFrom": {"fieldRef": {"fieldPath": _JOB_UID_FIELD}}},
-        reports_variable(request.target, request.name),
+        reports_variable(request.target, request.name, debug=request.op if debug else None),
+        # These are not flags, because an older --runner-image would reject an unknown flag.
+        *(
+            {"name": name, "value": str(value)}
+            for name, value in options.items()
+            if value is not msgspec.UNSET
+        ),
         *policy.env,
     ]
     if request.op == "destroy":

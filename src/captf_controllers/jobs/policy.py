@@ -12,6 +12,7 @@ from fnmatch import fnmatchcase
 from typing import Final, TypeVar
 
 import msgspec
+from msgspec import UNSET, UnsetType
 from msgspec.structs import asdict
 
 from captf_controllers.api.workspace import (
@@ -43,6 +44,7 @@ class EffectivePolicy:
         dropped_env: the sorted reserved names that were removed from `env`.
         disallowed: paths of the keys that `restrict` removed because the manager's flags do not allow them.
         unsafe: paths of the forbidden security settings that `restrict` removed.
+        log_level: the level of Terraform's debug log. An `UNSET` field is left out of the policy's fingerprint.
     """
 
     deadline_seconds: int
@@ -65,6 +67,8 @@ class EffectivePolicy:
     volumes: tuple[JobVolume, ...]
     disallowed: tuple[str, ...] = ()
     unsafe: tuple[str, ...] = ()
+    log_level: str | UnsetType = UNSET
+    parallelism: int | UnsetType = UNSET
 
 
 def is_reserved_env(name: str) -> bool:
@@ -113,6 +117,8 @@ def merge_policies(*levels: JobPolicy | None) -> EffectivePolicy:
         pod_labels=merged.pod_labels or {},
         pod_annotations=merged.pod_annotations or {},
         volumes=merged.volumes or (),
+        log_level=merged.log_level or UNSET,
+        parallelism=merged.parallelism or UNSET,
     )
 
 

@@ -216,10 +216,13 @@ class LocalEnvironment:
         )
         return images
 
+    def module_directory(self, reference: str) -> Path:
+        """Return the directory of a module image that its Jobs see as `/captf/module`."""
+        return self.folder / "images" / reference.replace("/", "_").replace(":", "_") / "captf" / "module"
+
     def _image_root(self, reference: str, module: Path) -> Path:
         """Create the root directory of a module image, with the module, its providers and the runtime script."""
-        root = self.folder / "images" / reference.replace("/", "_").replace(":", "_")
-        captf = root / "captf"
+        captf = self.module_directory(reference).parent
         captf.mkdir(parents=True)
         # Skip the files that a user's own `terraform init` and `apply` left in the folder.
         ignored = shutil.ignore_patterns(".terraform", ".terraform.lock.hcl", "terraform.tfstate*", ".git")
@@ -230,7 +233,7 @@ class LocalEnvironment:
             shutil.copy(self._runtimes[reference], captf / "runtime")
         else:
             write_runtime(captf / "runtime", self._runtime)
-        return root
+        return captf.parent
 
     def _install(self) -> None:
         """Install the CRDs, roles and ServiceAccounts, and wait until the API server serves CAPTF's kinds."""

@@ -16,6 +16,10 @@ OPERATIONS = ("apply", "destroy", "refresh", "drift", "plan", "restore")
 
 DEFAULT_STOP_TIMEOUT = 60.0
 
+#: The environment variables with `spec.jobs.logLevel` and `spec.jobs.parallelism`.
+LOG_LEVEL_VARIABLE = "CAPTF_RUNTIME_LOG_LEVEL"
+PARALLELISM_VARIABLE = "CAPTF_PARALLELISM"
+
 
 @dataclass(slots=True)
 class Settings:

@@ -34,7 +34,7 @@ from captf_controllers.runner.redaction import (
     credentials_directory,
 )
 from captf_controllers.runner.report.apply_progress import DestroyProgress, Progress, RecordMismatchError
-from captf_controllers.runner.report.attachments import save_report
+from captf_controllers.runner.report.attachments import save_debug_log, save_report
 from captf_controllers.runner.report.document import Failure, Result, Step, round_seconds, write_result
 from captf_controllers.runner.report.events import post
 from captf_controllers.runner.service_account import ApiError, ServiceAccount, service_account_directory
@@ -48,7 +48,7 @@ from captf_controllers.runner.terraform.layout import LayoutError, check_module,
 from captf_controllers.runner.terraform.lines import Capture, LineSplitter
 from captf_controllers.runner.terraform.process import Interruption
 from captf_controllers.runner.terraform.runtime import Runtime
-from captf_controllers.runner.terraform.workspace import PrepareError, prepare, write_private
+from captf_controllers.runner.terraform.workspace import DEBUG_LOG_FILE, PrepareError, prepare, write_private
 from captf_controllers.runner.text import join_limited
 
 # The plan is parsed in memory. A larger one could exceed the container's memory limit.
@@ -92,6 +92,7 @@ def execute(settings: Settings, environ: Mapping[str, str], interruption: Interr
         result.error = Failure("step", runtime.current if runtime else "prepare", text)
     # The result is written before the last log line, because the grace period may be short.
     written = write_result(settings.result, result, log, redactor.redact)
+    save_debug_log(Path(settings.workdir, DEBUG_LOG_FILE), redactor.redact, environ, log)
     fields = {"op": settings.op, "seconds": round_seconds(time.monotonic() - started)}
     if written and result.error is None:
         log.info("run finished", exit=0, **fields)
@@ -192,6 +193,12 @@ class Run:
         runtime = f"runtime version {self.result.runtime_version or 'unknown'}"
         self.log.info("run started", op=op, image=image, runtime=runtime)
         self._post_event("RunStarted", f"Run of {op} with {image or 'an unnamed image'}, {runtime}")
+        if (keys := self.runtime.workspace.dropped_credentials) and op not in ("refresh", "drift"):
+            note = (
+                f"The Job ignores the keys {join_limited(keys, _FORGOTTEN_BYTES)} of the credentials Secret, because "
+                "TF_ and KUBE_ are reserved prefixes. Remove them, and pass variables with spec.variablesFrom"
+            )
+            post(self.settings, "ReservedEnvDropped", note, self.environ, self.log, warning=True)
 
     def _post_event(self, reason: str, note: str) -> None:
         post(self.settings, reason, self.redact(note), self.environ, self.log)

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from captf_controllers.api.canonical import MAX_INPUT_DEPTH
+from captf_controllers.api.canonical import MAX_INPUT_DEPTH, without_nulls
 from captf_controllers.api.images import is_image_reference
 from captf_controllers.api.kinds import Role
 from captf_controllers.api.workspace import DEFAULT_ACTIVE_DEADLINE_SECONDS, DEFAULT_LOCK_TIMEOUT_SECONDS
@@ -54,6 +54,17 @@ def check_content(role: Role, spec: Object, before: Object, path: str) -> Iterat
     yield from _check_variables(spec, path, role)
 
 
+def null_warnings(spec: Object, before: Object, path: str) -> list[str]:
+    """Return a warning if changed variables contain a null, which is not passed to the module."""
+    variables = spec.get("variables")
+    if not isinstance(variables, dict) or variables == before.get("variables"):
+        return []
+    kept = without_nulls(variables)
+    name = next((name for name, value in variables.items() if name not in kept or kept[name] != value), None)
+    advice = "To pass a null, use a source in variablesFrom with format: JSON"
+    return [] if name is None else [f"{path}.variables[{name}]: a null counts as unset. {advice}"]
+
+
 def check_policies(spec: Object, before: Object, path: str) -> Iterator[Violation]:
     """Yield the validation errors in the Job settings `jobs` and `defaults.jobs`, and in the nesting of `variables`.
 
@@ -81,7 +92,8 @@ def _check_jobs(jobs: Object, path: str) -> Iterator[Violation]:
     for index, entry in enumerate(jobs.get("env") or []):
         name = str((entry or {}).get("name", ""))
         if is_reserved_env(name):
-            yield forbidden(f"{path}.env[{index}].name", f"{name} is reserved for the Job; {RESERVED}")
+            advice = f"set {path}.logLevel instead" if name.startswith("TF_LOG") else RESERVED
+            yield forbidden(f"{path}.env[{index}].name", f"{name} is reserved for the Job; {advice}")
     lock, deadline = jobs.get("lockTimeoutSeconds"), jobs.get("activeDeadlineSeconds") or None
     if lock is not None and deadline is not None and lock >= deadline:
         yield invalid(f"{path}.lockTimeoutSeconds", f"must be below activeDeadlineSeconds ({deadline})")

@@ -50,7 +50,7 @@ def check_template(
     topology = dry_run and TOPOLOGY_DRY_RUN in annotations_of(new)
     if before is not None and changed and not topology:
         found.append(forbidden(PATH, "is immutable; create a new template and update the references to it"))
-    warnings = []
+    warnings = [] if found else policy.null_warnings(spec, before or {}, PATH)
     if role == "cluster" and not (spec.get("identityRef") or {}).get("name"):
         warnings.append(
             "clusters created from this template will be rejected unless a ClusterClass patch sets spec.identityRef"

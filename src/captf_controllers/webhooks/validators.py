@@ -20,7 +20,7 @@ from captf_controllers.webhooks.configuration import path_of
 from captf_controllers.webhooks.gitops import retain_warnings
 from captf_controllers.webhooks.identity import check_identity, read_check_due
 from captf_controllers.webhooks.plan import check_plan
-from captf_controllers.webhooks.policy import forbidden
+from captf_controllers.webhooks.policy import forbidden, null_warnings
 from captf_controllers.webhooks.templates import check_template
 from captf_controllers.webhooks.workload import check_workload
 from captf_runtime.client import Client
@@ -84,6 +84,8 @@ def _validate(kind: Kind, client: Client, manager: str, request: AdmissionReques
     elif kind in kinds.WORKLOAD_KINDS:
         found = check_workload(kinds.role_of(kind.kind), new, old, by_manager=by_manager)
         warnings = retain_warnings(new, old, requester)
+        if not (found or is_deleting(new)):
+            warnings += null_warnings(new.get("spec") or {}, (old or {}).get("spec") or {}, "spec")
     elif kind != kinds.TERRAFORM_MACHINE_POOL_MACHINE:
         role = kinds.role_of(kind.kind.removesuffix("Template"))
         found, warnings = check_template(role, new, old, dry_run=request.dry_run)

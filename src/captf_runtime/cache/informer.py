@@ -80,6 +80,7 @@ class Informer:
         self._next_resync: float | None = None
         self._first_handlers: list[HandlerRegistration] = []
         self._listed = False
+        self._initial_delivered = 0
         # The store and the backlog change together under this lock, so a new handler gets each change exactly once.
         self._lock = threading.Condition()
         self._threads: list[ManagedThread] = []
@@ -130,6 +131,11 @@ class Informer:
     def has_synced(self) -> bool:
         """Whether the initial list has been stored and processed by every handler that was added before it."""
         return self._listed and all(item.has_synced for item in self._first_handlers)
+
+    @property
+    def sync_progress(self) -> int:
+        """A number that grows while the initial list is received, and while event handlers process it."""
+        return self._reflector.longest_list + self._initial_delivered
 
     @property
     def last_error(self) -> LastError | None:
@@ -200,6 +206,7 @@ class Informer:
                     )
             else:
                 registration._initial_left -= initial
+                self._initial_delivered += initial
                 if initial and registration.has_synced:
                     self._notify_synced()
 

@@ -206,6 +206,8 @@ class Reflector:
         self._completed_at = float("-inf")
         self._decode_failures = 0
         self.last_error: LastError | None = None
+        #: The most objects that one list has returned so far. A list that fails and starts again does not raise it.
+        self.longest_list = 0
 
         kind = scope.kind.kind
         self._logger = _logger.bind(kind=str(scope))
@@ -274,6 +276,7 @@ class Reflector:
 
         def take(items: list[msgspec.Raw]) -> None:
             objects.extend(filter(None, map(self._convert, items)))
+            self.longest_list = max(self.longest_list, len(objects))
 
         self._throttle()
         pages = self._client.raw_pages(
@@ -377,6 +380,7 @@ class Reflector:
                 last_object = now
                 if obj := self._convert(event.raw):
                     objects[obj.key] = None if event.type == "DELETED" else obj
+                    self.longest_list = max(self.longest_list, len(objects))
             if now - last_object > STREAM_SILENCE or now - started > STREAM_TOTAL:
                 raise RequestTimeout("timed out waiting for the initial-events-end bookmark", ambiguous=False)
         raise TransportError("the stream ended before the initial-events-end bookmark", ambiguous=False)

@@ -148,7 +148,7 @@ class Controller:
         channels: Event sources inside the process.
         concurrency: The number of worker threads, at least 1.
         reconcile_timeout: The time limit of one reconcile in seconds, or None for no limit. See `Context`.
-        sync_timeout: Seconds to wait for the caches to sync.
+        sync_timeout: Seconds to wait for the caches to sync, counted from their latest progress.
         needs_leader: Whether the controller runs only on the leader.
         limits: The backoff settings of the work queue.
         fairness_key: Returns the group of a request, such as its namespace. Groups take turns, so a burst in one does
@@ -306,8 +306,14 @@ class Controller:
     def _wait_for_sync(self, registrations: list[HandlerRegistration], stop: threading.Event) -> bool:
         began, pause = self._clock.monotonic(), _SYNC_POLL / 20
         sources = list(zip(self._informers, registrations, strict=True))
+        progress: dict[Informer, int] = {}
+        progressed_at = began
         while waiting := [source for source, registration in sources if not registration.has_synced]:
-            waited = self._clock.monotonic() - began
+            now = self._clock.monotonic()
+            latest = {one: one.sync_progress for _, one in waiting if isinstance(one, Informer)}
+            if any(count > progress.get(one, count) for one, count in latest.items()):
+                progressed_at = now
+            progress, waited = latest, now - began
             for watch, _ in waiting:
                 cache = watch.cache or self._cache
                 if waited >= _START_MARGIN and isinstance(cache, Cache) and not cache.started:
@@ -315,7 +321,7 @@ class Controller:
                         f"controller {self.name}: the cache {cache.name}, which watches {watch.kind.resource}, "
                         "was never started: pass it to the manager with Manager(caches=[cache])"
                     )
-            if waited >= self._sync_timeout:
+            if now - progressed_at >= self._sync_timeout:
                 raise SyncTimeout(
                     f"controller {self.name}: timed out after {self._sync_timeout:g} s waiting for the cache to sync "
                     + "; ".join(_describe(watch.kind, informer) for watch, informer in waiting)

@@ -25,6 +25,7 @@ from wsgiref.types import StartResponse, WSGIApplication
 
 from prometheus_client import CollectorRegistry
 
+from captf_runtime.cache import Cache, SyncTimeout
 from captf_runtime.clock import SYSTEM_CLOCK, Clock
 from captf_runtime.controller import Controller
 from captf_runtime.election import (
@@ -100,7 +101,8 @@ class Manager:
         metrics_bind_address: The address for `/metrics` over plain HTTP without authentication. "" disables it.
         health_probe_bind_address: The address for `/healthz` and `/readyz`. "" disables them.
         grace_period: The time limit for the whole shutdown, in seconds.
-        cache_sync_timeout: Seconds to wait for each cache to sync.
+        cache_sync_timeout: Seconds to wait for each cache to sync. The wait is repeated as long as an informer that
+            has not synced makes progress.
         registry: The Prometheus registry to use and serve. See `Metrics` for the default.
         metrics: An existing `Metrics` object to use. It cannot be combined with `registry`.
         recorder: An event recorder to run. The manager also records leader election events with it.
@@ -350,7 +352,7 @@ class Manager:
         def sync() -> None:
             for name, cache in self.caches.items():
                 try:
-                    cache.wait_for_sync(self._sync_timeout)
+                    self._wait_for_sync(cache)
                 except Exception as error:
                     if not self._cache_stop.is_set():
                         self._record_failure(name, error)
@@ -358,6 +360,19 @@ class Manager:
                     break
 
         return self._await(start_thread("cache-sync", sync, metrics=self.metrics).ended.is_set)
+
+    def _wait_for_sync(self, cache: CacheRunnable) -> None:
+        """Wait for a cache to sync. Raise `SyncTimeout` after a whole timeout in which it made no progress."""
+        while True:
+            informers = cache.informers if isinstance(cache, Cache) else ()
+            before = [(informer, informer.sync_progress) for informer in informers if not informer.has_synced]
+            try:
+                return cache.wait_for_sync(self._sync_timeout)
+            except SyncTimeout as error:
+                advanced = [one.sync_progress > progress for one, progress in before if not one.has_synced]
+                if self._cache_stop.is_set() or not before or (advanced and not any(advanced)):
+                    raise
+                _logger.info("the cache is still loading its initial list", err=error)
 
     def _record_failure(self, name: str, error: BaseException) -> None:
         with self._lock:

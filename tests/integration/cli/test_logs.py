@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import base64
+import zlib
 from collections.abc import Iterator
 
 import pytest
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
-from tests.support.environment import TEAM
+from tests.support.environment import TEAM, secret
 from tests.support.real_environment import RealHarness
 from tests.support.reports import assert_documented, save_report
 
 from captf_controllers.api import names
-from captf_runtime.objects import JOB, POD, Object, format_time, name_of, uid_of
+from captf_controllers.api.kinds import TERRAFORM_MACHINE
+from captf_controllers.api.owner import Owner
+from captf_runtime.objects import JOB, POD, SECRET, Object, format_time, name_of, uid_of
 
 pytestmark = pytest.mark.real_apiserver
 
@@ -137,3 +141,15 @@ def test_log_of_an_earlier_failure_is_not_shown_as_the_last_run(
     delete_job(case, second)
     result = captf.on(case, "logs")
     assert (result.code, "the run saved no log" in result.text) == (1, True)
+
+
+def test_debug_log_is_printed_by_operation_with_a_warning(case: Case, captf: CommandLine) -> None:
+    assert "Set spec.jobs.logLevel to Debug" in captf.on(case, "logs --debug apply").text
+    saved = secret(names.debug_log_secret(case.suffix, "apply"), {"job": "job-1"})
+    saved["data"]["log.zlib"] = base64.b64encode(zlib.compress(b"[DEBUG] GET /servers\n")).decode()
+    saved["metadata"]["ownerReferences"] = [
+        Owner.of(case.harness.client.get(TERRAFORM_MACHINE, case.name, TEAM)).reference().to_dict()
+    ]
+    case.harness.create(SECRET, saved, TEAM)
+    notice, line = captf.on(case, "logs --debug apply").text.splitlines()
+    assert ("Job job-1. It may contain credentials" in notice, line) == (True, "[DEBUG] GET /servers")

@@ -11,7 +11,9 @@ from typing import Any
 
 import pytest
 from tests.integration.runner.test_state import Pod, pod
+from tests.support.modules import write_files
 
+from captf_controllers.runner.redaction import credentials_directory
 from captf_runtime.objects import EVENTS_V1, Object
 from captf_runtime.testing.faults import Match, forbidden
 
@@ -51,6 +53,19 @@ def test_waiting_events_are_posted_at_doubling_intervals(pod: Pod) -> None:
     events = pod.client.list(EVENTS_V1, "team-a", label_selector="job-name=captf-m-web-apply-a1-abc123")
     notes = [event["note"] for event in events if event["reason"] == "RunWaiting"]
     assert notes == ["net.a: Still destroying 120", "net.a: Still destroying 240"]
+
+
+def test_reserved_keys_of_the_credentials_cause_a_warning(pod: Pod) -> None:
+    write_files(credentials_directory(pod.image.config), {"TF_VAR_token": "t0p-s3cret", "AWS_REGION": "a"})
+    pod.image.environ |= {
+        "TF_VAR_token": "t0p-s3cret",
+        "AWS_REGION": "a",
+        "KUBE_DNS_SERVICE_HOST": "10.0.0.1",
+    }
+    run(pod, "apply")
+    (event,) = (event for event in events(pod) if event["type"] == "Warning")
+    assert event["reason"] == "ReservedEnvDropped"
+    assert event["note"].startswith("The Job ignores the keys TF_VAR_token of the credentials Secret")
 
 
 @pytest.mark.real_apiserver

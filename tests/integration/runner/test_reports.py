@@ -7,7 +7,13 @@ from tests.integration.runner.test_state import TEAM, Pod, pod
 from tests.support.fake_runtime import change
 
 from captf_controllers.api.owner import Owner
-from captf_controllers.jobs.attachments import read_plan_diff, read_saved_log, reports_variable
+from captf_controllers.jobs.attachments import (
+    read_debug_log,
+    read_plan_diff,
+    read_saved_log,
+    reports_variable,
+)
+from captf_controllers.localenv.environment import find_runtime, write_runtime
 from captf_runtime.testing.faults import Match, forbidden
 
 __all__ = ["pod"]
@@ -17,7 +23,7 @@ __all__ = ["pod"]
 def owner(pod: Pod) -> Owner:
     """Return the object that the pod saves its reports for."""
     owner = Owner("TerraformMachine", TEAM, "m1", "uid-1")
-    variable = reports_variable(owner, "job-1")
+    variable = reports_variable(owner, "job-1", debug="apply")
     pod.image.environ |= {variable["name"]: variable["value"], "KUBE_NAMESPACE": TEAM, "TOKEN": "t0p-s3cret"}
     return owner
 
@@ -58,3 +64,29 @@ def test_rejected_report_does_not_fail_the_run(pod: Pod, owner: Owner) -> None:
     ran = pod.image.run("plan")
     assert (ran.exit, ran.result["plan"]["delete"]) == (0, 1)
     assert "the plan of this run could not be saved" in ran.stderr
+
+
+def test_real_runtime_gets_the_parallelism_and_its_debug_log_goes_only_to_a_secret(
+    pod: Pod, owner: Owner
+) -> None:
+    write_runtime(pod.image.runtime, find_runtime())
+    alone = {"local-exec": {"command": "mkdir busy && sleep 0.1 && rmdir busy"}}  # Fails if two run at once.
+    pod.image.write_root({"resource": {"terraform_data": {"a": {"count": 3, "provisioner": alone}}}}, {})
+    pod.image.environ |= {
+        "CAPTF_RUNTIME_LOG_LEVEL": "Debug",
+        "CAPTF_PARALLELISM": "1",
+        "CHECKPOINT_DISABLE": "1",
+    }
+    ran = pod.image.run("apply")
+    assert (ran.exit, "[DEBUG]" in ran.log) == (0, False), ran.log
+    saved = read_debug_log(pod.client, owner, "apply")
+    assert (saved.job, saved.truncated, "[DEBUG]" in saved.text) == ("job-1", False, True)
+    assert read_debug_log(pod.client, owner, "destroy") is None
+
+
+def test_large_debug_log_keeps_its_redacted_end(pod: Pod, owner: Owner) -> None:
+    pod.image.environ["CAPTF_RUNTIME_LOG_LEVEL"] = "Trace"
+    pod.image.script("apply", '{ seq 800000; echo "sent $TOKEN"; } >"$TF_LOG_PATH"; exit 1')
+    pod.image.run("apply")
+    saved = read_debug_log(pod.client, owner, "apply")
+    assert (saved.truncated, saved.text.endswith("\n800000\nsent (sensitive)\n")) == (True, True)

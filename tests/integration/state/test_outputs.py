@@ -175,7 +175,7 @@ def test_machine_outputs_are_written_to_the_object(beside_a_cluster: Harness) ->
         harness, MACHINE_KIND, "m1", addresses=addresses, failure_domain="fd1", interruptible=True
     )
     assert made["spec"]["providerID"] == "noop:///m1"
-    assert made["status"]["addresses"] == [addresses[3], addresses[2], addresses[1], addresses[0]]
+    assert made["status"]["addresses"] == [addresses[2], addresses[3], addresses[1], addresses[0]]
     assert made["status"]["failureDomain"] == "fd1"
     assert made["status"]["interruptible"] is True
     assert made["status"]["initialization"]["provisioned"] is True

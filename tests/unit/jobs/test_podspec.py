@@ -21,7 +21,7 @@ from captf_controllers.jobs.podspec import (
     build_job,
     runner_arguments,
 )
-from captf_controllers.jobs.policy import merge_policies
+from captf_controllers.jobs.policy import encode_environment, merge_policies
 
 GOLDEN = Path(__file__).parent / "golden"
 
@@ -215,3 +215,12 @@ def test_well_formed_lineage_is_checked_except_by_a_restore(lineage):
 def test_no_job_runs_as_the_default_account_or_with_an_empty_guard(empty):
     with pytest.raises(ValueError, match="must not be empty"):
         build_job(request(**empty))
+
+
+def test_log_level_and_parallelism_reach_the_runner_and_are_not_part_of_the_job_environment():
+    policy = merged(logLevel="Debug", parallelism=2)
+    (container,) = build_job(request(op="drift", policy=policy))["spec"]["template"]["spec"]["containers"]
+    env = {entry["name"]: entry.get("value") for entry in container["env"]}
+    assert (env["CAPTF_RUNTIME_LOG_LEVEL"], env["CAPTF_PARALLELISM"]) == ("Debug", "2")
+    assert json.loads(env["CAPTF_REPORTS"])["debug"] == f"captf-debug-drift-{MACHINE.suffix}"
+    assert encode_environment(policy) == encode_environment(merged())

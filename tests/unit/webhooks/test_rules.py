@@ -217,6 +217,17 @@ def test_imports_of_an_applied_machine_can_only_be_removed() -> None:
     assert not violations_of(MACHINE, plain, importing)
 
 
+@each_kind
+def test_new_null_in_variables_warns(kind: Kind) -> None:
+    for variables in ({"a": 1, "disk": None}, {"disk": {"key": "s3cret", "size": None}}):
+        new = workload(kind, variables=variables)
+        (warning,) = review(kind, new).warnings
+        assert "spec.variables[disk]: a null counts as unset" in warning
+        assert "s3cret" not in warning
+        assert not review(kind, new, new).warnings
+    assert not review(kind, workload(kind, variables={"zones": [None]})).warnings
+
+
 def test_template_metadata_is_validated_and_missing_identity_warns() -> None:
     old, new = workload(POOL_TEMPLATE), workload(POOL_TEMPLATE)
     new["spec"]["template"]["metadata"] = {"labels": {"a": "b c", "d e": "f"}, "annotations": {"/x": ""}}

@@ -1,4 +1,4 @@
-"""Saves the reports of a run that are too large for the termination message: a plan's diff and a failed run's log.
+"""Saves the reports of a run that are too large for the termination message: a plan's diff and its logs.
 
 Each report is one Secret per object, which the next report of the same type replaces. The object owns the Secret, so a
 report outlives the pod and the Job, and is garbage collected with the object.
@@ -7,8 +7,11 @@ report outlives the pod and the Job, and is garbage collected with the object.
 from __future__ import annotations
 
 import base64
-from collections.abc import Mapping
+import os
+import zlib
+from collections.abc import Callable, Mapping
 from http import HTTPStatus
+from pathlib import Path
 from typing import Literal
 
 from captf_controllers.runner.backoff import for_seconds, retry
@@ -16,16 +19,38 @@ from captf_controllers.runner.log import Log
 from captf_controllers.runner.service_account import ApiError, ServiceAccount, path_of
 from captf_controllers.runner.text import at, encoded, json_object, text_at
 
-#: A JSON object with the name of the Job (`job`), the names of the Secrets (`plan`, `log`) and their other `metadata`.
+#: A JSON object with the name of the Job (`job`), the names of the Secrets (`plan`, `log`, `debug`) and their
+#: other `metadata`.
 VARIABLE = "CAPTF_REPORTS"
+
+#: The most bytes of a debug log that are saved, before and after compression.
+MAX_DEBUG_BYTES = 4 << 20
+_MAX_COMPRESSED_BYTES = 256 << 10
 
 # Both limits are short, because the pod may be in its grace period.
 _TIMEOUT = 5.0
 _RETRY_SECONDS = 3.0
 
 
+def save_debug_log(path: Path, redact: Callable[[str], str], environ: Mapping[str, str], log: Log) -> None:
+    """Save the end of Terraform's debug log, if it wrote one. Redaction cannot recognise every secret in it."""
+    try:
+        with path.open("rb") as file:
+            skipped = file.seek(max(file.seek(0, os.SEEK_END) - MAX_DEBUG_BYTES, 0))
+            data = file.read(MAX_DEBUG_BYTES)
+    except OSError:
+        return
+    data = encoded(redact(data.decode(errors="replace")))
+    while len(packed := zlib.compress(data)) > _MAX_COMPRESSED_BYTES or len(data) > MAX_DEBUG_BYTES:
+        data, skipped = data[len(data) // 4 :], 1
+    save_report("debug", {"log.zlib": packed, **({"truncated": "true"} if skipped else {})}, environ, log)
+
+
 def save_report(
-    report: Literal["plan", "log"], data: Mapping[str, str], environ: Mapping[str, str], log: Log
+    report: Literal["plan", "log", "debug"],
+    data: Mapping[str, str | bytes],
+    environ: Mapping[str, str],
+    log: Log,
 ) -> None:
     """Create or replace the Secret of a report. It holds `data`, and the Job's name under the key `job`.
 
@@ -38,7 +63,10 @@ def save_report(
     texts = {"job": text_at(config, "job"), **data}
     secret = {
         "metadata": {**at(config, "metadata"), "name": name},
-        "data": {key: base64.b64encode(encoded(text)).decode() for key, text in texts.items()},
+        "data": {
+            key: base64.b64encode(encoded(text) if isinstance(text, str) else text).decode()
+            for key, text in texts.items()
+        },
     }
     namespace, about = environ.get("KUBE_NAMESPACE", ""), f"Secret {name}"
 

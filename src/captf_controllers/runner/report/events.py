@@ -1,4 +1,4 @@
-"""Posts Kubernetes Events from inside a Job, for its start and for long waits. The manager reports the outcome.
+"""Posts Kubernetes Events from inside a Job, such as for its start. The manager reports the outcome.
 
 Posting is best effort. A failure costs one log line and at most two seconds, and does not affect the run.
 """
@@ -23,7 +23,9 @@ _MAX_INSTANCE_BYTES = 128
 _MAX_NAME_LENGTH = 200
 
 
-def post(settings: Settings, reason: str, note: str, environ: Mapping[str, str], log: Log) -> None:
+def post(
+    settings: Settings, reason: str, note: str, environ: Mapping[str, str], log: Log, *, warning: bool = False
+) -> None:
     """Post a Kubernetes Event about the object that the flag `--event-object` names, if that flag is set.
 
     The Event has the same `job-name` label as the pod.
@@ -52,7 +54,7 @@ def post(settings: Settings, reason: str, note: str, environ: Mapping[str, str],
             "labels": {"job-name": job},
         },
         "eventTime": datetime.fromtimestamp(now / 1e9, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ"),
-        "type": "Normal",
+        "type": "Warning" if warning else "Normal",
         "reason": reason,
         "action": settings.op,
         "note": truncate(note, _MAX_NOTE_BYTES),

@@ -9,11 +9,14 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from captf_controllers.runner.flags import Settings
+from captf_controllers.runner.flags import LOG_LEVEL_VARIABLE, PARALLELISM_VARIABLE, Settings
 from captf_controllers.runner.log import Log
+from captf_controllers.runner.redaction import credentials_directory
 
 # `TF_*` and `KUBE_*` variables configure the runtime and its backend. Only those that CAPTF sets are passed on.
 _KEPT = {"TF_IN_AUTOMATION", "TF_INPUT", "KUBE_NAMESPACE"}
+#: The file in the working directory to which Terraform and its providers write their debug log.
+DEBUG_LOG_FILE = "debug.log"
 _BOOTSTRAP_PREFIXES = ("_PYI_", "_MEIPASS", "STATICX_")
 # `*/*/*` matches the providers of every registry, so `init` fails instead of downloading one that the mirror lacks.
 _MIRROR_ONLY = """provider_installation {
@@ -33,10 +36,14 @@ class PrepareError(Exception):
 
 
 class Workspace(NamedTuple):
-    """The root module, which is the working directory of every command, and the environment of the commands."""
+    """The root module, which is the working directory of every command, and the environment of the commands.
+
+    `dropped_credentials` has the reserved keys of the credentials Secret, which the commands do not get.
+    """
 
     root: Path
     environment: dict[str, str]
+    dropped_credentials: tuple[str, ...] = ()
 
 
 def original_environment(environ: Mapping[str, str]) -> dict[str, str]:
@@ -63,6 +70,11 @@ def prepare(settings: Settings, environ: Mapping[str, str], log: Log) -> Workspa
         log.info("not passing these reserved environment variables to Terraform or OpenTofu", names=dropped)
     environment = {name: value for name, value in environ.items() if name not in dropped}
     environment |= {"HOME": str(directory), "TF_DATA_DIR": str(directory / ".terraform")}
+    if level := environ.get(LOG_LEVEL_VARIABLE):
+        # With a path, the log is kept out of the standard error, and so out of the pod's log.
+        environment |= {"TF_LOG": level.upper(), "TF_LOG_PATH": str(directory / DEBUG_LOG_FILE)}
+    if (parallelism := environ.get(PARALLELISM_VARIABLE, "")).isdecimal():
+        environment |= dict.fromkeys(("TF_CLI_ARGS_plan", "TF_CLI_ARGS_apply"), f"-parallelism={parallelism}")
     try:
         root.mkdir(mode=0o700, parents=True, exist_ok=True)
         for source in sorted(Path(settings.config).iterdir()):
@@ -84,7 +96,8 @@ def prepare(settings: Settings, environ: Mapping[str, str], log: Log) -> Workspa
         raise PrepareError(
             f"the working directory cannot be prepared: {error.filename or directory}: {error.strerror}"
         ) from None
-    return Workspace(root, environment)
+    credentials = credentials_directory(Path(settings.config))
+    return Workspace(root, environment, tuple(name for name in dropped if os.path.exists(credentials / name)))
 
 
 def _drop_imports(path: Path) -> None:

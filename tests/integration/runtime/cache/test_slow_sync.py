@@ -1,0 +1,42 @@
+"""A manager waits for a cache whose initial list is slow, and fails only when the list makes no progress."""
+
+from __future__ import annotations
+
+import threading
+
+from captf_runtime.cache import Cache
+from captf_runtime.client import Client
+from captf_runtime.manager import Manager
+from captf_runtime.objects import CONFIG_MAP
+from captf_runtime.testing.fake import FakeApiServer
+from captf_runtime.testing.waiting import eventually
+
+#: The number of objects that an informer delivers before it counts them as progress.
+BATCH = 256
+
+
+def test_manager_waits_for_another_timeout_while_the_initial_list_makes_progress() -> None:
+    permits, steps = threading.Semaphore(0), [BATCH, BATCH, 0]
+
+    class SlowCache(Cache):
+        def wait_for_sync(self, timeout: float) -> None:
+            """Let the handler process the objects of one step, and then time out."""
+            eventually(lambda: informer.has_listed)
+            expected = informer.sync_progress + steps[0]
+            for _ in range(steps.pop(0)):
+                permits.release()
+            eventually(lambda: informer.sync_progress == expected)
+            super().wait_for_sync(0)
+
+    with FakeApiServer() as server, Client.from_config(kubeconfig=server.kubeconfig()) as client:
+        for number in range(2 * BATCH + 1):
+            client.create(CONFIG_MAP, {"metadata": {"name": f"c{number}"}}, "default")
+        cache = SlowCache(client)
+        informer = cache.informer(CONFIG_MAP)
+        manager = Manager(caches=[cache])
+        informer.add_handler(
+            lambda _: eventually(lambda: permits.acquire(False) or manager.failures), name="slow"
+        )
+        assert manager.run(threading.Event()) == 1
+    assert "handlers are still processing" in str(manager.failures[0][1])
+    assert steps == []
