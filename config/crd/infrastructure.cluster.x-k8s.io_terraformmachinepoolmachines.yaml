@@ -68,6 +68,30 @@ spec:
                 type: string
                 maxLength: 256
                 minLength: 1
+              origin:
+                description: The settings of the pool with which the member was created.
+                type: object
+                properties:
+                  bootstrapSecret:
+                    description: The name of the MachinePool's bootstrap data Secret.
+                    type: string
+                    maxLength: 253
+                    minLength: 1
+                  failureDomains:
+                    description: The failure domains that the MachinePool requested.
+                    type: array
+                    items:
+                      description: The name of a failure domain.
+                      type: string
+                      maxLength: 256
+                      minLength: 1
+                    maxItems: 100
+                    x-kubernetes-list-type: atomic
+                  moduleHash:
+                    description: A hash of the module's image and variables.
+                    type: string
+                    maxLength: 64
+                    minLength: 1
               poolName:
                 description: The name of the TerraformMachinePool. Immutable.
                 type: string
@@ -174,6 +198,28 @@ spec:
               drained:
                 description: True once Cluster API has drained the member's Node. The next apply destroys the instance.
                 type: boolean
+              failure:
+                description: Set while the member has no instance because its creation has failed.
+                type: object
+                properties:
+                  count:
+                    description: The number of consecutive failures.
+                    type: integer
+                    format: int32
+                    minimum: 1
+                  message:
+                    description: The error of the latest attempt, with secrets redacted.
+                    type: string
+                    maxLength: 1024
+                    minLength: 1
+                  retryTime:
+                    description: The earliest time of the next attempt. While it is set, the pool applies without
+                      this member.
+                    type: string
+                    format: date-time
+                required:
+                - count
+                - message
               failureDomain:
                 description: The failure domain in which the instance runs.
                 type: string

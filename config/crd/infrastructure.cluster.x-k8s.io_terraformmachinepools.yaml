@@ -1033,6 +1033,11 @@ spec:
                       type: string
                       maxLength: 256
                       minLength: 1
+                    kubernetesVersion:
+                      description: The Kubernetes version with which the instance was created.
+                      type: string
+                      maxLength: 256
+                      minLength: 1
                     member:
                       description: The name of the instance's Machine, with spec.machinePoolMachines.
                       type: string
@@ -1303,6 +1308,12 @@ spec:
                     type: string
                     maxLength: 64
                     minLength: 1
+              staleMembers:
+                description: The number of members whose instances were created before the last change of the image
+                  or the variables, with spec.machinePoolMachines. They are not replaced automatically.
+                type: integer
+                format: int32
+                minimum: 0
               stateBackups:
                 description: The complete backups of the state, newest first.
                 type: array

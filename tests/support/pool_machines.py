@@ -18,7 +18,7 @@ from captf_runtime.objects import SECRET, Kind, Object, format_time, is_deleting
 POOL, NAME, MEMBER = "TerraformMachinePool", "workers", TERRAFORM_MACHINE_POOL_MACHINE
 
 
-def _outputs(members: Iterable[str], **replaced: str | None) -> Object:
+def pool_outputs(members: Iterable[str], **replaced: str | None) -> Object:
     instances = [{"member": name, "provider_id": f"noop:///{name}", **replaced} for name in members]
     ids = [one["provider_id"] for one in instances]
     return {"provider_id_list": ids, "replicas": len(ids), "instances": instances, "health": HEALTHY}
@@ -98,14 +98,14 @@ class MemberPool:
 
     def finish_apply(self, **replaced: str | None) -> None:
         """Let the running apply create exactly the members in its inputs. Keywords replace instance attributes."""
-        outputs = _outputs(self.inputs()["captf_members"], **replaced)
+        outputs = pool_outputs(self.inputs()["captf_members"], **replaced)
         self.harness.advance(1)  # The Job history is ordered by time.
         self.harness.finish_job(self.harness.running_job(NAME, op="apply"), state=outputs)
         self.settle()
 
     def lose_instance(self, member: str) -> None:
         """Write the state of a refresh that no longer finds the member's instance."""
-        self.harness.write_state(POOL, NAME, outputs=_outputs(self.instances() - {member}))
+        self.harness.write_state(POOL, NAME, outputs=pool_outputs(self.instances() - {member}))
 
     # Cluster API
 

@@ -60,6 +60,9 @@ class PoolInstance(Wire, frozen=True):
     failure_domain: Annotated[str | None, text("The failure domain in which the instance runs.", 1, 256)] = (
         None
     )
+    kubernetes_version: Annotated[
+        str | None, text("The Kubernetes version with which the instance was created.", 1, 256)
+    ] = None
     state: Annotated[InstanceState | None, doc("The state of the instance, as reported by the module.")] = (
         None
     )
@@ -75,6 +78,14 @@ class TerraformMachinePoolStatus(WorkspaceStatus, frozen=True):
     instances: Annotated[
         tuple[PoolInstance, ...] | None,
         items("The instances in the pool. Only the first 1000 are listed.", MAX_INSTANCES),
+    ] = None
+    stale_members: Annotated[
+        int | None,
+        integer(
+            "The number of members whose instances were created before the last change of the image or the "
+            "variables, with spec.machinePoolMachines. They are not replaced automatically.",
+            0,
+        ),
     ] = None
     infrastructure_machine_kind: Annotated[
         str | None,

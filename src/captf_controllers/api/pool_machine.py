@@ -2,12 +2,37 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import Annotated
 
 from captf_controllers.api.generation import NOT_OBSERVED, ObservedGeneration
 from captf_controllers.api.machine import MachineAddress
 from captf_controllers.api.workspace import Condition, Initialization
-from captf_runtime.resources.fields import Wire, doc, items, text
+from captf_runtime.resources.fields import Wire, doc, integer, items, text
+
+
+class MemberOrigin(Wire, frozen=True):
+    """The settings of the pool with which a member was created."""
+
+    bootstrap_secret: Annotated[
+        str | None, text("The name of the MachinePool's bootstrap data Secret.", 1, 253)
+    ] = None
+    failure_domains: Annotated[
+        tuple[Annotated[str, text("The name of a failure domain.", 1, 256)], ...] | None,
+        items("The failure domains that the MachinePool requested.", 100),
+    ] = None
+    module_hash: Annotated[str | None, text("A hash of the module's image and variables.", 1, 64)] = None
+
+
+class MemberFailure(Wire, frozen=True):
+    """The failed attempts to create a member's instance."""
+
+    count: Annotated[int, integer("The number of consecutive failures.", 1)]
+    message: Annotated[str, text("The error of the latest attempt, with secrets redacted.", 1, 1024)]
+    retry_time: Annotated[
+        datetime | None,
+        doc("The earliest time of the next attempt. While it is set, the pool applies without this member."),
+    ] = None
 
 
 class TerraformMachinePoolMachineSpec(Wire, frozen=True):
@@ -21,6 +46,9 @@ class TerraformMachinePoolMachineSpec(Wire, frozen=True):
         str | None, text("The failure domain that was chosen for the member. Immutable.", 1, 256)
     ] = None
     provider_id: Annotated[str | None, text("The provider ID of the member's instance.", 1, 512)] = None
+    origin: Annotated[
+        MemberOrigin | None, doc("The settings of the pool with which the member was created.")
+    ] = None
 
 
 class TerraformMachinePoolMachineStatus(Wire, frozen=True):
@@ -46,6 +74,9 @@ class TerraformMachinePoolMachineStatus(Wire, frozen=True):
             1,
             128,
         ),
+    ] = None
+    failure: Annotated[
+        MemberFailure | None, doc("Set while the member has no instance because its creation has failed.")
     ] = None
     drained: Annotated[
         bool | None,

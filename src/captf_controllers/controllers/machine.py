@@ -4,22 +4,22 @@ from __future__ import annotations
 
 import msgspec
 
-from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.kinds import MACHINE, TERRAFORM_MACHINE
 from captf_controllers.api.machine import TerraformMachineSpec, TerraformMachineStatus
-from captf_controllers.reconcile.config import Remediation
+from captf_controllers.reconcile.remediation import (
+    UNHEALTHY_REASONS,
+    annotate_machine,
+    remediation_annotations,
+)
 from captf_controllers.reconcile.scope import Adapter, Scope
 from captf_controllers.state.outputs import OutputFacts, OutputsResult, health_observation
+from captf_controllers.status.events import Events
 from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import Conflict
-from captf_runtime.objects import Object, annotations_of, is_deleting, name_of, resource_version_of
+from captf_runtime.objects import Object, name_of
 from captf_runtime.resources import narrow
-
-_UNHEALTHY_REASONS = frozenset(
-    {reasons.INSTANCE_UNHEALTHY, reasons.INSTANCE_DEGRADED, reasons.INSTANCE_STOPPED}
-)
 
 
 class MachineAdapter(Adapter):
@@ -77,7 +77,7 @@ class MachineAdapter(Adapter):
     def on_health_sample(self, scope: Scope, health: Observation) -> None:
         if health.reason == reasons.HEALTHY:
             scope.update_status(unhealthy_samples=None)
-        elif health.reason in _UNHEALTHY_REASONS:
+        elif health.reason in UNHEALTHY_REASONS:
             scope.update_status(
                 unhealthy_samples=(narrow(scope.status, TerraformMachineStatus).unhealthy_samples or 0) + 1
             )
@@ -95,36 +95,7 @@ class MachineAdapter(Adapter):
             self._remediate(scope, live)
 
     def _remediate(self, scope: Scope, machine: Object) -> None:
-        name, health = name_of(machine), scope.health
         samples = narrow(scope.status, TerraformMachineStatus).unhealthy_samples or 0
-        if not (changes := remediation_annotations(machine, scope.config.remediation, health, samples)):
-            return
-        patch = {"metadata": {"resourceVersion": resource_version_of(machine), "annotations": changes}}
-        scope.client.patch(MACHINE, name, patch, scope.namespace)
-        if why := changes[keys.REMEDIATION_REQUESTED]:
-            scope.env.metrics.remediation("requested")
-            note = f"Requested remediation of Machine {name}: {why}"
-            scope.emit("Warning", reasons.EVENT_REMEDIATION_REQUESTED, note)
-        else:
-            scope.env.metrics.remediation("withdrawn")
-            note = f"Withdrew the remediation request for Machine {name}: the instance is healthy"
-            scope.emit("Normal", reasons.EVENT_REMEDIATION_WITHDRAWN, note)
-
-
-def remediation_annotations(
-    machine: Object, policy: Remediation, health: str, samples: int
-) -> dict[str, str | None]:
-    """Return the annotation changes that request or withdraw remediation of the Machine. This function is pure.
-
-    CAPTF only sets the annotation and never deletes the Machine. It does not change a request that it did not make.
-    """
-    present, request_key, why = annotations_of(machine), keys.REMEDIATE_MACHINE, keys.REMEDIATION_REQUESTED
-    if not policy.annotate_machine:
-        return {}
-    if health == reasons.HEALTHY and why in present and not is_deleting(machine):
-        return {request_key: None, why: None}
-    if request_key not in present and health == reasons.INSTANCE_TERMINATED:
-        return {request_key: "", why: "the instance is terminated"}
-    if request_key not in present and health in _UNHEALTHY_REASONS and samples >= policy.unhealthy_threshold:
-        return {request_key: "", why: f"{health} for {samples} consecutive samples"}
-    return {}
+        changes = remediation_annotations(machine, scope.config.remediation, scope.health, samples)
+        events = Events(scope.env.recorder, scope.obj)
+        annotate_machine(scope.client, machine, changes, events, scope.env.metrics)

@@ -121,6 +121,7 @@ def resolve_config(
     return replace(
         config,
         drift_interval=own_interval or interval or drift_default,  # A pool cannot disable drift checks.
+        remediation=_remediation(defaults.remediation if defaults else None),
         membership_refresh_interval=_first(membership, DEFAULT_MEMBERSHIP_REFRESH_SECONDS),
     )
 

@@ -49,9 +49,8 @@ def reconcile_children(scope: Scope) -> None:
 def reconcile_normal_or_delete(scope: Scope) -> Outcome:
     """Choose and execute the object's next step. This is the last phase."""
     outcome = delete.reconcile_delete(scope) if scope.deleting else normal.reconcile_normal(scope)
-    if scope.children.retry:
-        outcome = replace(outcome, requeue_after=delays.shortest((outcome.requeue_after, delays.GATE)))
-    return replace(outcome, requeue_after=delays.LAG) if scope.must_retry else outcome
+    requeue_after = delays.shortest((outcome.requeue_after, scope.children.requeue_after))
+    return replace(outcome, requeue_after=delays.LAG if scope.must_retry else requeue_after)
 
 
 PHASES: tuple[Callable[[Scope], Outcome | None], ...] = (

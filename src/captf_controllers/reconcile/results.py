@@ -124,8 +124,8 @@ class Children:
     unchanged: dict[str, Object] | None = None
     #: A child waits for an apply, even if the inputs equal those of the state.
     apply_due: bool = False
-    #: A change was not made and must be tried again.
-    retry: bool = False
+    #: Seconds until the phase must run again, or 0 if only a change can give it work.
+    requeue_after: float = 0.0
 
 
 @dataclass(slots=True)

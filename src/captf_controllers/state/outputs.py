@@ -258,6 +258,7 @@ _INSTANCE: Final = object_of(
     member=string(0, 256),
     addresses=_addresses,
     failure_domain=string(0, 256),
+    kubernetes_version=string(0, 256),
     state=one_of(HEALTH_STATES),
 )
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 from tests.support.command_line import CommandLine
 from tests.support.environment import TEAM, Harness
-from tests.support.pool_machines import MEMBER, NAME, POOL, MemberPool
+from tests.support.pool_machines import MEMBER, NAME, POOL, MemberPool, pool_outputs
 
 from captf_controllers.api import names
 from captf_controllers.api.kinds import CLUSTER, MACHINE, MACHINE_POOL
@@ -45,6 +45,7 @@ def test_members_follow_the_infrastructure_machine_contract(pool: MemberPool) ->
     assert pool.harness.get(POOL, NAME)["status"]["infrastructureMachineKind"] == MEMBER.kind
     assert pool.members().keys() == pool.machines().keys() == pool.instances()
     for name, member in pool.members().items():
+        assert member["spec"].pop("origin")["bootstrapSecret"] == f"{NAME}-bootstrap"
         assert member["spec"] == {"poolName": NAME, "providerID": f"noop:///{name}", "version": "v1.33.0"}
         assert member["status"]["initialization"] == {"provisioned": True}
         assert [(one["type"], one["status"]) for one in member["status"]["conditions"]] == [("Ready", "True")]
@@ -262,6 +263,35 @@ def test_partly_restored_members_are_not_taken_for_all_members(pool: MemberPool)
     pool.settle()
     assert (pool.condition()[0], len(pool.members())) == ("Unknown/MembersUnknown", 1)
     assert pool.harness.get(POOL, NAME)["status"].get("activeJob", {}).get("operation") != "apply"
+
+
+@pytest.mark.parametrize("source", ["member objects", "outputs"])
+def test_settings_of_restored_members_are_not_guessed(harness: Harness, source: str) -> None:
+    pool = MemberPool(harness)
+    harness.ensure_cluster()
+    harness.add(POOL, NAME, machinePoolMachines=True)
+    pool.change(replicas=2, failureDomains=["a"], template={"spec": {"version": "v1.33.0"}})
+    pool.converge()
+    backup = pool.members()
+    for name in backup:
+        forget_member(pool, name)
+    for secret in (names.applied_inputs_secret, names.durable_inputs_secret):
+        discard(pool.client, TEAM, secret(POOL, NAME))
+    pool.change(template={"spec": {"version": "v1.34.0"}})
+    pool.settle()
+    assert (pool.condition()[0], pool.members(), pool.is_idle()) == ("Unknown/MembersUnknown", {}, True)
+    assert f"version and failure domain of member {min(backup)} and 1 more" in pool.condition()[1]
+
+    if source == "outputs":
+        outputs = pool_outputs(backup, failure_domain="a", kubernetes_version="v1.33.0")
+        harness.write_state(POOL, NAME, outputs=outputs)
+    else:
+        for name, member in backup.items():
+            metadata = {"name": name, "labels": member["metadata"]["labels"]}
+            pool.client.create(MEMBER, {"metadata": metadata, "spec": member["spec"]}, TEAM)
+    pool.settle()
+    applied = {"failure_domain": "a", "kubernetes_version": "v1.33.0"}
+    assert [pool.inputs()["captf_members"][name] for name in backup] == [applied] * 2
 
 
 def test_paused_pool_changes_no_member(pool: MemberPool) -> None:

@@ -153,6 +153,7 @@ class JobActions(StateActions):
         serial: int | None = None,
         plan: Mapping[str, Any] | None = None,
         drift: Mapping[str, Any] | None = None,
+        errors: tuple[str, ...] = (),
     ) -> None:
         """End a Job as the runner and the Job controller would.
 
@@ -166,7 +167,7 @@ class JobActions(StateActions):
             self.start_pod(job)
         if outcome == "succeeded":
             self._write_state(job, op, state, resources, serial)
-        message = self._result(op, outcome, tail, steps, plan, drift)
+        message = self._result(op, outcome, tail, steps, plan, drift, errors)
         now = format_time(self.clock.now())
         if "apply" not in steps:
             self.record_progress(job)
@@ -223,6 +224,7 @@ class JobActions(StateActions):
         steps: tuple[str, ...],
         plan: Mapping[str, Any] | None,
         drift: Mapping[str, Any] | None,
+        errors: tuple[str, ...],
     ) -> str:
         if outcome in ("no-result", "pull-failed"):
             return ""
@@ -256,7 +258,7 @@ class JobActions(StateActions):
                 "plan-changed": "plan-changed",
             }[outcome]
             step = op if steps[-1] == "apply" else steps[-1]
-            document["error"] = {"kind": kind, "step": step, "tail": tail, "resources": []}
+            document["error"] = {"kind": kind, "step": step, "tail": tail, "resources": errors}
         return json.dumps(document)
 
     def _write_state(

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from captf_controllers.api import names
-from captf_controllers.reconcile.pool.next_members import MAX_BURST, Member, decide
+from captf_controllers.reconcile.pool.next_members import MAX_BURST, Changes, Member, decide
 
 
 def test_new_members_go_to_the_emptiest_failure_domains() -> None:
@@ -19,21 +19,40 @@ def test_new_members_go_to_the_emptiest_failure_domains() -> None:
 def test_scale_in_prefers_marked_then_unready_then_outdated_members_then_full_domains() -> None:
     members = [
         Member(name="marked", ready=True, marked=True),
-        Member(name="unready", outdated=True),
-        Member(name="outdated", ready=True, outdated=True),
+        Member(name="unready", outdated="version"),
+        Member(name="outdated", ready=True, outdated="version"),
         Member(name="z", ready=True, failure_domain="a"),
         *(Member(name=name, ready=True, failure_domain="b") for name in ("b1", "b2")),
     ]
     assert list(decide(members, 2, []).remove) == ["marked", "unready", "outdated", "b2"]
 
 
+def test_scale_in_removes_a_failed_member_before_one_that_is_starting() -> None:
+    members = [
+        Member(name="a-failed", has_instance=False, failures=1),
+        Member(name="b-new", has_instance=False),
+        Member(name="c-booting"),
+        Member(name="d-warming", ready=True, warming_up=True),
+        Member(name="e-available", ready=True),
+    ]
+    assert list(decide(members, 1, []).remove) == ["a-failed", "b-new", "c-booting", "d-warming"]
+
+
+@pytest.mark.parametrize(("full", "chosen"), [("a", ("b", "c")), ("b", ("c", "a")), ("c", ("a", "b"))])
+def test_failing_members_move_to_the_following_failure_domains(full: str, chosen: tuple[str, str]) -> None:
+    members = [Member(name=name, failure_domain=full, failures=2) for name in "xy"]
+    assert decide(members, 2, ["c", "a", "b"], due="xy").add == chosen
+    assert decide(members, 2, ["c", "a", "b"]) == Changes((), {}), "the backoff has not ended"
+    assert decide(members, 2, [full], due="xy") == Changes((), {}, ("x", "y"))
+
+
 def test_reverted_version_removes_the_member_that_never_became_ready() -> None:
-    members = [Member(name="old", ready=True), Member(name="broken", outdated=True)]
+    members = [Member(name="old", ready=True), Member(name="broken", outdated="version")]
     assert list(decide(members, 1, []).remove) == ["broken"]
 
 
 def test_scale_to_zero_does_not_wait_for_a_rollout() -> None:
-    members = [Member(name="old", ready=True, outdated=True), Member(name="new")]
+    members = [Member(name="old", ready=True, outdated="version"), Member(name="new")]
     assert decide(members, 0, []).remove.keys() == {"old", "new"}
 
 

@@ -57,6 +57,13 @@ def test_large_result_drops_changes_and_errors_before_the_plan(
     assert document["plan"] == planned(kept, length) | {"create": count}
 
 
+def test_large_result_keeps_the_addresses_of_failed_instances() -> None:
+    addresses = [f'module.role.server.member["workers-{index}"]' for index in range(10)]
+    error = Failure("step", "apply", TAIL, [f"{address}: {'e' * 450}" for address in addresses])
+    lines = rendered(Result("apply", "", error=error))["error"]["resources"]
+    assert [line.partition(": ")[0] for line in lines] == addresses
+
+
 def test_large_result_drops_drift_addresses_then_middle_steps() -> None:
     drift = {"update": 20, "resources": ["d" * 300] * 20}
     document = rendered(Result(op="drift", drift=drift, steps=[Step("init", 0, 1)]))

@@ -5,15 +5,23 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import datetime
 from typing import Any
 
 from captf_controllers.api import finalizers, labels, names, reasons
+from captf_controllers.api.definitions import to_object
 from captf_controllers.api.kinds import API_VERSION, MACHINE, TERRAFORM_MACHINE_POOL_MACHINE
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.references import pool_member_of
 from captf_controllers.inputs.contract import at
-from captf_controllers.reconcile.pool.member_status import MemberView, desired_status
+from captf_controllers.metrics import Metrics
+from captf_controllers.reconcile.config import Remediation
+from captf_controllers.reconcile.pool.member_status import (
+    MemberView,
+    deletion_timeouts,
+    desired_status,
+    ready_condition,
+)
+from captf_controllers.reconcile.remediation import annotate_machine, remediation_annotations
 from captf_controllers.status.events import Events
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.patches import patch_object, remove_finalizer
@@ -40,7 +48,7 @@ class MemberClient:
     owner: Owner
     cluster_name: str
     events: Events
-    now: datetime
+    metrics: Metrics
 
     def list_members(self) -> dict[str, Object]:
         """Return the TerraformMachinePoolMachines by name.
@@ -86,11 +94,11 @@ class MemberClient:
         return self.client.create(KIND, obj | {"spec": {k: v for k, v in spec.items() if v}}, owner.namespace)
 
     def update(self, view: MemberView) -> Object:
-        """Write a member's provider ID, owner and status, or remove its finalizer. Return the stored object."""
+        """Write a member's provider ID, origin, owner and status, or remove its finalizer. Return the stored object."""
         obj = view.obj
         if view.can_be_released:
             return remove_finalizer(self.client, KIND, obj, finalizers.POOL_MACHINE)
-        metadata, spec = dict(obj["metadata"]), dict(obj["spec"])
+        metadata, spec = dict(obj["metadata"]), obj["spec"] | {"origin": to_object(view.origin)}
         if view.instance is not None:
             spec["providerID"] = view.instance.provider_id
         if not is_deleting(obj):  # A restore can drop the finalizer and leaves an outdated owner UID.
@@ -100,11 +108,28 @@ class MemberClient:
                 kept = [one for one in references if not self.owner.is_named_by(one)]
                 metadata["ownerReferences"] = [one.to_dict() for one in (*kept, self.owner.reference())]
         # A change of the spec increments the generation. Recording that now saves one status write.
-        status = desired_status(view, self.now) | {
-            "observedGeneration": generation_of(obj) + (spec != obj["spec"])
-        }
+        status = desired_status(view) | {"observedGeneration": generation_of(obj) + (spec != obj["spec"])}
         after = {**obj, "metadata": metadata, "spec": spec, "status": status}
         return patch_object(self.client, KIND, obj, after, optimistic_lock=metadata != obj["metadata"])
+
+    def retry(self, member: Object) -> None:
+        """Put a member whose instance could not be created back into the module's input."""
+        patch = {"status": {"failure": {"retryTime": None}}}
+        self.client.patch(KIND, name_of(member), patch, self.owner.namespace, subresource="status")
+
+    def copy_timeouts(self, machine: Object, machine_spec: Object) -> Object:
+        """Give a Machine the deletion timeouts of the MachinePool's template. Return the stored Machine."""
+        if changes := deletion_timeouts(machine, machine_spec):
+            with suppress(NotFound):
+                patch = {"spec": {"deletion": changes}}
+                return self.client.patch(MACHINE, name_of(machine), patch, self.owner.namespace)
+        return machine
+
+    def request_remediation(self, view: MemberView, policy: Remediation) -> None:
+        """Request remediation of the member's Machine if its instance is terminated, or withdraw the request."""
+        if view.machine is not None and view.has_live_machine and (ready := ready_condition(view)):
+            changes = remediation_annotations(view.machine, policy, ready.reason, samples=0)
+            annotate_machine(self.client, view.machine, changes, self.events, self.metrics)
 
     def delete(self, member: Object) -> None:
         """Delete the object of a member. Its finalizer keeps it until it has no instance."""

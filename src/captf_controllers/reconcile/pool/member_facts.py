@@ -2,22 +2,28 @@
 
 The module destroys the instance of every member that is missing from this input. A missing
 TerraformMachinePoolMachine therefore never removes a member: a move, a restore or an uninstall can lose that object.
-A member that may have an instance leaves the input only after its object has `status.drained`.
+A member that may have an instance leaves the input only after its object has `status.drained`. A member whose instance
+could not be created is left out until its retry, so that the applies for the other members succeed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 from captf_controllers.api import conditions as types
 from captf_controllers.api import names, reasons
-from captf_controllers.api.canonical import Json
+from captf_controllers.api.canonical import Json, canonical
 from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL
 from captf_controllers.api.machinepool import PoolInstance
-from captf_controllers.inputs.contract import MEMBERS_INPUT, at, text_at
+from captf_controllers.api.workspace import LastRun
+from captf_controllers.inputs.contract import MEMBERS_INPUT, at, integer_at, strings_at, text_at
 from captf_controllers.inputs.gate import Gate
+from captf_controllers.inputs.rendering import user_variables
+from captf_controllers.jobs.history import History
+from captf_controllers.jobs.views import fingerprint
 from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_runtime.objects import Object, is_deleting
 
@@ -25,58 +31,150 @@ from captf_runtime.objects import Object, is_deleting
 MemberSettings = dict[str, Mapping[str, Any]]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
+class FailedApply:
+    """The latest apply, if it failed. Each item of `resources` has the form `<address>: <error>`."""
+
+    job: str
+    summary: str = ""
+    resources: Sequence[str] = ()
+
+
+@dataclass(frozen=True, kw_only=True)
 class PoolFacts:
     """The facts about a TerraformMachinePool that determine its members.
 
     Attributes:
         has_members: the value of `spec.machinePoolMachines`.
         machine_pool: the MachinePool, or an empty object if it does not exist.
+        cluster_domains: the failure domains of the cluster.
         applied: the inputs of the last successful apply.
         attempted: the inputs of the latest started apply.
         has_applied_state: whether the state records a successful apply.
-        apply_incomplete: whether an apply has failed or was interrupted since then.
+        apply_incomplete: whether an apply has failed or was interrupted since then. The outputs may then be outdated.
         instances: the instances in the module's outputs by member name, or None if the outputs are unusable.
+        addresses: the addresses of the resources in the state. They are read only after an incomplete apply.
     """
 
     name: str
     has_members: bool
     machine_pool: Object
+    cluster_domains: Sequence[str]
     applied: RunInputs | None
     attempted: RunInputs | None
     has_applied_state: bool
     apply_incomplete: bool
     instances: Mapping[str, PoolInstance] | None
+    failed_apply: FailedApply | None
+    addresses: Sequence[str] | None
+
+    @property
+    def machine_spec(self) -> Object:
+        """The spec in the MachinePool's template."""
+        return at(self.machine_pool, "spec", "template", "spec") or {}
 
     @property
     def version(self) -> str | None:
-        """The Kubernetes version of the MachinePool."""
-        return text_at(self.machine_pool, "spec", "template", "spec", "version")
+        return text_at(self.machine_spec, "version")
+
+    @property
+    def bootstrap_secret(self) -> str | None:
+        """The name of the bootstrap data Secret. A new `bootstrap.configRef` changes it, and a new token does not."""
+        return text_at(self.machine_spec, "bootstrap", "dataSecretName")
+
+    @property
+    def min_ready_seconds(self) -> int:
+        return integer_at(self.machine_spec, "minReadySeconds") or 0
+
+    @cached_property
+    def requested_domains(self) -> tuple[str, ...]:
+        """The sorted `spec.failureDomains` of the MachinePool."""
+        return tuple(sorted(set(strings_at(self.machine_pool, "spec", "failureDomains"))))
+
+    @property
+    def domains(self) -> Sequence[str]:
+        """The failure domains for new members."""
+        return self.requested_domains or self.cluster_domains
+
+    @cached_property
+    def attempted_members(self) -> MemberSettings:
+        """The members in the latest started apply."""
+        return recorded_members(self.attempted) or {}
+
+    @cached_property
+    def members(self) -> MemberSettings:
+        """The members that may have an instance, according to the state and the stored inputs.
+
+        Names that this pool cannot have generated are ignored. Otherwise a module that reports wrong names would get
+        more members with every apply.
+        """
+        found: MemberSettings = {
+            name: settings(instance.kubernetes_version or self.version, instance.failure_domain)
+            for name, instance in (self.instances or {}).items()
+        }
+        found |= recorded_members(self.applied) or {}
+        if self.attempted is not None:  # An apply that failed may still have removed some members.
+            found = {name: value for name, value in found.items() if not self.has_no_resources(name)}
+        found |= self.attempted_members
+        return {name: value for name, value in found.items() if names.is_member_name(self.name, name)}
+
+    def has_no_resources(self, member: str) -> bool:
+        """Return whether the state after an incomplete apply proves that the member has no resource."""
+        return self._members_in_state is not None and member not in self._members_in_state
+
+    @cached_property
+    def _members_in_state(self) -> frozenset[str] | None:
+        """The members whose names are in the addresses of the state, or None if the module uses other keys."""
+        if self.addresses is None:
+            return None
+        found = frozenset(names.member_names_in(self.name, "\n".join(self.addresses)))
+        return found if found or (self.knows_instances and not self.instances) else None
+
+    @property
+    def knows_instances(self) -> bool:
+        """Whether a member that `instances` does not list had no instance when the outputs were written."""
+        return self.instances is not None or not self.has_applied_state
+
+    @cached_property
+    def errors(self) -> dict[str, str]:
+        """The errors of the failed apply that concern a member's resource, by member name."""
+        lines = self.failed_apply.resources if self.failed_apply else ()
+        return {
+            name: line for line in lines for name in names.member_names_in(self.name, line.partition(": ")[0])
+        }
+
+    @cached_property
+    def module_hash(self) -> str | None:
+        """A hash of the image and the variables of the latest apply, or None if they are unknown."""
+        record = self.attempted if self.apply_incomplete else self.applied
+        if record is None or (variables := user_variables("machinepool", record.files)) is None:
+            return None
+        return fingerprint(self.name, record.image, canonical(variables.values))
 
 
-def recorded_members(record: RunInputs | None) -> Mapping[str, Any] | None:
-    """Return the input `captf_members` of a recorded apply, or None if the apply did not have it."""
+def failed_apply(jobs: History, attempted: RunInputs | None, last_run: LastRun | None) -> FailedApply | None:
+    """Return the latest apply if it failed. Its errors are known until the next Job has finished."""
+    apply = jobs.newest("apply")
+    if apply is None or not apply.counts_as_failure or attempted is None or attempted.job != apply.name:
+        return None
+    error = last_run.error if last_run is not None and last_run.job == apply.name else None
+    if error is None:
+        return FailedApply(apply.name)
+    return FailedApply(apply.name, error.summary or "", error.resources or ())
+
+
+def recorded_members(record: RunInputs | None) -> MemberSettings | None:
+    """Return the input `captf_members` of stored inputs, or None if the apply did not have it."""
     # The search avoids parsing the inputs of every pool without members.
     if record is None or MEMBERS_INPUT.encode() not in record.files.tfvars:
         return None
-    recorded = at(record.tfvars() or {}, MEMBERS_INPUT)
-    return recorded if isinstance(recorded, Mapping) else None
-
-
-def applied_members(pool: PoolFacts) -> MemberSettings:
-    """Return the members that may have an instance, according to the state and the recorded applies.
-
-    Names that this pool cannot have generated are ignored. Otherwise a module that reports wrong names would get more
-    members with every apply.
-    """
-    found: MemberSettings = {
-        name: settings(pool.version, instance.failure_domain)
-        for name, instance in (pool.instances or {}).items()
+    recorded: Any = at(record.tfvars() or {}, MEMBERS_INPUT)
+    if not isinstance(recorded, Mapping):
+        return None
+    return {
+        name: settings(text_at(value, "kubernetes_version"), text_at(value, "failure_domain"))
+        for name, value in recorded.items()
     }
-    for record in (pool.applied, pool.attempted):
-        for name, value in (recorded_members(record) or {}).items():
-            found[name] = settings(text_at(value, "kubernetes_version"), text_at(value, "failure_domain"))
-    return {name: value for name, value in found.items() if names.is_member_name(pool.name, name)}
 
 
 def settings(version: str | None, failure_domain: str | None) -> dict[str, str | None]:
@@ -87,6 +185,11 @@ def settings(version: str | None, failure_domain: str | None) -> dict[str, str |
 def is_drained(member: Object) -> bool:
     """Return whether the controller has recorded that a terminating member's instance may be destroyed."""
     return is_deleting(member) and at(member, "status", "drained") is True
+
+
+def is_deferred(member: Object) -> bool:
+    """Return whether the member's instance could not be created, and the next attempt has not begun."""
+    return at(member, "status", "failure", "retryTime") is not None
 
 
 def converted_pool(pool: PoolFacts) -> Gate | None:
@@ -108,31 +211,62 @@ def converted_pool(pool: PoolFacts) -> Gate | None:
 
 
 def unknown_members(pool: PoolFacts) -> Gate | None:
-    """Return a reason to wait if the state has instances, but neither it nor a record names all of their members.
+    """Return a reason to wait if the state has instances, but neither it nor stored inputs name all of their members.
 
     The member objects are no evidence, because a restore may have brought back only some of them.
     """
-    recorded = pool.applied or pool.attempted
-    if recorded or not pool.has_applied_state or pool.instances is not None:
+    if pool.applied or pool.attempted or pool.knows_instances:
         return None
     message = (
-        "The pool's members are unknown: its inputs Secrets are missing, and the output instances "
+        "The pool's members are unknown: its durable and applied inputs are missing, and the output instances "
         "does not name a member for every instance. An apply could destroy instances, so none starts. Restore "
         f"Secret {names.applied_inputs_secret(TERRAFORM_MACHINE_POOL.kind, pool.name)} from a backup"
     )
     return Gate(types.FALSE, reasons.MEMBERS_UNKNOWN, message)
 
 
-def members_input(pool: PoolFacts, members: Mapping[str, Object]) -> dict[str, Json] | Gate:
-    """Return the value of the module input `captf_members`, or the reason why it cannot be built."""
-    if gate := unknown_members(pool):
-        return gate
-    found = applied_members(pool)
+def unknown_settings(pool: PoolFacts, members: Mapping[str, Object]) -> Gate | None:
+    """Return a reason to wait if `PoolFacts.members` has only a guess of a member's version or failure domain.
+
+    That is the case if neither the member's object, nor stored inputs, nor the module's outputs have both values.
+    """
+    instances = {name: one for name, one in (pool.instances or {}).items() if name not in members}
+    if not instances:
+        return None
+    recorded = pool.attempted_members.keys() | (recorded_members(pool.applied) or {})
+    guessed = sorted(
+        name
+        for name, one in instances.items()
+        if name in pool.members
+        and name not in recorded
+        and not (one.kubernetes_version and (one.failure_domain or not pool.domains))
+    )
+    if not guessed:
+        return None
+    others = f" and {len(guessed) - 1} more" if guessed[1:] else ""
+    message = (
+        f"The version and failure domain of member {guessed[0]}{others} are unknown. An apply could replace "
+        f"instances, so none starts. Restore Secret "
+        f"{names.applied_inputs_secret(TERRAFORM_MACHINE_POOL.kind, pool.name)}, or restore or create the "
+        "TerraformMachinePoolMachines"
+    )
+    return Gate(types.FALSE, reasons.MEMBERS_UNKNOWN, message)
+
+
+def members_input(pool: PoolFacts, members: Mapping[str, Object]) -> dict[str, Json]:
+    """Return the value of the module input `captf_members`. `members` are the TerraformMachinePoolMachines."""
+    found = dict(pool.members)
     for name, member in members.items():
-        if is_drained(member):
+        if is_drained(member) or (is_deferred(member) and not has_instance(pool, name)):
             found.pop(name, None)
         elif name in found or not is_deleting(member):
             found[name] = settings(
                 text_at(member, "spec", "version"), text_at(member, "spec", "failureDomain")
             )
     return dict(sorted(found.items()))
+
+
+def has_instance(pool: PoolFacts, member: str) -> bool:
+    """Return whether the module reports an instance of the member that is not terminated."""
+    instance = (pool.instances or {}).get(member)
+    return instance is not None and instance.state != "terminated" and not pool.has_no_resources(member)

@@ -11,28 +11,34 @@ A member is removed in this order:
    TerraformMachinePoolMachine, which has a finalizer.
 2. The controller sets `status.drained`. The next apply omits the member, and the module destroys its instance.
 3. The controller removes the finalizer, and Cluster API deletes the Node and the Machine.
+
+A failed apply writes no outputs, not even for the instances that it created. A member that cannot be created therefore
+gets `status.failure.retryTime`, and the pool applies again at once without it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from functools import partial
 
+from captf_controllers import delays
 from captf_controllers.api import conditions as types
 from captf_controllers.api import labels, names, reasons
 from captf_controllers.api.kinds import MACHINE, TERRAFORM_MACHINE_POOL_MACHINE
 from captf_controllers.api.machinepool import TerraformMachinePoolSpec
-from captf_controllers.inputs.build import InputsRequest
-from captf_controllers.inputs.contract import at, desired_replicas, replicas_problem, strings_at, text_at
+from captf_controllers.inputs.build import InputsRequest, gather
+from captf_controllers.inputs.contract import at, desired_replicas, replicas_problem
+from captf_controllers.inputs.gate import Gate
 from captf_controllers.observe.crds import read_crd
 from captf_controllers.observe.evidence import Blocker
-from captf_controllers.reconcile.launch import start
+from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.pool import member_facts, next_members
 from captf_controllers.reconcile.pool.member_client import MemberClient
 from captf_controllers.reconcile.pool.member_facts import PoolFacts
 from captf_controllers.reconcile.pool.member_status import (
     MemberView,
+    due_retries,
     facts_of,
     is_machine_drained,
     is_owned,
@@ -40,6 +46,7 @@ from captf_controllers.reconcile.pool.member_status import (
 )
 from captf_controllers.reconcile.results import Children
 from captf_controllers.reconcile.scope import Scope
+from captf_controllers.state.reader import read_addresses
 from captf_controllers.status.events import Events
 from captf_controllers.status.observation import Observation
 from captf_controllers.status.rejections import safe_message
@@ -55,8 +62,8 @@ def reconcile_members(scope: Scope) -> Children:
 
     A failed request is reported and does not end the reconcile, so that the pool still renews its bootstrap data.
     """
-    pool, result = _pool_facts(scope), Children()
-    if scope.deleting or not pool.has_members:
+    result = Children()
+    if scope.deleting or not (pool := _pool_facts(scope)).has_members:
         return result
     scope.update_status(infrastructure_machine_kind=TERRAFORM_MACHINE_POOL_MACHINE.kind)
     cluster = scope.owners.cluster
@@ -69,11 +76,11 @@ def reconcile_members(scope: Scope) -> Children:
     try:
         _reconcile(scope, pool, result)
     except (AlreadyExists, Conflict):
-        result.retry = True
+        result.requeue_after = delays.GATE
     except ApiError as error:
         text = f"A request for the pool's members failed and will be retried: {safe_message(error)}"
         result.condition = _condition(types.FALSE, reasons.MEMBER_UPDATE_FAILED, text)
-        result.retry = True
+        result.requeue_after = delays.GATE
     return result
 
 
@@ -85,7 +92,15 @@ def add_members_input(scope: Scope, request: InputsRequest) -> InputsRequest:
     if not pool.has_members:
         return request
     listed = _client(scope).list_members() if scope.children.unchanged is None else scope.children.unchanged
-    return replace(request, members=member_facts.members_input(pool, listed))
+    request = replace(
+        request, members=member_facts.unknown_members(pool) or member_facts.members_input(pool, listed)
+    )
+    if not scope.deleting and (gate := member_facts.unknown_settings(pool, listed)):
+        # The guess is right if it gives the inputs that produced the state. It cannot harm a destroy.
+        guess = gather(scope.client, request, scope.env.states).result
+        if guess is None or guess.hash != scope.state_hash:
+            return replace(request, members=gate)
+    return request
 
 
 def drain_before_destroy(scope: Scope) -> Blocker | None:
@@ -105,6 +120,8 @@ def drain_before_destroy(scope: Scope) -> Blocker | None:
     machines = client.list_machines(pool_label).values() if pool_label else ()
     if not (waiting := [machine for machine in machines if not is_machine_drained(machine)]):
         return None
+    if pool.machine_pool:
+        waiting = [client.copy_timeouts(machine, pool.machine_spec) for machine in waiting]
     live = [machine for machine in waiting if not is_deleting(machine)]
     if live and not start.is_decision_stale(scope):
         for machine in live:
@@ -114,75 +131,97 @@ def drain_before_destroy(scope: Scope) -> Blocker | None:
 
 def _pool_facts(scope: Scope) -> PoolFacts:
     outputs = scope.outputs.mapped
+    has_members = bool(narrow(scope.spec, TerraformMachinePoolSpec).machine_pool_machines)
+    incomplete = has_members and scope.apply_stays_due
+    addresses = read_addresses(scope.client, scope.namespace, scope.owner.suffix) if incomplete else None
+    if not addresses and scope.state is not None and scope.state.managed_resources:
+        addresses = None  # The resources are malformed.
+    domains = at(scope.owners.terraform_cluster or {}, "status", "failureDomains") or ()
     return PoolFacts(
         name=scope.name,
-        has_members=bool(narrow(scope.spec, TerraformMachinePoolSpec).machine_pool_machines),
+        has_members=has_members,
         machine_pool=scope.owners.owner or {},
+        cluster_domains=[domain["name"] for domain in domains],
         applied=scope.ledger.applied,
         attempted=scope.ledger.durable,
         has_applied_state=bool(scope.state_hash),
-        apply_incomplete=scope.apply_stays_due,
+        apply_incomplete=incomplete,
         instances=outputs.pool.members if outputs is not None and outputs.pool is not None else None,
+        failed_apply=member_facts.failed_apply(scope.jobs, scope.ledger.durable, scope.status.last_run),
+        addresses=addresses,
     )
 
 
 def _client(scope: Scope) -> MemberClient:
     events = Events(scope.env.recorder, scope.obj)
-    return MemberClient(scope.client, scope.owner, scope.cluster_name, events, scope.now)
+    return MemberClient(scope.client, scope.owner, scope.cluster_name, events, scope.env.metrics)
+
+
+def _unknown_members(scope: Scope, pool: PoolFacts, listed: Mapping[str, Object]) -> Gate | None:
+    """Return the reason why no member may be changed or created again, or None."""
+    if gate := member_facts.converted_pool(pool) or member_facts.unknown_members(pool):
+        return gate
+    if gate := member_facts.unknown_settings(pool, listed):
+        inputs = job_inputs.current(scope)  # `add_members_input` verifies the guess.
+        return None if inputs is not None and inputs.result is not None else gate
+    return None
 
 
 def _reconcile(scope: Scope, pool: PoolFacts, result: Children) -> None:
     """Create lost member objects again, update all of them, and execute the changes of `next_members.decide`."""
     client, owner = _client(scope), pool.machine_pool
     listed = client.list_members()
-    if gate := member_facts.converted_pool(pool) or member_facts.unknown_members(pool):
+    if gate := _unknown_members(scope, pool, listed):
         result.condition = _condition(types.UNKNOWN, gate.reason, gate.message)
         return
-    machines = client.list_machines(names.pool_label_value(name_of(owner)))
-    applied = member_facts.applied_members(pool)
-    missing = applied.keys() - listed
+    machines = {
+        name: client.copy_timeouts(machine, pool.machine_spec) if is_owned(machine, owner) else machine
+        for name, machine in client.list_machines(names.pool_label_value(name_of(owner))).items()
+    }
+    missing = pool.members.keys() - listed
     # Cluster API would delete a new object as long as the member's previous Machine is terminating.
     postponed = {name for name in missing if name in machines and is_deleting(machines[name])}
     objects = listed | {
-        name: client.create(owner, name, applied[name]) for name in sorted(missing - postponed)
+        name: client.create(owner, name, pool.members[name]) for name in sorted(missing - postponed)
     }
     terminating = any(map(is_deleting, machines.values()))
-    view = partial(
-        MemberView,
-        pool=owner,
-        instances=pool.instances,
-        machine_crd=read_crd(scope.client, scope.env.api, MACHINE) if terminating else None,
-    )
+    crd = read_crd(scope.client, scope.env.api, MACHINE) if terminating else None
+    view = partial(MemberView, pool=pool, now=scope.now, machine_crd=crd)
     views, written = {}, objects != listed
     for name, obj in objects.items():
-        found = view(obj=obj, machine=machines.get(name), applied=name in applied)
+        found = view(obj=obj, machine=machines.get(name))
         stored = client.update(found)
-        if found.stage == "draining" and _has_no_instance(pool, found):
+        if found.stage == "draining" and found.would_be_created_again:
             stored = client.skip_drain(obj)
         written |= stored != obj
         if found.applied or not is_deleting(obj):
             views[name] = replace(found, obj=stored)
-    if drained := {name for name, one in views.items() if member_facts.is_drained(one.obj)}:
-        # The member's finalizer waits for another apply, even if the latest one changed nothing.
-        result.apply_due = not drained.isdisjoint(member_facts.recorded_members(pool.attempted) or ())
+    # The finalizer of a drained member waits for another apply, even if the latest one changed nothing.
+    result.apply_due = any(
+        member_facts.is_drained(one.obj) for name, one in views.items() if name in pool.attempted_members
+    )
+    for one in views.values():
+        client.request_remediation(one, scope.config.remediation)
+    result.requeue_after = _next_deadline(views.values())
 
     replicas = desired_replicas(owner)
     if problem := replicas_problem(replicas):
         result.condition = _condition(types.FALSE, reasons.MEMBER_NOT_READY, problem)
         return
-    members = [facts_of(one, pool.version) for one in views.values()]
+    members = [facts_of(one) for one in views.values()]
     members += (
         next_members.Member(name=name, removable=False, waiting_for=waiting_for_drain(machines[name]))
         for name in sorted(postponed)
     )
-    if not members and replicas and not _can_add_members(scope.owners.cluster or {}, owner):
+    if not members and replicas and not _can_add_members(scope.owners.cluster or {}, pool):
         text = "Waiting for the cluster's infrastructure and the bootstrap data; see DependenciesReady"
         result.condition = _condition(types.FALSE, reasons.MEMBER_NOT_READY, text)
         return
-    changes = next_members.decide(
-        members, replicas, _failure_domains(scope.owners.terraform_cluster or {}, owner)
-    )
-    result.condition = next_members.observe(members, changes, replicas)
+    changes = next_members.decide(members, replicas, pool.domains, due_retries(pool, views.values()))
+    stale = sum(one.is_stale for one in views.values() if one.instance and one.stage == "active")
+    if not pool.apply_incomplete:
+        scope.update_status(stale_members=stale or None)
+    result.condition = next_members.observe(members, changes, replicas, 0 if pool.apply_incomplete else stale)
     removable = {one.name for one in members if one.removable} & changes.remove.keys()
     # Cluster API can create a Machine from its cache after the member was deleted.
     orphans = [
@@ -190,47 +229,49 @@ def _reconcile(scope: Scope, pool: PoolFacts, result: Children) -> None:
         for name, machine in machines.items()
         if name not in objects and not is_deleting(machine) and is_owned(machine, owner)
     ]
-    if not (changes.add or removable or orphans):
+    if not (changes.add or changes.retry or removable or orphans):
         result.unchanged = None if written else objects
         return
     if start.is_decision_stale(scope):
-        result.retry = True
+        result.requeue_after = delays.GATE
         return
     for machine in orphans:
         client.delete_machine(machine, "its member no longer exists")
     for name in sorted(removable):
-        _remove(client, pool, views[name], changes.remove[name])
+        _remove(client, views[name], changes.remove[name])
+    for name in changes.retry:
+        client.retry(views[name].obj)
     for domain in changes.add:
         settings = member_facts.settings(pool.version, domain)
         created = client.create(owner, names.new_member_name(pool.name), settings)
-        client.update(view(obj=created, machine=None, applied=False))
+        client.update(view(obj=created, machine=None))
 
 
-def _can_add_members(cluster: Object, pool: Object) -> bool:
+def _next_deadline(views: Collection[MemberView]) -> float:
+    """Return the seconds until a member's backoff or `minReadySeconds` ends, or 0 if there is none."""
+    return min(
+        (
+            (time - one.now).total_seconds()
+            for one in views
+            for time in (one.retry_at, one.available_at)
+            if time is not None and time > one.now
+        ),
+        default=0.0,
+    )
+
+
+def _can_add_members(cluster: Object, pool: PoolFacts) -> bool:
     """Return whether the failure domains and the bootstrap data for the pool's first members exist."""
-    provisioned = at(cluster, "status", "initialization", "infrastructureProvisioned")
-    return bool(provisioned and text_at(pool, "spec", "template", "spec", "bootstrap", "dataSecretName"))
+    return bool(
+        at(cluster, "status", "initialization", "infrastructureProvisioned") and pool.bootstrap_secret
+    )
 
 
-def _failure_domains(terraform_cluster: Object, pool: Object) -> Sequence[str]:
-    """Return the failure domains that the MachinePool requests, or else all of the cluster's."""
-    reported = at(terraform_cluster, "status", "failureDomains") or ()
-    return strings_at(pool, "spec", "failureDomains") or [domain["name"] for domain in reported]
-
-
-def _remove(client: MemberClient, pool: PoolFacts, view: MemberView, cause: str) -> None:
+def _remove(client: MemberClient, view: MemberView, cause: str) -> None:
     """Start the removal of a member. One that has neither a Machine nor an instance is deleted directly."""
     if view.machine is None:
         client.delete(view.obj)
         return
     client.delete_machine(view.machine, cause)
-    if _has_no_instance(pool, view):
+    if view.would_be_created_again:
         client.skip_drain(view.obj)
-
-
-def _has_no_instance(pool: PoolFacts, view: MemberView) -> bool:
-    """Return whether the member's instance no longer exists, so that the next apply would create it again.
-
-    After an incomplete apply, the outputs may omit an instance that exists.
-    """
-    return view.is_terminated and view.applied and not pool.apply_incomplete

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
@@ -19,6 +19,8 @@ Stage = Literal["active", "held", "draining", "drained"]
 
 #: The maximum number of members that one reconcile creates. The next reconcile continues.
 MAX_BURST = 500
+#: After this many failures to create its instance, a member is replaced by one in another failure domain.
+MOVE_AFTER_FAILURES = 2
 _MAX_SHOWN = 3
 _STAGE_REASONS: dict[Stage, str] = {
     "held": reasons.MEMBER_DELETION_HELD,
@@ -32,10 +34,12 @@ class Member:
     """The facts about one member of a pool.
 
     Attributes:
-        ready: the Node of the member's Machine is Ready.
+        failures: the number of consecutive failures to create the member's instance.
+        ready: the Node of the member's Machine is Ready, and the instance is not terminated.
+        warming_up: the Node has been Ready for less than `minReadySeconds`.
         unhealthy: a MachineHealthCheck asks for the replacement of the Machine.
         marked: the Machine has the annotation `cluster.x-k8s.io/delete-machine`.
-        outdated: the member was created with another Kubernetes version than the MachinePool has now.
+        outdated: the setting of the MachinePool whose change requires the member's replacement, or "".
         removable: the member has a Machine through which it can be drained, or it has no instance.
         waiting_for: what the member waits for, as a sentence, or "" if it is ready.
     """
@@ -43,59 +47,105 @@ class Member:
     name: str
     stage: Stage = "active"
     failure_domain: str | None = None
+    failures: int = 0
+    has_instance: bool = True
     ready: bool = False
+    warming_up: bool = False
     unhealthy: bool = False
     marked: bool = False
-    outdated: bool = False
+    outdated: str = ""
     removable: bool = True
     waiting_for: str = ""
+
+    @property
+    def available(self) -> bool:
+        return self.ready and not self.warming_up
 
 
 @dataclass(frozen=True, slots=True)
 class Changes:
-    """The failure domain of each member to add, and the cause for each member to remove, by name."""
+    """The next changes to the members of a pool.
+
+    Attributes:
+        add: the failure domain of each member to add.
+        remove: the cause of each removal, by member name.
+        retry: the members whose instances the next apply tries to create again.
+    """
 
     add: tuple[str | None, ...]
     remove: dict[str, str]
+    retry: tuple[str, ...] = ()
 
 
-def decide(members: Sequence[Member], replicas: int, domains: Sequence[str]) -> Changes:
+def decide(
+    members: Sequence[Member], replicas: int, domains: Sequence[str], due: Collection[str] = ()
+) -> Changes:
     """Return the members to add and to remove, so that the pool has `replicas` healthy and up-to-date members.
 
     - Unhealthy members are removed. A member that is removed is replaced at once, so that its pods can move.
     - Outdated members are replaced one at a time. An extra member is added first, and the outdated one is removed
-      when the Nodes of all up-to-date members are Ready.
+      when the Nodes of all up-to-date members have been Ready for `minReadySeconds`.
     - A held member is not replaced, because its instance keeps running.
+    - A member whose instance could not be created is retried if it is in `due`. After repeated failures, it is
+      replaced by a member in another failure domain.
     """
-    remove = {
-        one.name: "a MachineHealthCheck found it unhealthy"
-        for one in members
-        if one.stage == "active" and one.unhealthy and one.removable
-    }
+    remove = {}
+    for one in members:
+        if one.stage == "active" and one.removable:
+            if one.unhealthy:
+                remove[one.name] = "a MachineHealthCheck found it unhealthy"
+            elif (
+                one.name in due and one.failures >= MOVE_AFTER_FAILURES and {*domains} - {one.failure_domain}
+            ):
+                remove[one.name] = f"its instance could not be created in {one.failures} attempts"
+    failed = [one for one in members if one.name in remove and one.failures]
     active = [one for one in members if one.stage == "active" and one.name not in remove]
     held = [one for one in members if one.stage == "held"]
-    surplus = len(active) - replicas
     rolling = any(one.outdated for one in active) and replicas > 0
+    surplus, missing = len(active) - replicas, replicas - len(active) - len(held)
     if surplus > 0:
-        if rolling and not all(one.ready or one.outdated for one in active):
+        if rolling and not all(one.available or one.outdated for one in active):
             surplus -= 1
         for one in _removal_order(active, surplus):
-            remove[one.name] = "its version is outdated" if one.outdated else "the pool is scaled in"
-        return Changes((), remove)
-    missing = replicas - len(active) - len(held)
-    if missing == 0 and rolling and len(active) == len(members):
+            remove[one.name] = f"its {one.outdated} is outdated" if one.outdated else "the pool is scaled in"
+    elif missing == 0 and rolling and len(active) + len(failed) == len(members):
         missing = 1
-    return Changes(tuple(_spread([*active, *held], domains, min(missing, MAX_BURST))), remove)
+    count = max(0, min(missing, MAX_BURST))
+    moved = tuple(_following_domains(failed, domains))[:count]
+    return Changes(
+        (*moved, *_spread([*active, *held], domains, count - len(moved))),
+        remove,
+        tuple(one.name for one in active if one.name in due and one.name not in remove),
+    )
 
 
 def _removal_order(active: Sequence[Member], count: int) -> list[Member]:
-    """Return `count` members: marked ones, then those that are not ready, then outdated ones, from full domains."""
+    """Return `count` members: marked ones, then those that work least, then outdated ones, from full domains."""
+
+    def priority(one: Member) -> tuple[bool, ...]:
+        problems = one.failures > 0, not one.has_instance, not one.ready, one.warming_up
+        return one.marked, *problems, bool(one.outdated)
+
     sizes: Counter[str | None] = Counter()
     ranked = []
-    for one in sorted(active, key=lambda one: (one.marked, not one.ready, one.outdated, one.name)):
+    for one in sorted(active, key=lambda one: (priority(one), one.name)):
         sizes[one.failure_domain] += 1
-        ranked.append(((one.marked, not one.ready, one.outdated, sizes[one.failure_domain], one.name), one))
+        ranked.append(((priority(one), sizes[one.failure_domain], one.name), one))
     return [one for _, one in sorted(ranked, key=lambda pair: pair[0], reverse=True)[:count]]
+
+
+def _following_domains(failed: Iterable[Member], domains: Sequence[str]) -> Iterator[str]:
+    """Yield another failure domain for each member, if there is one.
+
+    The domains are tried in alphabetical order, so a member that keeps failing reaches all of them. The domain with the
+    fewest members would be one that has just failed. Members of the same domain are spread over the others.
+    """
+    moved: Counter[str] = Counter()
+    for one in failed:
+        own = one.failure_domain or ""
+        if others := sorted({*domains} - {own}, key=lambda domain: (domain < own, domain)):
+            yield others[moved[own] % len(others)]
+            moved[own] += 1
 
 
 def _spread(members: Iterable[Member], domains: Sequence[str], count: int) -> Iterator[str | None]:
@@ -107,8 +157,11 @@ def _spread(members: Iterable[Member], domains: Sequence[str], count: int) -> It
         yield chosen
 
 
-def observe(members: Sequence[Member], changes: Changes, replicas: int) -> Observation:
-    """Return the `MembersReady` condition, which names the members that the pool waits for."""
+def observe(members: Sequence[Member], changes: Changes, replicas: int, stale: int) -> Observation:
+    """Return the `MembersReady` condition, which names the members that the pool waits for.
+
+    `stale` is the number of members that predate the current image or variables.
+    """
     for stage, reason in _STAGE_REASONS.items():
         if waiting := [one for one in members if one.stage == stage]:
             return _waiting(reason, waiting)
@@ -120,9 +173,18 @@ def observe(members: Sequence[Member], changes: Changes, replicas: int) -> Obser
     if changes.add:
         text = f"Adding {len(changes.add)} to {len(members)} members"
         return Observation(types.MEMBERS_READY, types.FALSE, reasons.MEMBER_NOT_READY, text)
-    if waiting := [one for one in members if not one.ready]:
-        return _waiting(reasons.MEMBER_NOT_READY, waiting)
+    if waiting := [one for one in members if not one.available]:
+        # One error is enough, because the Machine of each member has its own.
+        failed = [one for one in waiting if one.failures]
+        if failed[1:]:
+            text = f"{len(failed)} members have no instance. {failed[0].waiting_for}"
+            return Observation(types.MEMBERS_READY, types.FALSE, reasons.MEMBER_NOT_READY, text)
+        return _waiting(reasons.MEMBER_NOT_READY, failed or waiting)
     text = f"{len(members)} of {replicas} members are ready"
+    if stale:
+        text += (
+            f". {stale} of them predate the current image or variables; delete their Machines to replace them"
+        )
     return Observation(types.MEMBERS_READY, types.TRUE, reasons.MEMBERS_READY, text)
 
 

@@ -17,6 +17,7 @@ VERSION = 1
 MAX_BYTES = 4096
 
 _MIN_TAIL_BYTES = 16
+_SHORT_ERROR_BYTES = 200
 _UNSAVED_STATE_BYTES = 320
 
 
@@ -135,6 +136,10 @@ def _shrink(document: dict[str, Any]) -> Iterator[dict[str, Any]]:
     yield document
     document.pop("changes", None)
     yield document
+    # A pool finds its failed members in the instance keys of these addresses.
+    if keyed := [line for line in error.get("resources", ()) if '["' in line]:
+        error["resources"] = [truncate(line, _SHORT_ERROR_BYTES) for line in keyed]
+        yield document
     error.pop("resources", None)
     yield document
     while error.get("tail"):

@@ -1,0 +1,65 @@
+"""Asks a MachineHealthCheck to replace a Machine whose instance is terminated or unhealthy."""
+
+from __future__ import annotations
+
+from captf_controllers.api import annotations as keys
+from captf_controllers.api import reasons
+from captf_controllers.api.kinds import MACHINE
+from captf_controllers.metrics import Metrics
+from captf_controllers.reconcile.config import Remediation
+from captf_controllers.status.events import Events
+from captf_runtime.client.verbs import Verbs
+from captf_runtime.objects import (
+    Object,
+    annotations_of,
+    is_deleting,
+    name_of,
+    namespace_of,
+    resource_version_of,
+)
+
+UNHEALTHY_REASONS = frozenset(
+    {reasons.INSTANCE_UNHEALTHY, reasons.INSTANCE_DEGRADED, reasons.INSTANCE_STOPPED}
+)
+
+
+def annotate_machine(
+    client: Verbs, machine: Object, changes: dict[str, str | None], events: Events, metrics: Metrics
+) -> None:
+    """Write the result of `remediation_annotations` to the Machine, and report it.
+
+    Raises:
+        Conflict: the Machine was modified after it was read.
+    """
+    if not changes:
+        return
+    name = name_of(machine)
+    patch = {"metadata": {"resourceVersion": resource_version_of(machine), "annotations": changes}}
+    client.patch(MACHINE, name, patch, namespace_of(machine))
+    if why := changes[keys.REMEDIATION_REQUESTED]:
+        metrics.remediation("requested")
+        note = f"Requested remediation of Machine {name}: {why}"
+        events.emit("Warning", reasons.EVENT_REMEDIATION_REQUESTED, note)
+    else:
+        metrics.remediation("withdrawn")
+        note = f"Withdrew the remediation request for Machine {name}: the instance is healthy"
+        events.emit("Normal", reasons.EVENT_REMEDIATION_WITHDRAWN, note)
+
+
+def remediation_annotations(
+    machine: Object, policy: Remediation, health: str, samples: int
+) -> dict[str, str | None]:
+    """Return the annotation changes that request or withdraw remediation of the Machine. This function is pure.
+
+    CAPTF only sets the annotation and never deletes the Machine. It does not change a request that it did not make.
+    """
+    present, request_key, why = annotations_of(machine), keys.REMEDIATE_MACHINE, keys.REMEDIATION_REQUESTED
+    if not policy.annotate_machine:
+        return {}
+    if health == reasons.HEALTHY and why in present and not is_deleting(machine):
+        return {request_key: None, why: None}
+    if request_key not in present and health == reasons.INSTANCE_TERMINATED:
+        return {request_key: "", why: "the instance is terminated"}
+    if request_key not in present and health in UNHEALTHY_REASONS and samples >= policy.unhealthy_threshold:
+        return {request_key: "", why: f"{health} for {samples} consecutive samples"}
+    return {}

@@ -1,0 +1,116 @@
+"""A pool with Machines follows the settings of its MachinePool, as a MachineDeployment follows its own."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from tests.support.environment import TEAM, Harness
+from tests.support.pool_cloud import CloudPool
+from tests.support.pool_machines import MEMBER, NAME, POOL
+
+from captf_controllers.api.kinds import MACHINE
+from captf_runtime.objects import SECRET
+
+
+@pytest.fixture
+def pool(harness: Harness) -> CloudPool:
+    """Return a pool with one ready member in each of the zones a and b."""
+    pool = CloudPool(harness)
+    pool.start(2, "ab")
+    pool.run_until_ready(seconds=1)
+    return pool
+
+
+def use_new_bootstrap_config(pool: CloudPool) -> None:
+    pool.client.create(SECRET, {"metadata": {"name": "v2"}, "stringData": {"value": "#cloud-config\n"}}, TEAM)
+    pool.change(template={"spec": {"bootstrap": {"dataSecretName": "v2"}}})
+
+
+def test_old_member_stays_until_the_new_node_was_ready_for_min_ready_seconds(pool: CloudPool) -> None:
+    pool.harness.advance(40)
+    pool.change(template={"spec": {"version": "v1.34.0", "minReadySeconds": 40}})
+    pool.run(3)
+    assert (len(pool.published()), pool.terminating()) == (3, [])
+    assert "has been Ready for minReadySeconds" in pool.condition()[1]
+    delay = pool.harness.reconcile(POOL, NAME)
+    assert 30 < delay <= 40
+    pool.harness.advance(delay - 1)
+    pool.harness.reconcile(POOL, NAME)
+    assert pool.terminating() == []
+    pool.harness.advance(1)
+    pool.harness.reconcile(POOL, NAME)
+    assert len(pool.terminating()) == 1
+
+
+def test_new_bootstrap_configuration_replaces_the_members_one_at_a_time(pool: CloudPool) -> None:
+    old = set(pool.servers)
+    use_new_bootstrap_config(pool)
+    for _ in range(14):
+        pool.tick()
+        assert 2 <= len(pool.servers) <= 3
+    assert (set(pool.destroyed), pool.zones(), pool.condition()[0]) == (old, "ab", "True/MembersReady")
+
+
+@pytest.mark.parametrize(
+    ("domains", "zones", "replaced"), [("ba", "ab", 0), ("a", "aa", 1), ("cd", "cd", 2), ("abc", "ab", 2)]
+)
+def test_change_of_the_failure_domains(pool: CloudPool, domains: str, zones: str, replaced: int) -> None:
+    pool.change(failureDomains=list(domains))
+    pool.run_until_ready()
+    assert (pool.zones(), len(pool.destroyed)) == (zones, replaced)
+
+
+def test_renewed_bootstrap_token_replaces_no_member(pool: CloudPool) -> None:
+    before, applies = set(pool.servers), pool.applies
+    pool.client.patch(
+        SECRET, f"{NAME}-bootstrap", {"stringData": {"value": "#cloud-config\n# token\n"}}, TEAM
+    )
+    pool.run(3)
+    assert (pool.members().keys(), pool.applies) == (before, applies + 1)
+    assert "staleMembers" not in pool.harness.get(POOL, NAME)["status"]
+
+
+def test_members_of_an_earlier_release_are_not_replaced(pool: CloudPool) -> None:
+    """Their MachinePool has changed since their creation, which that release ignored."""
+    use_new_bootstrap_config(pool)
+    pool.change(failureDomains=["c"])
+    for name in pool.servers:
+        pool.client.patch(MEMBER, name, {"spec": {"origin": None}}, TEAM)
+    pool.run(4)
+    assert (pool.zones(), pool.members().keys()) == ("ab", pool.servers.keys())
+
+
+@pytest.mark.parametrize(
+    "spec", [{"variables": {"size": "large"}}, {"source": {"image": "example.com/pool:v2"}}]
+)
+def test_status_counts_the_members_that_predate_a_change(pool: CloudPool, spec: dict[str, Any]) -> None:
+    first, second = pool.servers
+    pool.harness.patch(POOL, NAME, {"spec": spec})
+    pool.change(replicas=3)
+    for stale, replaced in ((2, first), (1, second)):
+        pool.run_until_ready()
+        assert pool.harness.get(POOL, NAME)["status"]["staleMembers"] == stale
+        assert f"{stale} of them predate the current image or variables" in pool.condition()[1]
+        pool.delete_machine(replaced)
+    pool.run_until_ready()
+    assert "staleMembers" not in pool.harness.get(POOL, NAME)["status"]
+
+
+def test_machines_get_the_deletion_timeouts(pool: CloudPool) -> None:
+    def timeouts() -> dict[str, Any]:
+        pool.settle()
+        return {name: machine["spec"].get("deletion") for name, machine in pool.machines().items()}
+
+    draining, live = pool.servers
+    wanted = {"nodeDrainTimeoutSeconds": 90, "nodeVolumeDetachTimeoutSeconds": 30}
+    pool.change(replicas=1, template={"spec": {"deletion": wanted}})
+    pool.delete(MACHINE, draining)
+    assert timeouts() == {draining: wanted, live: wanted}
+
+    pool.change(template={"spec": {"deletion": {"nodeDrainTimeoutSeconds": None}}})
+    assert timeouts() == {draining: wanted, live: {"nodeVolumeDetachTimeoutSeconds": 30}}
+
+    pool.harness.delete(POOL, NAME)
+    pool.change(template={"spec": {"deletion": {"nodeDrainTimeoutSeconds": 5}}})
+    assert [one["nodeDrainTimeoutSeconds"] for one in timeouts().values()] == [5, 5]

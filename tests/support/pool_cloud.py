@@ -1,0 +1,148 @@
+"""Runs a pool with Machines against a simulated cloud whose zones can be full, in virtual time.
+
+The Jobs end as those of Terraform and OpenTofu do. If a creation fails, the other changes are still made, but the
+outputs keep their old values. If only a deletion fails, the outputs are written.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Literal
+
+from tests.support import state_secrets
+from tests.support.environment import TEAM, Harness
+from tests.support.pool_machines import NAME, POOL, MemberPool, pool_outputs
+
+from captf_controllers.api import annotations as keys
+from captf_controllers.api.kinds import MACHINE
+from captf_runtime.objects import Object, annotations_of, is_deleting
+
+#: "rejected" leaves no resource, "tainted" leaves one, and "plan" stops the run before any change and names no address.
+Failure = Literal["rejected", "tainted", "plan"]
+NO_CAPACITY = "the zone has no capacity"
+
+
+class CloudPool(MemberPool):
+    """A `MemberPool` whose module and Cluster API controllers act on every `tick`."""
+
+    def __init__(self, harness: Harness, failure: Failure = "rejected") -> None:
+        super().__init__(harness)
+        self.failure = failure
+        self.full_zones: set[str] = set()
+        #: The members whose instances cannot be created, and those whose instances cannot be destroyed.
+        self.broken: set[str] = set()
+        self.protected: set[str] = set()
+        #: The settings of each running instance by member, in the order of creation.
+        self.servers: dict[str, Object] = {}
+        self.destroyed: list[str] = []
+        self.applies = 0
+        self._in_state: set[str] = set()
+        self._outputs: Object = {}
+
+    def start(self, replicas: int, zones: str, **template: Any) -> None:
+        """Create the pool. Each letter of `zones` is a failure domain."""
+        self.harness.ensure_cluster()
+        self.harness.add(POOL, NAME, machinePoolMachines=True)
+        spec = {"version": "v1.33.0", **template}
+        self.change(replicas=replicas, failureDomains=list(zones), template={"spec": spec})
+        self.settle()
+
+    def tick(self, seconds: float = 1) -> None:
+        """Let the controller, Cluster API and the running Job each take one step, and then let time pass."""
+        self.harness.reconcile(POOL, NAME)
+        self._run_cluster_api()
+        self.harness.advance(1)
+        if active := self.harness.get(POOL, NAME)["status"].get("activeJob"):
+            job = self.harness.running_job(NAME)
+            self._apply(job) if active["operation"] == "apply" else self._refresh(job)
+        else:
+            self.harness.advance(seconds)
+
+    def run(self, ticks: int, seconds: float = 1) -> None:
+        for _ in range(ticks):
+            self.tick(seconds)
+
+    def run_until_ready(self, ticks: int = 40, seconds: float = 61) -> None:
+        for _ in range(ticks):
+            self.tick(seconds)
+            if self.condition()[0] == "True/MembersReady" and self.servers.keys() == self.machines().keys():
+                return
+        raise AssertionError(f"the pool did not converge: {self.condition()}")
+
+    def zones(self) -> str:
+        """Return the sorted failure domains of the running instances."""
+        return "".join(sorted(one["failure_domain"] for one in self.servers.values()))
+
+    def published(self) -> set[str]:
+        """Return the members in `spec.providerIDList`."""
+        listed = self.harness.get(POOL, NAME)["spec"].get("providerIDList", ())
+        return {one.removeprefix("noop:///") for one in listed}
+
+    def failing(self) -> list[str]:
+        return [name for name, one in self.members().items() if "failure" in one.get("status", {})]
+
+    # The module
+
+    def _apply(self, job: Object) -> None:
+        wanted = self.inputs()["captf_members"]
+        self.applies += 1
+        new = [name for name in wanted if name not in self.servers]
+        failed = [
+            name for name in new if name in self.broken or wanted[name]["failure_domain"] in self.full_zones
+        ]
+        if failed and self.failure == "plan":
+            self.harness.finish_job(job, "failed", tail=NO_CAPACITY, steps=("init", "validate", "plan"))
+            return
+        stuck = (self.servers.keys() - wanted) & self.protected
+        for name in sorted(self.servers.keys() - wanted - stuck):
+            del self.servers[name]
+            self.destroyed.append(name)
+        self.servers |= {name: wanted[name] for name in new if name not in failed}
+        self._in_state = {*self.servers, *(failed if self.failure == "tainted" else ())}
+        if not failed:
+            self._outputs = pool_outputs(wanted)
+        errors = [f'module.role.server.member["{name}"]: {NO_CAPACITY}' for name in failed]
+        errors += (f'module.role.server.member["{name}"]: the server is protected' for name in stuck)
+        outcome: Any = "failed" if errors else "succeeded"
+        tail = errors[0].partition(": ")[2] if errors else ""
+        self.harness.finish_job(job, outcome, tail=tail, errors=tuple(errors[:10]), state=self._outputs)
+        self._write_state()
+
+    def _refresh(self, job: Object) -> None:
+        self._in_state &= self.servers.keys()
+        self._outputs = pool_outputs(
+            name for name in self.inputs()["captf_members"] if name in self._in_state
+        )
+        self.harness.finish_job(job)
+        self._write_state()
+
+    def _write_state(self) -> None:
+        serial = self.harness.serial(POOL, NAME) + 1
+        state = json.loads(state_secrets.document(serial=serial, outputs=self._outputs))
+        if instances := [{"index_key": name} for name in sorted(self._in_state)]:
+            resource = {"module": "module.role", "mode": "managed", "type": "server", "name": "member"}
+            state["resources"].append(resource | {"instances": instances})
+        self.harness.write_state(POOL, NAME, payload=state_secrets.payload(json.dumps(state).encode()))
+
+    # Cluster API
+
+    def _run_cluster_api(self) -> None:
+        self.create_machines()
+        members = self.members()
+        for name, machine in self.machines().items():
+            known = {one["type"] for one in machine.get("status", {}).get("conditions", ())}
+            if is_deleting(machine):
+                if name not in members:
+                    self.remove_machine(name)
+                elif "Deleting" not in known:
+                    self.finish_drain(name)
+            elif keys.REMEDIATE_MACHINE in annotations_of(machine):
+                if "OwnerRemediated" not in known:
+                    self.set_conditions(
+                        name, HealthCheckSucceeded="False/Marked", OwnerRemediated="False/Wait"
+                    )
+            elif name in self.servers and members[name]["spec"].get("providerID") and not known:
+                self.set_conditions(name, NodeReady="True/NodeReady")
+
+    def delete_machine(self, name: str) -> None:
+        self.client.delete(MACHINE, name, TEAM, propagation_policy="Background")
