@@ -26,7 +26,7 @@ from captf_controllers.jobs.views import list_pods
 from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH
 from captf_controllers.observe import recovery
 from captf_controllers.observe.recovery import RecoveryOption
-from captf_controllers.reconcile.config import recorded_identity
+from captf_controllers.reconcile.config import job_access
 from captf_controllers.state.lock import LockKind
 from captf_runtime.client.errors import Forbidden, NotFound
 from captf_runtime.objects import CONFIG_MAP, SECRET, labels_of, name_of
@@ -157,7 +157,7 @@ def show_owner(inspection: Inspection) -> Iterator[RecoveryOption]:
 
 
 def show_identity(inspection: Inspection) -> Iterator[RecoveryOption]:
-    identity = recorded_identity(inspection, inspection.config.identity)
+    identity = job_access(inspection, inspection.config).identity
     if identity is not None and identity.kind == "Secret":
         command = f"kubectl get secret -n {inspection.namespace} {identity.name}"
         yield _option("check the Secret in spec.identityRef", command)
@@ -173,7 +173,7 @@ def show_identity(inspection: Inspection) -> Iterator[RecoveryOption]:
 def copy_secret(inspection: Inspection) -> Iterator[RecoveryOption]:
     """Offer to copy the credentials Secret, which `clusterctl move` does not move."""
     yield from show_identity(inspection)
-    identity = recorded_identity(inspection, inspection.config.identity)
+    identity = job_access(inspection, inspection.config).identity
     if identity is None or not names.is_valid_object_name(identity.name):
         return
     source: Source | None = Source(inspection.namespace, identity.name)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import datetime
-from typing import Final, NamedTuple
+from typing import Final
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions
@@ -51,30 +51,6 @@ def tick_for(
     if op in BACKGROUND:
         return stamp
     return f"remediate/{stamp}" if remediation and op in ("apply", "plan") else ""
-
-
-class ImageChoice(NamedTuple):
-    """The image that a Job runs, and the distinct images to try in order if it cannot be pulled."""
-
-    image: str
-    fallbacks: tuple[str, ...]
-
-
-def choose_image(
-    pinned: str, record_image: str, spec_image: str, unpullable: Iterable[str] = ()
-) -> ImageChoice | None:
-    """Choose the module image for a Job that runs the inputs of an earlier apply. Return None if none is known.
-
-    The order of preference is the digest of the last successful apply, the image reference stored with the inputs, then
-    the spec's image. Pass no `spec_image` for a machine, which runs only images that it was applied with. If all images
-    are in `unpullable`, the first is tried again, because the registry may have recovered.
-    """
-    known = list(dict.fromkeys(image for image in (pinned, record_image, spec_image) if image))
-    if not known:
-        return None
-    failed = set(unpullable)
-    left = [image for image in known if image not in failed] or known[:1]
-    return ImageChoice(left[0], tuple(left[1:]))
 
 
 def next_image(job: JobView, spec_image: str, unpullable: Iterable[str]) -> str:

@@ -6,12 +6,11 @@ and volumes, which are recorded with each apply. All functions are pure.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
-from typing import Final, TypeVar
+from typing import Final
 
-import msgspec
 from msgspec import UNSET, UnsetType
 from msgspec.structs import asdict
 
@@ -25,9 +24,8 @@ from captf_controllers.api.workspace import (
     Toleration,
 )
 from captf_controllers.jobs.security import unsafe_container_settings, unsafe_pod_settings, without_settings
+from captf_controllers.ledger.access import JobEnvironment
 from captf_runtime.objects import Object
-
-T = TypeVar("T")
 
 RESERVED_ENV: Final = frozenset({"HOME", "TMPDIR", "CHECKPOINT_DISABLE"})
 _RESERVED_ENV_PREFIXES: Final = ("TF_", "KUBE_", "KUBERNETES_")
@@ -187,59 +185,17 @@ def policy_problem(policy: EffectivePolicy) -> str | None:
     )
 
 
-# The part of the policy that can select a cloud account or region
-
-_MAX_ENVIRONMENT_BYTES: Final = 64 << 10
-
-
-class _Environment(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
-    service_account_name: str = DEFAULT_SERVICE_ACCOUNT_NAME
-    env: tuple[Object, ...] = ()
-    volumes: tuple[JobVolume, ...] = ()
+def environment_of(policy: EffectivePolicy) -> JobEnvironment:
+    """Return the part of the policy that can select a cloud account or region."""
+    return JobEnvironment(policy.service_account, policy.env, policy.volumes)
 
 
-def encode_environment(policy: EffectivePolicy) -> str:
-    """Return the ServiceAccount, environment variables and volumes as JSON, or "" if they exceed an annotation."""
-    encoded = msgspec.json.encode(
-        _Environment(policy.service_account, policy.env, policy.volumes), order="deterministic"
-    )
-    return encoded.decode() if len(encoded) <= _MAX_ENVIRONMENT_BYTES else ""
+def with_environment(policy: EffectivePolicy, environment: JobEnvironment) -> EffectivePolicy:
+    """Return the policy with another ServiceAccount, environment variables and volumes.
 
-
-def with_environment(
-    policy: EffectivePolicy, recorded: str, is_corrected: Callable[[str], bool]
-) -> EffectivePolicy:
-    """Return the Job settings with the ServiceAccount, environment variables and volumes of an earlier apply.
-
-    Args:
-        recorded: the result of `encode_environment`. If it is empty or malformed, the policy is returned unchanged.
-        is_corrected: takes a field path such as `jobs.env.HTTPS_PROXY`, and returns whether to keep the current value.
+    The environment may come from a Secret that the namespace's Jobs can write, so it gets the same check as a spec.
     """
-    try:
-        applied = msgspec.json.decode(recorded, type=_Environment)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
-        return policy
-
-    def merge(path: str, old: Mapping[str, T], current: Mapping[str, T]) -> tuple[T, ...]:
-        chosen = (
-            (current if is_corrected(f"{path}.{name}") else old).get(name) for name in {**old, **current}
-        )
-        return tuple(item for item in chosen if item is not None)
-
-    # The namespace's Jobs can write the inputs Secret, so the stored value gets the same check as a spec.
-    env = {
-        name: item
-        for item in applied.env
-        if (name := str(item.get("name", ""))) and not is_reserved_env(name)
-    }
-    keep_account = is_corrected("jobs.serviceAccountName")
+    env = tuple(item for item in environment.env if not is_reserved_env(str(item["name"])))
     return replace(
-        policy,
-        service_account=policy.service_account if keep_account else applied.service_account_name,
-        env=merge("jobs.env", env, {str(item["name"]): item for item in policy.env}),
-        volumes=merge(
-            "jobs.volumes",
-            {item.name: item for item in applied.volumes},
-            {item.name: item for item in policy.volumes},
-        ),
+        policy, service_account=environment.service_account_name, env=env, volumes=environment.volumes
     )

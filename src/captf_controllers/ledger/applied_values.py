@@ -49,5 +49,11 @@ def find_applied_values(ledger: Ledger, state_hash: str) -> AppliedValues | None
     return AppliedValues(inputs, why if state_hash not in ("", inputs.inputs_hash) else "")
 
 
+def has_run(ledger: Ledger, inputs: RunInputs, state_hash: str) -> bool:
+    """Return whether the result of `find_applied_values` is known to belong to an apply that reached its apply step."""
+    wrote_state = bool(state_hash) and inputs.inputs_hash == state_hash
+    return ledger.applied is not None or ledger.unfinished.changed_resources or wrote_state
+
+
 def _usable(inputs: RunInputs | None) -> RunInputs | None:
     return inputs if inputs is not None and inputs.has_files else None

@@ -24,7 +24,9 @@ import msgspec
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.canonical import Json, canonical
+from captf_controllers.api.kinds import Role
 from captf_controllers.inputs.contract import at
+from captf_controllers.inputs.rendering import Files, user_variables, with_variables
 from captf_controllers.inputs.variables import Variables
 from captf_controllers.ledger.model import Ledger
 from captf_runtime.objects import Object, annotations_of, is_deleting, uid_of
@@ -119,6 +121,36 @@ def find_corrections(obj: Object, ledger: Ledger, sources: VariableSources | Non
             edited = _edited_variables(baseline.variables, _variable_hashes(salt, sources))
             paths |= {f"{VARIABLES}.{name}" for name in edited}
     return Corrections(frozenset(paths))
+
+
+def corrected_files(role: Role, files: Files, sources: VariableSources, corrected: Corrections) -> Files:
+    """Return the applied Terraform files with the variables that the user corrected for the destroy.
+
+    Those variables are set, changed or removed. All other variables keep their applied values.
+    """
+    current = merged_variables(sources)
+    if not corrected.paths or (recorded := user_variables(role, files)) is None:
+        return files
+    complete = all(found is not None for _, found in sources)
+    values, sensitive = dict(recorded.values), set(recorded.sensitive)
+    for name in {*recorded.values, *current.values}:
+        path = f"{VARIABLES}.{name}"
+        if name in current.values and path in corrected:
+            values[name] = current.values[name]
+            sensitive |= current.sensitive & {name}
+        elif path in corrected.paths or (complete and path in corrected):
+            # `use-current: variables` does not remove a variable that a missing source may have provided.
+            del values[name]
+    if canonical(values) == canonical(recorded.values):
+        return files
+    return with_variables(role, files, Variables(values, frozenset(sensitive)))
+
+
+def merged_variables(sources: VariableSources) -> Variables:
+    """Merge the variables of the sources that can be read."""
+    readable = [found for _, found in sources if found is not None]
+    values = {name: value for found in readable for name, value in found.values.items()}
+    return Variables(values, frozenset(name for found in readable for name in found.sensitive))
 
 
 def _edited_variables(

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 
 from captf_controllers.api import names
+from captf_controllers.api.kinds import MUTABLE_KINDS
 from captf_controllers.api.owner import Owner
 from captf_controllers.ledger.marks import Marks, StartedApply, StateVersion
 from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs, StoredInputs
@@ -48,6 +49,11 @@ class Ledger:
     spec_has_outputs: bool = False
     job_running: bool = False
     terminating: bool = False
+
+    @property
+    def mutable(self) -> bool:
+        """Whether the object applies a changed spec. Clusters and pools do, and a machine is applied once."""
+        return self.owner.kind in MUTABLE_KINDS
 
     # Has the object applied?
 

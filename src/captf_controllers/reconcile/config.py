@@ -17,14 +17,12 @@ from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from captf_controllers.api.cluster import DEFAULT_APPLY_POLICY, ApplyPolicy, TerraformClusterSpec
-from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.api.machine import TerraformMachineSpec
 from captf_controllers.api.machinepool import TerraformMachinePoolSpec
 from captf_controllers.api.workspace import (
     DEFAULT_DRIFT_ACTION,
     DeletionPolicy,
     DriftAction,
-    IdentityKind,
     IdentityRef,
     RemediationPolicy,
     WorkspaceSpec,
@@ -33,14 +31,12 @@ from captf_controllers.api.workspace import (
 from captf_controllers.identity.reference import effective_reference
 from captf_controllers.jobs.policy import (
     EffectivePolicy,
-    encode_environment,
+    environment_of,
     merge_policies,
-    with_environment,
 )
-from captf_controllers.ledger import corrections
-from captf_controllers.ledger.applied_values import find_applied_values
-from captf_controllers.ledger.marks import AccessFingerprints
-from captf_controllers.ledger.stored_inputs import RunInputs
+from captf_controllers.ledger.access import Access
+from captf_controllers.ledger.access_changes import changed_access
+from captf_controllers.ledger.values import Situation, choose_access
 from captf_controllers.observe.evidence import Evidence
 from captf_runtime.objects import Object
 from captf_runtime.resources import spec_of
@@ -81,6 +77,11 @@ class EffectiveConfig:
     membership_refresh_interval: float = 0.0
     health_check_interval: float = 0.0
     max_active_jobs: int | None = None
+
+    @property
+    def access(self) -> Access:
+        """The current identity and Job environment. A Job may use the applied ones instead."""
+        return Access(self.identity, environment_of(self.jobs))
 
 
 def resolve_config(
@@ -147,21 +148,25 @@ def inherited_policy(cluster: TerraformClusterSpec) -> DeletionPolicy:
     return default or cluster.deletion_policy or "Destroy"
 
 
-def recorded_identity(evidence: Evidence, identity: IdentityRef | None) -> IdentityRef | None:
-    """Choose the cloud identity for the next Job: the one of the last apply, or `identity` from the spec.
+def situation_of(evidence: Evidence) -> Situation:
+    """Return the facts about the object, its state and its last destroy on which the values of a Job depend."""
+    last, last_run = evidence.jobs.newest("destroy"), evidence.status.last_run
+    error = (
+        last_run.error if last is not None and last_run is not None and last_run.job == last.name else None
+    )
+    rejected = error is not None and (error.kind == "image-layout" or error.step == "validate")
+    return Situation(
+        obj=evidence.obj,
+        state_hash=evidence.state_hash,
+        applied_image_failed=rejected or (last is not None and last.job.uses.corrected),
+    )
 
-    A machine and a terminating object use the identity that they were applied with, unless the user has corrected it,
-    because another identity may belong to another cloud account. Any other cluster or pool uses `identity`, and
-    applies a change of it before any other Job runs (see `access_changes`).
-    """
-    record = _access_record(evidence)
-    if record is None or not record.identity:
-        return identity
-    if identity is not None and corrections.IDENTITY in corrections.find_corrections(
-        evidence.obj, evidence.ledger
-    ):
-        return identity
-    return _identity_of(record)
+
+def job_access(evidence: Evidence, config: EffectiveConfig) -> Access:
+    """Return the identity and Job environment of the object's next apply, or of its destroy if it is terminating."""
+    return choose_access(
+        "destroy" if evidence.deleting else "apply", evidence.ledger, config.access, situation_of(evidence)
+    )
 
 
 def access_changes(evidence: Evidence, config: EffectiveConfig) -> list[str]:
@@ -169,85 +174,5 @@ def access_changes(evidence: Evidence, config: EffectiveConfig) -> list[str]:
 
     The result is empty for a machine and for a terminating object, which keep using the applied values.
     """
-    applied = None if evidence.deleting else applied_access(evidence)
-    return [f"spec.{name}" for name in applied.changed_fields(_access_in(config))] if applied else []
-
-
-def unapplied_access(evidence: Evidence, config: EffectiveConfig) -> list[str]:
-    """Return the fields in which the destroy would use unapplied access settings, because their record is lost.
-
-    Fields that the user has corrected or accepted are not included.
-    """
-    applied = applied_access(evidence)
-    if applied is None or _access_record(evidence) is not None:
-        return []
-    corrected = corrections.find_corrections(evidence.obj, evidence.ledger)
-    return [name for name in applied.changed_fields(_access_in(config)) if name not in corrected]
-
-
-def applied_access(evidence: Evidence) -> AccessFingerprints | None:
-    """Return the access settings that a cluster or pool was applied with. Return None for a machine or if unknown.
-
-    They come from the record of an apply that ran. If no such record is left, they come from the object's annotation.
-    """
-    if not evidence.mutable:
-        return None
-    choice = find_applied_values(evidence.ledger, "")
-    if choice is not None and _has_run(evidence, choice.inputs):
-        return _access_of(choice.inputs)
-    return (
-        AccessFingerprints.parse(evidence.ledger.marks.applied_access)
-        if evidence.ledger.is_annotated
-        else None
-    )
-
-
-def _has_run(evidence: Evidence, record: RunInputs) -> bool:
-    wrote_state = bool(evidence.state_hash) and record.inputs_hash == evidence.state_hash
-    return evidence.ledger.applied is not None or evidence.ledger.unfinished.changed_resources or wrote_state
-
-
-def _access_record(evidence: Evidence) -> RunInputs | None:
-    """Return the record whose access settings replace those of the spec, or None if the spec is used."""
-    if evidence.mutable and not evidence.deleting:
-        return None
-    choice = find_applied_values(evidence.ledger, evidence.state_hash if evidence.deleting else "")
-    if choice is None:
-        return None
-    applied = None if _has_run(evidence, choice.inputs) else applied_access(evidence)
-    # The only record that is left may belong to a blocked attempt to change these settings.
-    return None if applied and applied.changed_fields(_access_of(choice.inputs)) else choice.inputs
-
-
-def _access_of(record: RunInputs) -> AccessFingerprints:
-    return AccessFingerprints.of(record.identity and identity_key(_identity_of(record)), record.environment)
-
-
-def _access_in(config: EffectiveConfig) -> AccessFingerprints:
-    return AccessFingerprints.of(identity_key(config.identity), encode_environment(config.jobs))
-
-
-def identity_key(identity: IdentityRef | None) -> str:
-    """Format a reference to a cloud identity as `<kind>/<name>`, with the default kind filled in. None gives ""."""
-    return f"{identity.kind or TERRAFORM_CLUSTER_IDENTITY.kind}/{identity.name}" if identity else ""
-
-
-def _identity_of(record: RunInputs) -> IdentityRef:
-    kind: IdentityKind | None = "Secret" if record.identity_kind == "Secret" else None
-    return IdentityRef(name=record.identity, kind=kind)
-
-
-def recorded_policy(evidence: Evidence, policy: EffectivePolicy) -> EffectivePolicy:
-    """Choose the Job settings for the next Job: those of the last apply, or `policy` from the spec.
-
-    The ServiceAccount, environment variables and volumes can select a cloud account or region. A terminating object
-    and an applied machine therefore use those that they were applied with, unless the user has corrected them.
-    """
-    was_applied = evidence.ledger.applied is not None or bool(
-        evidence.ledger.durable and evidence.ledger.durable.applied_marker
-    )
-    record = _access_record(evidence) if evidence.deleting or was_applied else None
-    if record is None:
-        return policy
-    corrected = corrections.find_corrections(evidence.obj, evidence.ledger)
-    return with_environment(policy, record.environment, lambda path: path in corrected)
+    changed = () if evidence.deleting else changed_access(evidence.ledger, evidence.state_hash, config.access)
+    return [f"spec.{name}" for name in changed]

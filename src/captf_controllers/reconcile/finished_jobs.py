@@ -30,11 +30,11 @@ from captf_controllers.jobs.outcomes import (
 from captf_controllers.jobs.summaries import last_run, sample_of
 from captf_controllers.jobs.views import active_job, delete_job, list_jobs
 from captf_controllers.ledger import storage, transitions
+from captf_controllers.ledger.access_changes import applied_access
 from captf_controllers.ledger.exports import PoolApply, pool_apply_finished
 from captf_controllers.ledger.per_run import inputs_of_apply
 from captf_controllers.observe.evidence import retained_by
 from captf_controllers.reconcile import writes
-from captf_controllers.reconcile.config import applied_access
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.restore import requested_serial
 from captf_runtime.client.errors import BadRequest, Forbidden, Invalid, RequestTooLarge
@@ -77,7 +77,7 @@ def _promote(scope: Scope) -> None:
     if scope.ledger.applied is None or scope.ledger.applied.job != apply.name:
         _record_applied_inputs(scope, apply)
     # A paused object does not reach the state phase, and must not keep the fingerprints of an earlier apply.
-    access = applied_access(scope) if scope.ledger.applied is not None else None
+    access = applied_access(scope.ledger, scope.state_hash) if scope.ledger.applied is not None else None
     scope.record(transitions.access_applied(transitions.annotated_as_applied(scope.ledger), access))
     followed = apply.job.annotations.get(keys.AFTER_INTERRUPTED_APPLY, "")
     try:

@@ -25,7 +25,7 @@ from captf_controllers.observe.drift import Drift, find_drift
 from captf_controllers.observe.evidence import Blocker, Evidence
 from captf_controllers.observe.owners import Owners
 from captf_controllers.reconcile import results
-from captf_controllers.reconcile.config import EffectiveConfig, recorded_identity
+from captf_controllers.reconcile.config import EffectiveConfig, job_access
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.state.lock import LockKind
 from captf_controllers.state.outputs import OutputFacts, OutputsResult, health_observation
@@ -92,7 +92,7 @@ class Scope(Evidence):
     @property
     def identity(self) -> IdentityRef | None:
         """The identity whose credentials the object's Jobs use."""
-        return recorded_identity(self, self.config.identity)
+        return job_access(self, self.config).identity
 
     @property
     def must_retry(self) -> bool:

@@ -16,11 +16,11 @@ from captf_controllers.api.workspace import StateBackup
 from captf_controllers.deletion.cleanup import adopt_secrets, state_chunks
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.ledger import transitions
+from captf_controllers.ledger.access_changes import applied_access
 from captf_controllers.ledger.marks import generated_spec_fields
 from captf_controllers.observe.evidence import find_hold, find_restore, retained_by
 from captf_controllers.observe.holds import Hold
 from captf_controllers.reconcile import writes
-from captf_controllers.reconcile.config import applied_access
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.adoption import Writer, adopt, hash_to_record
 from captf_controllers.state.backups import backup_chunks, list_backups, status_backups, take_backup
@@ -141,7 +141,7 @@ def _accept_state(scope: Scope) -> None:
         _adopt(scope, scope.state)
     refreshed = bool(scope.jobs.finished) and scope.jobs.finished[0].op in BACKGROUND
     scope.record(transitions.state_accepted(scope.ledger, scope.state, refreshed=refreshed))
-    access = applied_access(scope) if scope.ledger.is_annotated else None
+    access = applied_access(scope.ledger, scope.state_hash) if scope.ledger.is_annotated else None
     scope.record(transitions.access_applied(scope.ledger, access))
     if scope.state_check.new_serial and not scope.deleting and scope.env.options.state_backups > 0:
         _back_up(scope, previous)

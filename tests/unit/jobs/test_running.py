@@ -9,11 +9,12 @@ from tests.support.memory_api import MemoryApi
 from captf_controllers.api import annotations, names
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.owner import Owner
-from captf_controllers.jobs.operations import choose_image, next_image
+from captf_controllers.jobs.operations import next_image
 from captf_controllers.jobs.outcomes import classify, crashed, may_have_applied_now
 from captf_controllers.jobs.stuck import lacks_secret
 from captf_controllers.jobs.uncached import delete_stuck, has_vanished, is_orphaned
 from captf_controllers.jobs.views import pod_facts
+from captf_controllers.ledger.values import choose_image
 from captf_controllers.state.lock import lock_version
 from captf_runtime.client import InternalError
 from captf_runtime.objects import JOB, LEASE, SECRET

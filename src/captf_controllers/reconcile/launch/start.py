@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from shlex import quote
 
 from captf_controllers import delays
@@ -29,27 +30,32 @@ from captf_controllers.identity.credentials import (
     CredentialsRequest,
     prepare_credentials,
 )
-from captf_controllers.identity.reference import is_local_secret
 from captf_controllers.inputs.plan_key import ensure_plan_key
 from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES, too_large
 from captf_controllers.jobs.launch import Deferred, launch
 from captf_controllers.jobs.leases import Claim, Wait
 from captf_controllers.jobs.operations import BACKGROUND, tick_for
 from captf_controllers.jobs.podspec import Approval, Guard, JobRequest, JobTarget, Restore, build_job
-from captf_controllers.jobs.policy import encode_environment
+from captf_controllers.jobs.policy import with_environment
 from captf_controllers.jobs.result import EMPTY_PLAN_HASH
 from captf_controllers.jobs.stuck import stop_if_blocking
 from captf_controllers.jobs.views import view_job
 from captf_controllers.ledger import transitions
+from captf_controllers.ledger.access import Access
 from captf_controllers.ledger.corrections import requested_paths
 from captf_controllers.ledger.per_run import create_per_run
-from captf_controllers.ledger.stored_inputs import RunInputs
-from captf_controllers.observe.evidence import TERMINATING, TOO_LARGE, Blocker, missing_inputs_blocker
+from captf_controllers.ledger.values import JobValues, ValuesLost
+from captf_controllers.observe.evidence import (
+    TERMINATING,
+    TOO_LARGE,
+    Blocker,
+    Evidence,
+    missing_inputs_blocker,
+)
 from captf_controllers.observe.owners import is_cluster_paused
 from captf_controllers.reconcile import run_requests, writes
-from captf_controllers.reconcile.config import access_changes, recorded_policy, unapplied_access
+from captf_controllers.reconcile.config import access_changes, job_access
 from captf_controllers.reconcile.launch import job_inputs
-from captf_controllers.reconcile.launch.job_inputs import JobContent
 from captf_controllers.reconcile.next_job import Decision
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope
@@ -81,22 +87,23 @@ def ensure_credentials(scope: Scope) -> Credentials:
     start. Failures are returned, not raised: they block new Jobs and nothing else.
     """
     if scope.deleting:
-        job_inputs.store_baseline(scope)
-    found = scope.client.read_cached(lambda: _prepare_credentials(scope))
+        scope.record(job_inputs.with_baseline(scope.client, scope))
+    prepare = partial(_prepare_credentials, scope, job_access(scope, scope.config))
+    found = scope.client.read_cached(prepare)
     scope.start.credentials_are_current = found is None
     if found is None:
         scope.client.revalidate()
-    scope.start.credentials = found if found and (found.ready or found.error) else _prepare_credentials(scope)
+    scope.start.credentials = found if found and (found.ready or found.error) else prepare()
     return scope.start.credentials
 
 
-def _prepare_credentials(scope: Scope) -> Credentials:
+def _prepare_credentials(scope: Scope, access: Access) -> Credentials:
     prepared = prepare_credentials(
         scope.client,
         CredentialsRequest(
             owner=scope.owner,
-            reference=scope.identity,
-            service_account=recorded_policy(scope, scope.config.jobs).service_account,
+            reference=access.identity,
+            service_account=access.environment.service_account_name,
             job_running=scope.active.running is not None,
             deleting=scope.deleting,
             allowed_while_deleting=scope.deleting
@@ -108,7 +115,7 @@ def _prepare_credentials(scope: Scope) -> Credentials:
         clock=scope.env.clock,
     )
     failed = prepared.first_not_true
-    if failed is not None and (ignored := job_inputs.ignored_access_fields(scope)):
+    if failed is not None and (ignored := job_inputs.ignored_access_fields(access, scope.config.access)):
         explained = failed._replace(
             message=f"{failed.message}; the Job {_explain_ignored_fields(scope, ignored)}"
         )
@@ -117,11 +124,16 @@ def _prepare_credentials(scope: Scope) -> Credentials:
     return prepared
 
 
-def _explain_ignored_fields(scope: Scope, paths: Sequence[str]) -> str:
+def _use_current_command(evidence: Evidence, paths: Sequence[str]) -> str:
+    """Return the command that adds the spec paths to `captf.io/use-current`."""
+    requested = ",".join([*requested_paths(evidence.annotation(USE_CURRENT) or ""), *paths])
+    return evidence.owner.command("annotate", f"--overwrite {quote(f'{USE_CURRENT}={requested}')}")
+
+
+def _explain_ignored_fields(evidence: Evidence, paths: Sequence[str]) -> str:
     """Explain that a Job does not use these fields of the spec, and how to change that."""
     shown = ",".join(paths[:_MAX_SHOWN_FIELDS])
-    requested = ",".join([*requested_paths(scope.annotation(USE_CURRENT) or ""), shown])
-    command = scope.owner.command("annotate", f"--overwrite {quote(f'{USE_CURRENT}={requested}')}")
+    command = _use_current_command(evidence, [shown])
     return (
         f"uses the applied values of {shown}, not the current ones. To use a current value, first check that it "
         f"selects the same cloud account and region, then run {command}"
@@ -144,9 +156,9 @@ def start_job(scope: Scope, start_request: StartRequest) -> Outcome | Blocker:
         # would remove every resource from the state.
         return Outcome(delays.GATE)
     scope.start.request = start_request
-    content = job_inputs.choose_content(scope, start_request.operation)
+    values = job_inputs.values_for(scope, start_request.operation)
     try:
-        result = _request_slot(scope, start_request) or _start(scope, start_request, content)
+        result = _request_slot(scope, start_request) or _start(scope, start_request, values)
     except ApiError as error:
         scope.start.error = error
         raise
@@ -155,17 +167,13 @@ def start_job(scope: Scope, start_request: StartRequest) -> Outcome | Blocker:
     return result
 
 
-def _start(scope: Scope, start_request: StartRequest, content: JobContent | None) -> Outcome | Blocker:
-    if content is None:
-        return missing_inputs_blocker(scope.owner)
-    unapplied = ["variables", "source.image"] if content.never_applied else []
-    if start_request.operation == "destroy":
-        unapplied += unapplied_access(scope, scope.config)
-    if unapplied:
-        return _unapplied_values_blocker(scope, unapplied)
-    size = content.files.size
+def _start(scope: Scope, start_request: StartRequest, values: JobValues | ValuesLost) -> Outcome | Blocker:
+    if isinstance(values, ValuesLost):
+        lost = values.unapplied
+        return _unapplied_values_blocker(scope, lost) if lost else missing_inputs_blocker(scope.owner)
+    size = values.files.size
     scope.start.inputs_bytes = size
-    if too_large(content.files):
+    if too_large(values.files):
         return Blocker(
             TOO_LARGE,
             f"The rendered inputs of the {start_request.operation} are {size} bytes, but a Secret can hold only "
@@ -174,10 +182,10 @@ def _start(scope: Scope, start_request: StartRequest, content: JobContent | None
         )
     scope.client.revalidate()
     if scope.start.credentials is None or not scope.start.credentials_are_current:
-        scope.start.credentials = _prepare_credentials(scope)
+        scope.start.credentials = _prepare_credentials(scope, values.access)
     if not scope.start.credentials.ready:
         return Outcome(delays.LAG)
-    job_request = _job_request(scope, start_request, content)
+    job_request = _job_request(scope, start_request, values)
     deadline, gate = scope.config.jobs.deadline_seconds, scope.env.options.cluster_operation_gate
     claim = Claim(scope.leases, start_request.operation, job_request.name, deadline, gate=gate)
     try:
@@ -195,16 +203,15 @@ def _start(scope: Scope, start_request: StartRequest, content: JobContent | None
         )
         claim.withdraw()
         return Outcome(delays.LAG)
-    return _create(scope, start_request, content, job_request, claim)
+    return _create(scope, start_request, values, job_request, claim)
 
 
-def _unapplied_values_blocker(scope: Scope, paths: Sequence[str]) -> Blocker:
+def _unapplied_values_blocker(evidence: Evidence, paths: Sequence[str]) -> Blocker:
     """Return the blocker for a destroy whose applied values are lost and differ from the spec in these fields."""
-    requested = ",".join([*requested_paths(scope.annotation(USE_CURRENT) or ""), *paths])
-    command = scope.owner.command("annotate", f"--overwrite {quote(f'{USE_CURRENT}={requested}')}")
+    command = _use_current_command(evidence, paths)
     return Blocker(
         reasons.DESTROY_FAILED,
-        f"The destroy cannot start: Secret {applied_inputs_secret(scope.kind.kind, scope.name)} with the applied "
+        f"The destroy cannot start: Secret {applied_inputs_secret(evidence.kind.kind, evidence.name)} with the applied "
         "values is missing, and the spec differs from them. Restore that Secret, or revert the spec to the "
         "applied values. To destroy with the current spec, first check that it selects the same cloud account "
         f"and region, then run {command}",
@@ -233,21 +240,19 @@ def _request_slot(scope: Scope, start_request: StartRequest) -> Blocker | None:
     return Blocker(reasons.WAITING_FOR_JOB_SLOT, wait.message, wait.seconds) if wait else None
 
 
-def _job_request(scope: Scope, start_request: StartRequest, content: JobContent) -> JobRequest:
+def _job_request(scope: Scope, start_request: StartRequest, values: JobValues) -> JobRequest:
     op, credentials = start_request.operation, scope.start.credentials
     assert credentials is not None
     remediation = start_request.reason == "DriftRemediation"
-    inputs = content.inputs.result if content.inputs is not None else None
-    decision = scope.normal.decision
-    apply = op == "apply"
-    backup = content.backup
+    inputs, decision, apply = scope.rendered, scope.normal.decision, op == "apply"
+    backup = scope.restore.start.backup if op == "restore" and scope.restore.start is not None else None
     access_change = _access_change_to_verify(scope) if apply else ""
     approval = Approval(EMPTY_PLAN_HASH) if access_change else _approval(decision)
     job_request = JobRequest(
         target=JobTarget(scope.kind.kind, scope.namespace, scope.name, scope.uid, scope.cluster_name),
         op=op,
         attempt=scope.jobs.next_attempt(op),
-        inputs_hash=content.inputs_hash,
+        inputs_hash=values.inputs_hash,
         tick=tick_for(
             op,
             last_refresh=scope.status.last_refresh,
@@ -255,28 +260,30 @@ def _job_request(scope: Scope, start_request: StartRequest, content: JobContent)
             backup=backup.name if backup is not None else "",
             remediation=remediation,
         ),
-        policy=recorded_policy(scope, scope.config.jobs),
-        image=content.image,
+        policy=with_environment(scope.config.jobs, values.access.environment),
+        image=values.image,
         image_pull_policy=scope.spec.source.image_pull_policy,
         runner_image=scope.env.options.runner_image,
         runner_image_has_cp=scope.env.options.runner_image_has_cp,
         credentials_secret=credentials.secret_name,
         service_account=credentials.service_account,
         force_unlock=scope.lock.id if scope.lock is not None and scope.lock.kind == "stale" else "",
-        guard=_guard(scope, content) if apply else None,
+        guard=_guard(scope, values) if apply else None,
         approval=approval if apply else None,
         access_change=access_change,
         restore=Restore(backup.serial, backup.chunks, backup.resources) if backup is not None else None,
         runner_events=scope.env.options.runner_events and op not in BACKGROUND,
-        image_fallbacks=content.fallbacks,
+        image_fallbacks=values.fallbacks,
         drift_remediation=apply and remediation,
         after_failed_apply=apply and scope.apply_stays_due,
         after_interrupted_apply=scope.ledger.unfinished.unconfirmed_job if apply else "",
         cluster_outputs_hash=inputs.exports_hash if apply and inputs is not None else "",
-        uses=job_inputs.uses(scope, content.inputs, upgrade_image=content.upgrade_image),
+        uses=job_inputs.uses(
+            scope, scope.normal.inputs if op != "restore" else None, upgrade_image=values.upgrade_image
+        ),
         state_lineage=scope.state.lineage if scope.state is not None else "",
         serves_requests=run_requests.job_annotation(scope, op),
-        allow_forget=job_inputs.may_forget(scope),
+        allow_forget=job_inputs.may_forget(scope.obj),
         held_cluster_outputs=apply and inputs is not None and inputs.held_exports,
         state_lock_version=(lock_version(scope.client, scope.namespace, scope.owner.suffix) if apply else ""),
     )
@@ -299,20 +306,18 @@ def _name_is_taken(scope: Scope, job: str) -> bool:
     return found.of_workload and not found.is_of(scope.kind.kind, scope.name)
 
 
-def _guard(scope: Scope, content: JobContent) -> Guard | None:
+def _guard(scope: Scope, values: JobValues) -> Guard | None:
     """Return the settings that make an apply Job stop before unapproved destructive changes.
 
     Return None if the apply may run any plan.
     """
-    inputs = content.inputs.result if content.inputs is not None else None
-    if content.files.takes_over or (scope.state is not None and scope.state.pushed):
-        wanted = inputs.approval_hash if inputs is not None else content.inputs_hash
+    inputs = scope.rendered
+    if values.files.takes_over or (scope.state is not None and scope.state.pushed):
+        wanted = inputs.approval_hash if inputs is not None else values.inputs_hash
         return Guard(wanted, wanted)
     if scope.kind == TERRAFORM_CLUSTER:
-        free = (
-            scope.ledger.never_worked
-        )  # The resources that a failed first apply left behind are not in use.
-        return Guard(content.inputs_hash, allow_deletes_hash=content.inputs_hash if free else "")
+        free = scope.ledger.never_worked  # The resources of a failed first apply are not in use.
+        return Guard(values.inputs_hash, allow_deletes_hash=values.inputs_hash if free else "")
     if scope.kind == TERRAFORM_MACHINE_POOL and inputs is not None and inputs.guarded:
         if scope.normal.decision is None or not scope.normal.decision.allow_deletes:
             return Guard(inputs.approval_hash, inputs.approval_hash)
@@ -346,7 +351,7 @@ def _approval(decision: Decision | None) -> Approval | None:
 
 
 def _create(
-    scope: Scope, start_request: StartRequest, content: JobContent, job_request: JobRequest, claim: Claim
+    scope: Scope, start_request: StartRequest, values: JobValues, job_request: JobRequest, claim: Claim
 ) -> Outcome | Blocker:
     """Create the Job, record its inputs in the durable inputs Secret, then create the Secret that its pod mounts.
 
@@ -361,10 +366,10 @@ def _create(
             scope.start.deferred_reason = launched.reason
             return Outcome(delays.LAG)
         scope.start.created_job, job["metadata"]["uid"] = name, launched.job.uid
-        attempt, first = _attempt(scope, content, name), start_request.reason == "NoState"
+        inputs, first = values.run_inputs(name), start_request.reason == "NoState"
         if start_request.operation == "apply":  # Only an apply changes the applied values.
-            scope.record(transitions.apply_started(scope.ledger, attempt, makes_state=first))
-        create_per_run(scope.client, job, attempt)
+            scope.record(transitions.apply_started(scope.ledger, inputs, makes_state=first))
+        create_per_run(scope.client, job, inputs)
     except Forbidden as error:
         return _blocker_if_terminating(scope, error)
     finally:
@@ -376,27 +381,10 @@ def _create(
     if not launched.adopted:
         scope.log_job("Job created", op, job=name, attempt=number, reason=start_request.reason)
         if op not in BACKGROUND:
-            note = (
-                f"Created {op} Job {name} (attempt {number}, image {content.image}): {start_request.reason}"
-            )
+            note = f"Created {op} Job {name} (attempt {number}, image {values.image}): {start_request.reason}"
             scope.emit("Normal", reasons.EVENT_JOB_CREATED, note, launched.job.reference)
-        _emit_warnings(scope, content, job_request, launched.job.reference)
+        _emit_warnings(scope, values, job_request, launched.job.reference)
     return Outcome(delays.ACTIVE)
-
-
-def _attempt(scope: Scope, content: JobContent, job: str) -> RunInputs:
-    """Return the values to store in the Job's inputs Secrets: files, hash, image, identity and environment."""
-    identity = scope.identity
-    return RunInputs(
-        files=content.files,
-        inputs_hash=content.inputs_hash,
-        # Record the reference from the spec, not the digest. Records are compared by this value.
-        image=content.record.image if content.record is not None else content.image,
-        identity=identity.name if identity is not None else "",
-        identity_kind="Secret" if is_local_secret(identity) else "",
-        job=job,
-        environment=encode_environment(recorded_policy(scope, scope.config.jobs)),
-    )
 
 
 def _blocker_if_terminating(scope: Scope, error: Forbidden) -> Blocker:
@@ -415,21 +403,17 @@ def is_namespace_terminating(scope: Scope) -> bool:
         return True
 
 
-def _emit_warnings(scope: Scope, content: JobContent, request: JobRequest, job: Object) -> None:
+def _emit_warnings(scope: Scope, values: JobValues, request: JobRequest, job: Object) -> None:
     """Emit warning events for everything unusual about a Job that was just created."""
 
     def warn(reason: str, detail: str) -> None:
         scope.emit("Warning", reason, f"Job {request.name} {detail}", job)
 
     mismatch = reasons.EVENT_DESTROY_INPUTS_MISMATCH
-    if content.corrected:
-        warn(mismatch, "uses your corrections of the image or variables instead of the applied values")
-    elif content.upgrade_image:
-        warn(mismatch, f"runs {content.image}, the image of an upgrade that was only partly applied")
-    elif content.mismatch:
-        warn(mismatch, f"uses inputs that differ from those that produced the state: {content.mismatch}")
+    if values.warning:
+        warn(mismatch, values.warning)
     retry = request.op in ("destroy", *BACKGROUND) and scope.jobs.failures(request.op).n > 0
-    if retry and (ignored := job_inputs.ignored_fields(scope, content)):
+    if retry and (ignored := job_inputs.ignored_fields(scope.client, scope, values, scope.config.access)):
         warn(
             mismatch if request.op == "destroy" else reasons.EVENT_CLOUD_ACCESS_CHANGED,
             _explain_ignored_fields(scope, ignored),
@@ -439,8 +423,8 @@ def _emit_warnings(scope: Scope, content: JobContent, request: JobRequest, job: 
             f"applies a change of {' and '.join(changes)}, which may select another cloud account or region"
         )
         warn(reasons.EVENT_CLOUD_ACCESS_CHANGED, detail)
-    if content.unpinned and request.op in {"destroy", "restore"}:
-        detail = f"runs {content.image} unpinned, because no image digest of a successful apply is recorded"
+    if values.unpinned and request.op in {"destroy", "restore"}:
+        detail = f"runs {values.image} unpinned, because no image digest of a successful apply is recorded"
         warn(reasons.EVENT_DIGEST_UNKNOWN, detail)
     if request.force_unlock and scope.lock is not None:
         scope.env.metrics.force_unlock(scope.kind.kind)

@@ -1,0 +1,344 @@
+"""Chooses the values of a Job: its files, image, identity and Job environment. All functions are pure.
+
+* An apply or plan uses the spec. A provisioned machine is immutable, so it applies its applied inputs again.
+* Every other Job uses the applied values, overlaid with those that a user gave for it: `captf.io/use-current`,
+  `captf.io/destroy-image` or a correction.
+* If the applied values of a cluster or pool are lost, it uses the spec, unless the spec is known to differ from them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+from captf_controllers.api import annotations as keys
+from captf_controllers.api.images import is_image_reference
+from captf_controllers.api.workspace import Operation
+from captf_controllers.inputs.rendering import BACKEND_ONLY, Files
+from captf_controllers.ledger import corrections
+from captf_controllers.ledger.access import Access, JobEnvironment, identity_of
+from captf_controllers.ledger.access_changes import changed_access
+from captf_controllers.ledger.applied_values import AppliedValues, find_applied_values, has_run
+from captf_controllers.ledger.corrections import VariableSources, corrected_files, find_corrections
+from captf_controllers.ledger.model import Ledger
+from captf_controllers.ledger.stored_inputs import RunInputs
+from captf_runtime.objects import Object, annotations_of, is_deleting
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SpecValues:
+    """The current values, from the spec and from what the object inherits.
+
+    Attributes:
+        files: the rendered spec, or None if it cannot be built. A destroy needs it only without `applied_values`.
+        inputs_hash: the hash of `files`.
+        sources: the current variables of a terminating cluster or pool, in which corrections are looked up.
+    """
+
+    image: str
+    access: Access
+    files: Files | None = None
+    inputs_hash: str = ""
+    sources: VariableSources = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Situation:
+    """The facts, apart from the ledger and the spec, on which a Job's values depend.
+
+    Attributes:
+        obj: the object, whose annotations and corrections give values for the Job.
+        state_hash: the inputs hash of the state, or "" if it has none or was not read.
+        applied_image_failed: whether the image of the last successful apply has rejected the inputs of a destroy.
+    """
+
+    obj: Object = field(repr=False)
+    state_hash: str = ""
+    applied_image_failed: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobValues:
+    """Everything that decides which infrastructure a Job acts on, and how.
+
+    Attributes:
+        inputs_hash: the hash in the Job's name and annotation.
+        image: the image to run, which may be a pinned digest.
+        image_reference: the reference of that image as a user wrote it.
+        fallbacks: the images to try in order if `image` cannot be pulled.
+        stored: the inputs of an earlier apply that the files come from, or None if they come from the spec.
+        unpinned: whether the image is run by its reference because no digest is recorded.
+        upgrade_image: whether a destroy runs the image of a partly applied upgrade instead of the pinned one.
+        warning: how the values differ from the applied ones, or "". The text continues the sentence "Job <name> ...".
+    """
+
+    files: Files
+    inputs_hash: str
+    image: str
+    image_reference: str
+    access: Access
+    fallbacks: tuple[str, ...] = ()
+    stored: RunInputs | None = None
+    unpinned: bool = False
+    upgrade_image: bool = False
+    warning: str = ""
+
+    def run_inputs(self, job: str) -> RunInputs:
+        """Return the values in the form in which they are stored for the given Job."""
+        identity = self.access.identity
+        return RunInputs(
+            files=self.files,
+            inputs_hash=self.inputs_hash,
+            image=self.image_reference,
+            identity=identity.name if identity is not None else "",
+            identity_kind="Secret" if identity is not None and identity.kind == "Secret" else "",
+            job=job,
+            environment=self.access.environment.encode(),
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class ValuesLost:
+    """No Job can run, because the applied values are lost.
+
+    Attributes:
+        unapplied: the spec paths that a user could accept instead, or nothing if the spec is no alternative.
+    """
+
+    unapplied: tuple[str, ...] = ()
+
+
+def choose_values(
+    operation: Operation, ledger: Ledger, spec: SpecValues, situation: Situation
+) -> JobValues | ValuesLost:
+    """Choose the values for a Job of the given operation."""
+    access = choose_access(operation, ledger, spec.access, situation)
+    if operation in ("apply", "plan"):
+        return _to_apply(ledger, spec, access)
+    if operation == "restore":
+        values = _to_restore(ledger, spec, situation, access)
+    elif operation == "destroy":
+        values = _to_destroy(ledger, spec, situation, access)
+    else:
+        values = _to_check(ledger, spec, situation, access)
+    if isinstance(values, JobValues) and (named := destroy_image(situation.obj)):
+        values = replace(values, image=named, image_reference=named, fallbacks=())
+    return values if isinstance(values, ValuesLost) or values.image else ValuesLost()
+
+
+def applied_values(ledger: Ledger, situation: Situation) -> AppliedValues | None:
+    """Return the stored inputs that describe the infrastructure, or None if there are none.
+
+    If the applied inputs are lost, the durable inputs may be those of an apply that was blocked. They are then used
+    only if a user accepts their variables.
+    """
+    found = find_applied_values(ledger, situation.state_hash)
+    if found is None or not (ledger.mutable and situation.state_hash):
+        return found
+    if has_run(ledger, found.inputs, situation.state_hash):
+        return found
+    return found if corrections.VARIABLES in find_corrections(situation.obj, ledger) else None
+
+
+# The identity and the Job environment
+
+
+def choose_access(operation: Operation, ledger: Ledger, current: Access, situation: Situation) -> Access:
+    """Return the part of `choose_values` that the credentials depend on. It needs no rendered spec."""
+    if ledger.mutable and not ledger.terminating:
+        return current
+    inputs = _applied_access(ledger, situation)
+    if inputs is None:
+        return current
+    given = find_corrections(situation.obj, ledger)
+    identity, environment = identity_of(inputs), JobEnvironment.of(inputs)
+    if identity is None or (current.identity is not None and corrections.IDENTITY in given):
+        identity = current.identity
+    if environment is None or not (ledger.terminating or ledger.has_succeeded):
+        return Access(identity, current.environment)
+    return Access(identity, environment.overlaid(current.environment, given.__contains__))
+
+
+def _applied_access(ledger: Ledger, situation: Situation) -> RunInputs | None:
+    """Return the stored inputs with the applied identity and Job environment, or None if they are unknown."""
+    found = find_applied_values(ledger, situation.state_hash)
+    if found is None or has_run(ledger, found.inputs, situation.state_hash):
+        return found.inputs if found else None
+    # The only inputs that are left may belong to a blocked attempt to change these settings.
+    attempted = Access(identity_of(found.inputs), JobEnvironment.of(found.inputs) or JobEnvironment())
+    return None if changed_access(ledger, situation.state_hash, attempted) else found.inputs
+
+
+# The files and the image
+
+
+def _to_apply(ledger: Ledger, spec: SpecValues, access: Access) -> JobValues | ValuesLost:
+    if spec.files is not None:
+        return JobValues(
+            files=spec.files,
+            inputs_hash=spec.inputs_hash,
+            image=spec.image,
+            image_reference=spec.image,
+            access=access,
+        )
+    if (stored := ledger.to_reapply) is None:
+        return ValuesLost()
+    return JobValues(
+        files=stored.files,
+        inputs_hash=stored.inputs_hash,
+        image=ledger.pinned_digest or stored.image or spec.image,
+        image_reference=stored.image,
+        access=access,
+        stored=stored,
+    )
+
+
+def _to_restore(
+    ledger: Ledger, spec: SpecValues, situation: Situation, access: Access
+) -> JobValues | ValuesLost:
+    """A restore does not run the module, so a cluster or pool may fall back to an image that was never applied."""
+    known = ledger.applied or ledger.durable
+    spec_image = spec.image if known is None or ledger.mutable else ""
+    return _in_image(ledger, situation, access, BACKEND_ONLY, known.image if known else "", spec_image)
+
+
+def _to_check(
+    ledger: Ledger, spec: SpecValues, situation: Situation, access: Access
+) -> JobValues | ValuesLost:
+    """Choose the values of a refresh or drift check."""
+    if ledger.mutable and spec.files is not None:
+        known = ledger.applied or ledger.durable
+        return _in_image(ledger, situation, access, spec.files, (known and known.image) or spec.image)
+    found = applied_values(ledger, situation)
+    return _as_applied(ledger, spec, situation, access, found) if found else ValuesLost()
+
+
+def _to_destroy(
+    ledger: Ledger, spec: SpecValues, situation: Situation, access: Access
+) -> JobValues | ValuesLost:
+    found = applied_values(ledger, situation)
+    if not ledger.mutable:
+        return _as_applied(ledger, spec, situation, access, found) if found else ValuesLost()
+    # Inputs that were never applied show that the spec has changed, unless it renders the inputs of the state again.
+    changed = found is None and find_applied_values(ledger, situation.state_hash) is not None
+    unapplied: list[str] = []
+    if changed and (spec.files is None or spec.inputs_hash != situation.state_hash):
+        unapplied += corrections.VARIABLES, corrections.IMAGE
+    elif found is None and spec.files is None:
+        return ValuesLost()
+    if _applied_access(ledger, situation) is None:
+        given = find_corrections(situation.obj, ledger)
+        unapplied += (
+            path for path in changed_access(ledger, situation.state_hash, access) if path not in given
+        )
+    if unapplied:
+        return ValuesLost(tuple(unapplied))
+    if found is not None:
+        return _with_corrections(ledger, spec, situation, _as_applied(ledger, spec, situation, access, found))
+    assert spec.files is not None
+    differs = situation.state_hash not in ("", spec.inputs_hash)
+    mismatch = "the inputs Secrets are missing, so the current spec is used" if differs else ""
+    return replace(
+        _in_image(ledger, situation, access, spec.files, spec.image), warning=_mismatch_warning(mismatch)
+    )
+
+
+def _as_applied(
+    ledger: Ledger, spec: SpecValues, situation: Situation, access: Access, found: AppliedValues
+) -> JobValues:
+    image = found.inputs.image or (spec.image if ledger.mutable else "")
+    values = _in_image(ledger, situation, access, found.inputs.files, image)
+    return replace(values, stored=found.inputs, warning=_mismatch_warning(found.mismatch))
+
+
+def _with_corrections(ledger: Ledger, spec: SpecValues, situation: Situation, values: JobValues) -> JobValues:
+    """Overlay the applied files and image of a destroy with those that a user gave.
+
+    After a partly applied upgrade, the destroy runs the image of the last successful apply until that image rejects
+    the inputs.
+    """
+    stored = values.stored
+    assert stored is not None
+    given = find_corrections(situation.obj, ledger, spec.sources)
+    files = corrected_files(ledger.owner.role, stored.files, spec.sources, given)
+    image = applied_image = (ledger.applied or stored).image
+    if upgrade := needs_upgrade_image(ledger, situation):
+        image = stored.image
+    if corrections.IMAGE in given and is_image_reference(spec.image):
+        image = spec.image
+    values = replace(values, files=files)
+    if image != applied_image:
+        values = replace(
+            values, image=image, image_reference=image, fallbacks=(), unpinned=False, upgrade_image=upgrade
+        )
+    if files != stored.files or image not in (applied_image, stored.image):
+        return replace(
+            values, warning="uses your corrections of the image or variables instead of the applied values"
+        )
+    if values.upgrade_image:
+        return replace(values, warning=f"runs {image}, the image of an upgrade that was only partly applied")
+    return values
+
+
+def needs_upgrade_image(ledger: Ledger, situation: Situation) -> bool:
+    """Return whether a destroy must switch to the image of an upgrade that was only partly applied."""
+    if not (ledger.mutable and situation.applied_image_failed and ledger.applied):
+        return False
+    found = find_applied_values(ledger, situation.state_hash)
+    return found is not None and found.inputs.image != ledger.applied.image
+
+
+def _in_image(
+    ledger: Ledger,
+    situation: Situation,
+    access: Access,
+    files: Files,
+    reference: str,
+    last_fallback: str = "",
+) -> JobValues:
+    """Return the values that run `files` in the pinned image, or else in `reference`. The image is "" if unknown."""
+    choice = choose_image(ledger.pinned_digest, reference, last_fallback, ledger.unpullable_images)
+    return JobValues(
+        files=files,
+        inputs_hash=situation.state_hash,
+        image=choice.image if choice else "",
+        image_reference=reference or last_fallback,
+        fallbacks=choice.fallbacks if choice else (),
+        access=access,
+        unpinned=not ledger.pinned_digest,
+    )
+
+
+def _mismatch_warning(mismatch: str) -> str:
+    return mismatch and f"uses inputs that differ from those that produced the state: {mismatch}"
+
+
+def destroy_image(obj: Object) -> str:
+    """Return the valid image in a terminating object's `captf.io/destroy-image` annotation, or ""."""
+    image = annotations_of(obj).get(keys.DESTROY_IMAGE, "") if is_deleting(obj) else ""
+    return image if is_image_reference(image) else ""
+
+
+class ImageChoice(NamedTuple):
+    """The image that a Job runs, and the distinct images to try in order if it cannot be pulled."""
+
+    image: str
+    fallbacks: tuple[str, ...]
+
+
+def choose_image(
+    pinned: str, stored_image: str, spec_image: str, unpullable: Iterable[str] = ()
+) -> ImageChoice | None:
+    """Choose the module image for a Job that runs the inputs of an earlier apply. Return None if none is known.
+
+    The order of preference is the digest of the last successful apply, the image reference stored with the inputs, then
+    the spec's image. Pass no `spec_image` for a machine, which runs only images that it was applied with. If all images
+    are in `unpullable`, the first is tried again, because the registry may have recovered.
+    """
+    known = list(dict.fromkeys(image for image in (pinned, stored_image, spec_image) if image))
+    if not known:
+        return None
+    failed = set(unpullable)
+    left = [image for image in known if image not in failed] or known[:1]
+    return ImageChoice(left[0], tuple(left[1:]))
