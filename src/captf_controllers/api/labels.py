@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from types import MappingProxyType
 from typing import Any, Final
 
 from captf_controllers.api.catalog import Catalog
@@ -86,11 +87,18 @@ PLAN_DESTRUCTIVE: Final = _label(
 PLAN_PHASE: Final = _label("captf.io/plan-phase", "The phase of a TerraformPlan.")
 PLAN_REASON: Final = _label("captf.io/plan-reason", "The reason why a TerraformPlan needs approval.")
 
+EXCLUDE_FROM_BACKUP: Final = _label(
+    "velero.io/exclude-from-backup",
+    "`true` on objects that must not be restored: Jobs, their pods, Leases and Secrets, and TerraformPlans.",
+)
+
 CONTRACT_VERSION: Final = _label(
     "cluster.x-k8s.io/v1beta2", "On a CRD: the API version that implements Cluster API's v1beta2 contract."
 )
 
 TRUE: Final = "true"
+#: The labels of an object that belongs to a single run.
+TRANSIENT: Final = MappingProxyType({MANAGED: TRUE, EXCLUDE_FROM_BACKUP: TRUE})
 
 
 def is_watched(obj: Mapping[str, Any], watch_filter: str) -> bool:

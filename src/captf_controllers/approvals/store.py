@@ -76,6 +76,7 @@ def create_plan(
                 labels.CLUSTER_NAME: names.label_value(cluster),
                 labels.PLAN_DESTRUCTIVE: "true" if destructive else "false",
                 labels.PLAN_PHASE: "Pending",
+                labels.EXCLUDE_FROM_BACKUP: labels.TRUE,
                 labels.PLAN_REASON: new_plan.reason,
             },
             "ownerReferences": [replace(owner.reference(), controller=True).to_dict()],

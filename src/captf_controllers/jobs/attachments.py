@@ -55,7 +55,7 @@ def reports_variable(owner: Owner, job: str, *, debug: str | None = None) -> Obj
         "log": names.failed_log_secret(owner.suffix),
         **({"debug": names.debug_log_secret(owner.suffix, debug)} if debug else {}),
         "metadata": {
-            "labels": {labels.MANAGED: labels.TRUE},
+            "labels": dict(labels.TRANSIENT),
             "ownerReferences": [owner.reference().to_dict()],
         },
     }

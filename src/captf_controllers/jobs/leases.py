@@ -359,7 +359,7 @@ class Claim:
                 "namespace": owner.namespace,
                 "labels": {
                     labels.LEASE: "run" if name == self.leases.run else "cluster",
-                    labels.MANAGED: labels.TRUE,
+                    **labels.TRANSIENT,
                     **names.owner_labels(owner.kind, owner.name),
                     **({labels.CLUSTER_NAME: names.label_value(cluster)} if cluster else {}),
                 },

@@ -166,7 +166,7 @@ def build_job(request: JobRequest) -> Object:
         **names.owner_labels(target.kind, target.name),
         labels.OP: request.op,
         labels.ATTEMPT: str(request.attempt),
-        labels.MANAGED: labels.TRUE,
+        **labels.TRANSIENT,
         **_without_empty({labels.CLUSTER_NAME: names.label_value(target.cluster_name)}),
     }
     metadata = {

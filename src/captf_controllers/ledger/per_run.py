@@ -26,6 +26,8 @@ from captf_runtime.objects import (
 
 #: Data key of a per-run Secret: the UID of its Job. The runner does not run in a Job with another UID.
 JOB_UID_FILE: Final = "job-uid"
+#: Data key of a per-run Secret: its own name. The runner reads the Secret to detect a restored pod.
+SECRET_NAME_FILE: Final = "secret-name"
 
 
 def create_per_run(client: Verbs, job: Object, inputs: RunInputs) -> None:
@@ -34,20 +36,22 @@ def create_per_run(client: Verbs, job: Object, inputs: RunInputs) -> None:
     If the Secret of an earlier Job with the same name still awaits garbage collection, it is deleted first.
     """
     name, namespace = names.per_run_secret(name_of(job)), namespace_of(job)
+    origin = {JOB_UID_FILE: uid_of(job), SECRET_NAME_FILE: name}
     secret: Object = {
         "apiVersion": "v1",
         "kind": "Secret",
         "metadata": {
             "name": name,
             "namespace": namespace,
-            "labels": {labels.MANAGED: labels.TRUE},
+            "labels": dict(labels.TRANSIENT),
             "annotations": without_none(encode_annotations(inputs)),
             "ownerReferences": [
                 OwnerReference(JOB.api_version, JOB.kind, name_of(job), uid_of(job)).to_dict()
             ],
         },
         "type": "Opaque",
-        "data": inputs.files.secret_data() | {JOB_UID_FILE: base64.b64encode(uid_of(job).encode()).decode()},
+        "data": inputs.files.secret_data()
+        | {key: base64.b64encode(text.encode()).decode() for key, text in origin.items()},
     }
     with suppress(AlreadyExists):
         client.create(SECRET, secret, namespace)

@@ -19,6 +19,7 @@ from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 
+from captf_controllers.runner import origin
 from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.plan.module_imports import may_import, reject_module_imports
@@ -54,10 +55,6 @@ from captf_controllers.runner.text import join_limited
 # The plan is parsed in memory. A larger one could exceed the container's memory limit.
 MAX_PLAN_BYTES = 128 << 20
 
-#: The UID of the Job that owns the pod, from the downward API.
-JOB_UID_VARIABLE = "CAPTF_JOB_UID"
-#: The file of the per-run Secret that holds the UID of the Job that the manager created.
-JOB_UID_FILE = "job-uid"
 
 _MIN_KEY_BYTES = 32
 _FORGOTTEN_BYTES = 320
@@ -102,7 +99,7 @@ def execute(settings: Settings, environ: Mapping[str, str], interruption: Interr
     log.error("run finished", exit=1, kind=failure.kind, step=failure.step, reason=reason, **fields)
     if result.plan is None:  # A run that stopped for an approval has not failed.
         report = {
-            "job-uid": environ.get(JOB_UID_VARIABLE, ""),
+            "job-uid": environ.get(origin.JOB_UID_VARIABLE, ""),
             "time": datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
             # A plan can mark a value as sensitive after an earlier line has logged it.
             "log": redactor.redact(log.tail.text()),
@@ -131,8 +128,7 @@ class Run:
                 write_private(self.backup_file, restoration.assemble(self.backup)[0])
             except OSError as error:
                 raise PrepareError(f"the restored state cannot be written: {error.strerror}") from None
-        uid_file = self.root / JOB_UID_FILE
-        self.expected_job_uid = uid_file.read_text("utf-8") if uid_file.exists() else ""
+        self.expected_job_uid = origin.expected_job_uid(self.root)
         self.verification = read_verification(
             self.root, credentials_directory(Path(settings.config)), environ
         )
@@ -169,9 +165,11 @@ class Run:
         The copy would repeat an old decision: create resources again, destroy an object that is not being deleted, or
         replace the state with an old backup.
         """
-        actual = self.environ.get(JOB_UID_VARIABLE, "")
-        if not actual or self.expected_job_uid in ("", actual):
-            return
+        try:
+            if not origin.is_copy(self.root, self.environ):
+                return
+        except ApiError as error:
+            raise Failure("step", "init", f"{error}; nothing was changed") from None
         try:
             if progress := self._progress():
                 progress.mark_restored()
@@ -438,7 +436,7 @@ class Run:
         settings, namespace = self.settings, self.environ.get("KUBE_NAMESPACE", "")
         if settings.op != "apply" or not settings.attempt_record:
             return None
-        job_uid = self.expected_job_uid and self.environ.get(JOB_UID_VARIABLE, "")
+        job_uid = self.expected_job_uid and self.environ.get(origin.JOB_UID_VARIABLE, "")
         account = ServiceAccount.of(self.environ)
         return Progress(account, namespace, settings.attempt_record, settings.job_name, self.log, job_uid)
 

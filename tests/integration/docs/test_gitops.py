@@ -1,4 +1,4 @@
-"""The documented commands and health checks work for clusters that Flux manages."""
+"""The documented commands and health checks work for clusters that Flux manages and Velero backs up."""
 
 from __future__ import annotations
 
@@ -6,11 +6,12 @@ import re
 
 import pytest
 import yaml
-from tests.support.environment import Harness
+from tests.support.environment import TEAM, Harness
 from tests.support.paths import REPOSITORY
 
+from captf_controllers.api import names
 from captf_runtime.client import Invalid
-from captf_runtime.objects import Kind, Object
+from captf_runtime.objects import LEASE, SECRET, Kind, Object, labels_of, name_of
 
 (SNIPPET,) = re.findall(r"```yaml\n(spec:.*?)```", (REPOSITORY / "docs/gitops.md").read_text(), re.DOTALL)
 CURRENT = {check["kind"]: check["current"] for check in yaml.safe_load(SNIPPET)["spec"]["healthCheckExprs"]}
@@ -38,6 +39,23 @@ def test_documented_commands_that_set_a_field_name_a_field_manager() -> None:
     ]
     assert len(commands) > 10
     assert [command for command in commands if "--field-manager=captf" not in command] == []
+
+
+def test_velero_skips_everything_that_belongs_to_a_single_run(harness: Harness) -> None:
+    def excluded(obj: Object) -> bool:
+        return labels_of(obj).get("velero.io/exclude-from-backup") == "true"
+
+    harness.provisioned("TerraformCluster", "x")
+    harness.patch("TerraformCluster", "x", {"spec": {"variables": {"size": 2}}})
+    harness.settle("TerraformCluster", "x")
+    job = harness.running_job("x")
+    assert excluded(job)
+    assert excluded(job["spec"]["template"])
+    assert {
+        excluded(lease) for lease in harness.client.list(LEASE, TEAM, label_selector="captf.io/lease")
+    } == {True}
+    skipped = [name_of(secret) for secret in harness.client.list(SECRET, TEAM) if excluded(secret)]
+    assert skipped == [names.per_run_secret(name_of(job))], "the state and the inputs are backed up"
 
 
 def probe_definition() -> Object:

@@ -25,7 +25,7 @@ from tests.support.fake_runtime import change
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import ledger_keys
-from captf_runtime.objects import LEASE, SECRET
+from captf_runtime.objects import LEASE, SECRET, uid_of
 from captf_runtime.testing.faults import Match, forbidden, unavailable
 from captf_runtime.testing.waiting import eventually
 
@@ -181,6 +181,22 @@ def test_restored_job_runs_nothing(pod: Pod, op: str) -> None:
     assert recorded_progress(pod).interrupted is (op == "apply"), (
         "the original apply may have started after the backup"
     )
+
+
+@pytest.mark.parametrize("op", ["apply", "destroy"])
+@pytest.mark.parametrize("restored", [True, False])
+def test_restored_pod_runs_nothing(pod: Pod, op: str, restored: bool) -> None:
+    """Velero keeps the labels of a pod, and removes the owner references of its per-run Secret."""
+    record(pod)
+    job = pod.client.create(SECRET, {"metadata": {"name": "stands-in-for-the-job"}}, TEAM)
+    owner = {"apiVersion": "v1", "kind": "Secret", "name": "stands-in-for-the-job", "uid": uid_of(job)}
+    metadata = {"name": "per-run", "ownerReferences": [] if restored else [owner]}
+    pod.client.create(SECRET, {"metadata": metadata}, TEAM)
+    (pod.image.config / "secret-name").write_text("per-run")
+    set_job_uids(pod, uid_of(job), uid_of(job))
+    ran = pod.image.run(op, *FLAGS)
+    assert (ran.exit, pod.called() == []) == (int(restored), restored)
+    assert recorded_progress(pod).interrupted is (restored and op == "apply")
 
 
 @pytest.mark.parametrize("uids", [("original", "copy"), ("original", "original"), ("", "")])

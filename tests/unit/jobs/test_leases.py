@@ -63,6 +63,7 @@ def test_lease_records_holder_operation_time_and_duration(api):
     api.held("job-1")
     (lease,) = api.all(LEASE)
     assert lease["metadata"]["labels"] == {
+        "velero.io/exclude-from-backup": "true",
         labels.LEASE: "run",
         labels.MANAGED: "true",
         labels.OWNER_KIND: "TerraformMachine",
