@@ -917,6 +917,11 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              desiredReplicas:
+                description: The desired capacity that the module of an autoscaled pool reports.
+                type: integer
+                format: int32
+                minimum: 0
               effectiveDeletionPolicy:
                 description: The deletion policy in effect after inheritance, as last determined by the controller.
                 type: string

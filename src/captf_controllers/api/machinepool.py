@@ -75,6 +75,9 @@ class TerraformMachinePoolStatus(WorkspaceStatus, frozen=True):
         bool | None, doc("True if the pool is provisioned. Cluster API's v1beta1 contract reads this field.")
     ] = None
     replicas: Annotated[int | None, integer("The number of replicas that the module reports.", 0)] = None
+    desired_replicas: Annotated[
+        int | None, integer("The desired capacity that the module of an autoscaled pool reports.", 0)
+    ] = None
     instances: Annotated[
         tuple[PoolInstance, ...] | None,
         items("The instances in the pool. Only the first 1000 are listed.", MAX_INSTANCES),

@@ -753,7 +753,7 @@ EVENT_MACHINE_DELETED: Final = _event(
 )
 EVENT_REPLICAS_WRITTEN_BACK: Final = _event(
     "ReplicasWrittenBack",
-    "The MachinePool's replicas were set to the number that the module reports.",
+    "The MachinePool's replicas were set to the desired capacity that the module reports.",
     type="Normal",
     on="pool",
 )

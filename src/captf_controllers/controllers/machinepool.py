@@ -45,6 +45,7 @@ class MachinePoolAdapter(Adapter):
             scope.spec = msgspec.structs.replace(scope.spec, provider_id_list=pool.provider_id_list)
         if pool.replicas is not None:
             scope.update_status(replicas=pool.replicas)
+        scope.update_status(desired_replicas=pool.desired_replicas)
         if pool.instances is not None:
             scope.update_status(instances=pool.instances or None)
 
@@ -79,7 +80,7 @@ class MachinePoolAdapter(Adapter):
         return scope.provisioned and replicas is not None and expected != {replicas}
 
     def after_reconcile(self, scope: Scope) -> None:
-        """Write the observed number of replicas to the MachinePool if the module does its own autoscaling."""
+        """Write the desired capacity that an autoscaling module reports to the MachinePool."""
         pool = scope.owners.owner
         if pool is None:
             return
@@ -92,14 +93,14 @@ class MachinePoolAdapter(Adapter):
     def _write_back(self, scope: Scope, pool: Object) -> None:
         mode = scope.normal.inputs.autoscaling if scope.normal.inputs is not None else None
         autoscaling = (mode.reason if mode is not None else scope.previous.autoscaling) in _AUTOSCALING
-        replicas = narrow(scope.status, TerraformMachinePoolStatus).replicas
+        replicas = narrow(scope.status, TerraformMachinePoolStatus).desired_replicas
         patch = replicas_patch(pool, autoscaling=autoscaling, replicas=replicas)
         if patch is None:
             return
         before = (pool.get("spec") or {}).get("replicas")
         scope.client.patch(MACHINE_POOL, name_of(pool), patch, scope.namespace)
         if "spec" in patch:
-            note = f"Wrote the observed replicas of MachinePool {name_of(pool)}: {before} → {replicas}"
+            note = f"Wrote the desired replicas of MachinePool {name_of(pool)}: {before} → {replicas}"
             scope.emit("Normal", reasons.EVENT_REPLICAS_WRITTEN_BACK, note)
 
 

@@ -106,6 +106,9 @@ CONTRACT_OUTPUTS: Final[Mapping[Role, tuple[str, ...]]] = MappingProxyType(
 )
 """The outputs that a module of each role must declare."""
 
+DESIRED_REPLICAS_OUTPUT: Final = "desired_replicas"
+"""The optional output in which an autoscaled pool reports its desired capacity."""
+
 DEFAULT_BOOTSTRAP_FORMAT: Final = "cloud-config"
 MAX_INT32: Final = 2**31 - 1
 
@@ -381,13 +384,15 @@ def replicas_problem(replicas: int) -> str:
 def pool_replicas(obj: Object, pool: Object, autoscaling: Autoscaling) -> int:
     """Return the input `replicas` of a pool module.
 
-    With autoscaling, this is the observed replica count, clamped to the limits. An apply that runs for another reason
-    then does not undo the cloud provider's scaling.
+    With autoscaling, this is the module's output `desired_replicas`, clamped to the limits. An apply that runs for
+    another reason then does not undo the cloud provider's scaling. Without that output it is the MachinePool's size.
+    The number of existing members is only a lower bound, because members may be starting or may have failed.
     """
     if not autoscaling.enabled:
         return desired_replicas(pool)
-    observed = integer_at(obj, "status", "replicas")
-    replicas = observed if observed is not None else desired_replicas(pool)
+    replicas = integer_at(obj, "status", "desiredReplicas")
+    if replicas is None:
+        replicas = max(desired_replicas(pool), integer_at(obj, "status", "replicas") or 0)
     return max(autoscaling.min, min(autoscaling.max, replicas))
 
 

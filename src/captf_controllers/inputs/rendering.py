@@ -15,7 +15,13 @@ from typing import Any, Final
 
 from captf_controllers.api.canonical import Json, indented, parse
 from captf_controllers.api.kinds import Role
-from captf_controllers.inputs.contract import CONTRACT_OUTPUTS, InputVariable, contract_inputs
+from captf_controllers.inputs.contract import (
+    CONTRACT_OUTPUTS,
+    DESIRED_REPLICAS_OUTPUT,
+    InputVariable,
+    at,
+    contract_inputs,
+)
 from captf_controllers.inputs.variables import Variables, shown_name, variable_name_problem
 
 MAIN_FILE: Final = "main.tf.json"
@@ -93,8 +99,12 @@ def render(
     _check(role, inputs, variables)
     contract = contract_inputs(role, inputs)
     ordered = {name: inputs[name] for name in contract}
+    outputs = dict(published or {})
+    if at(inputs, "autoscaling", "enabled"):
+        value = f"${{try(module.role.{DESIRED_REPLICAS_OUTPUT}, null)}}"
+        outputs[DESIRED_REPLICAS_OUTPUT] = {"value": value, "sensitive": True}
     return Files(
-        main=indented(_main(role, contract, variables, sensitive, published or {})).encode(),
+        main=indented(_main(role, contract, variables, sensitive, outputs)).encode(),
         tfvars=indented(_sorted({**ordered, **variables}) if variables else ordered).encode(),
     )
 

@@ -166,6 +166,7 @@ class PoolOutputs:
         provider_id: The provider ID of the group, or "" if the output is null.
         provider_id_list: The provider IDs of the members, sorted and without duplicates.
         replicas: The observed number of replicas.
+        desired_replicas: The desired capacity of an autoscaled pool. It is also None if the output is null.
         instances: The first `MAX_INSTANCES` members, or as many as fit into the object.
         members: All instances by their attribute `member`. It is also None if an instance lacks that attribute.
     """
@@ -175,6 +176,7 @@ class PoolOutputs:
     replicas: int | None = None
     instances: tuple[PoolInstance, ...] | None = None
     members: Mapping[str, PoolInstance] | None = None
+    desired_replicas: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -468,7 +470,9 @@ def _map_pool(collector: _Collector) -> OutputsResult:
         text = f"output instances has {len(listed)} entries; status.instances holds the first {count}"
         collector.note(reasons.INSTANCES_TRUNCATED, text)
         listed = listed[:count]
-    return collector.result(pool=PoolOutputs(provider_id, members, replicas, listed, by_member))
+    desired = collector.read("desired_replicas", whole(0, 2**31 - 1), null=-1)
+    desired = None if desired == -1 else desired
+    return collector.result(pool=PoolOutputs(provider_id, members, replicas, listed, by_member, desired))
 
 
 def _instances_that_fit(instances: Sequence[PoolInstance], provider_ids: Sequence[str] | None) -> int:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+import json
 from typing import Any
 
 import pytest
@@ -9,8 +11,9 @@ from tests.support.deletion_case import Case
 from tests.support.environment import HEALTHY, OUTPUTS, TEAM, Harness
 from tests.support.steps import delays, do, given, reconcile, run_steps
 
+from captf_controllers.api import names
 from captf_controllers.api.kinds import MACHINE, MACHINE_POOL
-from captf_runtime.objects import annotations_of, name_of
+from captf_runtime.objects import SECRET, annotations_of, name_of
 from captf_runtime.testing.faults import Match, conflict
 
 DRIFT: dict[str, Any] = {"create": 0, "update": 2, "replace": 0, "delete": 1, "resources": ["module.role.x"]}
@@ -167,34 +170,39 @@ def test_remediation_is_requested_while_a_machine_is_unhealthy(harness: Harness)
     assert "unhealthySamples" not in harness.get("TerraformMachine", "m1")["status"]
 
 
-def test_autoscaling_pool_writes_its_replicas_to_the_machine_pool(harness: Harness) -> None:
+def enable_autoscaling(harness: Harness, **outputs: int) -> None:
+    """Give a pool with one member the size 4 and the limits 1 and 5. Its module reports the additional `outputs`."""
     harness.provisioned("TerraformMachinePool", "p1")
-    prefix = "cluster.x-k8s.io/cluster-api-autoscaler-node-group"
-    harness.client.patch(
-        MACHINE_POOL,
-        "p1",
-        {
-            "metadata": {"annotations": {f"{prefix}-min-size": "1", f"{prefix}-max-size": "5"}},
-            "spec": {"replicas": 4},
-        },
-        TEAM,
-    )
-    harness.settle("TerraformMachinePool", "p1")
-    pool = harness.client.get(MACHINE_POOL, "p1", TEAM)
-    assert annotations_of(pool)["cluster.x-k8s.io/replicas-managed-by"] == "captf"
-    assert pool["spec"]["replicas"] == 1
-    assert [event["note"] for event in harness.events.of("ReplicasWrittenBack")] == [
-        f"Wrote the observed replicas of MachinePool {name_of(pool)}: 4 → 1"
-    ]
-
-
-def test_replica_update_rereads_the_machine_pool_after_a_conflict(harness: Harness) -> None:
-    harness.provisioned("TerraformMachinePool", "p1")
+    harness.write_state("TerraformMachinePool", "p1", outputs={**OUTPUTS["TerraformMachinePool"], **outputs})
     prefix = "cluster.x-k8s.io/cluster-api-autoscaler-node-group"
     sizes = {f"{prefix}-min-size": "1", f"{prefix}-max-size": "5"}
     harness.client.patch(
         MACHINE_POOL, "p1", {"metadata": {"annotations": sizes}, "spec": {"replicas": 4}}, TEAM
     )
+
+
+def test_autoscaling_pool_keeps_its_size_while_its_members_start(harness: Harness) -> None:
+    enable_autoscaling(harness)
+    harness.settle("TerraformMachinePool", "p1")
+    files = harness.client.get(SECRET, names.per_run_secret(name_of(harness.running_job("p1"))), TEAM)["data"]
+    assert json.loads(base64.b64decode(files["terraform.tfvars.json"]))["replicas"] == 4
+    assert b"try(module.role.desired_replicas, null)" in base64.b64decode(files["main.tf.json"])
+    assert harness.client.get(MACHINE_POOL, "p1", TEAM)["spec"]["replicas"] == 4
+
+
+def test_autoscaling_pool_writes_its_desired_capacity_to_the_machine_pool(harness: Harness) -> None:
+    enable_autoscaling(harness, desired_replicas=2)
+    harness.settle("TerraformMachinePool", "p1")
+    pool = harness.client.get(MACHINE_POOL, "p1", TEAM)
+    assert annotations_of(pool)["cluster.x-k8s.io/replicas-managed-by"] == "captf"
+    assert pool["spec"]["replicas"] == 2
+    assert [event["note"] for event in harness.events.of("ReplicasWrittenBack")] == [
+        f"Wrote the desired replicas of MachinePool {name_of(pool)}: 4 → 2"
+    ]
+
+
+def test_replica_update_rereads_the_machine_pool_after_a_conflict(harness: Harness) -> None:
+    enable_autoscaling(harness, desired_replicas=1)
     harness.server.faults.add(Match(verb="patch", resource="machinepools", name="p1"), conflict(), times=1)
     harness.forget_requests()
     harness.reconcile("TerraformMachinePool", "p1")

@@ -231,8 +231,8 @@ def test_external_replica_manager_is_reported(manager: str, reason: str) -> None
         (None, None, None, 1),
         (0, 7, None, 0),
         (3, None, (1, 5), 3),
-        (3, 0, (0, 5), 0),
-        (3, 0, (1, 5), 1),
+        (3, 0, (0, 5), 3),
+        (0, 0, (1, 5), 1),
         (3, 9, (1, 5), 5),
         (None, None, (2, 5), 2),
     ],
@@ -243,6 +243,13 @@ def test_replicas_are_clamped_to_the_autoscaling_limits(
     annotations = {MIN: str(limits[0]), MAX: str(limits[1])} if limits else {}
     pool = {"metadata": {"annotations": annotations}, "spec": {} if wanted is None else {"replicas": wanted}}
     own = {"status": {} if observed is None else {"replicas": observed}}
+    assert pool_replicas(own, pool, autoscaling_of(pool)) == replicas
+
+
+@pytest.mark.parametrize(("desired", "replicas"), [(0, 1), (2, 2), (9, 5)])
+def test_reported_desired_capacity_takes_precedence(desired: int, replicas: int) -> None:
+    pool = {"metadata": {"annotations": {MIN: "1", MAX: "5"}}, "spec": {"replicas": 3}}
+    own = {"status": {"replicas": 4, "desiredReplicas": desired}}
     assert pool_replicas(own, pool, autoscaling_of(pool)) == replicas
 
 

@@ -195,6 +195,10 @@ output "replicas" {
   value = length(local.members)
 }
 
+output "desired_replicas" {
+  value = try(local.group.desired_capacity, null)
+}
+
 output "instances" {
   value = local.members
 }

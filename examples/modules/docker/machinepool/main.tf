@@ -42,11 +42,12 @@ locals {
 
   instances = [
     for name, node in local.observed : {
-      member         = name
-      provider_id    = node.provider_id
-      addresses      = node.addresses
-      failure_domain = try(local.nodes[name].failure_domain, null)
-      state          = node.state
+      member             = name
+      provider_id        = node.provider_id
+      addresses          = node.addresses
+      failure_domain     = try(local.nodes[name].failure_domain, null)
+      kubernetes_version = try(local.nodes[name].kubernetes_version, null)
+      state              = node.state
     } if node.state != "terminated"
   ]
   problems = [
