@@ -185,6 +185,7 @@ def decide_blocked(
     elif reason == TOO_LARGE:
         condition = _failure(reason, f"{detail}.", detail=detail)
     else:
+        cause = "it waits for the drain of its members" if reason == reasons.WAITING_FOR_DRAIN else ""
         retry = "DestroyFailed" if facts.failed_destroy else ""
         condition = Observation(condition_type(operation), "Unknown", reason, f"{detail}.", "", retry, detail)
     if facts.abandon_requested and cause:

@@ -382,6 +382,18 @@ def test_pool_is_destroyed_after_all_members_are_drained(pool: MemberPool) -> No
     assert (pool.harness.find(POOL, NAME), pool.members()) == (None, {})
 
 
+def test_pool_whose_drain_is_blocked_can_be_abandoned(pool: MemberPool) -> None:
+    pool.harness.delete(POOL, NAME)
+    pool.settle()
+    assert "abandon" in pool.condition("ApplyJobSucceeded")[1]
+    annotations = {"captf.io/abandon-infrastructure": uid_of(pool.harness.get(POOL, NAME))}
+    pool.harness.patch(POOL, NAME, {"metadata": {"annotations": annotations}})
+    pool.settle()
+    assert pool.harness.find(POOL, NAME) is None
+    (event,) = pool.harness.events.of("InfrastructureAbandoned")
+    assert "it waits for the drain of its members" in event["note"]
+
+
 def test_retained_pool_drains_nothing_and_is_adopted_with_its_members(pool: MemberPool) -> None:
     before = pool.instances()
     pool.harness.patch(POOL, NAME, {"spec": {"deletionPolicy": "Retain"}})
