@@ -112,12 +112,15 @@ class JobSlots:
         self._denied_in_reconcile: set[_Name] = set()
         self._freed = False
 
-    def request(self, owner: Owner, op: str, cluster: str, limit: int, cluster_limit: int) -> SlotWait | None:
+    def request(
+        self, owner: Owner, op: str, cluster: str, limit: int, cluster_limit: int, *, provisioned: bool = True
+    ) -> SlotWait | None:
         """Return None if the limits on concurrent Jobs let the object start its Job now, or else the reason to wait.
 
-        An object that must wait joins the queue for a free Job slot. A limit of 0 means unlimited.
+        An object that must wait joins the queue for a free Job slot. A limit of 0 means unlimited. The refresh of an
+        object that is not `provisioned` is no background Job, because the object cannot be used before it.
         """
-        name, background = _name(owner), op in BACKGROUND
+        name, background = _name(owner), op in BACKGROUND and provisioned
         queue = _QueueKey(
             cluster=(owner.namespace, names.label_value(cluster)),
             background=background,

@@ -170,6 +170,19 @@ def test_remediation_is_requested_while_a_machine_is_unhealthy(harness: Harness)
     assert "unhealthySamples" not in harness.get("TerraformMachine", "m1")["status"]
 
 
+def test_refresh_that_provisions_a_machine_is_not_a_background_job(harness: Harness) -> None:
+    harness.ensure_cluster()
+    harness.add("TerraformMachine", "m1")
+    harness.settle("TerraformMachine", "m1")
+    pending = {**OUTPUTS["TerraformMachine"], "health": {"state": "pending", "healthy": False}}
+    harness.finish_job(harness.running_job("m1", op="apply"), state=pending)
+    harness.restart(max_active_jobs=5)
+    for index in range(4):  # Background Jobs start only while less than 80 % of the slots are in use.
+        harness.take_slot(f"burst-{index}")
+    harness.settle("TerraformMachine", "m1")
+    assert harness.get("TerraformMachine", "m1")["status"]["activeJob"]["operation"] == "refresh"
+
+
 def enable_autoscaling(harness: Harness, **outputs: int) -> None:
     """Give a pool with one member the size 4 and the limits 1 and 5. Its module reports the additional `outputs`."""
     harness.provisioned("TerraformMachinePool", "p1")

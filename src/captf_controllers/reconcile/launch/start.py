@@ -236,7 +236,9 @@ def _clear_gate(scope: Scope, wait: Wait) -> float:
 def _request_slot(scope: Scope, start_request: StartRequest) -> Blocker | None:
     options = scope.env.options
     limits = options.max_active_jobs, scope.config.max_active_jobs or options.cluster_max_active_jobs
-    wait = scope.env.slots.request(scope.owner, start_request.operation, scope.cluster_name, *limits)
+    wait = scope.env.slots.request(
+        scope.owner, start_request.operation, scope.cluster_name, *limits, provisioned=scope.provisioned
+    )
     return Blocker(reasons.WAITING_FOR_JOB_SLOT, wait.message, wait.seconds) if wait else None
 
 
