@@ -216,6 +216,29 @@ def test_blocked_change_without_a_plan_is_retried(harness: Harness, gone: str) -
     assert [item for item in harness.jobs(NAME, op="apply") if "--guard-deletes" in arguments_of(item)][1:]
 
 
+def test_pool_reports_the_pending_plan_while_other_jobs_run(harness: Harness) -> None:
+    plan = name_of(blocked(harness))
+
+    def assert_waiting() -> None:
+        harness.settle(KIND, NAME)
+        harness.settle(KIND, NAME)
+        assert harness.status_and_reason(KIND, NAME, "Reconciling") == "True/AwaitingApproval"
+        assert harness.status_and_reason(KIND, NAME, "ApplyJobSucceeded") == "False/DestructivePlanBlocked"
+        assert plan in harness.condition(KIND, NAME, "InputsApplied")["message"]
+
+    assert_waiting()
+    harness.client.patch(SECRET, f"{NAME}-bootstrap", {"stringData": {"value": "#cloud-config new\n"}}, TEAM)
+    for operation in ("apply", "refresh"):
+        harness.advance(90)
+        assert_waiting()
+        harness.finish_job(harness.running_job(NAME, op=operation))
+        assert_waiting()
+
+    export(harness, "net-1")
+    harness.settle(KIND, NAME)
+    assert harness.status_and_reason(KIND, NAME, "InputsApplied") == "True/InputsApplied"
+
+
 def test_pool_uses_the_previous_exports_while_the_change_is_pending(harness: Harness) -> None:
     blocked(harness)
     rotated = base64.b64encode(b"#cloud-config rotated\n").decode()

@@ -309,6 +309,8 @@ def _blocked_start(scope: Scope, type_: str) -> MaybeCondition:
 
 def _approval(scope: Scope, current: MaybeCondition) -> MaybeCondition:
     """Report that a plan is waiting for approval, or that the wait has ended. Return None otherwise."""
+    if scope.normal.decision is None and not scope.active.pod_blocker:
+        return _pending_exports(scope)
     if scope.normal.decision is None or scope.normal.decision is STATE_HELD:
         return None
     plan, waiting = live_plan(scope.plans.items), scope.normal.decision.waiting_reason
@@ -317,10 +319,7 @@ def _approval(scope: Scope, current: MaybeCondition) -> MaybeCondition:
     if waiting == reasons.PLAN_AWAITING_APPROVAL and plan is not None:
         return _condition(UNKNOWN, waiting, changes.awaiting_message(plan, scope.namespace))
     if waiting or (held and plan is not None and not plan.approved):
-        apply = scope.jobs.newest("apply")
-        blocked = apply if apply and apply.blocked else None
-        message = changes.blocked_message(blocked, plan, scope.namespace)
-        return _condition(FALSE, reasons.DESTRUCTIVE_PLAN_BLOCKED, message, blocked.name if blocked else "")
+        return _plan_blocked(scope)
     newest = scope.jobs.newest("apply", "destroy")
     if scope.normal.apply_due or held or newest is None or not newest.waits_for_approval:
         return None
@@ -329,6 +328,21 @@ def _approval(scope: Scope, current: MaybeCondition) -> MaybeCondition:
         (job for job in scope.jobs.finished if job.op == "apply" and not job.waits_for_approval), None
     )
     return summaries.apply_observation(ended) if ended and _job_of(current) != ended.name else None
+
+
+def _plan_blocked(scope: Scope) -> Observation:
+    apply = scope.jobs.newest("apply")
+    blocked = apply if apply and apply.blocked else None
+    message = changes.blocked_message(blocked, live_plan(scope.plans.items), scope.namespace)
+    return _condition(FALSE, reasons.DESTRUCTIVE_PLAN_BLOCKED, message, blocked.name if blocked else "")
+
+
+def _pending_exports(scope: Scope) -> MaybeCondition:
+    """Report a change of the cluster's exports that waits for approval. Jobs with the old exports run meanwhile."""
+    plan = live_plan(scope.plans.items)
+    if scope.deleting or plan is None or plan.approved or plan.reason != "ExportsChange":
+        return None
+    return _plan_blocked(scope)
 
 
 def _approval_is_obsolete(scope: Scope, current: MaybeCondition, newest: FinishedJob) -> bool:
@@ -371,6 +385,8 @@ def _inputs_applied(scope: Scope, current: MaybeCondition) -> MaybeCondition:
     """Report whether the current spec has been applied."""
     if scope.deleting:
         return _withdrawn(current, FALSE)
+    if not scope.jobs.last_apply_failed and (pending := _pending_exports(scope)):
+        return _condition(FALSE, reasons.AWAITING_APPROVAL, pending.message, pending.job)
     active, decision = scope.status.active_job, scope.normal.decision
     if (scope.active.running or decision) and active is not None and active.operation == "apply":
         return _job_condition(active.name, FALSE, reasons.APPLY_RUNNING, active.progress or "")
