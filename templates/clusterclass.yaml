@@ -149,6 +149,13 @@ spec:
         image: patched
       identityRef:
         name: patched
+      defaults:
+        # Have a MachineHealthCheck replace a machine as soon as its instance is terminated. Lower the two numbers to also
+        # replace machines that the module reports as unhealthy.
+        remediation:
+          annotateMachine: true
+          unhealthyThreshold: 100
+          healthCheckIntervalSeconds: 86400
 ---
 apiVersion: controlplane.cluster.x-k8s.io/v1beta2
 kind: KubeadmControlPlaneTemplate

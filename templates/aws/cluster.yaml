@@ -29,6 +29,13 @@ spec:
   identityRef:
     kind: ${IDENTITY_KIND:=Secret}
     name: ${IDENTITY_NAME:=${CLUSTER_NAME}-credentials}
+  defaults:
+    # Have a MachineHealthCheck replace a machine as soon as its instance is terminated. Lower the two numbers to also
+    # replace machines that the module reports as unhealthy.
+    remediation:
+      annotateMachine: true
+      unhealthyThreshold: 100
+      healthCheckIntervalSeconds: 86400
   jobs:
     serviceAccountName: ${RUNNER_SERVICE_ACCOUNT:=captf-runner}
   variables:

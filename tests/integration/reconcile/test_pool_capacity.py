@@ -90,6 +90,21 @@ def test_dead_member_is_replaced_while_another_keeps_failing(harness: Harness) -
     assert set(pool.failing()) == pool.broken
 
 
+def test_failed_refresh_and_incomplete_outputs_replace_no_member(harness: Harness) -> None:
+    """A wrong key fails the refresh. A failed apply may write outputs that omit a running instance."""
+    pool = ready_pool(harness, 2, "a")
+    harness.advance(130)
+    pool.settle()
+    harness.finish_job(harness.running_job(NAME, op="refresh"), "failed", tail="Error: access denied")
+    harness.patch(POOL, NAME, {"spec": {"variables": {"size": "large"}}})
+    pool.settle()
+    harness.finish_job(harness.running_job(NAME, op="apply"), "failed")
+    pool.lose_instance(min(pool.servers))
+    pool.settle()
+    assert (harness.events.of("RemediationRequested"), pool.failing()) == ([], [])
+    assert {one["status"]["conditions"][0]["status"] for one in pool.members().values()} == {"True"}
+
+
 def test_instance_that_cannot_be_destroyed_does_not_affect_the_others(harness: Harness) -> None:
     pool = ready_pool(harness, 3, "a")
     stuck, removed, dead = pool.servers

@@ -64,3 +64,12 @@ def test_control_plane_and_workers_have_health_checks_with_configurable_timeouts
 def test_cluster_class_has_the_default_health_checks_and_needs_no_substitution() -> None:
     of_class = health_checks(list(yaml.safe_load_all(release.template("clusterclass-terraform.yaml"))))
     assert of_class == health_checks(generate("cluster-template-topology.yaml", {}))
+
+
+@pytest.mark.parametrize("name", [*FLAVORS, "clusterclass-terraform.yaml"])
+def test_terminated_instances_are_replaced_without_the_node_timeout(name: str) -> None:
+    kinds = {obj["kind"]: obj.get("spec", {}) for obj in generate(name, {})}
+    if "topology" in kinds.get("Cluster", ()):
+        kinds |= {obj["kind"]: obj["spec"] for obj in generate("clusterclass-terraform.yaml", {})}
+    spec = kinds.get("TerraformCluster") or kinds["TerraformClusterTemplate"]["template"]["spec"]
+    assert spec["defaults"]["remediation"]["annotateMachine"] is True
