@@ -66,6 +66,7 @@ nav:
       - glossary.md
   - How-to guides:
       - operate.md
+      - pools.md
       - identities.md
       - monitoring.md
       - machine-health.md

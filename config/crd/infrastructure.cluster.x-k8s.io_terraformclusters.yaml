@@ -664,7 +664,7 @@ spec:
                     maximum: 86400
                     minimum: 15
                   remediation:
-                    description: The default remediation settings for machines.
+                    description: The default remediation settings for machines. Members of pools use only annotateMachine.
                     type: object
                     properties:
                       annotateMachine:

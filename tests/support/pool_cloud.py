@@ -1,6 +1,6 @@
 """Runs a pool with Machines against a simulated cloud whose zones can be full, in virtual time.
 
-The Jobs end as those of Terraform and OpenTofu do. If a creation fails, the other changes are still made, but the
+The Jobs behave like Terraform and OpenTofu. If a creation fails, the other changes are still made, but the
 outputs keep their old values. If only a deletion fails, the outputs are written.
 """
 

@@ -53,7 +53,8 @@ class ClusterDefaults(Wire, frozen=True):
         ),
     ] = None
     remediation: Annotated[
-        RemediationPolicy | None, doc("The default remediation settings for machines.")
+        RemediationPolicy | None,
+        doc("The default remediation settings for machines. Members of pools use only annotateMachine."),
     ] = None
     membership_refresh_interval_seconds: Annotated[
         int | None,

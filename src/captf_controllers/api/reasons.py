@@ -495,7 +495,7 @@ _reason = REASONS.section("MembersReady")
 MEMBERS_READY: Final = _reason("MembersReady", "the pool has the desired members, and their Nodes are Ready")
 MEMBER_NOT_READY: Final = _reason(
     "MemberNotReady",
-    "a member has no Ready Node",
+    "a member has no instance, or its Node has not been Ready for minReadySeconds",
     ends="the Node becomes Ready, or a MachineHealthCheck or a user deletes the member's Machine",
 )
 MEMBER_DRAINING: Final = _reason(

@@ -107,7 +107,7 @@ class MemberView:
 
     @property
     def failure(self) -> MemberFailure | None:
-        """The failures to create the member's instance, including that of the latest apply."""
+        """The failed attempts to create the instance. The latest apply counts if it failed for this member."""
         pool, stored = self.pool, self.status.failure
         if has_instance(pool, self.name):
             return None
