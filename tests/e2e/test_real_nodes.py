@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 
 import pytest
 from tests.e2e.cluster import Report, condition, is_true, status
@@ -19,7 +20,7 @@ from tests.e2e.real_cluster import (
 )
 from tests.e2e.workloads import NAMESPACE, call_service, protected_pod
 
-from captf_runtime.objects import Object, name_of
+from captf_runtime.objects import Object, annotations_of, name_of
 
 pytestmark = pytest.mark.real_nodes
 
@@ -61,16 +62,59 @@ def test_rolling_upgrade_replaces_every_node(real: RealCluster, pod_image: str, 
 
 
 def test_workers_and_pool_members_join(real: RealCluster, report: Report) -> None:
-    report("a second worker, and a MachinePool with two members")
+    report("a second worker, and a MachinePool with one member")
     real.kubectl("scale", f"machinedeployment/{real.name}-workers", "--replicas=2")
     objects = [obj for obj in real.generate("docker-machinepool") if belongs_to_pool(obj)]
     (pool,) = [obj for obj in objects if obj["kind"] == "MachinePool"]
-    pool["spec"]["replicas"] = 2
+    pool["spec"]["replicas"] = 1
     pool["spec"]["template"]["spec"]["version"] = NEW_VERSION
     real.management.apply(json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
 
     real.until_running(WORKERS, 2)
-    real.until_running(POOL_MEMBERS, 2)
+    real.until_running(POOL_MEMBERS, 1)
+    assert real.node_containers() == real.nodes()
+
+
+def test_partly_failed_scale_out_keeps_the_working_member(real: RealCluster, report: Report) -> None:
+    pool = f"{real.name}-workers"
+    (first,) = real.machines(POOL_MEMBERS)
+
+    report("the pool grows by two members, and another container has the name of one of them")
+    # Member names are random. A missing source of variables delays the apply until they are known.
+    real.patch(
+        f"terraformmachinepool/{pool}", {"spec": {"variablesFrom": [{"configMapRef": {"name": "none"}}]}}
+    )
+    real.management.until(
+        "the pool waits for its variables",
+        lambda: (
+            condition(real.management.get("terraformmachinepool", real.name, pool), "DependenciesReady").get(
+                "reason"
+            )
+            == "VariablesSourceNotFound"
+        ),
+    )
+    real.kubectl("scale", f"machinepool/{pool}", "--replicas=3")
+    real.management.until("the pool has three Machines", lambda: len(real.machines(POOL_MEMBERS)) == 3)
+    failing, working = sorted(real.machines(POOL_MEMBERS).keys() - {first})
+    docker("create", f"--name={failing}", docker("inspect", "--format={{.Image}}", first).strip())
+    try:
+        real.patch(f"terraformmachinepool/{pool}", {"spec": {"variablesFrom": None}})
+
+        def error() -> str:
+            found = condition(real.machines().get(failing), "InfrastructureReady")
+            return str(found["message"]) if found.get("reason") == "ApplyFailed" else ""
+
+        report(f"Machine {failing}: {real.management.until('the Machine shows the error', error)}")
+        real.management.until(
+            f"Machine {working} has a Node", lambda: node_of(real.machines(POOL_MEMBERS)[working])
+        )
+
+        report("kubectl scale machinepool --replicas=2 removes the failed member")
+        real.kubectl("scale", f"machinepool/{pool}", "--replicas=2")
+        real.until_running(POOL_MEMBERS, 2)
+    finally:
+        docker("rm", "--force", "--volumes", failing)
+    assert real.machines(POOL_MEMBERS).keys() == {first, working}
     assert real.node_containers() == real.nodes()
 
 
@@ -112,6 +156,7 @@ def test_dead_containers_are_reported_and_replaced(real: RealCluster, report: Re
     # Without this annotation, a slow refresh could lose the race against the MachineHealthCheck.
     real.kubectl("annotate", f"machine/{name_of(worker)}", "cluster.x-k8s.io/skip-remediation=")
     report(f"docker rm --force {node_of(worker)}, and docker kill {member}")
+    died = time.monotonic()
     docker("rm", "--force", "--volumes", node_of(worker))
     # Any apply of the pool would create a removed member again, so only a stopped one is certain to be replaced.
     docker("kill", member)
@@ -123,14 +168,24 @@ def test_dead_containers_are_reported_and_replaced(real: RealCluster, report: Re
             == "False"
         ),
     )
+    real.management.until(
+        "CAPTF asks for the replacement of the Machine",
+        lambda: "cluster.x-k8s.io/remediate-machine" in annotations_of(real.machines()[name_of(worker)]),
+    )
+    confirmed = time.monotonic() - died
     explanation = real.captf("why", f"terraformmachine/{infrastructure}")
     report(f"captf why terraformmachine/{infrastructure}\n{explanation}")
     assert "The instance no longer exists" in explanation
     assert f"Node {node_of(worker)} of Machine {name_of(worker)} is unhealthy" in explanation
 
     real.kubectl("annotate", f"machine/{name_of(worker)}", "cluster.x-k8s.io/skip-remediation-")
-    real.management.until("the dead Machines are deleted", lambda: not dead & real.nodes())
+    real.management.until(
+        "the dead worker's Machine is deleted", lambda: name_of(worker) not in real.machines()
+    )
     real.until_running(WORKERS, 1)
+    replaced = time.monotonic() - died
+    report(f"the dead worker was confirmed after {confirmed:.0f} s, and replaced after {replaced:.0f} s")
+    real.management.until("the dead Machines are deleted", lambda: not dead & real.nodes())
     real.until_running(POOL_MEMBERS, 1)
     assert real.node_containers() == real.nodes()
 
