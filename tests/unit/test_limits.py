@@ -23,6 +23,7 @@ from captf_controllers.api.canonical import MAX_INDENTED_BYTES, JsonError, inden
 from captf_controllers.api.hashes import inputs_hash
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.cli.module_commands import _read_bootstrap_data
+from captf_controllers.runner.plan import summary
 from captf_controllers.state import addresses, parsing, pushed
 from captf_controllers.state.outputs import OutputFacts, OutputsResult, map_outputs, read_exports
 from captf_controllers.state.parsing import Output, StateUnreadable, classify
@@ -242,3 +243,24 @@ def test_bootstrap_file_of_a_trial_may_have_one_mebibyte(tmp_path: Path) -> None
     file.write_text("#" * ((1 << 20) + 1))
     with memory_cap(1), pytest.raises(click.UsageError, match="larger than 1 MiB"):
         _read_bootstrap_data(file)
+
+
+# Plans
+
+
+@pytest.mark.parametrize(("item", "values"), [("1234567", 1), ('{"a":1234567}', 3), ("[[]]", 3)])
+def test_plan_at_the_limit_fits_into_a_job(monkeypatch: pytest.MonkeyPatch, item: str, values: int) -> None:
+    """The limit and the memory, 1.5 of the Job's 2 GiB, are both scaled down by the same factor."""
+    monkeypatch.setattr(summary, "MAX_PLAN_VALUES", summary.MAX_PLAN_VALUES // 512)
+    count = (summary.MAX_PLAN_VALUES - 3) // values
+    at_limit, past = (f'{{"format_version":"1.2","x":{array(item, n)}}}'.encode() for n in (count, count + 1))
+    with memory_cap(1536 // 512):
+        assert len(summary.parse_plan(at_limit).document["x"]) == count
+    with pytest.raises(summary.PlanError, match="values"):
+        summary.parse_plan(past)
+
+
+def test_plan_with_too_many_values_is_not_parsed() -> None:
+    document = array("8", 10_000_001).encode()
+    with memory_cap(1), pytest.raises(summary.PlanError, match="more than 10000000 values"):
+        summary.parse_plan(document)

@@ -19,6 +19,8 @@ EMPTY_PLAN_HASH = "p2:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b78
 
 MAX_PLAN_RESOURCES = 50
 MAX_DRIFT_RESOURCES = 20
+# A parsed value takes up to 120 bytes, and an object twice as much. The default memory limit of a Job is 2 GiB.
+MAX_PLAN_VALUES = 10_000_000
 
 _DRIFT_KINDS = ("create", "update", "replace", "delete")
 
@@ -163,8 +165,12 @@ def parse_plan(document: bytes) -> Plan:
     """Parse the output of `show -json`.
 
     Raises:
-        PlanError: the output is not JSON, or does not have the structure of a plan.
+        PlanError: the output has too many values, is not JSON, or does not have the structure of a plan.
     """
+    if document.count(b",") + document.count(b"[") + 2 * document.count(b"{") > MAX_PLAN_VALUES:
+        raise PlanError(
+            f"the plan document has more than {MAX_PLAN_VALUES} values; move large values out of the module"
+        )
     try:
         parsed = json.loads(document, parse_float=Number, parse_int=Number, parse_constant=_reject_constant)
     except (ValueError, RecursionError):
