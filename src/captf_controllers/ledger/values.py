@@ -20,7 +20,12 @@ from captf_controllers.ledger import corrections
 from captf_controllers.ledger.access import Access, JobEnvironment, identity_of
 from captf_controllers.ledger.access_changes import changed_access
 from captf_controllers.ledger.applied_values import AppliedValues, find_applied_values, has_run
-from captf_controllers.ledger.corrections import VariableSources, corrected_files, find_corrections
+from captf_controllers.ledger.corrections import (
+    Corrections,
+    VariableSources,
+    corrected_files,
+    find_corrections,
+)
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_runtime.objects import Object, annotations_of, is_deleting
@@ -146,16 +151,18 @@ def applied_values(ledger: Ledger, situation: Situation) -> AppliedValues | None
 
 def choose_access(operation: Operation, ledger: Ledger, current: Access, situation: Situation) -> Access:
     """Return the part of `choose_values` that the credentials depend on. It needs no rendered spec."""
-    if ledger.mutable and not ledger.terminating:
+    applies_spec = ledger.mutable and not ledger.terminating
+    if applies_spec and operation not in ("refresh", "drift"):
         return current
     inputs = _applied_access(ledger, situation)
     if inputs is None:
         return current
-    given = find_corrections(situation.obj, ledger)
+    # An object that applies its spec needs no other way to use a current value.
+    given = Corrections() if applies_spec else find_corrections(situation.obj, ledger)
     identity, environment = identity_of(inputs), JobEnvironment.of(inputs)
     if identity is None or (current.identity is not None and corrections.IDENTITY in given):
         identity = current.identity
-    if environment is None or not (ledger.terminating or ledger.has_succeeded):
+    if environment is None or (operation == "apply" and not ledger.has_succeeded):
         return Access(identity, current.environment)
     return Access(identity, environment.overlaid(current.environment, given.__contains__))
 
@@ -206,11 +213,17 @@ def _to_restore(
 def _to_check(
     ledger: Ledger, spec: SpecValues, situation: Situation, access: Access
 ) -> JobValues | ValuesLost:
-    """Choose the values of a refresh or drift check."""
-    if ledger.mutable and spec.files is not None:
-        known = ledger.applied or ledger.durable
-        return _in_image(ledger, situation, access, spec.files, (known and known.image) or spec.image)
+    """Choose the values of a refresh or drift check. A change of the spec that is not applied yet is not used.
+
+    A spec that produced the state is rendered again, because the stored files may import resources that are gone.
+    """
     found = applied_values(ledger, situation)
+    if (
+        ledger.mutable
+        and spec.files is not None
+        and (spec.inputs_hash == situation.state_hash or not ledger.has_inputs)
+    ):
+        return _in_image(ledger, situation, access, spec.files, (found and found.inputs.image) or spec.image)
     return _as_applied(ledger, spec, situation, access, found) if found else ValuesLost()
 
 

@@ -347,12 +347,22 @@ class TestIdentityChange:
         finish_running_jobs(case)
         assert case.status_and_reason("InputsApplied") == "True/InputsApplied"
 
-    def test_no_check_runs_while_the_apply_waits_for_its_inputs(self, mutable_case: Case) -> None:
+    def test_check_uses_the_applied_values_while_the_apply_waits_for_its_inputs(
+        self, mutable_case: Case
+    ) -> None:
         case = mutable_case
-        case.spec(identityRef={"name": "new"}, variablesFrom=[{"secretRef": {"name": "missing"}}])
+        case.spec(
+            identityRef={"name": "new"},
+            jobs={"env": env(REGION="south")},
+            variablesFrom=[{"secretRef": {"name": "missing"}}],
+        )
+        case.annotate(use_current="identityRef,jobs")
         case.advance(DRIFT_INTERVAL)
         case.settle()
-        assert "activeJob" not in case.status
+        assert case.status["activeJob"]["operation"] in ("refresh", "drift")
+        assert (credentials_of(case.job()), "REGION" in env_of(case)) == (APPLIED_MIRROR, False)
+        assert case.has_secret(APPLIED_MIRROR)
+        finish_running_jobs(case)
         assert case.status_and_reason("DependenciesReady") == "False/VariablesSourceNotFound"
 
     def test_edit_after_a_failed_destroy_is_a_correction(self, mutable_case: Case) -> None:

@@ -97,14 +97,14 @@ def ensure_credentials(scope: Scope) -> Credentials:
     return scope.start.credentials
 
 
-def _prepare_credentials(scope: Scope, access: Access) -> Credentials:
+def _prepare_credentials(scope: Scope, access: Access, *, keep_mirrors: bool = False) -> Credentials:
     prepared = prepare_credentials(
         scope.client,
         CredentialsRequest(
             owner=scope.owner,
             reference=access.identity,
             service_account=access.environment.service_account_name,
-            job_running=scope.active.running is not None,
+            job_running=keep_mirrors or scope.active.running is not None,
             deleting=scope.deleting,
             allowed_while_deleting=scope.deleting
             and scope.previous.deleting_since is not None
@@ -115,7 +115,8 @@ def _prepare_credentials(scope: Scope, access: Access) -> Credentials:
         clock=scope.env.clock,
     )
     failed = prepared.first_not_true
-    if failed is not None and (ignored := job_inputs.ignored_access_fields(access, scope.config.access)):
+    ignored = job_inputs.ignored_access_fields(access, scope.config.access)
+    if failed is not None and ignored and (scope.deleting or not scope.mutable):
         explained = failed._replace(
             message=f"{failed.message}; the Job {_explain_ignored_fields(scope, ignored)}"
         )
@@ -151,10 +152,6 @@ def start_job(scope: Scope, start_request: StartRequest) -> Outcome | Blocker:
         ApiError: a request failed. The error is also recorded in `scope.start.error`. A rejection by a terminating
             namespace is returned as a blocker instead.
     """
-    if start_request.operation in BACKGROUND and access_changes(scope, scope.config):
-        # The apply that verifies the change waits for its inputs. A refresh in another cloud account or region
-        # would remove every resource from the state.
-        return Outcome(delays.GATE)
     scope.start.request = start_request
     values = job_inputs.values_for(scope, start_request.operation)
     try:
@@ -181,10 +178,12 @@ def _start(scope: Scope, start_request: StartRequest, values: JobValues | Values
             delays.RETRY.cap,
         )
     scope.client.revalidate()
-    if scope.start.credentials is None or not scope.start.credentials_are_current:
-        scope.start.credentials = _prepare_credentials(scope, values.access)
+    # A check of a cluster or pool runs with the applied identity while a change of the identity waits.
+    differs = values.access != job_access(scope, scope.config)
+    if differs or scope.start.credentials is None or not scope.start.credentials_are_current:
+        scope.start.credentials = _prepare_credentials(scope, values.access, keep_mirrors=differs)
     if not scope.start.credentials.ready:
-        return Outcome(delays.LAG)
+        return Outcome(delays.GATE if differs else delays.LAG)
     job_request = _job_request(scope, start_request, values)
     deadline, gate = scope.config.jobs.deadline_seconds, scope.env.options.cluster_operation_gate
     claim = Claim(scope.leases, start_request.operation, job_request.name, deadline, gate=gate)
@@ -414,7 +413,8 @@ def _emit_warnings(scope: Scope, values: JobValues, request: JobRequest, job: Ob
     mismatch = reasons.EVENT_DESTROY_INPUTS_MISMATCH
     if values.warning:
         warn(mismatch, values.warning)
-    retry = request.op in ("destroy", *BACKGROUND) and scope.jobs.failures(request.op).n > 0
+    accepts_current = request.op == "destroy" or (request.op in BACKGROUND and not scope.mutable)
+    retry = accepts_current and scope.jobs.failures(request.op).n > 0
     if retry and (ignored := job_inputs.ignored_fields(scope.client, scope, values, scope.config.access)):
         warn(
             mismatch if request.op == "destroy" else reasons.EVENT_CLOUD_ACCESS_CHANGED,
