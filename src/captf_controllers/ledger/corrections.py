@@ -5,8 +5,9 @@ of region, for example. A destroy in that region would find nothing, succeed, an
 
 A field of the spec therefore replaces its applied value in only two cases:
 
-- The user changed the field after the first attempt to start the destroy. That attempt stores a `Baseline`, which has
-  a fingerprint of each field, in an annotation of the object.
+- The user changed the field after a destroy Job was created, or was blocked by its credentials or values. A `Baseline`
+  with a fingerprint of each field is stored on the object at that moment. An edit during a wait that ends by itself,
+  such as a drain, is not a correction: it is often the manifest of a successor, or a change of a shared ConfigMap.
 - The annotation `captf.io/use-current` lists the field.
 
 Without a valid baseline, no edit counts as a correction.
@@ -48,7 +49,7 @@ VariableSources = Sequence[tuple[str, Variables | None]]
 
 
 class Baseline(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Fingerprints of the spec at the first attempt to start the destroy.
+    """Fingerprints of the spec when the destroy was first tried.
 
     Attributes:
         salt_id: identifies the salt of the fingerprints. A copied or restored object has another salt.
@@ -156,7 +157,7 @@ def merged_variables(sources: VariableSources) -> Variables:
 def _edited_variables(
     before: Mapping[str, Mapping[str, str] | None], now: Mapping[str, Mapping[str, str] | None]
 ) -> set[str]:
-    """Return the variables that a user edited after the first attempt to start the destroy.
+    """Return the variables that a user edited after the baseline was stored.
 
     An edit counts in the source (a Secret, a ConfigMap or the spec) that provided the variable then, or provides it
     now.

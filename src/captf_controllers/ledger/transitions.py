@@ -43,11 +43,6 @@ def apply_announced(ledger: Ledger, job: str) -> Ledger:
     return with_marks(ledger, started_apply=str(StartedApply(job, ledger.owner.suffix, ledger.owner.uid)))
 
 
-def apply_withdrawn(ledger: Ledger) -> Ledger:
-    """Undo `apply_announced` for a Job that is not created after all."""
-    return with_marks(ledger, started_apply=None)
-
-
 def apply_started(ledger: Ledger, inputs: RunInputs, *, makes_state: bool = False) -> Ledger:
     """Make the inputs of a new apply Job the durable inputs, and keep the history. Store this before its pod can run.
 

@@ -18,12 +18,14 @@ from tests.support.environment import (
     Outcome,
     secret,
 )
+from tests.support.pool_machines import MemberPool
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, ledger_keys, names
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY, TERRAFORM_PLAN
 from captf_controllers.identity.usage import users_of
 from captf_controllers.jobs.result import EMPTY_PLAN_HASH
+from captf_controllers.reconcile.launch import start
 from captf_controllers.webhooks.workload import check_workload
 from captf_runtime.objects import JOB, SECRET, SERVICE_ACCOUNT, Object, name_of
 
@@ -205,6 +207,69 @@ class TestCorrections:
         case.settle()
         assert not case.stopped
         assert case.status_and_reason("ApplyJobSucceeded") == "False/ImagePullFailed"
+
+    def test_edit_while_the_destroy_waits_for_a_slot_is_not_a_correction(self, mutable_case: Case) -> None:
+        case, harness = mutable_case, mutable_case.harness
+        provision(case, variables={"region": "north"})
+        harness.add_identity("new")
+        harness.restart(max_active_jobs=1)
+        harness.take_slot("other")
+        case.delete()
+        case.settle()
+        assert case.status_and_reason("ApplyJobSucceeded") == "Unknown/WaitingForJobSlot"
+        case.spec(variables={"region": "south"}, identityRef={"name": "new"})
+        harness.restart(max_active_jobs=10)
+        case.settle()
+        assert (variables_of(case)["region"], credentials_of(case.job("destroy"))) == (
+            "north",
+            APPLIED_MIRROR,
+        )
+
+    def test_edit_during_the_drain_is_not_a_correction(self, harness: Harness) -> None:
+        pool, case = MemberPool(harness), Case(harness, "TerraformMachinePool")
+        pool.create(
+            variablesFrom=[add_source(case, "values", region="north")], jobs={"env": env(REGION="north")}
+        )
+        case.delete()
+        pool.settle()
+        assert case.status_and_reason("ApplyJobSucceeded") == "Unknown/WaitingForDrain"
+        edit_source(case, "values", region="south")
+        case.spec(jobs={"env": env(REGION="south")})
+        for machine in pool.terminating():
+            pool.finish_drain(machine)
+        pool.settle()
+        assert case.job("destroy")
+        assert (variables_of(case)["region"], env_of(case)["REGION"]) == ("north", "north")
+
+    def test_edit_that_withdraws_the_first_destroy_is_not_a_correction(
+        self, cluster_case: Case, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        case = cluster_case
+        provision(case, variables={"region": "north"})
+        case.delete()
+
+        def edit_first(scope: Any) -> bool:
+            monkeypatch.undo()
+            case.spec(variables={"region": "south"})
+            return start.is_decision_stale(scope)
+
+        monkeypatch.setattr(start, "is_decision_stale", edit_first)
+        case.reconcile()
+        assert not case.jobs("destroy")
+        case.settle()
+        assert variables_of(case)["region"] == "north"
+
+    def test_edit_after_the_destroy_was_blocked_is_a_correction(self, cluster_case: Case) -> None:
+        case = cluster_case
+        provision(case)
+        case.harness.add_identity("new")
+        case.harness.client.delete(TERRAFORM_CLUSTER_IDENTITY, IDENTITY, propagation_policy="Background")
+        case.delete()
+        case.settle()
+        assert not case.jobs("destroy")
+        case.spec(identityRef={"name": "new"})
+        case.settle()
+        assert credentials_of(case.job("destroy")) == NEW_MIRROR
 
     def test_baseline_of_another_object_is_ignored(self, cluster_case: Case) -> None:
         case = cluster_case

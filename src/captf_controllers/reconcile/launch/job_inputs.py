@@ -175,10 +175,11 @@ def may_forget(obj: Object) -> bool:
 def with_baseline(client: Verbs, evidence: Evidence) -> Ledger:
     """Return the ledger with fingerprints of a terminating object's spec, unless it already has them.
 
-    A field that differs from its fingerprint later is a correction, and the destroy uses its new value.
+    A field that differs from its fingerprint later is a correction, and the destroy uses its new value. Call this
+    only if a destroy Job is created or blocked by its values, and not while it waits for a drain, a slot or a lease.
     """
     obj, ledger = evidence.obj, evidence.ledger
-    if not ledger.has_inputs or corrections.stored_baseline(obj, ledger) is not None:
+    if not (evidence.deleting and ledger.has_inputs) or corrections.stored_baseline(obj, ledger) is not None:
         return ledger
     baseline = corrections.new_baseline(obj, ledger, read_variable_sources(client, evidence))
     return transitions.destroy_attempted(ledger, baseline)

@@ -86,14 +86,14 @@ def ensure_credentials(scope: Scope) -> Credentials:
     This runs in every reconcile of a non-terminating object, and for a terminating object only when a Job is about to
     start. Failures are returned, not raised: they block new Jobs and nothing else.
     """
-    if scope.deleting:
-        scope.record(job_inputs.with_baseline(scope.client, scope))
     prepare = partial(_prepare_credentials, scope, job_access(scope, scope.config))
     found = scope.client.read_cached(prepare)
     scope.start.credentials_are_current = found is None
     if found is None:
         scope.client.revalidate()
     scope.start.credentials = found if found and (found.ready or found.error) else prepare()
+    if not scope.start.credentials.ready and scope.start.credentials.error is None:
+        scope.record(job_inputs.with_baseline(scope.client, scope))
     return scope.start.credentials
 
 
@@ -161,6 +161,11 @@ def start_job(scope: Scope, start_request: StartRequest) -> Outcome | Blocker:
         raise
     if not isinstance(result, Outcome):
         scope.start.blocker = result
+        if result.reason in (
+            reasons.DESTROY_FAILED,
+            TOO_LARGE,
+        ):  # Only an edit ends these, unlike a wait for a slot.
+            scope.record(job_inputs.with_baseline(scope.client, scope))
     return result
 
 
@@ -193,13 +198,14 @@ def _start(scope: Scope, start_request: StartRequest, values: JobValues | Values
         return _blocker_if_terminating(scope, error)
     if wait:
         return Blocker(wait.reason, wait.message, _clear_gate(scope, wait))
-    apply = start_request.operation == "apply"
-    announced = transitions.apply_announced(scope.ledger, job_request.name) if apply else scope.ledger
+    before = announced = scope.ledger
+    if start_request.operation == "apply":
+        announced = transitions.apply_announced(before, job_request.name)
+    elif start_request.operation == "destroy":
+        announced = job_inputs.with_baseline(scope.client, scope)
     writes.block_move(scope, announced, blocked=True)
     if is_decision_stale(scope):
-        writes.block_move(
-            scope, transitions.apply_withdrawn(announced) if apply else announced, blocked=False
-        )
+        writes.block_move(scope, before, blocked=False)
         claim.withdraw()
         return Outcome(delays.LAG)
     return _create(scope, start_request, values, job_request, claim)
