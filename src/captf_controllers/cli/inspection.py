@@ -34,7 +34,7 @@ from captf_controllers.observe.evidence import (
     retained_by,
 )
 from captf_controllers.observe.owners import Owners, find_owners
-from captf_controllers.reconcile.config import resolve_config
+from captf_controllers.reconcile.config import read_accepted, resolve_config
 from captf_controllers.state.backups import list_backups, verify_backup
 from captf_controllers.state.lock import read_lock
 from captf_controllers.state.parsing import StateReading
@@ -83,7 +83,9 @@ class Inspection(Evidence):
         self.held_by_captf = has_finalizer(obj, owner.finalizer)
         self.owners = attempt(lambda: find_owners(client, self.kind, obj)) or Owners()
         self.cluster_name = labels_of(obj).get(CLUSTER_NAME, "") or self.owners.cluster_name
-        self.config = resolve_config(self.spec, self.status, self.owners.terraform_cluster, drift_default=0.0)
+        cluster = self.owners.terraform_cluster
+        accepted = attempt(lambda: read_accepted(client, obj, cluster))
+        self.config = resolve_config(self.spec, self.status, cluster, drift_default=0.0, accepted=accepted)
         self.paused = self.owners.pausing_cluster is not None or keys.PAUSED in annotations_of(obj)
         views = attempt(lambda: list_jobs(client, namespace, owner.kind, owner.name, uid=owner.uid)) or ()
         self.active = active = active_job(views)

@@ -7,6 +7,7 @@ enqueues and not on the size of the fleet.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 from captf_controllers.api import labels, names
@@ -14,7 +15,9 @@ from captf_controllers.api.conditions import READY
 from captf_controllers.api.kinds import CLUSTER, GROUP, TERRAFORM_CLUSTER, TERRAFORM_MACHINE
 from captf_controllers.api.references import infrastructure_reference, reference_group
 from captf_controllers.jobs.views import mapping_at
+from captf_controllers.ledger.encoding import decode_inputs
 from captf_runtime.cache import Added, Cache, Deleted, Event, Header, Updated
+from captf_runtime.client import NotFound
 from captf_runtime.controller import Predicate, Request
 from captf_runtime.controller.handlers import objects_in
 from captf_runtime.objects import (
@@ -106,6 +109,20 @@ class DependencyIndex:
         state = new.name == names.state_secret(found.get(labels.TFSTATE_SECRET_SUFFIX, ""))
         if state and found.get(labels.OWNER_KIND) == TERRAFORM_CLUSTER.kind != self._kind.kind:
             yield from self._lookup(f"exports {new.namespace}/{found.get(labels.CLUSTER_NAME)}")
+        if found.get(labels.OWNER_KIND) == TERRAFORM_CLUSTER.kind != self._kind.kind:
+            yield from self._by_accepted_change(event)
+
+    def _by_accepted_change(self, event: Event) -> Iterator[Request]:
+        """Yield the machines and pools of a cluster whose apply changed the identity or Job environment to inherit."""
+        secret = event.obj.header
+        for owner in secret.owner_references:
+            if secret.name == names.applied_inputs_secret(
+                TERRAFORM_CLUSTER.kind, owner.name
+            ) and _access_changed(event):
+                with suppress(NotFound):
+                    yield from self.by_sibling(
+                        self._cache.get(TERRAFORM_CLUSTER, owner.name, secret.namespace)
+                    )
 
     def _owners(self, secret: Header) -> set[str]:
         kind = self._kind.kind
@@ -169,6 +186,12 @@ def _changes(read: Callable[[Object], object]) -> Predicate:
     return lambda event: (
         not isinstance(event, Updated) or read(event.old.decode()) != read(event.new.decode())
     )
+
+
+@_changes
+def _access_changed(secret: Object) -> object:
+    applied = decode_inputs(secret)
+    return applied.identity, applied.identity_kind, applied.environment
 
 
 @_changes

@@ -62,6 +62,14 @@ def load(client: Reader, on_object: Ledger, *, job_running: bool = False) -> Led
     return replace(on_object, durable=durable, applied=applied, job_running=job_running)
 
 
+def applied_settings(reader: Reader, owner: Owner) -> RunInputs | None:
+    """Return the applied inputs of an object, or None if it has none. From a cache, they have no files."""
+    try:
+        return decode_inputs(reader.get(SECRET, _applied_name(owner), owner.namespace))
+    except NotFound:
+        return None
+
+
 def inputs_in_secret(reader: Reader, secret: Mapping[str, Any]) -> list[RunInputs]:
     """Return the inputs in a durable or applied inputs Secret whose identity and Job environment a destroy may need.
 

@@ -7,6 +7,9 @@ For each field, the first value that is set wins:
 3. The same field in the spec of the TerraformCluster, if it has that field.
 4. The built-in default.
 
+The TerraformCluster's own identity and Job environment are inherited as it last applied them. A change of these fields
+may select another cloud account or region, and reaches machines and pools only after the cluster has accepted it.
+
 Only the resolved deletion policy is stored, because it is needed after the TerraformCluster has been deleted.
 """
 
@@ -16,14 +19,20 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
+from msgspec import structs
+
+from captf_controllers.api.annotations import MANAGED_BY
 from captf_controllers.api.cluster import DEFAULT_APPLY_POLICY, ApplyPolicy, TerraformClusterSpec
+from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.api.machine import TerraformMachineSpec
 from captf_controllers.api.machinepool import TerraformMachinePoolSpec
+from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import (
     DEFAULT_DRIFT_ACTION,
     DeletionPolicy,
     DriftAction,
     IdentityRef,
+    JobPolicy,
     RemediationPolicy,
     WorkspaceSpec,
     WorkspaceStatus,
@@ -32,13 +41,25 @@ from captf_controllers.identity.reference import effective_reference
 from captf_controllers.jobs.policy import (
     EffectivePolicy,
     environment_of,
+    is_reserved_env,
     merge_policies,
 )
-from captf_controllers.ledger.access import Access
+from captf_controllers.ledger.access import Access, JobEnvironment, identity_of
 from captf_controllers.ledger.access_changes import changed_access
+from captf_controllers.ledger.storage import applied_settings
+from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.ledger.values import Situation, choose_access
 from captf_controllers.observe.evidence import Evidence
-from captf_runtime.objects import Object
+from captf_runtime.client import Reader
+from captf_runtime.objects import (
+    Object,
+    annotations_of,
+    is_deleting,
+    kind_name_of,
+    name_of,
+    namespace_of,
+    uid_of,
+)
 from captf_runtime.resources import spec_of
 
 DEFAULT_UNHEALTHY_THRESHOLD = 3
@@ -85,12 +106,22 @@ class EffectiveConfig:
 
 
 def resolve_config(
-    spec: WorkspaceSpec, status: WorkspaceStatus, terraform_cluster: Object | None, drift_default: float
+    spec: WorkspaceSpec,
+    status: WorkspaceStatus,
+    terraform_cluster: Object | None,
+    drift_default: float,
+    accepted: RunInputs | None = None,
 ) -> EffectiveConfig:
-    """Return the effective configuration of an object. `terraform_cluster` is None if the object has none."""
+    """Return the effective configuration of an object. `terraform_cluster` is None if the object has none.
+
+    Args:
+        accepted: the result of `read_accepted`.
+    """
     assert isinstance(spec, TerraformClusterSpec | TerraformMachineSpec | TerraformMachinePoolSpec)
     member = not isinstance(spec, TerraformClusterSpec)
     cluster = spec_of(terraform_cluster, TerraformClusterSpec) if terraform_cluster and member else None
+    if cluster is not None and accepted is not None:
+        cluster = _as_accepted(cluster, accepted)
     defaults = cluster.defaults if cluster else None
     parents = [level for level in (defaults, cluster) if level is not None]
     drifts = [level.drift for level in parents if level.drift]
@@ -125,6 +156,39 @@ def resolve_config(
         remediation=_remediation(defaults.remediation if defaults else None),
         membership_refresh_interval=_first(membership, DEFAULT_MEMBERSHIP_REFRESH_SECONDS),
     )
+
+
+def read_accepted(reader: Reader, obj: Object, terraform_cluster: Object | None) -> RunInputs | None:
+    """Return the applied inputs of a machine's or pool's TerraformCluster, or None if its spec is inherited as it is.
+
+    A cluster that is externally managed or terminating runs no further apply, so no change waits for one. The spec of a
+    terminating cluster is used only for a terminating object, on which a user must still ask for a current value.
+    """
+    if terraform_cluster is None or kind_name_of(obj) == TERRAFORM_CLUSTER.kind:
+        return None
+    if MANAGED_BY in annotations_of(terraform_cluster) or (
+        is_deleting(terraform_cluster) and is_deleting(obj)
+    ):
+        return None
+    key = namespace_of(terraform_cluster), name_of(terraform_cluster), uid_of(terraform_cluster)
+    return applied_settings(reader, Owner(TERRAFORM_CLUSTER.kind, *key))
+
+
+def _as_accepted(cluster: TerraformClusterSpec, accepted: RunInputs) -> TerraformClusterSpec:
+    """Return the spec of a TerraformCluster with the identity and Job environment of its last successful apply."""
+    jobs = cluster.jobs
+    if (environment := JobEnvironment.of(accepted)) is not None:
+        jobs = jobs or JobPolicy()
+        reserved = (
+            item for item in jobs.env or () if is_reserved_env(str(item.get("name", "")))
+        )  # for the warning
+        jobs = structs.replace(
+            jobs,
+            service_account_name=environment.service_account_name,
+            env=(*environment.env, *reserved),
+            volumes=environment.volumes,
+        )
+    return structs.replace(cluster, identity_ref=identity_of(accepted) or cluster.identity_ref, jobs=jobs)
 
 
 def _first(values: Iterable[T | None], default: T) -> T:

@@ -22,7 +22,7 @@ from captf_controllers.observe.holds import MoveEvidence, is_left_behind
 from captf_controllers.observe.owners import Owners, find_owners
 from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.reconcile import running_job, writes
-from captf_controllers.reconcile.config import resolve_config
+from captf_controllers.reconcile.config import read_accepted, resolve_config
 from captf_controllers.reconcile.launch import start
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.backups import backup_chunks
@@ -94,10 +94,9 @@ def _find_owners(scope: Scope) -> Owners:
 
 def load_config(scope: Scope) -> None:
     """Resolve the effective configuration, and record the deletion policy and state suffix in the status."""
-    options = scope.env.options
-    config = resolve_config(
-        scope.spec, scope.status, scope.owners.terraform_cluster, options.drift_default_interval
-    )
+    options, cluster = scope.env.options, scope.owners.terraform_cluster
+    accepted = read_accepted(scope.env.cache, scope.obj, cluster)
+    config = resolve_config(scope.spec, scope.status, cluster, options.drift_default_interval, accepted)
     scope.config = replace(config, jobs=restrict(config.jobs, options.job_pod_keys))
     if config.remember_policy:
         scope.update_status(effective_deletion_policy=config.deletion_policy)

@@ -22,7 +22,7 @@ from tests.support.pool_machines import MemberPool
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, ledger_keys, names
-from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY, TERRAFORM_PLAN
+from captf_controllers.api.kinds import TERRAFORM_CLUSTER, TERRAFORM_CLUSTER_IDENTITY, TERRAFORM_PLAN
 from captf_controllers.identity.usage import users_of
 from captf_controllers.jobs.result import EMPTY_PLAN_HASH
 from captf_controllers.reconcile.launch import start
@@ -637,6 +637,75 @@ class TestJobEnvironment:
         case.harness.patch("TerraformCluster", "prod", {"spec": {"defaults": defaults}})
         next_destroy(case)
         assert ("REGION" in env_of(case), credentials_of(case.job())) == (False, APPLIED_MIRROR)
+
+
+class TestInheritance:
+    """Machines and pools inherit only the identity and Job environment that their cluster has accepted."""
+
+    CHANGE: Object = {"identityRef": {"name": "new"}, "jobs": {"env": env(REGION="south")}}  # noqa: RUF012
+
+    def start_change(self, harness: Harness) -> Object:
+        harness.ensure_cluster()
+        harness.add_identity("new")
+        harness.patch("TerraformCluster", "prod", {"spec": self.CHANGE})
+        harness.advance(1)
+        harness.settle("TerraformCluster", "prod")
+        return harness.running_job("prod", op="apply")
+
+    def block_change(self, harness: Harness) -> None:
+        harness.finish_job(
+            self.start_change(harness), "blocked", plan=CREATES_EVERYTHING, steps=("init", "plan")
+        )
+        harness.settle("TerraformCluster", "prod")
+
+    def accept_change(self, harness: Harness) -> None:
+        harness.finish_job(self.start_change(harness))
+        harness.settle("TerraformCluster", "prod")
+
+    def access_of(self, case: Case) -> tuple[str, str | None]:
+        return credentials_of(case.job()), env_of(case).get("REGION")
+
+    @pytest.mark.parametrize("accepted", [False, True])
+    def test_new_object_inherits_a_change_only_once_it_is_accepted(
+        self, member_case: Case, accepted: bool
+    ) -> None:
+        case = member_case
+        (self.accept_change if accepted else self.block_change)(case.harness)
+        case.add()
+        case.settle()
+        assert self.access_of(case) == ((NEW_MIRROR, "south") if accepted else (APPLIED_MIRROR, None))
+
+    def test_retry_of_a_partly_failed_apply_ignores_a_blocked_change(self, member_case: Case) -> None:
+        case = member_case
+        case.add()
+        case.settle()
+        case.harness.write_state(case.kind, case.name, cluster=case.cluster)
+        case.end("failed")
+        case.settle()
+        self.block_change(case.harness)
+        case.advance(LONGEST_BACKOFF)
+        case.settle()
+        assert self.access_of(case) == (APPLIED_MIRROR, None)
+
+    @pytest.mark.parametrize("accepted", [False, True])
+    def test_use_current_selects_the_accepted_values(self, machine_case: Case, accepted: bool) -> None:
+        case = machine_case
+        provision(case)
+        case.annotate(use_current="identityRef,jobs")
+        (self.accept_change if accepted else self.block_change)(case.harness)
+        case.advance(DRIFT_INTERVAL)
+        case.settle()
+        assert self.access_of(case) == ((NEW_MIRROR, "south") if accepted else (APPLIED_MIRROR, None))
+
+    def test_use_current_selects_the_spec_of_a_terminating_cluster(self, machine_case: Case) -> None:
+        case, harness = machine_case, machine_case.harness
+        provision(case)
+        harness.add_identity("new")
+        harness.client.delete(TERRAFORM_CLUSTER, "prod", TEAM, propagation_policy="Background")
+        harness.patch("TerraformCluster", "prod", {"spec": self.CHANGE})
+        case.annotate(use_current="identityRef")
+        start_destroy(case)
+        assert self.access_of(case) == (NEW_MIRROR, None)
 
 
 class TestEditsWithoutAdmission:
