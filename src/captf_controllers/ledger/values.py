@@ -3,6 +3,7 @@
 * An apply or plan uses the spec. A provisioned machine is immutable, so it applies its applied inputs again.
 * Every other Job uses the applied values, overlaid with those that a user gave for it: `captf.io/use-current`,
   `captf.io/destroy-image` or a correction.
+* An object without resources and without an unfinished apply has no identity or Job environment to keep.
 * If the applied values of a cluster or pool are lost, it uses the spec, unless the spec is known to differ from them.
 """
 
@@ -55,11 +56,13 @@ class Situation:
     Attributes:
         obj: the object, whose annotations and corrections give values for the Job.
         state_hash: the inputs hash of the state, or "" if it has none or was not read.
+        state_is_empty: whether the state was read and lists no resources.
         applied_image_failed: whether the image of the last successful apply has rejected the inputs of a destroy.
     """
 
     obj: Object = field(repr=False)
     state_hash: str = ""
+    state_is_empty: bool = False
     applied_image_failed: bool = False
 
 
@@ -155,7 +158,7 @@ def choose_access(operation: Operation, ledger: Ledger, current: Access, situati
     if applies_spec and operation not in ("refresh", "drift"):
         return current
     inputs = _applied_access(ledger, situation)
-    if inputs is None:
+    if inputs is None or (current.identity is not None and _has_no_resources(ledger, situation)):
         return current
     # An object that applies its spec needs no other way to use a current value.
     given = Corrections() if applies_spec else find_corrections(situation.obj, ledger)
@@ -165,6 +168,18 @@ def choose_access(operation: Operation, ledger: Ledger, current: Access, situati
     if environment is None or (operation == "apply" and not ledger.has_succeeded):
         return Access(identity, current.environment)
     return Access(identity, environment.overlaid(current.environment, given.__contains__))
+
+
+def _has_no_resources(ledger: Ledger, situation: Situation) -> bool:
+    """Return whether the object has no resources that a Job in another account or region could lose.
+
+    The state of a non-terminating object is not read while a Job runs, so only the ledger decides for such an object.
+    A state with resources sets `ever_applied`.
+    """
+    unfinished = ledger.unfinished
+    if unfinished.unknown_job or unfinished.restored_job:
+        return False
+    return not ledger.ever_applied or (ledger.terminating and situation.state_is_empty)
 
 
 def _applied_access(ledger: Ledger, situation: Situation) -> RunInputs | None:

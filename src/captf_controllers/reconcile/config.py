@@ -222,6 +222,7 @@ def situation_of(evidence: Evidence) -> Situation:
     return Situation(
         obj=evidence.obj,
         state_hash=evidence.state_hash,
+        state_is_empty=evidence.state is not None and not evidence.state.managed_resources,
         applied_image_failed=rejected or (last is not None and last.job.uses.corrected),
     )
 

@@ -697,6 +697,31 @@ class TestInheritance:
         case.settle()
         assert self.access_of(case) == ((NEW_MIRROR, "south") if accepted else (APPLIED_MIRROR, None))
 
+    @pytest.mark.parametrize(
+        ("step", "resources", "mirror"),
+        [("plan", 0, NEW_MIRROR), ("apply", 0, NEW_MIRROR), ("apply", 1, APPLIED_MIRROR)],
+    )
+    def test_machine_keeps_the_identity_of_a_failed_apply_only_if_it_has_resources(
+        self, machine_case: Case, step: str, resources: int, mirror: str
+    ) -> None:
+        case = machine_case
+        case.add()
+        case.settle()
+        case.harness.write_state(case.kind, case.name, cluster=case.cluster, resources=resources)
+        case.end("failed", steps=("init", step))
+        case.settle()
+        self.accept_change(case.harness)
+        case.settle()
+        assert credentials_of(case.job("apply")) == mirror
+
+    def test_destroy_of_a_state_without_resources_uses_the_current_identity(self, machine_case: Case) -> None:
+        case = machine_case
+        provision(case)
+        self.accept_change(case.harness)
+        case.harness.write_state(case.kind, case.name, cluster=case.cluster, resources=0)
+        start_destroy(case)
+        assert self.access_of(case) == (NEW_MIRROR, "south")
+
     def test_use_current_selects_the_spec_of_a_terminating_cluster(self, machine_case: Case) -> None:
         case, harness = machine_case, machine_case.harness
         provision(case)
