@@ -7,7 +7,7 @@ also cleans up after `clusterctl move`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import chain
 from typing import Final
@@ -22,6 +22,8 @@ from captf_controllers.api.kinds import (
 from captf_controllers.api.workspace import DEFAULT_SERVICE_ACCOUNT_NAME
 from captf_controllers.identity.protection import release_local
 from captf_controllers.inputs.contract import at
+from captf_controllers.ledger.access import JobEnvironment
+from captf_controllers.ledger.storage import inputs_in_secret
 from captf_controllers.rbac.runner_access import BINDING, accounts_of_runs, subjects_after
 from captf_runtime.client import ApiError, Conflict, NotFound
 from captf_runtime.client.deletes import delete_as_read
@@ -36,6 +38,8 @@ from captf_runtime.objects import (
     labels_of,
     name_of,
     namespace_of,
+    owner_references,
+    uid_of,
 )
 
 logger = get_logger(__name__)
@@ -162,11 +166,9 @@ def _prune(client: Verbs, namespace: str) -> None:
     of_clusters = accounts_in_use(clusters, (), ())
     if len(subjects_after(present, namespace, "", lambda name: name in of_clusters)) == len(present):
         return  # the usual case, which avoids listing all machines, pools, Jobs and pods
-    used = accounts_in_use(
-        clusters,
-        [*client.list(TERRAFORM_MACHINE, namespace), *client.list(TERRAFORM_MACHINE_POOL, namespace)],
-        accounts_of_runs(client, namespace),
-    )
+    members = [*client.list(TERRAFORM_MACHINE, namespace), *client.list(TERRAFORM_MACHINE_POOL, namespace)]
+    used = accounts_in_use(clusters, members, accounts_of_runs(client, namespace))
+    used.update(_applied_accounts(client, namespace, {uid_of(obj) for obj in (*clusters, *members)}))
     left = subjects_after(present, namespace, "", lambda name: name in used)
     if len(left) == len(present):
         return
@@ -175,6 +177,15 @@ def _prune(client: Verbs, namespace: str) -> None:
             client.update(ROLE_BINDING, {**binding, "subjects": left})
         else:
             delete_as_read(client, ROLE_BINDING, binding)
+
+
+def _applied_accounts(client: Verbs, namespace: str, owners: set[str]) -> Iterator[str]:
+    """Yield the ServiceAccounts that the objects with these UIDs were applied with, which their destroys run as."""
+    selector = f"{_MANAGED},{labels.OWNER_KIND}"
+    for secret in client.list(SECRET, namespace, label_selector=selector, metadata_only=True):
+        if any(owner.uid in owners for owner in owner_references(secret)):
+            environments = map(JobEnvironment.of, inputs_in_secret(client, secret))
+            yield from (one.service_account_name for one in environments if one is not None)
 
 
 def _account(obj: Object, *level: str) -> str:

@@ -25,9 +25,11 @@ from captf_controllers.api import labels, ledger_keys, names
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER, TERRAFORM_CLUSTER_IDENTITY, TERRAFORM_PLAN
 from captf_controllers.identity.usage import users_of
 from captf_controllers.jobs.result import EMPTY_PLAN_HASH
+from captf_controllers.rbac.runner_access import BINDING
+from captf_controllers.rbac.sweep import sweep_namespace
 from captf_controllers.reconcile.launch import start
 from captf_controllers.webhooks.workload import check_workload
-from captf_runtime.objects import JOB, SECRET, SERVICE_ACCOUNT, Object, name_of
+from captf_runtime.objects import JOB, ROLE_BINDING, SECRET, SERVICE_ACCOUNT, Object, name_of
 
 OTHER_IMAGE = "example.com/modules/x:v2"
 APPLIED_MIRROR, NEW_MIRROR = names.credential_mirror(IDENTITY), names.credential_mirror("new")
@@ -599,6 +601,26 @@ class TestJobEnvironment:
         case.settle()
         assert (env_of(case)["REGION"], pod_of(case)["serviceAccountName"]) == ("south", "other")
         assert "extra-profile" in str(pod_of(case))
+
+    def test_sweep_keeps_the_service_account_that_a_machine_was_applied_with(
+        self, machine_case: Case
+    ) -> None:
+        case, client = machine_case, machine_case.harness.client
+        case.harness.create(
+            SERVICE_ACCOUNT, {"metadata": {"name": "old", "labels": {labels.RUNNER: "true"}}}, TEAM
+        )
+        provision(case, jobs={"serviceAccountName": "old"})
+        case.spec(jobs=None)
+
+        def bound_after_sweep() -> list[str]:
+            sweep_namespace(client, TEAM)
+            return sorted(subject["name"] for subject in client.get(ROLE_BINDING, BINDING, TEAM)["subjects"])
+
+        assert bound_after_sweep() == ["captf-runner", "old"]
+        case.spec(deletionPolicy="Retain")
+        case.delete(keep=False)
+        case.settle()
+        assert bound_after_sweep() == ["captf-runner"]
 
     def test_change_is_verified_before_any_check_runs(self, mutable_case: Case) -> None:
         case = mutable_case
