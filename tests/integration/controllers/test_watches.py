@@ -52,6 +52,11 @@ def test_event_enqueues_the_objects_that_depend_on_it(harness: Harness) -> None:
     of_state = names.state_labels("TerraformCluster", "prod", "prod") | {labels.TFSTATE_SECRET_SUFFIX: suffix}
     state = stored(SECRET, names.state_secret(suffix), {"namespace": TEAM, "labels": of_state})
 
+    def applied(identity: str) -> StoredObject:
+        metadata = {"namespace": TEAM, "labels": names.owner_labels("TerraformCluster", "prod")}
+        metadata |= {"annotations": {"captf.io/identity": identity}, **owned(TERRAFORM_CLUSTER, "prod")}
+        return stored(SECRET, names.applied_inputs_secret("TerraformCluster", "prod"), metadata)
+
     def named(name: str) -> Object:
         return {"metadata": {"name": name, "namespace": TEAM}}
 
@@ -74,6 +79,8 @@ def test_event_enqueues_the_objects_that_depend_on_it(harness: Harness) -> None:
             (machines.by_namespace(named(TEAM)), "done far new own"),
             (machines.by_sibling({"metadata": {"namespace": TEAM, **owned(CLUSTER, "dev")}}), "far"),
             (machines.by_secret(Added(state)), "new own"),
+            (machines.by_secret(Updated(applied("aws"), applied("gcp"))), "done new own"),
+            (machines.by_secret(Updated(applied("aws"), applied("aws"))), ""),
             (clusters.by_secret(Added(state)), "prod"),
             (clusters.by_sibling(cache.get(TERRAFORM_MACHINE, "new", TEAM)), "prod"),
             (clusters.by_sibling(named("stray")), ""),

@@ -18,11 +18,16 @@ from tests.support.environment import (
     Outcome,
     secret,
 )
-from tests.support.pool_machines import MemberPool
+from tests.support.pool_machines import NAME, POOL, MemberPool
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, ledger_keys, names
-from captf_controllers.api.kinds import TERRAFORM_CLUSTER, TERRAFORM_CLUSTER_IDENTITY, TERRAFORM_PLAN
+from captf_controllers.api.kinds import (
+    TERRAFORM_CLUSTER,
+    TERRAFORM_CLUSTER_IDENTITY,
+    TERRAFORM_MACHINE_POOL,
+    TERRAFORM_PLAN,
+)
 from captf_controllers.identity.usage import users_of
 from captf_controllers.jobs.result import EMPTY_PLAN_HASH
 from captf_controllers.rbac.runner_access import BINDING
@@ -228,20 +233,20 @@ class TestCorrections:
         )
 
     def test_edit_during_the_drain_is_not_a_correction(self, harness: Harness) -> None:
-        pool, case = MemberPool(harness), Case(harness, "TerraformMachinePool")
-        pool.create(
-            variablesFrom=[add_source(case, "values", region="north")], jobs={"env": env(REGION="north")}
-        )
-        case.delete()
+        pool, case = MemberPool(harness), Case(harness, POOL)
+        source = add_source(case, "values", region="north")
+        pool.create(variablesFrom=[source], jobs={"env": env(REGION="north")})
+        pool.delete(TERRAFORM_MACHINE_POOL, NAME)
         pool.settle()
-        assert case.status_and_reason("ApplyJobSucceeded") == "Unknown/WaitingForDrain"
+        assert harness.status_and_reason(POOL, NAME, "ApplyJobSucceeded") == "Unknown/WaitingForDrain"
         edit_source(case, "values", region="south")
-        case.spec(jobs={"env": env(REGION="south")})
+        harness.patch(POOL, NAME, {"spec": {"jobs": {"env": env(REGION="south")}}})
         for machine in pool.terminating():
             pool.finish_drain(machine)
         pool.settle()
-        assert case.job("destroy")
-        assert (variables_of(case)["region"], env_of(case)["REGION"]) == ("north", "north")
+        job = harness.running_job(NAME, op="destroy")
+        assert json.loads(case.run_files(job)["terraform.tfvars.json"])["region"] == "north"
+        assert env(REGION="north")[0] in job["spec"]["template"]["spec"]["containers"][0]["env"]
 
     def test_edit_that_withdraws_the_first_destroy_is_not_a_correction(
         self, cluster_case: Case, monkeypatch: pytest.MonkeyPatch
@@ -693,7 +698,7 @@ class TestInheritance:
     ) -> None:
         case = member_case
         (self.accept_change if accepted else self.block_change)(case.harness)
-        case.add()
+        case.harness.add(case.kind, case.name, cluster=case.cluster)
         case.settle()
         assert self.access_of(case) == ((NEW_MIRROR, "south") if accepted else (APPLIED_MIRROR, None))
 

@@ -21,7 +21,7 @@ from captf_controllers.jobs.podspec import (
     build_job,
     runner_arguments,
 )
-from captf_controllers.jobs.policy import encode_environment, merge_policies
+from captf_controllers.jobs.policy import environment_of, merge_policies
 
 GOLDEN = Path(__file__).parent / "golden"
 
@@ -223,4 +223,4 @@ def test_log_level_and_parallelism_reach_the_runner_and_are_not_part_of_the_job_
     env = {entry["name"]: entry.get("value") for entry in container["env"]}
     assert (env["CAPTF_RUNTIME_LOG_LEVEL"], env["CAPTF_PARALLELISM"]) == ("Debug", "2")
     assert json.loads(env["CAPTF_REPORTS"])["debug"] == f"captf-debug-drift-{MACHINE.suffix}"
-    assert encode_environment(policy) == encode_environment(merged())
+    assert environment_of(policy) == environment_of(merged())
