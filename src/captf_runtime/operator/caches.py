@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 from captf_runtime.cache import Cache, FieldIndex
 from captf_runtime.client import Client
 from captf_runtime.controller import TerminalError
 from captf_runtime.metrics import Metrics
 from captf_runtime.objects import Kind
+
+CHILD_LABEL: Final = "runtime.captf.io/operator"
+"""The label that marks the children of an operator, for the kinds of which it caches only its children."""
 
 
 class Caches:
@@ -17,6 +21,7 @@ class Caches:
     Args:
         namespaces: The namespaces to watch. Empty watches all namespaces.
         indexes: The kinds to watch, each with its indexes by name.
+        child_labels: The kinds of which only the operator's children are cached, each with its value of `CHILD_LABEL`.
     """
 
     def __init__(
@@ -25,8 +30,9 @@ class Caches:
         metrics: Metrics,
         namespaces: Sequence[str],
         indexes: Mapping[Kind, Mapping[str, FieldIndex]],
+        child_labels: Mapping[Kind, str],
     ) -> None:
-        self.indexes = indexes
+        self.indexes, self.child_labels = indexes, child_labels
         self._caches = {
             namespace: Cache(
                 client,
@@ -38,8 +44,9 @@ class Caches:
         }
         self.all = [*self._caches.values()]
         for kind, of_kind in indexes.items():
+            selector = f"{CHILD_LABEL}={child_labels[kind]}" if kind in child_labels else ""
             for namespace, cache in self._caches.items() if kind.namespaced else [("", self.all[0])]:
-                cache.informer(kind, namespace=namespace, indexes=of_kind)
+                cache.informer(kind, namespace=namespace, label_selector=selector, indexes=of_kind)
 
     def covering(self, kind: Kind, namespace: str = "") -> list[Cache]:
         """Return the caches that hold the objects of a kind in a namespace, or in all namespaces for "".

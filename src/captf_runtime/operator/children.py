@@ -3,15 +3,28 @@
 from __future__ import annotations
 
 from base64 import b64encode
+from collections.abc import Mapping
 from contextlib import suppress
+from functools import cache
 from hashlib import blake2b
 from typing import Final
 
 import msgspec
 
-from captf_runtime.client import Conflict, NotFound, retry_on_conflict
-from captf_runtime.client.protocols import PropagationPolicy, ReadWriter
+from captf_runtime.client import (
+    AlreadyExists,
+    BadRequest,
+    Conflict,
+    ContextClient,
+    Forbidden,
+    InternalError,
+    Invalid,
+    NotFound,
+    retry_on_conflict,
+)
+from captf_runtime.client.protocols import PropagationPolicy
 from captf_runtime.controller import TerminalError
+from captf_runtime.log import get_logger
 from captf_runtime.objects import (
     SECRET,
     Kind,
@@ -20,6 +33,7 @@ from captf_runtime.objects import (
     has_finalizer,
     is_controlled_by,
     is_deleting,
+    labels_of,
     metadata,
     name_of,
     namespace_of,
@@ -27,6 +41,8 @@ from captf_runtime.objects import (
     resource_version_of,
     uid_of,
 )
+from captf_runtime.operator.caches import CHILD_LABEL
+from captf_runtime.operator.live_reads import read_live
 from captf_runtime.operator.object_state import Address, Applied
 from captf_runtime.resources import AlreadyOwned, references_with
 from captf_runtime.resources.encoding import unstructured
@@ -34,9 +50,13 @@ from captf_runtime.resources.encoding import unstructured
 _NO_SUCH_VERSION: Final = str(2**63 - 1)
 """A resourceVersion that no object has.
 
-The API server ignores the resourceVersion of an apply that creates an object, and rejects an apply to an existing
-object of another version. An apply with this version can therefore only create.
+kube-apiserver ignores the resourceVersion of an apply that creates an object, and rejects an apply to an existing
+object of another version. An apply with this version can therefore only create. This behaviour is undocumented, so a
+plain create is the fallback. It needs two more requests to make the fields removable.
 """
+_ABSENT: Final = (b"", "")
+
+_logger = get_logger(__name__)
 
 
 class Children:
@@ -45,17 +65,25 @@ class Children:
     Args:
         field_manager: The field manager for server-side apply.
         previous: What the previous run of the handler applied.
+        child_labels: The kinds of which only labeled children are cached, each with its value of `CHILD_LABEL`.
 
     Attributes:
         applied: What this run has applied so far.
     """
 
     def __init__(
-        self, client: ReadWriter, field_manager: str, owner_kind: Kind, owner: Object, previous: Applied
+        self,
+        client: ContextClient,
+        field_manager: str,
+        owner_kind: Kind,
+        owner: Object,
+        previous: Applied,
+        child_labels: Mapping[Kind, str] | None = None,
     ) -> None:
         self.applied: Applied = {}
         self._client, self._field_manager, self._previous = client, field_manager, previous
         self._owner_kind, self._owner = owner_kind, owner
+        self._child_labels = child_labels or {}
 
     def apply(self, address: Address, cached: Object, content: object, *, adopt: bool) -> Object:
         """Create or update an owned object with server-side apply.
@@ -66,6 +94,8 @@ class Children:
         desired = _desired_object(address, content)
         owner = owner_reference_to(self._owner, controller=True, block_owner_deletion=True)
         desired["metadata"] = metadata(desired) | {"ownerReferences": references_with(desired, owner)}
+        if self._child_labels and kind in self._child_labels:
+            desired["metadata"]["labels"] = {**labels_of(desired), CHILD_LABEL: self._child_labels[kind]}
         digest = blake2b(msgspec.json.encode(desired), digest_size=32).digest()
         # An apply takes over whatever exists, so it is conditional on the version whose owner was checked. The first
         # attempt assumes that the cache is right, unless the cached child is orphaned. Later attempts read it live.
@@ -76,7 +106,7 @@ class Children:
             current = candidates.pop() if from_cache else self._read_live(kind, name, namespace)
             references_with(current, owner)  # Raises if the child has another controller.
             if current and controller_of(current) is None:
-                if not (adopt or self._was_applied_by_us(current)):
+                if not (adopt or any(map(self._is_our_apply, metadata(current).get("managedFields", ())))):
                     raise AlreadyOwned(
                         f"{kind.kind} {name} already exists and has no controller: delete it, use another name, or "
                         "take it over with run.apply(..., adopt=True)"
@@ -84,13 +114,15 @@ class Children:
                 if not self._owner_is_live():
                     # The owner was deleted with the Orphan policy, so the child must outlive it.
                     return current
-            version = resource_version_of(current) or (_NO_SUCH_VERSION if from_cache else "")
-            body = desired | {
-                "metadata": desired["metadata"] | ({"resourceVersion": version} if version else {})
-            }
-            return self._client.patch(
-                kind, name, body, namespace, patch_type="apply", field_manager=self._field_manager, force=True
-            )
+            try:
+                return self._write(address, desired, current, from_cache=from_cache)
+            except Forbidden as error:
+                if "blockOwnerDeletion" not in error.message:
+                    raise
+            _warn_about_missing_finalizers_rule(self._owner_kind)
+            references = references_with(desired, owner_reference_to(self._owner, controller=True))
+            unblocking = _with_metadata(desired, ownerReferences=references)
+            return self._write(address, unblocking, current, from_cache=from_cache)
 
         last = self.applied.get(address) or self._previous.get(address)
         stored = cached if last == (digest, resource_version_of(cached)) else retry_on_conflict(attempt)
@@ -106,32 +138,144 @@ class Children:
         if is_deleting(self._owner) and has_finalizer(self._owner, "orphan"):
             return
         # The cache does not have a child yet that this run has just applied.
-        current = self._read_live(kind, name, namespace) if self.applied.pop(address, None) else cached
+        if self.applied.get(address, _ABSENT) != _ABSENT:
+            self.applied.pop(address, None)
+            current = self._read_live(kind, name, namespace)
+        else:
+            current = cached or self.read_unlabeled(address)
         if is_controlled_by(current, self._owner) and not is_deleting(current):
             with suppress(NotFound, Conflict):  # A conflict means that another object has the name now.
                 self._client.delete(
                     kind, name, namespace, propagation_policy=propagation_policy, uid=uid_of(current)
                 )
 
+    def read_unlabeled(self, address: Address) -> Object:
+        """Return a child that is missing from the cache because it lacks `CHILD_LABEL`, or an empty dict.
+
+        Such a child was created before the operator restricted its cache. A miss is remembered, so that an unchanged
+        object needs no request.
+        """
+        kind, namespace, name = address
+        if kind not in self._child_labels:
+            return {}
+        if self.applied.get(address, self._previous.get(address)) != _ABSENT:
+            current = self._read_live(kind, name, namespace)
+            if is_controlled_by(current, self._owner):
+                return current
+        self.applied[address] = _ABSENT
+        return {}
+
+    def _write(self, address: Address, desired: Object, current: Object, *, from_cache: bool) -> Object:
+        """Store a child, on the condition that `current` is the stored version. If it is empty, only create.
+
+        Raises:
+            Conflict: The condition does not hold.
+        """
+        if current:
+            stored = self._send_apply(address, desired, resource_version_of(current))
+        elif not from_cache:
+            stored = self._create(address, desired)
+        else:
+            try:
+                stored = self._send_apply(address, desired, _NO_SUCH_VERSION)
+            except (BadRequest, Invalid, InternalError) as rejection:
+                try:
+                    stored = self._create(address, desired)
+                except (BadRequest, Invalid):
+                    if "resourceVersion" in rejection.message:
+                        raise
+                    raise rejection from None  # The content is invalid, and this error names the fields.
+        return self._take_over_fields(address, desired, stored)
+
+    def _send_apply(self, address: Address, desired: Object, version: str) -> Object:
+        kind, namespace, name = address
+        body = _with_metadata(desired, resourceVersion=version)
+        return self._client.patch(
+            kind, name, body, namespace, patch_type="apply", field_manager=self._field_manager, force=True
+        )
+
+    def _create(self, address: Address, desired: Object) -> Object:
+        kind, namespace, name = address
+        body, manager = _with_metadata(desired, name=name), f"{self._field_manager}-create"
+        try:
+            return self._client.create(
+                kind, body, namespace, field_manager=manager, field_validation="Strict"
+            )
+        except AlreadyExists as error:
+            # Report it like a conflicting apply, which the caller retries.
+            raise Conflict(error.message, code=409, reason="Conflict", method="PATCH") from None
+
+    def _take_over_fields(self, address: Address, desired: Object, stored: Object) -> Object:
+        """Remove the fields that a plain create of the child set and that `desired` omits. Return the stored child.
+
+        An apply removes only fields of its own manager. The creator is the other manager that set the reference to
+        the owner. Its `managedFields` entry replaces the operator's, as in kubectl's migration to server-side apply.
+        Fields that a handler wrote through `run.client` stay, because it may set a value once and never apply it.
+        """
+        entries = metadata(stored).get("managedFields", ())
+        creator = next((each for each in entries if self._is_creator(each)), None)
+        if creator is None:
+            return stored
+        others = [each for each in entries if each is not creator and not self._is_our_apply(each)]
+        ours = creator | {"manager": self._field_manager, "operation": "Apply"}
+        stored = self._set_managed_fields(
+            address, {"resourceVersion": resource_version_of(stored)}, [*others, ours]
+        )
+        try:
+            return self._send_apply(address, desired, resource_version_of(stored))
+        except Invalid:  # A field that only the creator set is required or immutable.
+            _logger.warning(
+                "cannot remove the fields that another manager set when it created a child: apply all required and "
+                "immutable fields of the child",
+                child=f"{address[0].kind} {address[2]}",
+                manager=creator.get("manager"),
+            )
+            return self._set_managed_fields(address, {"uid": uid_of(stored)}, entries)
+
+    def _is_creator(self, entry: Object) -> bool:
+        if entry.get("operation") != "Update" or entry.get("manager") == self._field_manager:
+            return False
+        references = entry.get("fieldsV1", {}).get("f:metadata", {}).get("f:ownerReferences")
+        # If the apply has changed the reference, the creator is left with only the list that contained it.
+        return references is not None and (
+            not references or f'k:{{"uid":"{uid_of(self._owner)}"}}' in references
+        )
+
+    def _is_our_apply(self, entry: Object) -> bool:
+        identity = (entry.get("manager"), entry.get("operation"), entry.get("subresource", ""))
+        return identity == (self._field_manager, "Apply", "")
+
+    def _set_managed_fields(self, address: Address, precondition: Object, entries: list[Object]) -> Object:
+        kind, namespace, name = address
+        patch = {"metadata": {"managedFields": entries, **precondition}}
+        return self._client.patch(kind, name, patch, namespace)
+
     def _read_live(self, kind: Kind, name: str, namespace: str) -> Object:
         try:
-            return self._client.get(kind, name, namespace)
+            return read_live(self._client, kind, name, namespace)
         except NotFound:
             return {}
-
-    def _was_applied_by_us(self, child: Object) -> bool:
-        entries = metadata(child).get("managedFields", ())
-        return any(
-            (each.get("manager"), each.get("operation")) == (self._field_manager, "Apply") for each in entries
-        )
 
     def _owner_is_live(self) -> bool:
         current = self._read_live(self._owner_kind, name_of(self._owner), namespace_of(self._owner))
         return uid_of(current) == uid_of(self._owner) and not is_deleting(current)
 
 
+def _with_metadata(obj: Object, **fields: object) -> Object:
+    return obj | {"metadata": obj["metadata"] | fields}
+
+
+@cache
+def _warn_about_missing_finalizers_rule(owner_kind: Kind) -> None:
+    """Log once for each kind. The role that version 0.2.0 generated lacks this rule."""
+    _logger.warning(
+        f"Children do not block the foreground deletion of their {owner_kind.kind}, because the operator may not "
+        f"update {owner_kind.plural}/finalizers. Apply the current manifests and restart the operator."
+    )
+
+
 def _desired_object(address: Address, content: object) -> Object:
-    """Encode the content of a child, and reject the parts that the API server would ignore or misplace."""
+    """Encode the content of a child, and reject a name, namespace or kind that contradicts the address."""
     kind, namespace, name = address
     subject = f"cannot apply {kind.kind} {name}"
     try:
@@ -149,8 +293,10 @@ def _desired_object(address: Address, content: object) -> Object:
             raise TerminalError(
                 f"{subject}: the content has the {field} {given!r}, but the arguments say {value!r}"
             )
-    if desired.pop("status", None):
-        raise TerminalError(f"{subject}: remove status from the content, because an apply does not write it")
+    if not desired.get("status"):
+        desired.pop(
+            "status", None
+        )  # A model can have an empty status although the schema of the kind has none.
     if kind == SECRET and "stringData" in desired:
         # Server-side apply does not track the keys of the write-only stringData, so it would never remove one.
         texts = desired.pop("stringData")

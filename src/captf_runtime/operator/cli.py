@@ -6,16 +6,15 @@ import gc
 import json
 import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import click
 
 from captf_runtime import log
 from captf_runtime.client import Client, ConfigError, RequestMetrics
+from captf_runtime.manager import Manager
 from captf_runtime.metrics import Metrics
-
-if TYPE_CHECKING:
-    from captf_runtime.operator.operator import Operator
+from captf_runtime.objects import Object
 
 _GC_THRESHOLD = 10_000
 _logger = log.get_logger(__name__)
@@ -28,7 +27,46 @@ _watch_namespace = click.option(
 )
 
 
-def build_cli(operator: Operator) -> click.Group:
+class _Operator(Protocol):
+    """The members of `Operator` that the commands use."""
+
+    name: str
+    namespace: str
+    watch_namespaces: Sequence[str]
+
+    @property
+    def has_webhooks(self) -> bool: ...
+
+    def manifests(self, image: str, namespace: str, *, watch_namespaces: Sequence[str]) -> list[Object]: ...
+
+    def manager(
+        self,
+        client: Client,
+        namespace: str,
+        metrics: Metrics,
+        *,
+        watch_namespaces: Sequence[str],
+        metrics_bind_address: str,
+        health_probe_bind_address: str,
+    ) -> Manager: ...
+
+    def serve(self, manager: Manager, address: str, namespace: str) -> object: ...
+
+
+def _describe_scope(watched: Sequence[str], from_namespace_flag: bool) -> str:
+    """Return the startup message that names the watched namespaces, and how to change them."""
+    if not watched:
+        return "Watching all namespaces. To watch fewer, pass --watch-namespace once for each."
+    message = f"Watching only these namespaces: {', '.join(sorted(set(watched)))}. "
+    if from_namespace_flag:
+        return message + (
+            "--namespace limits what is watched. To set only the namespace of the Lease, as in version 0.2.0, "
+            "replace it with --operator-namespace."
+        )
+    return message + "To watch others, pass --watch-namespace once for each."
+
+
+def build_cli(operator: _Operator) -> click.Group:
     """Return the command group of an operator."""
 
     @click.group(
@@ -96,6 +134,9 @@ def build_cli(operator: Operator) -> click.Group:
             )
         elif namespace:
             watch_namespaces = [*watch_namespaces, namespace]
+        _logger.info(
+            _describe_scope(watch_namespaces or operator.watch_namespaces, namespace in watch_namespaces)
+        )
         namespace = operator_namespace or namespace or operator.namespace
         registry = Metrics(process=True)
         try:

@@ -1,18 +1,25 @@
-"""Run `async def` handlers from worker threads, on one event loop that all handlers of an operator share."""
+"""Run `async def` handlers on one event loop that all handlers of an operator share."""
 
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import inspect
 import threading
 from collections.abc import Awaitable, Callable, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from typing import Any
+from typing import Any, Final, TypeVar
 
 from captf_runtime.controller import Stopping
 from captf_runtime.metrics import Metrics
 from captf_runtime.threads import ManagedThread, start_thread
+
+T = TypeVar("T")
+
+_REQUEST_THREADS: Final = 16
+_STOP_POLL: Final = 0.1
+"""The seconds between the checks of the stop signal while a thread waits for a coroutine."""
 
 
 class Cancellation:
@@ -20,25 +27,25 @@ class Cancellation:
 
     def __init__(self) -> None:
         self.event = threading.Event()
+        self._lock = threading.Lock()
         self._task: asyncio.Task[Any] | None = None
 
     def cancel(self) -> None:
-        """Tell the running handler function to stop.
-
-        Only the first call has an effect, so that the function's cleanup is not interrupted.
-        """
-        if self.event.is_set():
-            return
-        self.event.set()
-        if task := self._task:
+        """Signal the function to stop. Only the first call has an effect, so that its cleanup is not interrupted."""
+        with self._lock:
+            task, self._task = self._task, None
+            self.event.set()
+        if task:
             with suppress(RuntimeError):  # The loop is already closed.
                 task.get_loop().call_soon_threadsafe(task.cancel)
 
-    def attach(self, task: asyncio.Task[Any] | None) -> None:
-        """Register the running task that `cancel` interrupts."""
-        self._task = task
-        if task and self.event.is_set():
-            task.cancel()
+    def attach(self, task: asyncio.Task[Any]) -> None:
+        """Register the running task that `cancel` interrupts. Call this from the task."""
+        with self._lock:
+            if self.event.is_set():
+                task.cancel()
+            else:
+                self._task = task
 
 
 class EventLoop:
@@ -47,7 +54,8 @@ class EventLoop:
     It also runs the `on_startup` and `on_shutdown` functions. Add it to the manager in the first startup phase,
     `Group.HTTP`.
 
-    The loop and its thread are created when the first coroutine is called.
+    The loop and its thread are created when the first coroutine is called. The library's blocking requests use their
+    own thread pool, because the user's `asyncio.to_thread` calls can occupy all threads of asyncio's default pool.
     """
 
     name = "event-loop"
@@ -64,24 +72,66 @@ class EventLoop:
         self._thread: ManagedThread | None = None
         self._loop: Future[asyncio.AbstractEventLoop] = Future()
         self._closed: Future[None] = Future()
+        self._pool = ThreadPoolExecutor(_REQUEST_THREADS, thread_name_prefix="operator-request")
 
-    def call(self, function: Callable[..., Any], *args: Any, cancellation: Cancellation | None = None) -> Any:
-        """Call a function and return its result. If it is a coroutine function, block until the coroutine ends."""
+    def call(
+        self, function: Callable[..., Any], *args: Any, stopping: Callable[[], bool] = lambda: False
+    ) -> Any:
+        """Call a function and return its result. If the result is awaitable, `wait` for it."""
         result = function(*args)
-        if not inspect.isawaitable(result):
-            return result
+        return self.wait(result, stopping) if inspect.isawaitable(result) else result
+
+    def wait(self, awaitable: Awaitable[T], stopping: Callable[[], bool]) -> T:
+        """Run an awaitable as a task and block until it ends. The task is cancelled once `stopping` returns True.
+
+        Raises:
+            Stopping: The task ended because of this cancellation.
+        """
+        cancellation, ended = Cancellation(), threading.Event()
+        future = self.start(awaitable, cancellation)
+        future.add_done_callback(lambda _: ended.set())
+        while not ended.wait(_STOP_POLL):
+            if stopping():
+                cancellation.cancel()
+        return future.result()
+
+    def start(self, awaitable: Awaitable[T], cancellation: Cancellation) -> Future[T]:
+        """Run an awaitable as a task, and return immediately.
+
+        The future raises `Stopping` if the task ended because of `cancellation`, or if the loop is closed.
+        """
+        outcome: Future[T] = Future()
+
+        def fail_unless_done(_: object = None) -> None:
+            if not outcome.done():  # The loop was closed before the task started.
+                if inspect.iscoroutine(awaitable):
+                    awaitable.close()
+                outcome.set_exception(Stopping("the operator is stopping"))
+
         with self._lock:
             if self._closed.done():
-                raise Stopping("the operator is stopping")
+                fail_unless_done()
+                return outcome
             if self._thread is None:
                 self._thread = start_thread(
                     self.name, lambda: asyncio.run(self._main()), metrics=self._metrics
                 )
-            future = asyncio.run_coroutine_threadsafe(_capture(result, cancellation), self._loop.result())
-        value, error = future.result()
-        if error is not None:
-            raise error
-        return value
+            task = asyncio.run_coroutine_threadsafe(
+                _capture(awaitable, cancellation, outcome), self._loop.result()
+            )
+        task.add_done_callback(fail_unless_done)
+        return outcome
+
+    def submit(self, function: Callable[[], T]) -> Future[T]:
+        """Run a function in the library's thread pool. It may wait for requests, but never for a handler.
+
+        Raises:
+            Stopping: The pool is shut down.
+        """
+        try:
+            return self._pool.submit(contextvars.copy_context().run, function)
+        except RuntimeError as error:
+            raise Stopping("the operator is stopping") from error
 
     def run(self, stop: threading.Event) -> None:
         """Run the operator's `on_startup` functions and wait for `stop`.
@@ -89,13 +139,15 @@ class EventLoop:
         Then run its `on_shutdown` functions and close the asyncio loop.
         """
         try:
-            for function in self._startup:
-                self.call(function)
+            try:
+                for function in self._startup:
+                    self.call(function, stopping=stop.is_set)
+            except Stopping:
+                return
             self.ready.set()
             stop.wait()
-            with (
-                ExitStack() as handlers
-            ):  # They run in reverse order, and all of them run even if one raises.
+            # The functions run in reverse order, and all of them run even if one raises.
+            with ExitStack() as handlers:
                 for function in self._shutdown:
                     handlers.callback(self.call, function)
         finally:
@@ -103,19 +155,22 @@ class EventLoop:
                 self._closed.set_result(None)
             if self._thread is not None:
                 self._thread.join()
+            self._pool.shutdown()
 
     async def _main(self) -> None:
         self._loop.set_result(asyncio.get_running_loop())
         await asyncio.wrap_future(self._closed)
 
 
-async def _capture(
-    awaitable: Awaitable[Any], cancellation: Cancellation | None
-) -> tuple[Any, BaseException | None]:
-    """Return the result or the exception. A `SystemExit` that left a task would stop the loop for all handlers."""
-    if cancellation is not None:
-        cancellation.attach(asyncio.current_task())
+async def _capture(awaitable: Awaitable[T], cancellation: Cancellation, outcome: Future[T]) -> None:
+    """Store the result or the exception. A `SystemExit` that left a task would stop the loop for all handlers."""
+    task = asyncio.current_task()
+    assert task is not None
+    cancellation.attach(task)
     try:
-        return await awaitable, None
-    except BaseException as error:  # noqa: BLE001 - the calling thread raises it again
-        return None, error
+        result = await awaitable
+    except BaseException as error:  # noqa: BLE001 - the future raises it again
+        cancelled = isinstance(error, asyncio.CancelledError) and cancellation.event.is_set()
+        outcome.set_exception(Stopping("the handler was cancelled") if cancelled else error)
+    else:
+        outcome.set_result(result)

@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Any
 
 from captf_runtime.client import BadRequest, Forbidden, Invalid, NotFound
 from captf_runtime.controller import Context, ReconcileError, Result, TerminalError
 from captf_runtime.controller.outcome import outcome_of
-from captf_runtime.objects import Object
+from captf_runtime.objects import Object, generation_of, uid_of
 from captf_runtime.operator.children import Children
 from captf_runtime.operator.dependencies import Dependencies
-from captf_runtime.operator.event_loop import Cancellation
+from captf_runtime.operator.exclusion import Exclusion
 from captf_runtime.operator.failures import failure_message, rbac_hint
+from captf_runtime.operator.in_flight import InFlight
 from captf_runtime.operator.object_state import RECONCILE, Failure, ObjectState
 from captf_runtime.operator.read_tracker import Query
 from captf_runtime.operator.registration import HandlerFunction, Registration, handler_argument
-from captf_runtime.operator.run import Run
-from captf_runtime.operator.status import FAILED, READY, StatusWriter
+from captf_runtime.operator.status import FAILED, READY, ConditionValue, StatusWriter
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +28,7 @@ class Target:
     """The Kubernetes object for which an operator calls its reconcile, finalize, timer and daemon functions.
 
     Attributes:
+        exclusion: Held while the reconcile handler, the finalize handler or a timer runs.
         enqueue: Requests a reconcile of the object after a delay in seconds.
     """
 
@@ -34,6 +37,7 @@ class Target:
     namespace: str
     name: str
     state: ObjectState
+    exclusion: Exclusion
     enqueue: Callable[[float], None]
 
     def wait_for_cache(self, handler: str) -> bool:
@@ -59,6 +63,9 @@ class Invocation:
 
     Attributes:
         handler_failed: Whether the handler itself raised, as opposed to a write that the operator made for it.
+        result: The requeue that the handler requested.
+        conditions: The conditions that the handler has set.
+        in_flight: The writes of an `async def` handler that are in progress. None for a plain function.
     """
 
     def __init__(
@@ -68,35 +75,66 @@ class Invocation:
         obj: Object,
         handler: str,
         track: Callable[[Query], None] = lambda _: None,
+        *,
+        is_daemon: bool = False,
     ) -> None:
         self.dependencies, self.registration = target.dependencies, target.registration
         self.context, self.obj, self.track = context, obj, track
         self.client = self.dependencies.client.bind(context)
-        self.handler_failed = False
+        self.handler_failed, self.is_daemon = False, is_daemon
+        self.result: Result | None = None
+        self.conditions: dict[str, ConditionValue] = {}
+        self.in_flight: InFlight | None = None
         self._target, self._state, self._handler = target, target.state, handler
         kind = self.registration.kind
-        self.status = StatusWriter(self.client, self.dependencies.clock, kind, obj, self._state)
+        own_fields = self._state.daemon_fields.setdefault(handler, set()) if is_daemon else set()
+        self.status = StatusWriter(self.client, self.dependencies.clock, kind, obj, self._state, own_fields)
         previous = self._state.applied.get(handler, {})
-        self.children = Children(self.client, self.dependencies.name, kind, obj, previous)
-        self.run = Run(self)
+        self.children = Children(
+            self.client, self.dependencies.name, kind, obj, previous, self.dependencies.caches.child_labels
+        )
 
     @property
     def delay(self) -> float:
         """The delay in seconds that the user's function passed to `Run.requeue_after`, or 0."""
-        return self.run.result.requeue_after if self.run.result else 0.0
+        return self.result.requeue_after if self.result else 0.0
 
-    def call(self, function: HandlerFunction, cancellation: Cancellation | None = None) -> object:
-        """Call the user's reconcile, finalize, timer or daemon function.
+    def requeue_after(self, delay: float) -> None:
+        """Request another run. Of several delays, the shortest wins."""
+        self.result = Result(min(delay, self.delay) if self.result else delay, requeue=True)
 
-        Return the status that it returned, or None.
+    def call(self, function: HandlerFunction, run: object) -> object:
+        """Call the user's function and wait for it. Return the status that it returned, or None.
+
+        An `async def` function is cancelled when the context is stopping.
         """
+        returned = self.begin(function, run)
+        if self.in_flight:
+            try:
+                returned = self.dependencies.loop.wait(returned, lambda: self.context.stopping)
+            finally:
+                self.drain()
+        return self.finish(returned)
+
+    def begin(self, function: HandlerFunction, run: object) -> Any:
+        """Call the user's function. Return its result, which the caller must await if it is awaitable."""
         self._state.applied[self._handler] = self.children.applied
         self.handler_failed = True
-        argument = handler_argument(self.registration.kind, self.status.obj)
-        returned = self.dependencies.loop.call(function, argument, self.run, cancellation=cancellation)
+        returned = function(handler_argument(self.registration.kind, self.status.obj), run)
+        if inspect.isawaitable(returned):
+            self.in_flight = InFlight()
+        return returned
+
+    def drain(self) -> None:
+        """Wait for the writes that an `async def` function left running when it ended."""
+        if self.in_flight:
+            self.in_flight.drain(close=self.context.stopping)
+
+    def finish(self, returned: object) -> object:
+        """Check the result of the user's function. Return the status that it returned, or None."""
         if isinstance(returned, Result):
             if returned.requeue or returned.requeue_after:
-                self.run.requeue_after(returned.requeue_after)
+                self.requeue_after(returned.requeue_after)
             returned = None
         self.status.check(returned)
         self.handler_failed = False
@@ -105,16 +143,23 @@ class Invocation:
     def update_status(self, status: object) -> None:
         """Merge the status and conditions from the user's handler function into the object's stored status.
 
-        This also clears the recorded failure of that function.
+        This also clears the recorded failure of a timer or daemon.
         """
         self.status.check(status)
         if self._handler == RECONCILE:
-            self.status.merge(status, self.run.conditions)
+            self.status.merge(status, self.conditions.copy())
             return
         self._catch_up()
-        self.status.merge(status, self.run.conditions)
-        if self._state.failures.pop(self._handler, None):
-            self._target.enqueue(0)  # The reconcile handler decides on Ready.
+        with self._state.lock:
+            self.status.merge(status, self.conditions.copy())
+            if self._state.failures.pop(self._handler, None):
+                self._target.enqueue(0)  # The reconcile handler decides on Ready.
+
+    def event(self, reason: str, note: str, *, warning: bool) -> None:
+        """Record a Kubernetes event for the object."""
+        self.dependencies.recorder.emit(
+            self.obj, "Warning" if warning else "Normal", reason, "Reconcile", note
+        )
 
     def report_failure(self, error: BaseException) -> None:
         """Record a warning event and set Ready to False, unless the error only means that the operator is stopping."""
@@ -125,12 +170,16 @@ class Invocation:
         message = failure_message(error)
         if self._handler != RECONCILE:
             message = f"{self._handler}: {message}"
-        self._state.failures[self._handler] = Failure(message)
-        self.run.event(FAILED.reason, message, warning=True)
+        delayed = bool(self.delay) and isinstance(error, ReconcileError)
+        with self._state.lock:
+            if self._state.uid != uid_of(self.obj):
+                return  # A daemon outlived its object, and the state belongs to a new object of the same name.
+            self._state.failures[self._handler] = Failure(message, generation_of(self.obj), delayed)
+        self.event(FAILED.reason, message, warning=True)
         failed = {READY: FAILED._replace(message=message)}
         reported = {
             type_: value
-            for type_, value in self.run.conditions.items()
+            for type_, value in self.conditions.items()
             if (type_, value.status) != (READY, "True")
         }
         with suppress(NotFound):
@@ -155,6 +204,7 @@ class Invocation:
     def _catch_up(self) -> None:
         """Switch to the latest version of the object, because other handlers may have written its status."""
         if self._target.wait_for_cache(handler=""):
-            self.status.advance(self._target.read())
+            with self._state.lock:
+                self.status.advance(self._target.read())
         else:
             self.status.refresh()

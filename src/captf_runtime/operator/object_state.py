@@ -10,12 +10,16 @@ from typing import Final
 from captf_runtime.cache import StoredObject
 from captf_runtime.objects import Kind, ObjectKey
 from captf_runtime.operator.caches import Caches
+from captf_runtime.resources.encoding import FieldPath
 
 Address = tuple[Kind, str, str]
 """The kind, namespace and name of an object."""
 
 Applied = dict[Address, tuple[bytes, str]]
-"""For each applied child: the digest of its content, and the resourceVersion that the apply produced."""
+"""For each applied child: the digest of its content, and the resourceVersion that the apply produced.
+
+Both are empty for a name under which the API server has no child.
+"""
 
 RECONCILE: Final = "reconcile"
 """The name of the reconcile and finalize handlers. Timers and daemons have names such as "timer refresh"."""
@@ -28,9 +32,15 @@ class Failure:
     """Records that one of the operator's functions, such as a timer, failed for an object.
 
     The Ready condition stays False until the function succeeds or the failure expires.
+
+    Attributes:
+        generation: The `metadata.generation` that the function read.
+        delayed: Whether the function reported a temporary error and chose the time of its retry.
     """
 
     message: str
+    generation: int
+    delayed: bool
     expires: float = math.inf
 
 
@@ -38,15 +48,16 @@ class Failure:
 class ObjectState:
     """The in-memory data that an operator keeps about one object.
 
-    All access is under `lock`, which also serializes reconciles and timers.
-
     Attributes:
+        lock: Serializes the status writes, and protects `failures`. It is never held while a handler runs.
         uid: The UID of the object that the state belongs to.
         written: The resourceVersion that the cache must reach before the next handler runs.
         conflicts: The number of consecutive reconciles that ended in a conflict.
         applied: The children that each handler applied in its last run.
         failures: The handlers whose last run failed.
         timers_due: The next run of each timer, on the monotonic clock. Empty while timers are stopped.
+        returned_conditions: The types of the conditions that the reconcile handler put into its last returned status.
+        daemon_fields: The status fields that each daemon has changed.
     """
 
     lock: threading.RLock = field(default_factory=threading.RLock)
@@ -56,14 +67,17 @@ class ObjectState:
     applied: dict[str, Applied] = field(default_factory=dict)
     failures: dict[str, Failure] = field(default_factory=dict)
     timers_due: dict[str, float] = field(default_factory=dict)
+    returned_conditions: tuple[str, ...] = ()
+    daemon_fields: dict[str, set[FieldPath]] = field(default_factory=dict)
 
     def reset(self, uid: str) -> None:
         """Discard the in-memory data about an object, because it was recreated with the same name."""
-        self.uid, self.conflicts = uid, 0
-        self.applied, self.failures, self.timers_due = {}, {}, {}
+        with self.lock:
+            self.uid, self.conflicts, self.returned_conditions = uid, 0, ()
+            self.applied, self.failures, self.timers_due, self.daemon_fields = {}, {}, {}, {}
 
     def has_applied(self, child: StoredObject) -> bool:
-        """Return whether the last reconcile produced this version of an owned object. This needs no lock."""
+        """Return whether the last reconcile produced this version of an owned object."""
         header = child.header
         applied = self.applied.get(RECONCILE, {}).get((child.kind, header.namespace, header.name))
         return applied is not None and applied[1] == header.resource_version
@@ -76,7 +90,7 @@ class ObjectState:
         Returns:
             False if the cache is still behind after a short timeout.
         """
-        writes = [(child, version) for child, (_, version) in self.applied.get(handler, {}).items()]
+        writes = [(child, version) for child, (_, version) in self.applied.get(handler, {}).copy().items()]
         for (kind, namespace, name), version in (*writes, (address, self.written)):
             if version and not caches.of(kind, namespace).wait_for(
                 kind, ObjectKey(namespace, name), version, _CACHE_TIMEOUT

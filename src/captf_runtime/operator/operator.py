@@ -65,11 +65,14 @@ class Operator:
             Use it to divide objects between several operators. An ignored object is not finalized either.
         rbac_rules: RBAC rules for the watched namespaces, beyond those that are derived from the handlers.
         cluster_rbac_rules: Additional RBAC rules that apply cluster-wide even with `watch_namespaces`.
+        cache_only_children: Kinds in `owns` of which only the operator's children are watched and cached, such as
+            `[SECRET]`. `run.apply` marks them with a label. `run.get` and `run.list` do not find other objects.
         rights: Deprecated alias of `rbac_rules`.
 
     Attributes:
         name: The name of the operator.
         namespace: The namespace that the operator is installed in by default: `<name>-system`.
+        watch_namespaces: The namespaces that it watches by default. Empty means all.
     """
 
     def __init__(
@@ -80,6 +83,7 @@ class Operator:
         label_selector: str = "",
         rbac_rules: Sequence[Object] = (),
         cluster_rbac_rules: Sequence[Object] = (),
+        cache_only_children: Sequence[Kind] = (),
         rights: Sequence[Object] = (),
     ) -> None:
         if not re.fullmatch(r"[a-z]([-a-z0-9]{0,53}[a-z0-9])?", name):
@@ -87,7 +91,12 @@ class Operator:
         if rights:
             warn_deprecated("Operator(rights=...)", "Operator(rbac_rules=...)")
         self.name, self.namespace = name, f"{name}-system"
-        self._watch_namespaces = _checked_namespaces(watch_namespaces)
+        self.watch_namespaces: Sequence[str] = _checked_namespaces(watch_namespaces)
+        if isinstance(cache_only_children, Kind):
+            raise TypeError("cache_only_children: must be a list of kinds, as in [SECRET]")
+        for kind in cache_only_children:
+            check_kind(kind)
+        self._child_labels = dict.fromkeys(cache_only_children, name)
         self._selector = parse_label_selector(label_selector)
         if any(each.operator in ("gt", "lt") for each in self._selector.requirements):
             raise ValueError(
@@ -228,7 +237,8 @@ class Operator:
 
         A timer never runs at the same time as the reconcile handler or another timer of the same object. It can
         return a status. If it raises, Ready is False until it succeeds. It is retried with exponential backoff, and
-        at the next interval at the latest.
+        at the next interval at the latest. A change of the spec retries it immediately, unless it called
+        `run.requeue_after` and raised `ReconcileError`.
 
         Args:
             kind: A kind that has a reconcile handler. The filters and declared kinds of that handler apply.
@@ -254,14 +264,16 @@ class Operator:
     @overload
     def daemon(self, kind: Kind) -> Decorator[ObjectHandler]: ...
     def daemon(self, kind: Kind) -> Decorator[Any]:
-        """Register `handler(obj, run)`, a long-running task of which one runs for each object, in its own thread.
+        """Register `handler(obj, run)`, a long-running task of which one runs for each object.
+
+        A plain function runs in its own thread. An `async def` function is an asyncio task and needs no thread.
 
         The daemon is stopped when the object is deleted or the operator stops, and restarted when the generation of
         the object changes. A plain function must wait with `run.context.sleep` or check `run.context.stopping`. An
         `async def` function is cancelled. The finalize handler runs only after all daemons have stopped.
 
         If the daemon raises, it is restarted with exponential backoff, except after a `TerminalError`. Ready is then
-        False until it calls `run.update_status`, returns, or has run for a minute.
+        False until it calls `run.update_status`, returns, has run for a minute, or the spec changes.
 
         Args:
             kind: A kind that has a reconcile handler. The filters and declared kinds of that handler apply.
@@ -453,7 +465,7 @@ class Operator:
         indexes = {
             kind: self._indexes.get(kind, {}) for each in installation.registrations for kind in each.watched
         }
-        caches = Caches(client, metrics, installation.watch_namespaces, indexes)
+        caches = Caches(client, metrics, installation.watch_namespaces, indexes, self._child_labels)
         events = client.dedicated(pool_size=1)
         recorder = Recorder(events, controller=self.name, instance=default_identity(), metrics=metrics)
         if installation.registrations:
@@ -496,7 +508,7 @@ class Operator:
 
     def main(self, arguments: Sequence[str] | None = None) -> NoReturn:
         """Run the command line, which has the commands `manifests` and `run`, and exit. The default is `sys.argv`."""
-        from captf_runtime.operator.cli import build_cli
+        from captf_runtime.operator.cli import build_cli  # Programs that embed an operator do not need click.
 
         build_cli(self).main(arguments)
 
@@ -533,10 +545,17 @@ class Operator:
             raise ValueError(
                 f"{kind.kind} has an index but is not watched: name the kind in reconcile(..., reads=[...])"
             )
+        for kind in self._child_labels:
+            if not any(kind in each.owns for each in registrations):
+                raise ValueError(f"cache_only_children: name {kind.kind} in reconcile(..., owns=[...])")
+            if any(kind in (each.kind, *each.reads) for each in registrations):
+                raise ValueError(
+                    f"cache_only_children: remove {kind.kind}, because a handler reconciles it or has it in reads"
+                )
         return Installation(
             self.name,
             namespace or self.namespace,
-            _checked_namespaces(watch_namespaces) or self._watch_namespaces,
+            _checked_namespaces(watch_namespaces) or self.watch_namespaces,
             self._selector,
             registrations,
             self._hooks,

@@ -2,8 +2,11 @@
 
 - The finalizer is stored before any handler runs. It is removed only after the finalize handler has succeeded.
 - A reconcile writes the status once, at its end, and only if the object has not changed since the handler read it.
+  A status update of a daemon does not count as a change.
 - A reconcile does not start until the cache has the status and the children that the previous one wrote.
 - Ready is never True while the last run of any handler has failed.
+
+docs/operator.md describes the concurrency model.
 """
 
 from __future__ import annotations
@@ -29,13 +32,23 @@ from captf_runtime.controller import (
     labels_changed,
 )
 from captf_runtime.manager import Runnable
-from captf_runtime.objects import Object, has_finalizer, is_deleting, labels_of, resource_version_of, uid_of
+from captf_runtime.objects import (
+    Object,
+    generation_of,
+    has_finalizer,
+    is_deleting,
+    labels_of,
+    resource_version_of,
+    uid_of,
+)
 from captf_runtime.operator.daemons import Daemons
 from captf_runtime.operator.dependencies import Dependencies
+from captf_runtime.operator.exclusion import Exclusion, keep_backoff
 from captf_runtime.operator.invocation import Invocation, Target
 from captf_runtime.operator.object_state import RECONCILE, ObjectState
 from captf_runtime.operator.read_tracker import ReadTracker
 from captf_runtime.operator.registration import HandlerFunction, Registration, handler_argument
+from captf_runtime.operator.run import Run
 from captf_runtime.operator.status import DELETING, READY, RECONCILED
 from captf_runtime.operator.timers import TimerReconciler
 from captf_runtime.queue import LOW
@@ -56,12 +69,16 @@ class KindReconciler:
         self._targets: dict[Request, Target] = {}
         self._reads = ReadTracker(dependencies.caches.indexes)
         self._owners_of = enqueue_owner(self._kind)
-        self._daemons = Daemons()
+        self._daemons = Daemons(dependencies)
         self._controller = self._build_controller()
-        self._timers = [
-            TimerReconciler(dependencies, registration, timer, self._targets) for timer in registration.timers
+        self._timers = {
+            timer.name: TimerReconciler(dependencies, registration, timer, self._targets)
+            for timer in registration.timers
+        }
+        self.runnables: list[Runnable] = [
+            self._controller,
+            *(timer.controller for timer in self._timers.values()),
         ]
-        self.runnables: list[Runnable] = [self._controller, *(timer.controller for timer in self._timers)]
         if registration.daemons:
             self.runnables.append(self._daemons)
 
@@ -114,102 +131,126 @@ class KindReconciler:
         """Reconcile or finalize one object, and start or stop its timers and daemons."""
         target = self._targets.get(request)
         if target is None:
-            enqueue = partial(self._enqueue, request)
-            target = Target(self._dependencies, self._registration, *request, ObjectState(), enqueue)
+            enqueue, exclusion = partial(self._enqueue, request), Exclusion(self._dependencies.clock)
+            target = Target(
+                self._dependencies, self._registration, *request, ObjectState(), exclusion, enqueue
+            )
             self._targets[request] = target
-        with target.state.lock:
-            if not target.wait_for_cache(RECONCILE):
-                ctx.logger.info("waiting for the cache to catch up with the previous reconcile")
-                target.enqueue(0)
+        if not target.exclusion.try_acquire(RECONCILE, target.enqueue):
+            return keep_backoff(self._controller, request)
+        try:
+            return self._reconcile_exclusively(ctx, request, target)
+        finally:
+            target.exclusion.release()
+
+    def _reconcile_exclusively(self, ctx: Context, request: Request, target: Target) -> Result | None:
+        if not target.wait_for_cache(RECONCILE):
+            ctx.logger.info("waiting for the cache to catch up with the previous reconcile")
+            target.enqueue(0)
+            return None
+        self._reads.forget(request)
+        try:
+            obj = target.read()
+        except NotFound:
+            return self._release(request, target)
+        self._daemons.stop_outdated(request, obj)
+        if uid_of(obj) != target.state.uid:
+            target.state.reset(uid_of(obj))
+        invocation = Invocation(target, ctx, obj, RECONCILE, partial(self._reads.record, request))
+        handled = False
+        try:
+            if not self._dependencies.selector.matches(labels_of(obj)):
+                result = self._release(request, target)
+            elif is_deleting(obj):
+                result = self._reconcile_delete(request, target, invocation)
+            elif not self._is_selected(ctx, obj):
+                result = self._release(request, target)
+            else:
+                self._add_finalizer(target, invocation)
+                handled = True
+                result = self._reconcile_normal(request, target, invocation)
+        except BaseException as error:
+            if not invocation.handler_failed and self._retry_if_stale(target, invocation, error):
                 return None
-            self._reads.forget(request)
-            try:
-                obj = target.read()
-            except NotFound:
-                return self._release(request, target)
-            if uid_of(obj) != target.state.uid:
-                target.state.reset(uid_of(obj))
-            invocation = Invocation(target, ctx, obj, RECONCILE, partial(self._reads.record, request))
-            try:
-                result = self._dispatch(request, target, invocation)
-            except BaseException as error:
-                if not invocation.handler_failed and self._retry_if_stale(target, invocation, error):
-                    return None
-                invocation.report_failure(error)
-                if not invocation.retries_after_delay(error):
-                    raise
-                invocation.log_failure(self._controller.name, error)
-                result = invocation.run.result
-            target.state.conflicts = 0
-            return result
+            invocation.report_failure(error)
+            if not invocation.retries_after_delay(error):
+                raise
+            invocation.log_failure(self._controller.name, error)
+            result = invocation.result
+        finally:
+            if handled:  # Daemons start after the reconcile, even if it failed.
+                self._daemons.start(request, target, obj)
+        target.state.conflicts = 0
+        return result
 
-    def _dispatch(self, request: Request, target: Target, invocation: Invocation) -> Result | None:
-        obj, finalizer = invocation.obj, self._registration.finalizer
-        if not self._dependencies.selector.matches(labels_of(obj)):
-            return self._release(request, target)
-        if is_deleting(obj):
-            # The filters of the handler do not apply here: an object that stopped matching still needs its cleanup.
-            if finalizer and has_finalizer(obj, finalizer.name):
-                return self._reconcile_delete(request, target, invocation)
-            return self._release(request, target)
-        if not self._is_selected(obj):
-            return self._release(request, target)
-        return self._reconcile_normal(request, target, invocation)
-
-    def _is_selected(self, obj: Object) -> bool:
+    def _is_selected(self, ctx: Context, obj: Object) -> bool:
         when = self._registration.when
         if not self._registration.selector.matches(labels_of(obj)):
             return False
-        return when is None or bool(self._dependencies.loop.call(when, handler_argument(self._kind, obj)))
+        if when is None:
+            return True
+        argument = handler_argument(self._kind, obj)
+        return bool(self._dependencies.loop.call(when, argument, stopping=lambda: ctx.stopping))
+
+    def _add_finalizer(self, target: Target, invocation: Invocation) -> None:
+        finalizer, obj = self._registration.finalizer, invocation.obj
+        if finalizer and not has_finalizer(obj, finalizer.name):
+            with target.state.lock:
+                invocation.status.advance(add_finalizer(invocation.client, self._kind, obj, finalizer.name))
+                target.state.written = resource_version_of(invocation.status.obj)
 
     def _reconcile_normal(self, request: Request, target: Target, invocation: Invocation) -> Result | None:
-        if finalizer := self._registration.finalizer:
-            invocation.status.advance(
-                add_finalizer(invocation.client, self._kind, invocation.obj, finalizer.name)
-            )
-            target.state.written = resource_version_of(invocation.status.obj)
-        # Timers and daemons need the lock of the object, so they first run after this reconcile has ended.
-        for timer in self._timers:
+        # Schedule the timers now, so that their delays start before the status is visible. They wait for the exclusion.
+        for timer in self._timers.values():
             timer.start(request, target)
-        self._daemons.start(request, target, invocation.obj)
         status = self._call(target, invocation, self._registration.function)
-        self._expire_failures(target)
-        invocation.status.replace(status, invocation.run.conditions, RECONCILED)
-        return invocation.run.result
+        if target.state.failures:
+            self._review_failures(request, target, generation_of(invocation.obj))
+        invocation.status.replace(status, invocation.conditions, RECONCILED)
+        return invocation.result
 
     def _reconcile_delete(self, request: Request, target: Target, invocation: Invocation) -> Result | None:
+        # The filters of the handler do not apply here: an object that stopped matching still needs its cleanup.
         finalizer, state = self._registration.finalizer, target.state
-        assert finalizer is not None
+        if not (finalizer and has_finalizer(invocation.obj, finalizer.name)):
+            return self._release(request, target)
         state.timers_due.clear()
         if running := self._daemons.stop(request):
             waiting = DELETING._replace(message=f"Waiting for {', '.join(running)} to stop.")
             invocation.status.merge(None, {READY: waiting})
             return None
         status = self._call(target, invocation, finalizer.function)
-        if invocation.run.result is None:
+        if invocation.result is None:
             stored = remove_finalizer(invocation.client, self._kind, invocation.status.obj, finalizer.name)
             state.written = resource_version_of(stored)
         else:
-            invocation.status.replace(status, invocation.run.conditions, DELETING)
-        return invocation.run.result
+            invocation.status.replace(status, invocation.conditions, DELETING)
+        return invocation.result
 
     def _call(self, target: Target, invocation: Invocation, function: HandlerFunction) -> object:
         try:
-            status = invocation.call(function)
+            status = invocation.call(function, Run(invocation))
         finally:
             # Schedule now, so that the delay also applies after a failure and starts before the status is visible.
             if invocation.delay:
                 target.enqueue(invocation.delay)
-        target.state.failures.pop(RECONCILE, None)
+        with target.state.lock:
+            target.state.failures.pop(RECONCILE, None)
         return status
 
-    def _expire_failures(self, target: Target) -> None:
+    def _review_failures(self, request: Request, target: Target, generation: int) -> None:
+        """Retry the timers that failed for an earlier spec. Forget the failures of recovered or replaced daemons."""
         now = self._dependencies.clock.monotonic()
-        for handler, failure in [*target.state.failures.items()]:
-            if failure.expires <= now:
-                del target.state.failures[handler]
-            elif failure.expires < math.inf:
-                target.enqueue(failure.expires - now)
+        with target.state.lock:
+            for handler, failure in [*target.state.failures.items()]:
+                outdated = failure.generation < generation
+                if timer := self._timers.get(handler):
+                    if outdated and not failure.delayed:
+                        timer.schedule(request, target, 0)
+                elif outdated or failure.expires <= now:
+                    del target.state.failures[handler]
+                elif failure.expires < math.inf:
+                    target.enqueue(failure.expires - now)
 
     def _retry_if_stale(self, target: Target, invocation: Invocation, error: BaseException) -> bool:
         """Handle a write that failed because the object was modified or deleted. Return False for any other error."""

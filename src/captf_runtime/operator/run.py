@@ -2,29 +2,32 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from functools import partial
+from typing import Any, TypeVar, overload
 
 from captf_runtime.client import NotFound
 from captf_runtime.client.protocols import PropagationPolicy
 from captf_runtime.controller import Result, TerminalError
 from captf_runtime.deprecation import warn_deprecated
 from captf_runtime.objects import Kind, Object, namespace_of, parse_label_selector, uid_of
+from captf_runtime.operator.invocation import Invocation
 from captf_runtime.operator.object_state import Address
 from captf_runtime.operator.read_tracker import Query
 from captf_runtime.operator.status import ConditionValue
 from captf_runtime.resources import model_of
 from captf_runtime.resources.conditions import REASON, TYPE, Status
 
-if TYPE_CHECKING:
-    from captf_runtime.operator.invocation import Invocation
-
 Model = TypeVar("Model")
+T = TypeVar("T")
 
 _STATUSES: dict[object, Status] = {True: "True", False: "False", None: "Unknown"}
+_UNTRACKED = nullcontext()
 
 
 class Run:
@@ -32,8 +35,9 @@ class Run:
 
     A method that is used incorrectly raises `TerminalError`, whose message appears in the Ready condition.
 
-    `apply`, `delete`, `update_status` and the methods of `client` block while they call the API server. In an
-    `async def` handler, call them with `asyncio.to_thread`, so that other handlers can use the event loop meanwhile.
+    `apply`, `delete` and `update_status` block while they call the API server. In an `async def` handler, await
+    `apply_async`, `delete_async` and `update_status_async` instead, and call the methods of `client` with
+    `asyncio.to_thread`. The other methods use only memory.
 
     Attributes:
         client: An uncached client for the kinds in `writes`. It sends no requests after leadership is lost.
@@ -48,8 +52,16 @@ class Run:
         self._caches = invocation.dependencies.caches
         self.client, self.context, self.log = invocation.client, invocation.context, invocation.context.logger
         self.clock = invocation.dependencies.clock
-        self.result: Result | None = None
-        self.conditions: dict[str, ConditionValue] = {}
+        self.conditions = invocation.conditions
+
+    @property
+    def result(self) -> Result | None:
+        """The requeue that the handler has requested so far."""
+        return self._invocation.result
+
+    @result.setter
+    def result(self, result: Result | None) -> None:
+        self._invocation.result = result
 
     @overload
     def get(self, kind: Kind, name: str, namespace: str = "") -> Object: ...
@@ -69,7 +81,11 @@ class Run:
         """
         namespace = self._namespace(kind, namespace)
         self._track(Query(kind, namespace, name))
-        obj = self._caches.of(kind, namespace).get(kind, name, namespace)
+        try:
+            obj = self._caches.of(kind, namespace).get(kind, name, namespace)
+        except NotFound:
+            if not (obj := self._invocation.children.read_unlabeled((kind, namespace, name))):
+                raise
         return obj if model is None else model_of(obj, model)
 
     @overload
@@ -136,7 +152,8 @@ class Run:
         Return it as stored.
 
         Fields that an earlier call set and this call omits are removed. Fields that others set are preserved. No
-        request is sent if neither the content nor the child changed since the previous run.
+        request is sent if neither the content nor the child changed since the previous run. If an earlier operator
+        created the child with a plain create, the fields that it set count as set by an earlier call.
 
         The child gets a controller owner reference with `blockOwnerDeletion`. A child that this operator created and
         that was orphaned is adopted again, unless the reconciled object is being deleted.
@@ -144,7 +161,8 @@ class Run:
         Args:
             kind: A kind in `owns`.
             name: The name of the child.
-            content: The child without its status: a dict, a model of the official client, or any mix of the two.
+            content: A dict, a model of the official client, or any mix of the two. The API server ignores its `status`
+                if the kind has a status subresource.
             namespace: The default is the namespace of the reconciled object.
             adopt: Take over an existing object that has no controller, even if someone else created it.
 
@@ -152,7 +170,14 @@ class Run:
             AlreadyOwned: An object of this name exists and does not belong to the reconciled object.
             ApiError: The API server rejected the child.
         """
-        return self._invocation.children.apply(*self._child(kind, name, namespace), content, adopt=adopt)
+        with self._invocation.in_flight or _UNTRACKED:
+            return self._invocation.children.apply(*self._child(kind, name, namespace), content, adopt=adopt)
+
+    async def apply_async(
+        self, kind: Kind, name: str, content: object, namespace: str = "", *, adopt: bool = False
+    ) -> Object:
+        """The awaitable form of `apply`."""
+        return await self._in_thread(partial(self.apply, kind, name, content, namespace, adopt=adopt))
 
     def delete(
         self,
@@ -167,7 +192,21 @@ class Run:
         Nothing happens if the child does not exist, if the reconciled object is not its controller, or if the
         reconciled object is being deleted with the Orphan policy.
         """
-        self._invocation.children.delete(*self._child(kind, name, namespace), propagation_policy)
+        with self._invocation.in_flight or _UNTRACKED:
+            self._invocation.children.delete(*self._child(kind, name, namespace), propagation_policy)
+
+    async def delete_async(
+        self,
+        kind: Kind,
+        name: str,
+        namespace: str = "",
+        *,
+        propagation_policy: PropagationPolicy = "Background",
+    ) -> None:
+        """The awaitable form of `delete`."""
+        await self._in_thread(
+            partial(self.delete, kind, name, namespace, propagation_policy=propagation_policy)
+        )
 
     def set_condition(self, type_: str, status: bool | Status | None, reason: str, message: str = "") -> None:
         """Set a condition. It is written when the handler ends, even if the handler then fails.
@@ -194,18 +233,27 @@ class Run:
     def update_status(self, status: object = None) -> None:
         """Write the status and the conditions now, without waiting for the handler to end. Meant for daemons.
 
-        Only the fields that differ from the status that the handler last saw or wrote are sent. None writes only the
-        conditions.
+        Only the fields that the handler has changed, in this call or an earlier one, are written. One that another
+        handler has overwritten is restored. None writes only the conditions.
 
         Raises:
             NotFound: The object was deleted.
         """
-        self._invocation.update_status(status)
+        if self._invocation.is_daemon and _is_on_event_loop():
+            raise TerminalError(
+                "in an async daemon, use await asyncio.to_thread(run.update_status, status) or "
+                "await run.update_status_async(status)"
+            )
+        with self._invocation.in_flight or _UNTRACKED:
+            self._invocation.update_status(status)
+
+    async def update_status_async(self, status: object = None) -> None:
+        """The awaitable form of `update_status`."""
+        await self._in_thread(partial(self.update_status, status))
 
     def event(self, reason: str, note: str, *, warning: bool = False) -> None:
         """Record a Kubernetes event for the object. `reason` is one CamelCase word. This never blocks."""
-        recorder = self._invocation.dependencies.recorder
-        recorder.emit(self._invocation.obj, "Warning" if warning else "Normal", reason, "Reconcile", note)
+        self._invocation.event(reason, note, warning=warning)
 
     def requeue_after(self, seconds: float | timedelta) -> None:
         """Run the handler again after this delay at the latest. Of several calls, the shortest delay wins.
@@ -218,7 +266,7 @@ class Run:
         delay = seconds.total_seconds() if isinstance(seconds, timedelta) else seconds
         if isinstance(delay, bool) or not isinstance(delay, (int, float)) or not 0 <= delay < math.inf:
             raise TerminalError(f"requeue_after needs 0 or more seconds, got {seconds!r}")
-        self.result = Result(min(delay, self.result.requeue_after) if self.result else delay, requeue=True)
+        self._invocation.requeue_after(delay)
 
     def again(self, seconds: float) -> None:
         """Deprecated alias of `requeue_after`."""
@@ -229,6 +277,9 @@ class Run:
         """Deprecated alias of `set_condition`."""
         warn_deprecated("Run.condition", "Run.set_condition")
         self.set_condition(type_, holds, reason, message)
+
+    async def _in_thread(self, function: Callable[[], T]) -> T:
+        return await asyncio.wrap_future(self._invocation.dependencies.loop.submit(function))
 
     def _namespace(self, kind: Kind, given: str) -> str:
         return (given or namespace_of(self._invocation.obj)) if kind.namespaced else ""
@@ -259,3 +310,11 @@ class Run:
             return address, cache.get(kind, name, namespace)
         except NotFound:
             return address, {}
+
+
+def _is_on_event_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True

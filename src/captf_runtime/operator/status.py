@@ -5,24 +5,33 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from captf_runtime.client import Conflict, NotFound, patch_object, retry_on_conflict
-from captf_runtime.client.protocols import ReadWriter
+from captf_runtime.client import Conflict, ContextClient, NotFound, patch_object, retry_on_conflict
 from captf_runtime.clock import Clock
 from captf_runtime.controller import TerminalError
 from captf_runtime.objects import (
     Kind,
     Object,
+    compare_resource_versions,
     format_time,
     generation_of,
+    metadata,
     name_of,
     namespace_of,
     resource_version_of,
     uid_of,
 )
+from captf_runtime.operator.live_reads import read_live
 from captf_runtime.operator.object_state import ObjectState
 from captf_runtime.resources import Resource
 from captf_runtime.resources.conditions import legible
-from captf_runtime.resources.encoding import merge_typed, unstructured
+from captf_runtime.resources.encoding import (
+    FieldPath,
+    all_fields,
+    changed_paths,
+    unstructured,
+    value_at,
+    with_paths,
+)
 from captf_runtime.resources.schema import schema_of
 
 
@@ -60,12 +69,23 @@ class StatusWriter:
 
     It does nothing for a kind without a status.
 
+    Args:
+        own_fields: The fields that the function has changed so far. Each write restores and extends them.
+
     Attributes:
         obj: The newest version of the object that the run knows.
     """
 
-    def __init__(self, client: ReadWriter, clock: Clock, kind: Kind, obj: Object, state: ObjectState) -> None:
-        self.obj = obj
+    def __init__(
+        self,
+        client: ContextClient,
+        clock: Clock,
+        kind: Kind,
+        obj: Object,
+        state: ObjectState,
+        own_fields: set[FieldPath],
+    ) -> None:
+        self.obj, self._own_fields = obj, own_fields
         self._client, self._clock, self._kind, self._state = client, clock, kind, state
         self._resource = kind if isinstance(kind, Resource) and kind.status else None
         self._seen = obj  # The object as the handler knows it. A new status is a change relative to this.
@@ -89,37 +109,64 @@ class StatusWriter:
         `ready` becomes the Ready condition, unless the function set that condition itself.
 
         Raises:
-            Conflict: The object was modified after the handler read it, so the result may be outdated.
+            Conflict: The object was modified after the handler read it, so the result may be outdated. A status
+                update of a daemon is not a conflict, because a busy daemon would keep every reconcile from finishing.
         """
         if self._resource is None:
             return
         returned = self._returned_conditions(status)
-        entries = _by_type(self.obj) if returned is None else returned
-        if returned and READY in returned and returned[READY].get("reason") not in _OWN_REASONS:
-            self._write(status, entries, conditions)
-        else:
-            self._write(status, entries, {**conditions, READY: conditions.get(READY, ready)})
+        if not (returned and READY in returned and returned[READY].get("reason") not in _OWN_REASONS):
+            conditions = {**conditions, READY: conditions.get(READY, ready)}
+        with self._state.lock:
+            if self._is_behind() and _outside_status(latest := self._read()) == _outside_status(self.obj):
+                self.advance(latest)
+            if returned is None:
+                self._write(status, _by_type(self.obj), conditions)
+                own = self._state.returned_conditions
+            else:
+                entries, own = self._replace_conditions(returned, ready_is_set=READY in conditions)
+                self._write(status, entries, conditions)
+            self._state.returned_conditions = own and tuple(type_ for type_ in own if type_ not in conditions)
 
     def merge(self, status: object, conditions: Mapping[str, ConditionValue]) -> None:
         """Write only the fields and conditions that the handler changed, on top of the current status."""
         if self._resource is None:
             return
-        seen, returned = _by_type(self._seen), self._returned_conditions(status) or {}
-        changed = {type_: entry for type_, entry in returned.items() if entry != seen.get(type_)}
+        returned = self._returned_conditions(status) or {}
 
         def attempt() -> None:
             try:
-                self._write(status, _by_type(self.obj) | changed, conditions)
+                self._write(status, _by_type(self.obj) | own, conditions)
             except Conflict:
                 self.refresh()
                 raise
 
-        retry_on_conflict(attempt)
+        with self._state.lock:
+            given = self._given_conditions() if returned else {}
+            own = {
+                type_: entry
+                for type_, entry in returned.items()
+                if entry != given.get(type_) or ("conditions", type_) in self._own_fields
+            }
+            seen = self._seen
+            if self._is_behind():
+                self.refresh()
+            retry_on_conflict(attempt)
+            if status is not None:
+                new = all_fields(status)
+                paths = {*self._own_fields, *changed_paths(self._fields(seen), new)}
+                # A removed key is forgotten, so that a map with changing keys does not accumulate paths.
+                self._own_fields.clear()
+                self._own_fields.update(
+                    path for path in paths if path[0] != "conditions" and value_at(new, path) is not None
+                )
+                self._own_fields.update(("conditions", type_) for type_ in own)
 
     def refresh(self) -> None:
         """Read the object from the API server. Raises NotFound if it was deleted or replaced by a new one."""
-        self.advance(self._client.get(self._kind, name_of(self.obj), namespace_of(self.obj)))
-        self._state.written = resource_version_of(self.obj)
+        with self._state.lock:
+            self.advance(self._read())
+            self._state.written = resource_version_of(self.obj)
 
     def advance(self, obj: Object) -> None:
         """Base later status writes on this newer version of the object.
@@ -129,6 +176,36 @@ class StatusWriter:
         if uid_of(obj) != uid_of(self.obj):
             raise NotFound(f'{self._kind} "{name_of(obj)}" was deleted', code=404, reason="NotFound")
         self.obj = obj
+
+    def _read(self) -> Object:
+        return read_live(self._client, self._kind, name_of(self.obj), namespace_of(self.obj))
+
+    def _is_behind(self) -> bool:
+        """Return whether another handler has written a newer version than `obj`."""
+        written = self._state.written
+        return bool(written) and compare_resource_versions(written, resource_version_of(self.obj)) == 1
+
+    def _replace_conditions(
+        self, returned: dict[str, Object], *, ready_is_set: bool
+    ) -> tuple[dict[str, Object], tuple[str, ...]]:
+        """Return the conditions to store, and the types among them that belong to the handler's returned status.
+
+        A new list removes only the conditions that the handler returned earlier. A list that contains the stored Ready
+        condition, which the operator wrote, is an edited copy of the stored list: the handler removed the missing
+        conditions on purpose, and it only passes on the unchanged ones.
+        """
+        given, earlier = self._given_conditions(), self._state.returned_conditions
+        is_copy = ready_is_set and READY in given and returned.get(READY) == given[READY]
+        changed = {type_: entry for type_, entry in returned.items() if entry != given.get(type_)}
+        removed = {*(given if is_copy else earlier)} - returned.keys()
+        kept = {type_: entry for type_, entry in _by_type(self.obj).items() if type_ not in removed}
+        own = tuple(type_ for type_ in returned if not is_copy or type_ in changed or type_ in earlier)
+        return kept | changed, own
+
+    def _given_conditions(self) -> dict[str, Object]:
+        """Return the conditions that the handler saw, encoded as if it returned them unchanged."""
+        assert self._resource is not None
+        return self._returned_conditions(self._resource.typed(self._seen).status) or {}
 
     def _returned_conditions(self, status: Any) -> dict[str, Object] | None:
         if status is None or not (self._resource and self._resource.declares_conditions):
@@ -149,13 +226,36 @@ class StatusWriter:
         if failure and entries.get(READY, {}).get("status", "True") == "True":
             entries[READY] = self._entry(READY, FAILED._replace(message=failure.message))
         seen = self._seen if status is None else self._resource.changed(self._seen, status=status)
-        stored, before, wanted = (each.get("status") or {} for each in (self.obj, self._seen, seen))
-        # A three-way merge is needed only if the object has changed since the handler read it.
-        merged = wanted if self.obj is self._seen else merge_typed(stored, before, wanted)
-        after = self.obj | {"status": merged | ({"conditions": [*entries.values()]} if entries else {})}
-        if merged is not stored or after != self.obj:
-            self.obj = patch_object(self._client, self._kind, self.obj, after, optimistic_lock=True)
-        self._seen, self._state.written = seen, resource_version_of(self.obj)
+        fields = self._merged_fields(status, seen.get("status") or {})
+        after = self.obj | {"status": fields | ({"conditions": [*entries.values()]} if entries else {})}
+        stored = patch_object(self._client, self._kind, self.obj, after, optimistic_lock=True)
+        if stored is not self.obj:
+            self.obj, self._state.written = stored, resource_version_of(stored)
+        self._seen = seen
+
+    def _merged_fields(self, status: object, wanted: Object) -> Object:
+        """Return the stored status with the handler's own fields set to their values in `status`.
+
+        `wanted` is the status that the handler saw, with the changes of `status`.
+        """
+        assert self._resource is not None
+        stored = self.obj.get("status") or {}
+        if status is None:
+            return stored
+        saw = self._seen.get("status") or {}
+        if stored is saw or stored | {"conditions": None} == saw | {"conditions": None}:
+            return wanted
+        new, before, current = all_fields(status), self._fields(self._seen), self._fields(self.obj)
+        own = {path for path in (*self._own_fields, *changed_paths(before, new)) if path[0] != "conditions"}
+        return with_paths(
+            stored, wanted, (path for path in own if value_at(current, path) != value_at(new, path))
+        )
+
+    def _fields(self, obj: Object) -> Object:
+        """Return the status of an object as its type reads it, with the defaults and without undeclared fields."""
+        assert self._resource is not None
+        fields: Object = all_fields(self._resource.typed(obj).status)
+        return fields
 
     def _entry(self, type_: str, value: ConditionValue) -> Object:
         stored = _by_type(self.obj).get(type_, {})
@@ -169,6 +269,14 @@ class StatusWriter:
             "observedGeneration": generation_of(self._seen),
         }
         return stored if entry == stored else entry
+
+
+def _outside_status(obj: Object) -> Object:
+    """Return the parts of an object that a status update does not change."""
+    return obj | {
+        "status": None,
+        "metadata": metadata(obj) | {"resourceVersion": None, "managedFields": None},
+    }
 
 
 def _by_type(obj: Object) -> dict[str, Object]:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 
 from captf_runtime.client import NotFound
 from captf_runtime.controller import Context, Controller, Request, Result, TerminalError
 from captf_runtime.objects import is_deleting, uid_of
 from captf_runtime.operator.dependencies import Dependencies
+from captf_runtime.operator.exclusion import keep_backoff
 from captf_runtime.operator.invocation import Invocation, Target
 from captf_runtime.operator.registration import Registration, Timer
+from captf_runtime.operator.run import Run
 
 
 class TimerReconciler:
@@ -42,37 +45,44 @@ class TimerReconciler:
     def start(self, request: Request, target: Target) -> None:
         """Schedule the first run, unless the timer is already running for the object."""
         if self._timer.name not in target.state.timers_due:
-            self._schedule(request, target, self._timer.initial_delay)
+            self.schedule(request, target, self._timer.initial_delay)
 
     def reconcile(self, ctx: Context, request: Request) -> Result | None:
         """Call the `@operator.timer` function for an object, if its next run is due."""
         target = self._targets.get(request)
         if target is None:
             return None
-        with target.state.lock:
-            due = target.state.timers_due.get(self._timer.name)
-            if due is None:
-                return None
-            remaining = due - self._clock.monotonic()
-            if remaining > 0 or not target.wait_for_cache(self._timer.name):
-                self.controller.enqueue(request, after=remaining)
-                return None
-            try:
-                obj = target.read()
-            except NotFound:
-                return None
-            if not is_deleting(obj) and uid_of(obj) == target.state.uid:
-                self._run(request, target, Invocation(target, ctx, obj, self._timer.name))
+        if not target.exclusion.try_acquire(self._timer.name, partial(self._enqueue, request)):
+            return keep_backoff(self.controller, request)
+        try:
+            self._run_if_due(ctx, request, target)
+        finally:
+            target.exclusion.release()
         return None
+
+    def _run_if_due(self, ctx: Context, request: Request, target: Target) -> None:
+        due = target.state.timers_due.get(self._timer.name)
+        if due is None:
+            return
+        remaining = due - self._clock.monotonic()
+        if remaining > 0 or not target.wait_for_cache(self._timer.name):
+            self._enqueue(request, remaining)
+            return
+        try:
+            obj = target.read()
+        except NotFound:
+            return
+        if not is_deleting(obj) and uid_of(obj) == target.state.uid:
+            self._run(request, target, Invocation(target, ctx, obj, self._timer.name))
 
     def _run(self, request: Request, target: Target, invocation: Invocation) -> None:
         try:
-            status = invocation.call(self._timer.function)
-            self._schedule(request, target, invocation.delay or self._timer.interval)
+            status = invocation.call(self._timer.function, Run(invocation))
+            self.schedule(request, target, invocation.delay or self._timer.interval)
             invocation.update_status(status)
         except BaseException as error:
             backoff = not (invocation.retries_after_delay(error) or isinstance(error, TerminalError))
-            self._schedule(request, target, invocation.delay or self._timer.interval)
+            self.schedule(request, target, invocation.delay or self._timer.interval)
             if backoff:
                 target.state.timers_due[self._timer.name] = self._clock.monotonic()
             invocation.report_failure(error)
@@ -80,6 +90,10 @@ class TimerReconciler:
                 raise
             invocation.log_failure(self.controller.name, error)
 
-    def _schedule(self, request: Request, target: Target, delay: float) -> None:
+    def schedule(self, request: Request, target: Target, delay: float) -> None:
+        """Set the time of the next run. The caller must hold the exclusion of the object."""
         target.state.timers_due[self._timer.name] = self._clock.monotonic() + delay
+        self._enqueue(request, delay)
+
+    def _enqueue(self, request: Request, delay: float) -> None:
         self.controller.enqueue(request, after=delay)

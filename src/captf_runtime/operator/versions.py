@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 from captf_runtime.controller import ReconcileError, TerminalError
 from captf_runtime.objects import Object, key_of
+from captf_runtime.operator.partial_objects import (
+    common_part,
+    completed,
+    is_partial,
+    without_defaults,
+    without_empty_fields,
+)
 from captf_runtime.operator.registration import handler_argument
-from captf_runtime.resources import ObjectShapeError, Resource
+from captf_runtime.resources import ObjectShapeError, Resource, spec_of
 from captf_runtime.resources.encoding import unstructured
+from captf_runtime.resources.schema import schema_of
 from captf_runtime.webhook import ConversionError
 
 AnyResource = Resource[Any, Any]
@@ -22,6 +31,7 @@ class Versions:
 
     hub: AnyResource
     handlers: dict[tuple[AnyResource, AnyResource], Callable[[Any], Any]] = field(default_factory=dict)
+    _schemas: dict[AnyResource, Object] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     @property
     def spokes(self) -> list[AnyResource]:
@@ -59,13 +69,50 @@ class Versions:
         try:
             for step in () if source == target else ((source, self.hub), (self.hub, target)):
                 if step in self.handlers:
-                    argument = handler_argument(step[0], obj)
-                    obj = _converted(argument.object, step[1], call(self.handlers[step], argument))
+                    obj = self._convert_step(obj, *step, call)
         except (ObjectShapeError, TerminalError, ReconcileError) as error:
             raise ConversionError(
                 f"cannot convert {self.hub.kind} {key_of(obj)} to {api_version}: {error}"
             ) from None
         return obj
+
+    def _convert_step(
+        self, obj: Object, source: AnyResource, target: AnyResource, call: Callable[..., Any]
+    ) -> Object:
+        """Call one convert handler. See `partial_objects` for objects that lack fields."""
+
+        def convert(complete: Object) -> Object:
+            argument = handler_argument(source, complete)
+            converted = _converted(argument.object, target, call(self.handlers[source, target], argument))
+            spec = without_empty_fields(converted["spec"], self._schema(target)["properties"]["spec"])
+            with suppress(ObjectShapeError):
+                # An empty value that is not the default of its field has a meaning, and must stay.
+                if spec != converted["spec"] and spec_of({"spec": spec}, target.spec) == spec_of(
+                    converted, target.spec
+                ):
+                    return converted | {"spec": spec}
+            return converted
+
+        schema = self._schema(source)
+        if not is_partial(obj, schema):
+            return convert(obj)
+        if obj.get("spec") is None and "required" in schema["properties"]["spec"]:
+            # There is no spec to convert, and the handler need not accept an object that has only placeholders.
+            kept = ("kind", "metadata", *(("status",) if source.status is target.status else ()))
+            return {"apiVersion": target.api_version} | {key: obj[key] for key in kept if key in obj}
+        first, second = (completed(obj, schema, variant) for variant in (0, 1))
+        converted = convert(first) if first == second else common_part(convert(first), convert(second))
+        result: Object = without_defaults(converted, self._schema(target))
+        return result
+
+    def _schema(self, version: AnyResource) -> Object:
+        """Return the schema of a version, without the defaults of the spec and the status as a whole."""
+        if version not in self._schemas:
+            parts = {"spec": schema_of(version.spec, "spec")}
+            if version.status:
+                parts["status"] = schema_of(version.status, "status")
+            self._schemas[version] = {"properties": parts, "required": ["spec"]}
+        return self._schemas[version]
 
 
 def _converted(obj: Object, target: AnyResource, returned: Any) -> Object:

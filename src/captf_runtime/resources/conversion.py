@@ -73,7 +73,7 @@ def _convert(obj: Mapping[str, Any], part: str, content: object, type_: type[T])
 def _decode(type_: type[T], content: object) -> T:
     model: Any = type_
     if not hasattr(model, "model_validate"):
-        return msgspec.convert(content, type_, dec_hook=_decode_nested_model)
+        return msgspec.convert(content, type_, str_keys=True, dec_hook=_decode_nested_model)
     if model.__module__.startswith("kubernetes."):
         return cast(T, model.model_validate(content, extra="ignore"))
     # JSON mode, because a strict model would otherwise reject a string as a datetime or an enum.

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import dataclasses
 from collections import defaultdict, deque
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import Any
 
 import msgspec
 
 from captf_runtime.objects import Object
+
+FieldPath = tuple[str, ...]
+"""The keys that lead to a value in nested dicts."""
 
 
 def unstructured(value: object) -> Any:
@@ -49,9 +52,47 @@ def merge_typed(stored: Object, before: object, after: object) -> Object:
         before: `stored`, converted to a type that may declare only some of its fields.
         after: The changed value of that type.
     """
-    old, new = unstructured(_with_defaults(before)), unstructured(_with_defaults(after))
-    merged: Object = _merge(stored, old, new, unstructured(after))
+    merged: Object = _merge(stored, all_fields(before), all_fields(after), unstructured(after))
     return merged
+
+
+def all_fields(value: object) -> Any:
+    """Like `unstructured`, but include the fields that have their default value."""
+    return unstructured(_with_defaults(value))
+
+
+def changed_paths(before: Object, after: Object, prefix: FieldPath = ()) -> Iterator[FieldPath]:
+    """Yield the path of each value that was added, removed or changed. A list counts as one value."""
+    for key in before.keys() | after.keys():
+        old, new = before.get(key), after.get(key)
+        if isinstance(old, dict) and isinstance(new, dict):
+            yield from changed_paths(old, new, (*prefix, key))
+        elif old != new:
+            yield (*prefix, key)
+
+
+def value_at(data: Any, path: FieldPath) -> Any:
+    """Return the value at a path, or None if there is none."""
+    for key in path:
+        data = data.get(key) if isinstance(data, dict) else None
+    return data
+
+
+def with_paths(target: Object, source: Object, paths: Iterable[FieldPath]) -> Object:
+    """Return a copy of `target` that has the values of `source` at these paths, or lacks them if `source` does.
+
+    A parent that `target` lacks is copied entirely, because it may have required fields.
+    """
+    result: Object = msgspec.to_builtins(target)
+    for path in paths:
+        parent, depth = result, 0
+        while depth < len(path) - 1 and isinstance(parent.get(path[depth]), dict):
+            parent, depth = parent[path[depth]], depth + 1
+        if (value := value_at(source, path[: depth + 1])) is None:
+            parent.pop(path[depth], None)
+        else:
+            parent[path[depth]] = msgspec.to_builtins(value)
+    return result
 
 
 def _with_defaults(value: Any) -> Any:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping, Sequence
+import warnings
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -277,6 +278,9 @@ class Resource(Kind, Generic[Spec, Status]):
             other_versions: Further API versions to serve. If their schemas differ, the CRD also needs a conversion
                 webhook. `Operator.manifests` adds one.
 
+        Warns:
+            UserWarning: The CRD admits values that the type of a field cannot read. The message names the field.
+
         Raises:
             TypeError: A field has a type that a CRD cannot express. The message names the field.
             ValueError: The group, the plural, a column or one of the versions is invalid.
@@ -300,6 +304,10 @@ class Resource(Kind, Generic[Spec, Status]):
             "categories": [*self.categories],
         }
         metadata = {"name": self.resource, "labels": dict(self.labels), "annotations": dict(self.annotations)}
+        lossy: list[str] = []
+        served = [each._crd_version(each._schema(lossy.append), storage=each is self) for each in versions]
+        for message in dict.fromkeys(lossy):
+            warnings.warn(f"{self.kind}: {message}", stacklevel=2)
         return {
             "apiVersion": "apiextensions.k8s.io/v1",
             "kind": "CustomResourceDefinition",
@@ -308,12 +316,12 @@ class Resource(Kind, Generic[Spec, Status]):
                 "group": self.group,
                 "names": {key: value for key, value in names.items() if value},
                 "scope": "Namespaced" if self.namespaced else "Cluster",
-                "versions": [each._crd_version(storage=each is self) for each in versions],
+                "versions": served,
             },
         }
 
-    def _crd_version(self, *, storage: bool) -> Object:
-        schema, columns = self._schema(), [*self.columns]
+    def _crd_version(self, schema: Object, *, storage: bool) -> Object:
+        columns = [*self.columns]
         last = max((at for at, column in enumerate(columns, 1) if not column.wide), default=0)
         columns.insert(last, Column("Age", ".metadata.creationTimestamp", "date"))
         deprecation = {"deprecated": True, "deprecationWarning": self.deprecation_warning}
@@ -327,12 +335,12 @@ class Resource(Kind, Generic[Spec, Status]):
             **({"subresources": {"status": {}}} if self.status else {}),
         }
 
-    def _schema(self) -> Object:
-        parts = {"spec": schema_of(self.spec, "spec")}
+    def _schema(self, warn: Callable[[str], object] = lambda _: None) -> Object:
+        parts = {"spec": schema_of(self.spec, "spec", warn)}
         for each in self.rules:
             parts["spec"][RULES] = [*parts["spec"].get(RULES, ()), *(each.extra_json_schema or {})[RULES]]
         if self.status:
-            status = parts["status"] = schema_of(self.status, "status")
+            status = parts["status"] = schema_of(self.status, "status", warn)
             if "required" in status:
                 raise TypeError(
                     f"status.{status['required'][0]}: needs a default, because a new object has no status"

@@ -1,12 +1,13 @@
 """Translate a Python type to the structural OpenAPI schema of a CRD. No I/O.
 
 The translation starts from the JSON Schema that msgspec or pydantic generates. A type is rejected if a CRD cannot
-express it, or if its CRD would admit values that the type cannot read.
+express it. It is reported as lossy if its CRD admits values that the type cannot read.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
@@ -23,9 +24,11 @@ _IGNORED = ("title", "examples", "deprecated", "readOnly", "writeOnly", "$defs")
 _UNSUPPORTED = {
     "prefixItems": "a tuple of fixed length: use a class, or tuple[X, ...]",
     "discriminator": "a union of classes: use one optional field for each",
-    "propertyNames": "limits on the keys of a dict: use str keys and a rule",
     "patternProperties": "limits on the keys of a dict: use str keys and a rule",
 }
+#: A temporary keyword. Its value describes a restriction of the type that the CRD does not enforce.
+_UNENFORCED: Final = "unenforced"
+_DICT_KEYS: Final = "limits on the keys of a dict"
 _LIMITS = {"minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf"}
 _LIMITS |= {"pattern", "minLength", "maxLength"}
 _FORMATS: Final[dict[type[inspect.Type], str]] = {
@@ -45,12 +48,13 @@ _PARSED_FORMAT: Final = re.compile(
 _UNPARSED_TYPES: Final = ("str", "default", "nullable", "model-field")
 
 
-def schema_of(type_: Any, path: str) -> Object:
+def schema_of(type_: Any, path: str, warn: Callable[[str], object] = lambda _: None) -> Object:
     """Return the CRD schema of a type.
 
     Args:
         type_: A msgspec struct, a dataclass, a pydantic model, or any type that such a class may contain.
         path: The position of the type in the object, for error messages. For example `spec`.
+        warn: Called with a message for each field whose schema admits values that its type cannot read.
 
     Raises:
         TypeError: The type is not supported. The message names the field.
@@ -73,8 +77,26 @@ def schema_of(type_: Any, path: str) -> Object:
     else:
         root = msgspec.json.schema(type_, schema_hook=pydantic_schema)
     schema = _structural(root, root.get("$defs", {}) | definitions, path)
-    _restrict_to_readable(inspect.type_info(type_), schema, path)
+    _restrict_to_readable(inspect.type_info(type_), schema)
+    _report_unenforced(schema, path, warn)
     return schema
+
+
+def _report_unenforced(schema: Object, path: str, warn: Callable[[str], object]) -> None:
+    """Remove the temporary keyword at any depth, and report each use."""
+    if restriction := schema.pop(_UNENFORCED, ""):
+        warn(
+            f"{path}: a CRD cannot enforce {restriction}, so the API server accepts values that the type cannot read. "
+            "To reject them, use a plain type and a rule."
+        )
+        if schema.get("format") == "password":
+            warn(
+                f"{path}: pydantic writes a secret as asterisks. To write or convert it, add a field_serializer."
+            )
+    for name, inner in schema.get("properties", {}).items():
+        _report_unenforced(inner, f"{path}.{name}", warn)
+    for key in schema.keys() & {"items", "additionalProperties"}:
+        _report_unenforced(schema[key], f"{path}[]", warn)
 
 
 def _pydantic_generator() -> Any:
@@ -91,39 +113,40 @@ def _pydantic_generator() -> Any:
             if type_ in ("datetime", "time") and (
                 schema.get("now_op") or schema.get("tz_constraint") == "naive"
             ):
-                generated["unreadable"] = (
+                generated[_UNENFORCED] = (
                     "a datetime that is restricted to the past, the future, or no time zone"
                 )
             elif _PARSED_FORMAT.fullmatch(generated.get("format", "")) and type_ not in _UNPARSED_TYPES:
-                generated["unreadable"] = f"the pydantic format {generated['format']}"
+                generated[_UNENFORCED] = f"the pydantic format {generated['format']}"
             return generated
 
     return Generator
 
 
-def _restrict_to_readable(info: inspect.Type, schema: Object, path: str) -> None:
+def _restrict_to_readable(info: inspect.Type, schema: Object) -> None:
     """Add the restrictions that msgspec enforces on reads but leaves out of its JSON Schema."""
     match info:
-        case inspect.DateTimeType(tz=False) | inspect.TimeType(tz=True | False):
-            raise TypeError(f"{path}: a CRD cannot enforce this tz constraint: remove it")
         case inspect.DateTimeType():
             schema["format"] = "date-time"
+            if info.tz is False:
+                schema[_UNENFORCED] = "this tz constraint"
+        case inspect.TimeType(tz=True | False):
+            schema[_UNENFORCED] = "this tz constraint"
         case inspect.Metadata():
-            _restrict_to_readable(info.type, schema, path)
+            _restrict_to_readable(info.type, schema)
         case inspect.UnionType():
             for member in info.types:
-                _restrict_to_readable(member, schema, path)
+                _restrict_to_readable(member, schema)
         case inspect.CollectionType():
-            _restrict_to_readable(info.item_type, schema["items"], f"{path}[]")
+            _restrict_to_readable(info.item_type, schema["items"])
         case inspect.DictType():
             key = info.key_type.type if isinstance(info.key_type, inspect.Metadata) else info.key_type
             if not isinstance(key, (inspect.StrType, inspect.AnyType)):
-                raise TypeError(f"{path}: a CRD cannot express {_UNSUPPORTED['propertyNames']}")
-            _restrict_to_readable(info.value_type, schema.get("additionalProperties", {}), f"{path}[]")
+                schema[_UNENFORCED] = _DICT_KEYS
+            _restrict_to_readable(info.value_type, schema.get("additionalProperties", {}))
         case inspect.StructType() | inspect.DataclassType() | inspect.TypedDictType():
             for field in info.fields:
-                name = field.encode_name
-                _restrict_to_readable(field.type, schema["properties"][name], f"{path}.{name}")
+                _restrict_to_readable(field.type, schema["properties"][field.encode_name])
         case _ if type(info) in _FORMATS:
             schema.setdefault("pattern", PATTERNS[_FORMATS[type(info)]])
 
@@ -133,8 +156,8 @@ def _structural(given: Object, definitions: Object, path: str) -> Object:
     schema = {key: value for key, value in given.items() if key not in _IGNORED}
     for key in schema.keys() & _UNSUPPORTED:
         raise TypeError(f"{path}: a CRD cannot express {_UNSUPPORTED[key]}")
-    if "unreadable" in schema:
-        raise TypeError(f"{path}: a CRD cannot enforce {schema['unreadable']}: use a plain type and a rule")
+    if schema.pop("propertyNames", None) is not None:
+        schema[_UNENFORCED] = _DICT_KEYS
     if "$ref" in schema:
         others = dict(definitions)
         named = others.pop(schema.pop("$ref").rpartition("/")[2], None)
@@ -165,7 +188,8 @@ def _structural(given: Object, definitions: Object, path: str) -> Object:
             and item.get("type", "object") in ("object", "array")
             and "anyOf" not in item
         ):
-            raise TypeError(f"{path}: a CRD cannot express a set of objects or lists: use a list")
+            del schema["x-kubernetes-list-type"]
+            schema[_UNENFORCED] = "unique items in a set of objects or lists"
     elif isinstance(values := schema.pop("additionalProperties", None), dict):
         schema["additionalProperties"] = _structural(values, definitions, f"{path}[]")
     elif schema.get("type", "object") == "object" and "anyOf" not in schema:
@@ -176,12 +200,13 @@ def _structural(given: Object, definitions: Object, path: str) -> Object:
 def _int_or_string(members: list[Object], path: str) -> Object:
     """Return the schema of `int | str`, with the limits of both members."""
     limits = {key: value for member in members for key, value in member.items() if key != "type"}
-    types = sorted(member.get("type", "") for member in members)
-    if types != ["integer", "string"] or limits.keys() & {"enum", "const", "unreadable"}:
+    if {member.get("type") for member in members} != {"integer", "string"}:
         raise TypeError(
             f"{path}: a CRD supports no unions except X | None and int | str: use a field for each"
         )
     union = {"anyOf": [{"type": "integer"}, {"type": "string"}], "x-kubernetes-int-or-string": True}
+    if len(members) > 2 or limits.keys() & {"enum", "const", _UNENFORCED}:
+        return union | {_UNENFORCED: "the allowed values of this union"}
     return union | {key: value for key, value in limits.items() if key in _LIMITS}
 
 

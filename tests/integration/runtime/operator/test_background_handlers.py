@@ -2,6 +2,8 @@
 
 import asyncio
 import threading
+from contextlib import suppress
+from queue import Empty, SimpleQueue
 
 import pytest
 from msgspec.structs import replace
@@ -16,7 +18,8 @@ from tests.support.notes import (
     wait_for_ready,
 )
 
-from captf_runtime import Client, Operator, ReconcileError, Run
+from captf_runtime import Client, Operator, ReconcileError, Run, TerminalError
+from captf_runtime.objects import labels_of
 from captf_runtime.testing.apiserver import ApiServer
 from captf_runtime.testing.clock import VirtualClock
 from captf_runtime.testing.running_operator import running_operator
@@ -98,6 +101,67 @@ def test_daemon_restarts_and_stops_before_the_finalizer(
     may_stop.set()
     eventually(lambda: not NOTE.list(client))
     assert events == ["start first", "start first", "stop first", "start second", "stop second", "finalize"]
+
+
+def test_corrected_spec_clears_the_failures_of_a_timer_and_a_daemon(
+    client: Client, start_operator: StartOperator
+) -> None:
+    operator, runs = Operator("notes"), []
+    operator.reconcile(NOTE)(lambda note, run: None)
+
+    @operator.timer(NOTE, interval=86_400)
+    def back_up(note: Note, run: Run) -> None:
+        runs.append(note.spec.text)
+        if note.spec.text.startswith("bad timer"):
+            raise TerminalError(note.spec.text)
+
+    @operator.daemon(NOTE)
+    async def follow(note: Note, run: Run) -> None:
+        if note.spec.text == "bad daemon":
+            raise TerminalError(note.spec.text)
+        await asyncio.Event().wait()
+
+    start_operator(operator, clock=VirtualClock())
+    create_note(client, "a", "bad timer 1")
+    for text, expected in (
+        ("bad timer 1", "False ReconcileFailed timer back_up: bad timer 1"),
+        ("bad timer 2", "False ReconcileFailed timer back_up: bad timer 2"),
+        ("bad daemon", "False ReconcileFailed daemon follow: bad daemon"),
+        ("good", "True Reconciled"),
+    ):
+        client.patch(NOTE, "a", {"spec": {"text": text}}, "default")
+        wait_for_ready(client, "a", expected)
+    assert runs == ["bad timer 1", "bad timer 2", "bad daemon"]  # A timer that succeeded keeps its interval.
+
+
+def test_daemon_restores_its_own_status_field_and_no_other(
+    api_server: ApiServer, client: Client, start_operator: StartOperator
+) -> None:
+    operator, commands = Operator("notes"), SimpleQueue[threading.Event]()
+    operator.reconcile(NOTE)(lambda note, run: NoteStatus(labels_of(note.object)["team"]))
+
+    @operator.daemon(NOTE)
+    def monitor(note: Note, run: Run) -> None:
+        while not run.context.stopping:
+            with suppress(Empty):
+                done = commands.get(timeout=0.05)
+                run.update_status(replace(note.status, ticks=1))
+                done.set()
+
+    def status_after_update() -> NoteStatus:
+        commands.put(done := threading.Event())
+        assert done.wait(60)
+        return NOTE.get(client, "a", "default").status
+
+    start_operator(operator)
+    create_note(client, "a", labels={"team": "red"})
+    assert status_after_update() == NoteStatus("red", 1)
+    client.patch(NOTE, "a", {"metadata": {"labels": {"team": "blue"}}}, "default")
+    wait_for_status(client, NoteStatus("blue", 0))
+    assert status_after_update() == NoteStatus("blue", 1)
+    writes = len(api_server.requests.select(resource="notes", subresource="status"))
+    assert status_after_update() == NoteStatus("blue", 1)
+    assert len(api_server.requests.select(resource="notes", subresource="status")) == writes
 
 
 def test_async_handlers_share_one_loop_and_stop_in_order(api_server: ApiServer, client: Client) -> None:

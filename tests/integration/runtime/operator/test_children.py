@@ -1,13 +1,29 @@
-"""The apply of a child that is missing from the cache, on a real API server."""
+"""The creation, takeover and caching of children, on a real API server."""
+
+from typing import Any
 
 import pytest
-from tests.support.notes import NOTE
+from tests.support.notes import NOTE, Note, NoteSpec, NoteStatus, StartOperator, create_note, wait_for_ready
 
-from captf_runtime import Client
-from captf_runtime.objects import CONFIG_MAP, LEASE, ROLE, SERVICE, Kind, Object, is_controlled_by
+from captf_runtime import Client, Operator, Run
+from captf_runtime.client import NotFound
+from captf_runtime.objects import (
+    CONFIG_MAP,
+    LEASE,
+    ROLE,
+    SECRET,
+    SERVICE,
+    Kind,
+    Object,
+    is_controlled_by,
+    name_of,
+    owner_reference_to,
+)
 from captf_runtime.operator.children import Children
 from captf_runtime.resources import AlreadyOwned
 from captf_runtime.testing.apiserver import ApiServer
+from captf_runtime.testing.faults import Match, conflict, error
+from captf_runtime.testing.waiting import eventually
 
 pytestmark = pytest.mark.api_server(controllers=False)
 
@@ -40,3 +56,140 @@ def test_uncached_child_is_created_in_one_request_and_never_takes_over_an_object
 
         adopted = children.apply((kind, "default", "foreign"), {}, content, adopt=True)
         assert is_controlled_by(adopted, owner)
+
+
+@pytest.fixture
+def owner(client: Client) -> Object:
+    return client.create(CONFIG_MAP, {"metadata": {"name": "owner"}}, "default")
+
+
+def apply(client: Client, owner: Object, kind: Kind, name: str, content: Object) -> Object:
+    """Apply a child that the cache does not have."""
+    return Children(client, "notes", CONFIG_MAP, owner, {}).apply(
+        (kind, "default", name), {}, content, adopt=False
+    )
+
+
+def create_child(
+    client: Client, owner: Object, name: str, manager: str = "kopf", *, block: bool = True, **content: Any
+) -> Object:
+    references = [owner_reference_to(owner, controller=True, block_owner_deletion=block).to_dict()]
+    secret = {"metadata": {"name": name, "ownerReferences": references}, **content}
+    return client.create(SECRET, secret, "default", field_manager=manager)
+
+
+def test_object_that_is_created_after_a_read_that_found_nothing_is_not_taken_over(
+    client: Client, owner: Object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    theirs = [client.create(CONFIG_MAP, {"metadata": {"name": "a"}}, "default")]
+    get = client.get
+
+    def get_during_replacement(*arguments: Any) -> Object:
+        monkeypatch.undo()
+        client.delete(CONFIG_MAP, "a", "default", propagation_policy="Background")
+        try:
+            return get(*arguments)
+        finally:
+            theirs.append(client.create(CONFIG_MAP, {"metadata": {"name": "a"}}, "default"))
+
+    monkeypatch.setattr(client, "get", get_during_replacement)
+    with pytest.raises(AlreadyOwned):
+        apply(client, owner, CONFIG_MAP, "a", {"data": {"author": "operator"}})
+    assert client.get(CONFIG_MAP, "a", "default") == theirs[1]
+
+
+def test_child_is_created_on_a_server_that_rejects_the_impossible_resource_version(
+    api_server: ApiServer, client: Client, owner: Object
+) -> None:
+    message = "resourceVersion should not be set on objects to be created"
+    rejections = [
+        error(500, "InternalError", message),
+        error(400, "BadRequest"),
+        error(422, "Invalid"),
+        conflict(),
+    ]
+    for number, rejection in enumerate(rejections):
+        name = f"child-{number}"
+        api_server.faults.add(Match(verb="patch", name=name), rejection, times=1)
+        assert is_controlled_by(apply(client, owner, CONFIG_MAP, name, {"data": {"a": "1", "b": "2"}}), owner)
+        assert apply(client, owner, CONFIG_MAP, name, {"data": {"a": "1"}})["data"] == {"a": "1"}
+
+        client.create(SECRET, {"metadata": {"name": name}}, "default")
+        api_server.faults.add(Match(verb="patch", name=name), rejection, times=1)
+        with pytest.raises(AlreadyOwned):
+            apply(client, owner, SECRET, name, {})
+
+
+def test_apply_removes_the_fields_of_a_plain_create_and_keeps_those_of_others(
+    api_server: ApiServer, client: Client, owner: Object
+) -> None:
+    create_child(client, owner, "a", stringData={"alice": "x", "bob": "x", "carol": "x"})
+    client.patch(SECRET, "a", {"stringData": {"theirs": "x"}}, "default", field_manager="another")
+    child = apply(client, owner, SECRET, "a", {"stringData": {"alice": "x", "bob": "x"}})
+    assert child["data"].keys() == {"alice", "bob", "theirs"}
+    assert apply(client, owner, SECRET, "a", {"stringData": {"alice": "x"}})["data"].keys() == {
+        "alice",
+        "theirs",
+    }
+
+    # The handler generated this key once, with run.client.
+    create_child(client, owner, "b", "notes", stringData={"password": "x"})
+    assert apply(client, owner, SECRET, "b", {})["data"].keys() == {"password"}
+
+    # The type is immutable, so it cannot be removed.
+    create_child(client, owner, "c", block=False, type="example.com/login", stringData={"bob": "x"})
+    for value in ("x", "y"):
+        assert apply(client, owner, SECRET, "c", {"stringData": {"alice": value}})["data"].keys() == {
+            "alice",
+            "bob",
+        }
+    assert apply(client, owner, SECRET, "c", {"type": "example.com/login"}).get("data") is None
+
+
+def test_status_in_the_content_is_stored_unless_it_is_a_subresource(
+    api_server: ApiServer, client: Client, owner: Object
+) -> None:
+    crd = NOTE.crd()
+    del crd["spec"]["versions"][0]["subresources"]
+    api_server.apply_definition(crd)
+    assert apply(client, owner, NOTE, "a", {"spec": {}, "status": {"ticks": 3}})["status"] == {"ticks": 3}
+    exported = CONTENTS[SERVICE] | {"status": {"loadBalancer": {}}}
+    assert is_controlled_by(apply(client, owner, SERVICE, "a", exported), owner)
+
+
+def test_cache_can_be_restricted_to_the_children(
+    api_server: ApiServer, client: Client, start_operator: StartOperator
+) -> None:
+    operator, generated = Operator("notes", cache_only_children=[SECRET]), []
+
+    @operator.reconcile(NOTE, owns=[SECRET])
+    def keep_password(note: Note, run: Run) -> NoteStatus:
+        try:
+            data = run.get(SECRET, note.name)["data"]
+        except NotFound:
+            generated.append(note.name)
+            data = {"password": "bmV3"}
+        run.apply(SECRET, note.name, {"data": data})
+        run.delete(SECRET, f"{note.name}-obsolete")
+        return NoteStatus(f"{note.spec.text}: {' '.join(map(name_of, run.list(SECRET)))}")
+
+    api_server.apply_definition(NOTE.crd())
+    old = create_note(client, "old")
+    for name in (
+        "old",
+        "old-obsolete",
+    ):  # An earlier version of the operator created them, without the label.
+        create_child(client, old.object, name, "notes", data={"password": "b2xk"})
+    client.create(SECRET, {"metadata": {"name": "unrelated"}}, "default")
+    start_operator(operator)
+    create_note(client, "new")
+    for name in ("old", "new"):
+        wait_for_ready(client, name)
+    reads = len(api_server.requests.select(verb="get", resource="secrets"))
+    NOTE.patch(client, old, spec=NoteSpec("cached"))
+    eventually(lambda: NOTE.get(client, "old", "default").status.text == "cached: new old")
+    assert len(api_server.requests.select(verb="get", resource="secrets")) == reads
+    assert [*map(name_of, client.list(SECRET, "default"))] == ["new", "old", "unrelated"]
+    assert (generated, client.get(SECRET, "old", "default")["data"]) == (["new"], {"password": "b2xk"})
+    client.delete(SECRET, "new", "default", propagation_policy="Background")
+    eventually(lambda: client.get(SECRET, "new", "default"))

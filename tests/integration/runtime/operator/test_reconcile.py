@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 from kubernetes.client import V1ConfigMap, V1ObjectMeta, V1Service, V1ServicePort, V1ServiceSpec
-from msgspec.structs import replace as replace_status
 from tests.support.notes import (
     NOTE,
     Note,
@@ -147,7 +146,6 @@ FAILURES: dict[str, Callable[[Run], object]] = {
     ),
     "immutable (expected boolean)": lambda run: run.apply(SECRET, "a", {"immutable": "s3cret", "type": 1}),
     "has the name 'b'": lambda run: run.apply(SECRET, "a", {"metadata": {"name": "b"}}),
-    "remove status": lambda run: run.apply(SERVICE, "a", {"status": {"conditions": []}}),
     "must be a string": lambda run: run.apply(SECRET, "a", {"stringData": {"port": 1}}),
     "cannot be encoded": lambda run: run.apply(SECRET, "a", {"data": object()}),
 }
@@ -231,38 +229,46 @@ class OwnStatus(Wire, frozen=True):
     text: str = ""
 
 
-def test_returned_conditions_are_stored(client: Client, start_operator: StartOperator) -> None:
-    operator, kind = (
-        Operator("notes"),
-        Resource("example.com", "v1", "Note", "notes", spec=NoteSpec, status=OwnStatus),
-    )
+def test_returned_conditions_replace_only_those_that_the_handler_returned_earlier(
+    client: Client, start_operator: StartOperator
+) -> None:
+    operator, initializations = Operator("notes"), []
+    kind = Resource("example.com", "v1", "Note", "notes", spec=NoteSpec, status=OwnStatus)
     since = datetime(2026, 1, 1, tzinfo=UTC)
     not_ready = (Condition("Ready", "False", "NoPods", since), Condition("Degraded", "True", "NoPods", since))
 
     @operator.reconcile(kind)
     def report(note: Typed[NoteSpec, OwnStatus], run: Run) -> OwnStatus:
-        if note.spec.text == "fail":
+        text = note.spec.text
+        if not note.conditions.is_true("Initialized"):
+            initializations.append(text)
+            run.set_condition("Initialized", True, "SchemaLoaded")
+        if text == "fail":
             raise TerminalError("failed")
-        if note.spec.text == "echo":
-            return replace_status(note.status, text="echo")
-        return OwnStatus(not_ready if note.spec.text.startswith("degraded") else (), note.spec.text)
+        if text.startswith("copy"):
+            return OwnStatus(note.conditions.without(text.removeprefix("copy without ")).items, text)
+        return OwnStatus(not_ready if text.startswith("degraded") else (), text)
 
-    def conditions_after(text: str) -> list[str]:
+    def conditions_after(text: str) -> set[str]:
         client.patch(kind, "a", {"spec": {"text": text}}, "default")
         eventually(lambda: kind.get(client, "a", "default").status.text == text)
-        return [f"{each.type}={each.status}" for each in kind.get(client, "a", "default").conditions]
+        return {f"{each.type}={each.status}" for each in kind.get(client, "a", "default").conditions}
 
     start_operator(operator)
     kind.create(client, "a", "default", spec=NoteSpec())
-    assert (
-        conditions_after("degraded") == conditions_after("degraded again") == ["Ready=False", "Degraded=True"]
-    )
-    assert conditions_after("healthy") == ["Ready=True"]
+    stored = eventually(lambda: kind.get(client, "a", "default").conditions.items)
+    foreign = Condition("BackedUp", "True", "SetByAnotherController", since)
+    kind.patch(client, kind.get(client, "a", "default"), status=OwnStatus((*stored, foreign)))
+    kept = {"Initialized=True", "BackedUp=True"}
+    for text in ("degraded", "degraded again"):
+        assert conditions_after(text) == {*kept, "Ready=False", "Degraded=True"}
+    assert conditions_after("healthy") == {*kept, "Ready=True"}
     client.patch(kind, "a", {"spec": {"text": "fail"}}, "default")
     wait_for_ready(client, "a", "False ReconcileFailed")
-    assert conditions_after("echo") == [
-        "Ready=True"
-    ]  # Returning the stored failure does not make it permanent.
+    # Passing on the stored conditions neither makes the failure permanent nor makes them the handler's own.
+    assert conditions_after("copy") == conditions_after("healthy") == {*kept, "Ready=True"}
+    assert conditions_after("copy without BackedUp") == {"Initialized=True", "Ready=True"}
+    assert initializations == [""]
 
 
 def test_filters_limit_handlers_and_finalizers(client: Client, start_operator: StartOperator) -> None:

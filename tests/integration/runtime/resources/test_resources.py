@@ -115,9 +115,6 @@ def test_crd_enforces_the_type_and_objects_round_trip(
     [
         (Tree, {}, "spec.x.branches[]: a CRD cannot express a type that contains itself"),
         (str | list[str], {}, "spec.x: a CRD supports no unions"),
-        (dict[int, str], {}, "spec.x: a CRD cannot express limits on the keys"),
-        (frozenset[Part], {}, "spec.x: a CRD cannot express a set of objects"),
-        (Annotated[datetime, msgspec.Meta(tz=False)], {}, "spec.x: a CRD cannot enforce this tz constraint"),
         (tuple[int, str], {}, "spec.x: a CRD cannot express a tuple"),
         (int, {"status": make_dataclass("Status", [("y", int)])}, "status.y: needs a default"),
         (int, {"status": dict}, "status: must be a class with fields"),
@@ -199,20 +196,39 @@ def test_every_value_that_the_crd_admits_can_be_read(api_server: ApiServer, clie
         assert kind.typed({"spec": {"span": "1h30m"}}).spec.span == timedelta(minutes=90)
 
 
-@pytest.mark.parametrize(
-    "type_",
-    [
-        pydantic.HttpUrl,
-        IPv4Address,
-        pydantic.SecretStr,
-        pydantic.PastDatetime,
-        dict[int, str],
-        int | Literal["a"],
-    ],
-)
-def test_pydantic_type_that_could_not_read_an_admitted_value_is_rejected(type_: Any) -> None:
-    with pytest.raises(TypeError, match=r"spec\.x: a CRD"):
-        resource("Thing", pydantic.create_model("Spec", x=(type_ | None, None))).crd()
+LOSSY_MODEL_FIELDS = {
+    "url": (pydantic.HttpUrl, "https://example.com/"),
+    "address": (IPv4Address, "192.0.2.1"),
+    "password": (pydantic.SecretStr, "text"),
+    "past": (pydantic.PastDatetime, "2020-01-01T00:00:00Z"),
+    "ports": (dict[int, str], {"80": "http"}),
+    "choice": (int | Literal["a"], "a"),
+}
+LOSSY_STRUCT_FIELDS = {
+    "ports": (dict[int, str], {"80": "http"}),
+    "parts": (frozenset[Part], [{"port": 1}]),
+    "noon": (Annotated[time, msgspec.Meta(tz=False)], "12:00:00"),
+}
+
+
+@pytest.mark.api_server(controllers=False)
+def test_type_that_a_crd_cannot_enforce_gets_a_crd_and_a_warning(
+    api_server: ApiServer, client: Client
+) -> None:
+    model = pydantic.create_model(
+        "Spec", **{name: (each[0], ...) for name, each in LOSSY_MODEL_FIELDS.items()}
+    )
+    struct = make_dataclass("Spec", [(name, each[0]) for name, each in LOSSY_STRUCT_FIELDS.items()])
+    for kind, fields in (
+        (resource("Model", model), LOSSY_MODEL_FIELDS),
+        (resource("Data", struct), LOSSY_STRUCT_FIELDS),
+    ):
+        with pytest.warns(UserWarning, match=r"spec\.") as caught:
+            api_server.apply_definition(kind.crd())
+        assert {str(each.message).split(": ")[1] for each in caught} == {f"spec.{name}" for name in fields}
+        spec = {name: value for name, (_, value) in fields.items()}
+        stored = client.create(kind, {"metadata": {"name": "a"}, "spec": spec}, "default")
+        assert (stored["spec"], kind.typed(stored).spec.ports) == (spec, {80: "http"})
 
 
 class Workload(Wire, frozen=True):

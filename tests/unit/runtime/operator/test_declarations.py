@@ -11,7 +11,7 @@ from tests.support.notes import NOTE, NoteSpec
 
 from captf_runtime import Client, Operator
 from captf_runtime.client import ClientConfig
-from captf_runtime.objects import SECRET
+from captf_runtime.objects import CONFIG_MAP, SECRET
 from captf_runtime.operator.cli import build_cli
 from captf_runtime.resources import Resource
 
@@ -27,6 +27,11 @@ def noop(obj: Any, run: Any = None) -> None:
 def note_operator(**options: Any) -> Operator:
     operator = Operator("notes", **options)
     operator.reconcile(NOTE, owns=[SECRET])(noop)
+    return operator
+
+
+def read_secrets(operator: Operator) -> Operator:
+    operator.reconcile(CONFIG_MAP, reads=[SECRET])(noop)
     return operator
 
 
@@ -53,6 +58,9 @@ def note_operator(**options: Any) -> Operator:
         (lambda op: op.timer(SECRET, interval=1)(noop), "timer handler, so it needs a reconcile handler"),
         (lambda op: op.daemon(SECRET)(noop), "daemon handler, so it needs a reconcile handler"),
         (lambda _: Operator("notes", watch_namespaces="blue"), "must be a list"),
+        (lambda _: Operator("notes", cache_only_children=SECRET), "must be a list of kinds"),
+        (lambda _: note_operator(cache_only_children=[NOTE]).manifests(), "name Note in reconcile"),
+        (lambda _: read_secrets(note_operator(cache_only_children=[SECRET])).manifests(), "remove Secret"),
         (
             lambda _: Resource("acme", "v1", "Note", "notes", spec=NoteSpec).crd(),
             "the group must be a domain",

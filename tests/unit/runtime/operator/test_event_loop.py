@@ -1,5 +1,6 @@
 """The startup and shutdown handlers of an operator."""
 
+import asyncio
 import threading
 
 import pytest
@@ -19,3 +20,15 @@ def test_failed_shutdown_handler_does_not_skip_the_others() -> None:
     with pytest.raises(ConnectionError):
         EventLoop(Metrics(), shutdown=handlers).run(stop)
     assert called == ["last", "first"]
+
+
+def test_stop_cancels_an_async_startup_handler() -> None:
+    called, stop = [], threading.Event()
+
+    async def connect() -> None:
+        stop.set()
+        await asyncio.Event().wait()
+
+    loop = EventLoop(Metrics(), startup=[connect], shutdown=[lambda: called.append("shutdown")])
+    loop.run(stop)
+    assert (loop.ready.is_set(), called) == (False, [])

@@ -1,0 +1,341 @@
+"""The rules of "Concurrency" in docs/operator.md on a real API server: scenarios and random interleavings."""
+
+import asyncio
+import os
+import random
+import subprocess
+import sys
+import threading
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+from tests.support.notes import NOTE, Note, NoteStatus, StartOperator, create_note, ready, wait_for_ready
+
+from captf_runtime import Client, Operator, ReconcileError, Run
+from captf_runtime.client import AlreadyExists, NotFound
+from captf_runtime.objects import CONFIG_MAP, LEASE, finalizers_of, is_deleting, labels_of, name_of, uid_of
+from captf_runtime.testing.apiserver import ApiServer
+from captf_runtime.testing.clock import VirtualClock
+from captf_runtime.testing.running_operator import running_operator
+from captf_runtime.testing.waiting import eventually
+
+pytestmark = pytest.mark.api_server(controllers=False)
+
+
+def test_daemon_updates_neither_wait_for_a_reconcile_nor_make_it_conflict(
+    client: Client, start_operator: StartOperator
+) -> None:
+    operator = Operator("notes")
+    reconciling, updated = asyncio.Event(), asyncio.Event()
+
+    @operator.on_startup
+    async def use_one_thread() -> (
+        None
+    ):  # With one thread, one object shows what six show with the default pool.
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+
+    @operator.reconcile(NOTE, owns=[CONFIG_MAP])
+    async def publish(note: Note, run: Run) -> NoteStatus | None:
+        if not (color := labels_of(note.object).get("color")):
+            return None
+        reconciling.set()
+        await updated.wait()
+        return replace(note.status, text=color)
+
+    @operator.daemon(NOTE)
+    async def monitor(note: Note, run: Run) -> None:
+        await reconciling.wait()
+        await asyncio.to_thread(run.update_status, replace(note.status, ticks=1))
+        await run.update_status_async(replace(note.status, ticks=2))
+        await run.apply_async(CONFIG_MAP, "obsolete", {})
+        await run.delete_async(CONFIG_MAP, "obsolete")
+        updated.set()
+
+    start_operator(operator)
+    create_note(client, "a")
+    wait_for_ready(client, "a")
+    client.patch(NOTE, "a", {"metadata": {"labels": {"color": "red"}}}, "default")
+    statuses = eventually(lambda: [note.status for note in NOTE.list(client) if note.status.text])
+    assert (statuses, len(client.list(CONFIG_MAP, "default"))) == ([NoteStatus("red", 2)], 0)
+
+
+def test_async_daemons_need_no_thread_while_they_run_or_wait_for_a_restart(
+    client: Client, start_operator: StartOperator
+) -> None:
+    operator, started = Operator("maps"), set()
+    operator.reconcile(CONFIG_MAP, label_selector="n")(lambda obj, run: None)
+
+    @operator.daemon(CONFIG_MAP)
+    async def monitor(obj: Any, run: Run) -> None:
+        started.add(name_of(obj))
+        if int(name_of(obj)) % 2:
+            await asyncio.Event().wait()
+        run.requeue_after(3600)
+
+    def daemon_threads() -> int:
+        return sum(each.name.startswith(("daemon", "operator-request")) for each in threading.enumerate())
+
+    start_operator(operator)
+    for number in range(50):
+        client.create(CONFIG_MAP, {"metadata": {"name": str(number), "labels": {"n": ""}}}, "default")
+    eventually(lambda: len(started) == 50)
+    assert daemon_threads() <= 17  # The pool for requests, and the thread that restarts daemons.
+
+
+@pytest.mark.parametrize("slow", ["timer", "reconcile"])
+def test_worker_does_not_wait_for_a_busy_object(
+    slow: str, client: Client, start_operator: StartOperator
+) -> None:
+    operator, clock, calls, may_end = Operator("notes"), VirtualClock(), [], threading.Event()
+
+    def record(handler: str, note: Note) -> None:
+        calls.append(f"{handler} {note.name} {note.spec.text}")
+        if (handler, note.spec.text) == (slow, "slow"):
+            may_end.wait(120)
+
+    operator.reconcile(NOTE, concurrency=1)(lambda note, run: record("reconcile", note))
+    operator.timer(NOTE, interval=60, initial_delay=60)(lambda note, run: record("timer", note))
+    start_operator(operator, clock=clock)
+    try:
+        for name in ("a", "b"):
+            create_note(client, name, "slow" if (slow, name) == ("timer", "a") else "old")
+            wait_for_ready(client, name)
+        if slow == "timer":
+            clock.advance(60)
+            eventually(lambda: "timer a slow" in calls)
+            for name in ("a", "b"):
+                client.patch(NOTE, name, {"spec": {"text": "new"}}, "default")
+            served, deferred = "reconcile b new", "reconcile a new"
+        else:
+            client.patch(NOTE, "a", {"spec": {"text": "slow"}}, "default")
+            eventually(lambda: "reconcile a slow" in calls)
+            clock.advance(60)
+            served, deferred = "timer b old", "timer a slow"
+        eventually(lambda: served in calls)
+        assert deferred not in calls
+    finally:
+        may_end.set()
+    eventually(lambda: deferred in calls)
+
+
+def test_finalize_waits_for_a_write_of_a_cancelled_daemon(
+    client: Client, start_operator: StartOperator
+) -> None:
+    operator, writing, may_write, seen = Operator("notes"), threading.Event(), threading.Event(), []
+    operator.reconcile(NOTE, owns=[CONFIG_MAP])(lambda note, run: None)
+    operator.finalize(NOTE, "example.com/notes")(
+        lambda note, run: seen.extend(map(name_of, client.list(CONFIG_MAP, "default")))
+    )
+
+    class SlowContent:
+        def model_dump(self, **_: object) -> dict[str, Any]:
+            writing.set()
+            may_write.wait(120)
+            return {}
+
+    @operator.daemon(NOTE)
+    async def publish(note: Note, run: Run) -> None:
+        await asyncio.to_thread(run.apply, CONFIG_MAP, "late", SlowContent())
+
+    start_operator(operator)
+    create_note(client, "a")
+    try:
+        assert writing.wait(60)
+        NOTE.delete(client, "a", "default")
+        wait_for_ready(client, "a", "Waiting for daemon publish")
+        client.patch(NOTE, "a", {"metadata": {"labels": {"reconcile": "again"}}}, "default")
+        create_note(client, "marker")
+        wait_for_ready(client, "marker")
+        assert ready(client, "a").startswith("False Deleting")
+    finally:
+        may_write.set()
+    eventually(lambda: "late" in seen)
+
+
+PROGRAM = """
+import asyncio
+from captf_runtime import Operator
+from captf_runtime.objects import CONFIG_MAP
+
+operator = Operator("maps")
+
+async def hang(name):
+    print("started", name, flush=True)
+    try:
+        await asyncio.Event().wait()
+    finally:
+        await asyncio.sleep(0.15)
+        print("cleaned up", name, flush=True)
+
+operator.reconcile(CONFIG_MAP)(lambda obj, run: hang("reconcile") if obj["metadata"]["name"] == "a" else None)
+operator.timer(CONFIG_MAP, interval=60)(lambda obj, run: hang("timer"))
+operator.daemon(CONFIG_MAP)(lambda obj, run: hang("daemon"))
+
+@operator.on_shutdown
+async def close():
+    await asyncio.sleep(0)
+    print("shut down", flush=True)
+
+operator.main()
+"""
+
+
+def test_sigterm_cancels_async_handlers_and_releases_the_lease(api_server: ApiServer, client: Client) -> None:
+    for name in ("a", "b"):
+        client.create(CONFIG_MAP, {"metadata": {"name": name}}, "default")
+    with subprocess.Popen(
+        [sys.executable, "-c", PROGRAM, "run", "--namespace=default"],
+        env=os.environ | {"KUBECONFIG": str(api_server.kubeconfig())},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    ) as process:
+        lines: list[str] = []
+        try:
+            while sum(line.startswith("started") for line in lines) < 3:
+                lines.append(process.stdout.readline())
+                assert lines[-1], lines
+        finally:
+            process.terminate()
+        lines += process.stdout
+    *cleanups, last = [line.strip() for line in lines if not line.startswith("{")][3:]
+    assert sorted(cleanups) == ["cleaned up daemon", "cleaned up reconcile", "cleaned up timer"]
+    assert (last, process.returncode) == ("shut down", 0)
+    assert not client.get(LEASE, "maps", "default")["spec"].get("holderIdentity")
+    assert not [line for line in lines if "failed" in line]
+    assert [
+        line
+        for line in lines
+        if "Watching only these namespaces: default." in line and "--operator-namespace" in line
+    ]
+
+
+class Model:
+    """Records the handlers that are running for each object, and each violation of the concurrency model."""
+
+    EXCLUSIVE = frozenset({"reconcile", "finalize", "timer", "async timer"})
+
+    def __init__(self, seed: int) -> None:
+        self.random, self.lock = random.Random(seed), threading.Lock()
+        self.running: defaultdict[str, set[str]] = defaultdict(set)
+        self.started: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        self.violations: list[str] = []
+        self.failure_rate = 0.15
+
+    @contextmanager
+    def handler(self, name: str, note: Note) -> Iterator[float]:
+        """Check the start of a handler, yield the seconds that it should work, and fail at random."""
+        with self.lock:
+            running, started = self.running[uid_of(note.object)], self.started[uid_of(note.object)]
+            rules = {
+                "overlaps itself": name in running,
+                "overlaps an exclusive handler": name in self.EXCLUSIVE and running & self.EXCLUSIVE,
+                "overlaps the finalize handler": "finalize" in running or (name == "finalize" and running),
+                "runs after the finalize handler": name != "finalize" and started["finalize"],
+                "runs before the first reconcile": name not in ("reconcile", "finalize")
+                and not started["reconcile"],
+                "runs without the finalizer": not finalizers_of(note.object),
+            }
+            self.violations += [f"{name} of {note.name} {rule}: {running}" for rule in rules if rules[rule]]
+            running.add(name)
+            started[name] += 1
+            seconds, fails = self.random.uniform(0, 0.02), self.random.random() < self.failure_rate
+        try:
+            yield seconds
+            if fails and "daemon" not in name:
+                raise ReconcileError("random failure")
+        finally:
+            with self.lock:
+                running.discard(name)
+
+    def check_idle(self) -> None:
+        with self.lock:
+            self.violations += [f"{names} outlived on_shutdown" for names in self.running.values() if names]
+
+    def operator(self) -> Operator:
+        operator = Operator("notes")
+        operator.on_shutdown(self.check_idle)
+
+        @operator.reconcile(NOTE, owns=[CONFIG_MAP], concurrency=2)
+        async def reconcile(note: Note, run: Run) -> NoteStatus:
+            with self.handler("reconcile", note) as seconds:
+                await asyncio.sleep(seconds)
+                await run.apply_async(CONFIG_MAP, uid_of(note.object), {"data": {"text": note.spec.text}})
+            return NoteStatus(note.spec.text)  # This overwrites the field of the async daemon.
+
+        @operator.finalize(NOTE, "example.com/notes")
+        @operator.timer(NOTE, interval=0.05)
+        def finalize_or_tick(note: Note, run: Run) -> None:
+            with self.handler("finalize" if is_deleting(note.object) else "timer", note) as seconds:
+                time.sleep(seconds)
+
+        @operator.timer(NOTE, interval=0.07)
+        async def tick(note: Note, run: Run) -> None:
+            with self.handler("async timer", note) as seconds:
+                await asyncio.sleep(seconds)
+
+        @operator.daemon(NOTE)
+        def idle(note: Note, run: Run) -> None:
+            with self.handler("daemon", note) as seconds:
+                try:
+                    run.context.sleep(3600)
+                finally:
+                    time.sleep(seconds)
+
+        @operator.daemon(NOTE)
+        async def count(note: Note, run: Run) -> None:
+            with self.handler("async daemon", note) as seconds:
+                while True:
+                    await asyncio.to_thread(run.update_status, replace(note.status, ticks=7))
+                    await asyncio.sleep(0.02 + seconds)
+
+        return operator
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("CAPTF_INTERLEAVINGS", "2"))))
+def test_random_interleavings_follow_the_model_and_converge(
+    seed: int, api_server: ApiServer, client: Client
+) -> None:
+    model, choices = Model(seed), random.Random(seed)
+
+    def act() -> None:
+        name, text = choices.choice("abc"), str(choices.random())
+        with suppress(AlreadyExists, NotFound):
+            match choices.choice(["create", "create", "edit", "edit", "label", "delete"]):
+                case "create":
+                    create_note(client, name, text)
+                case "edit":
+                    client.patch(NOTE, name, {"spec": {"text": text}}, "default")
+                case "label":
+                    client.patch(NOTE, name, {"metadata": {"labels": {"a": text}}}, "default")
+                case "delete":
+                    NOTE.delete(client, name, "default")
+        time.sleep(choices.uniform(0, 0.04))  # This varies the interleaving. No assertion depends on it.
+
+    def has_converged() -> bool:
+        for note in NOTE.list(client):
+            assert not is_deleting(note.object)
+            assert (note.status, note.conditions.is_true("Ready")) == (NoteStatus(note.spec.text, 7), True)
+            assert client.get(CONFIG_MAP, uid_of(note.object), "default")["data"] == {"text": note.spec.text}
+            assert {"daemon", "async daemon"} <= model.running[uid_of(note.object)]
+            assert model.started[uid_of(note.object)].keys() >= {"timer", "async timer"}
+        return True
+
+    for is_last in (False, True):  # The first operator shuts down in the middle of its work.
+        with running_operator(api_server, model.operator()):
+            for _ in range(30):
+                act()
+            if is_last:
+                model.failure_rate = 0
+                create_note(client, "last", "text")
+                eventually(has_converged)
+    assert model.violations == []
+    # An object that ran a handler and no longer exists was finalized.
+    deleted = model.started.keys() - {uid_of(note.object) for note in NOTE.list(client)}
+    assert [uid for uid in deleted if not model.started[uid]["finalize"]] == []
