@@ -2,6 +2,7 @@
 
 `python -m hack.compat` lists each break and exits with status 1 if there is one. At a release, run
 `python -m hack.compat --record VERSION` and commit the new file. `removed.txt` lists the intended removals.
+`python -m hack.compat.behaviour` checks what names and signatures cannot show.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ FOLDER = Path(__file__).resolve().parent
 
 def write_record(version: str) -> None:
     """Write the public interfaces of the checkout to `released/VERSION.json`, one entry per line."""
-    api = python_api.record(FOLDER.parents[1])
+    api = python_api.record()
     entries = ",\n".join(f"  {json.dumps(name)}: {json.dumps(value)}" for name, value in api.items())
     others = json.dumps(interfaces.record(), indent=2)
     text = f'{{"python": {{\n{entries}\n}},\n"interfaces": {others}}}\n'

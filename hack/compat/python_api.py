@@ -1,7 +1,7 @@
 """Records the public Python API of the checkout, and compares the checkout with such a record.
 
-A name is public when a documented or top-level module of `captf_runtime` exports it, or when the docs or the examples
-import it. The comparison imports each name, so deprecated aliases count as present.
+A name is public when a module in `PUBLIC_MODULES` exports it. The comparison imports each name, so deprecated aliases
+count as present.
 """
 
 from __future__ import annotations
@@ -10,25 +10,24 @@ import ast
 import importlib
 import inspect
 import pkgutil
-import re
 import warnings
 from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
 
+from hack.compat.modules import PUBLIC_MODULES
+
 #: The parameters of each public name (`module:name` or `module:Class.member`), or None if it is not callable.
 #: A parameter has the prefix `*` if it is keyword-only or `/` if positional-only, and the suffix `=` if optional.
 PythonApi = dict[str, list[str] | None]
 
-_IMPORT = re.compile(r"from (captf_runtime[\w.]*) import (\([^)]*\)|[\w, ]+)")
-_MODULE_MENTION = re.compile(r"\bcaptf_runtime(?:\.[a-z_]+)*")
 _VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 
 
-def record(repository: Path) -> PythonApi:
-    """Return the public API of the importable `captf_runtime`, which must be the one in `repository`."""
+def record() -> PythonApi:
+    """Return the public API of the importable `captf_runtime`."""
     api: PythonApi = {}
-    for name in sorted(set(_public_names(repository))):
+    for name in sorted(public_names()):
         value = pkgutil.resolve_name(name)
         api[name] = _parameters(value)
         if inspect.isclass(value) and _is_ours(value):
@@ -89,21 +88,11 @@ def call_problem(released: list[str], function: object) -> str | None:
     return None
 
 
-def _public_names(repository: Path) -> Iterator[str]:
-    pages = [repository / "README.md", *repository.glob("docs/**/*.md"), *repository.glob("examples/*/*.py")]
-    text = "\n".join(page.read_text(encoding="utf-8") for page in pages)
-    root = importlib.import_module("captf_runtime")
-    top_level = [f"captf_runtime.{module.name}" for module in pkgutil.iter_modules(root.__path__)]
-    for name in {*top_level, *_MODULE_MENTION.findall(text)}:
-        try:
-            module = importlib.import_module(name)
-        except ImportError:  # The docs mention a function, or a module that was removed.
-            continue
-        yield from (f"{name}:{export}" for export in _exports(module))
-    for module_name, imported in _IMPORT.findall(text):
-        names = (part.split()[0] for part in imported.strip("()").split(",") if part.strip())
-        module = importlib.import_module(module_name)
-        yield from (f"{module_name}:{name}" for name in names if _is_attribute(module, name))
+def public_names() -> set[str]:
+    """Return each public name as `module:name`."""
+    return {
+        f"{name}:{export}" for name in PUBLIC_MODULES for export in _exports(importlib.import_module(name))
+    }
 
 
 def _is_attribute(module: ModuleType, name: str) -> bool:

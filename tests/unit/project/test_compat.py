@@ -1,7 +1,10 @@
 """Tests that the compatibility check detects each kind of break."""
 
+import re
+
 import pytest
-from hack.compat.python_api import breaks, call_problem
+from hack.compat.python_api import breaks, call_problem, public_names
+from tests.support.paths import REPOSITORY
 
 RELEASED = ["kind", "name=", "*timeout="]
 
@@ -31,6 +34,18 @@ def test_compatible_signature_is_accepted(function):
 )
 def test_incompatible_signature_is_reported(function, problem):
     assert problem in call_problem(RELEASED, function)
+
+
+def test_docs_and_examples_import_only_public_names() -> None:
+    pages = [REPOSITORY / "README.md", *REPOSITORY.glob("docs/**/*.md"), *REPOSITORY.glob("examples/*/*.py")]
+    text = "\n".join(page.read_text(encoding="utf-8") for page in pages)
+    imported = {
+        f"{module}:{name}"
+        for module, names in re.findall(r"from (captf_runtime[\w.]*) import (\([^)]*\)|[\w, ]+)", text)
+        for name in re.findall(r"\w+", names)
+    }
+    assert "captf_runtime:Operator" in imported
+    assert imported - public_names() - {"captf_runtime:log"} == set()  # `log` is a public module.
 
 
 def test_missing_names_are_reported_once():

@@ -1,0 +1,141 @@
+"""Runs the examples and the public behaviour tests of every release against the current source.
+
+`python -m hack.compat.behaviour [VERSION ...]` takes the files unchanged from the Git history. All releases run in one
+process, so that they share one API server.
+"""
+
+from __future__ import annotations
+
+import io
+import re
+import subprocess
+import sys
+import tarfile
+import tempfile
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import pytest
+from tests.e2e.releases import RELEASES
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+#: A code block of the docs whose first line names its file.
+_DOCUMENTED_FILE = re.compile(r"```python\n# (\w+\.py)\n(.*?)```", re.DOTALL)
+_GUIDES = ("first-controller", "resources", "from-kopf", "from-controller-runtime")
+
+
+@dataclass(frozen=True)
+class Suite:
+    """The tests of one release that describe the library as its users see it.
+
+    Attributes:
+        tests: Paths in the release. `guides` contains the programs and tests from its docs.
+        excluded: The tests that no longer apply, each with the reason. A key is a part of a test's node ID.
+    """
+
+    tests: tuple[str, ...]
+    excluded: dict[str, str] = field(default_factory=dict)
+
+
+SUITES = {
+    "v0.1.0": Suite(("examples/embed",)),
+    "v0.2.0": Suite(
+        (
+            "examples/embed",
+            "guides",
+            "tests/integration/test_operator.py",
+            "tests/integration/test_resources.py",
+        ),
+        dict.fromkeys(
+            ("takes two arguments", "the group is a domain", "a CRD knows no unions", "each is made by rule"),
+            "The same exception has a reworded message.",
+        ),
+    ),
+    "v0.3.0": Suite(
+        (
+            "examples/embed",
+            "examples/tokens",
+            "guides",
+            "tests/integration/runtime/operator",
+            "tests/integration/runtime/resources",
+            "tests/unit/runtime/operator",
+        ),
+        dict.fromkeys(
+            (
+                "test_every_failure_turns_ready_false",  # One of its cases is `status` in the content of `run.apply`.
+                "limits on the keys",
+                "a set of objects",
+                "this tz constraint",
+                "test_pydantic_type_that_could_not_read",
+            ),
+            "It expects an error for something that version 0.2.0 accepted.",
+        ),
+    ),
+}
+
+
+class _Exclusions:
+    """A pytest plugin that deselects the excluded tests, and rejects an exclusion that matches no test."""
+
+    def __init__(self, suite: Suite) -> None:
+        self._parts = suite.excluded.keys()
+
+    def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> None:
+        if unused := [part for part in self._parts if not any(part in item.nodeid for item in items)]:
+            raise pytest.UsageError(f"these exclusions match no test: {', '.join(unused)}")
+        excluded = [item for item in items if any(part in item.nodeid for part in self._parts)]
+        config.hook.pytest_deselected(items=excluded)
+        items[:] = [item for item in items if item not in excluded]
+
+
+def extract(commit: str, folder: Path) -> None:
+    """Write the tests, examples and documented programs of a commit to a folder, but not its source."""
+    command = ["git", "archive", commit, "tests", "examples", "docs"]
+    archive = subprocess.run(command, cwd=REPOSITORY, stdout=subprocess.PIPE, check=True).stdout
+    with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
+        for member in tar:
+            if member.isfile() and (content := tar.extractfile(member)):
+                (folder / member.name).parent.mkdir(parents=True, exist_ok=True)
+                (folder / member.name).write_bytes(content.read())
+    (folder / "guides").mkdir()
+    for page in (folder / "docs" / f"{name}.md" for name in _GUIDES):
+        for name, text in _DOCUMENTED_FILE.findall(page.read_text(encoding="utf-8") if page.exists() else ""):
+            (folder / "guides" / name).write_text(text, encoding="utf-8")
+
+
+def run(suite: Suite, folder: Path) -> bool:
+    """Run the tests of a release that was extracted to a folder. Return whether all of them passed."""
+    for name, module in [*sys.modules.items()]:
+        if name.partition(".")[0] == "tests" or str(folder.parent) in (vars(module).get("__file__") or ""):
+            del sys.modules[name]  # The releases and the checkout have modules of the same names.
+    settings = folder / "pytest.ini"
+    settings.write_text(
+        "[pytest]\npythonpath = . guides examples/embed examples/tokens\ntimeout = 300\n"
+        "filterwarnings =\n  ignore::DeprecationWarning\n  ignore::pytest.PytestUnknownMarkWarning\n"
+        "  ignore::pytest.PytestAssertRewriteWarning\n  error::pytest.PytestUnhandledThreadExceptionWarning\n"
+    )
+    # The conftest files of a release set up the provider, whose internals are not public.
+    options = ["-q", "--tb=short", "--noconftest", "--import-mode=importlib", "-p", "no:cacheprovider"]
+    paths = [str(folder / path) for path in suite.tests]
+    return pytest.main([*options, "-c", str(settings), *paths], plugins=[_Exclusions(suite)]) == 0
+
+
+def main() -> int:
+    """Test the releases on the command line, or all of them, and return the exit status."""
+    versions = sys.argv[1:] or [*RELEASES]
+    if unknown := [version for version in versions if version not in SUITES]:
+        sys.exit(f"{', '.join(unknown)}: add the tests of this release to SUITES in {__file__}")
+    failed = []
+    with tempfile.TemporaryDirectory() as temporary:
+        for version in versions:
+            print(f"The tests of {version}:", flush=True)
+            extract(RELEASES[version], Path(temporary, version))
+            if not run(SUITES[version], Path(temporary, version)):
+                failed.append(version)
+    if failed:
+        print(f"Programs for {', '.join(failed)} no longer work. Restore the behaviour.", file=sys.stderr)
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
