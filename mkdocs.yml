@@ -99,7 +99,6 @@ nav:
       - from-kopf.md
       - from-controller-runtime.md
       - embedding.md
-      - runtime.md
       - Python API:
           - api/operator.md
           - api/resources.md
@@ -116,6 +115,7 @@ nav:
           - api/clock.md
           - api/log.md
           - api/metrics.md
+          - api/threads.md
           - api/testing.apiserver.md
           - api/testing.clock.md
           - api/testing.faults.md

@@ -1,4 +1,4 @@
-"""Checks that the examples in the library's docs run, pass type checking, and cover every exported name."""
+"""Checks that the examples in the library's docs run and pass type checking."""
 
 from __future__ import annotations
 
@@ -10,20 +10,22 @@ import sys
 import textwrap
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import pytest
 import trustme
+from tests.support.deletion_case import Case
+from tests.support.environment import RUNNER_IMAGE, Harness
 from tests.support.paths import REPOSITORY
 
-import captf_runtime
 from captf_runtime import Cache, Client
 from captf_runtime.objects import CONFIG_MAP
 from captf_runtime.testing.apiserver import ApiServer
+from captf_runtime.testing.waiting import eventually
 
-REFERENCE = REPOSITORY / "docs" / "runtime.md"
 GUIDE = REPOSITORY / "docs" / "embedding.md"
 TESTING = REPOSITORY / "docs" / "testing.md"
 MIRROR = REPOSITORY / "examples" / "embed" / "mirror.py"
@@ -45,7 +47,6 @@ class Chapter:
     """A chapter of a page (between headings of the second level) and its code, in order."""
 
     title: str
-    headings: tuple[str, ...]
     blocks: tuple[str, ...]
 
     @property
@@ -63,17 +64,15 @@ def chapters(page: Path) -> list[Chapter]:
     found = []
     for part in re.split(r"^## ", page.read_text(), flags=re.MULTILINE)[1:]:
         title, _, text = part.partition("\n")
-        headings = re.findall(r"^### (\S+)$", text, flags=re.MULTILINE)
         blocks = re.findall(r"^```python\n(.*?)^```$", text, flags=re.MULTILINE | re.DOTALL)
-        found.append(Chapter(title, tuple(headings), tuple(blocks)))
+        found.append(Chapter(title, tuple(blocks)))
     return found
 
 
 def programs() -> list[Any]:
     return [
-        pytest.param(chapter, id=f"{page.stem}-{chapter.title.replace(' ', '-').lower()}")
-        for page in (REFERENCE, GUIDE)
-        for chapter in chapters(page)
+        pytest.param(chapter, id=chapter.title.replace(" ", "-").lower())
+        for chapter in chapters(GUIDE)
         if chapter.program
     ]
 
@@ -121,12 +120,32 @@ def test_the_tests_on_the_page_about_testing_pass(name: str, request: pytest.Fix
     names[name](*map(request.getfixturevalue, inspect.signature(names[name]).parameters))
 
 
-def test_the_reference_has_every_public_name_and_no_other() -> None:
-    headings = [heading for chapter in chapters(REFERENCE) for heading in chapter.headings]
-    assert sorted(headings) == sorted(captf_runtime.__all__)
-    for chapter in chapters(REFERENCE):
-        for heading in chapter.headings:
-            assert re.search(rf"\b{heading}\b", chapter.program), f"the example of {heading} does not show it"
+@pytest.mark.real_apiserver
+def test_embedded_provider_runs_beside_another_controller(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("KUBECONFIG", str(harness.server.kubeconfig()))
+    monkeypatch.setenv("POD_NAMESPACE", "default")
+    names: dict[str, Any] = {}
+    exec(chapters(GUIDE)[-1].program, names)
+    manager, stop = names["build"](RUNNER_IMAGE), threading.Event()
+    case = Case(harness, "TerraformCluster")
+
+    def reconciles(controller: str) -> float | None:
+        labels = {"controller": controller}
+        return manager.metrics.registry.get_sample_value(
+            "controller_runtime_reconcile_time_seconds_count", labels
+        )
+
+    with ThreadPoolExecutor(1) as thread:
+        exit_status = thread.submit(manager.run, stop)
+        try:
+            manager.client.create(CONFIG_MAP, {"metadata": {"name": "settings"}}, "default")
+            case.add()
+            eventually(lambda: reconciles("mine") and reconciles("terraformcluster"))
+        finally:
+            stop.set()
+    assert exit_status.result() == 0
 
 
 def test_the_guide_shows_the_example_as_it_is() -> None:
