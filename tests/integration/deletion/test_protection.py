@@ -13,6 +13,7 @@ from tests.support import state_secrets
 from tests.support.command_line import CommandLine, CommandResult
 from tests.support.deletion_case import KINDS, Case
 from tests.support.environment import IDENTITY, OPERATOR, OUTPUTS, TEAM, Crash, Harness
+from tests.support.examples import examples
 from tests.support.owned_objects import protected_secrets
 from tests.support.situations import DELETIONS
 
@@ -39,7 +40,9 @@ def delete(harness: Harness, name: str, namespace: str = TEAM) -> None:
     harness.client.delete(SECRET, name, namespace, propagation_policy="Background")
 
 
-@settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(
+    max_examples=examples(25), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
+)
 @example(kind="TerraformCluster", accidents=["namespace", "Orphan"], labels={OWNER_KIND: None}, late={})
 @given(
     kind=st.sampled_from(sorted(KINDS)),

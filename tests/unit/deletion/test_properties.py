@@ -10,6 +10,7 @@ from typing import Literal
 
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
+from tests.support.examples import examples
 from tests.unit.deletion.test_decision import FAILED, STARTABLE
 
 from captf_controllers.api.reasons import SIDE_EFFECTS
@@ -292,7 +293,7 @@ class TestRecoveryOptions:
             assert annotation in text
         assert (f"captf.io/destroy-infrastructure={UID}" in text) == (step.reason in SIDE_EFFECTS)
 
-    @settings(max_examples=600)
+    @settings(max_examples=examples(600))
     @given(all_facts(), st.one_of(st.none(), blockers))
     def test_recovery_option_is_offered_if_and_only_if_it_works(self, facts, blocker):
         step = final_step(facts, blocker)
@@ -503,7 +504,7 @@ snapshots = st.builds(
 
 
 class TestLiveObjects:
-    @settings(max_examples=300)
+    @settings(max_examples=examples(300))
     @given(snapshots)
     def test_a_live_object_is_never_destroyed_and_a_held_one_never_applied(self, snapshot):
         decided = live.decide(snapshot)
@@ -512,7 +513,7 @@ class TestLiveObjects:
             assert decided.operation == ("restore" if snapshot.restore else None)
             assert decided.operation or decided.requeue_after == 60
 
-    @settings(max_examples=300)
+    @settings(max_examples=examples(300))
     @given(snapshots)
     def test_a_decision_is_deterministic_and_requeues_in_finite_time(self, snapshot):
         decided = live.decide(snapshot)
@@ -522,7 +523,7 @@ class TestLiveObjects:
             assert decided.requeue_after == 0
             assert snapshot.restore or not snapshot.backoff.get(decided.operation)
 
-    @settings(max_examples=300)
+    @settings(max_examples=examples(300))
     @given(snapshots)
     def test_nothing_that_needs_an_approval_runs_without_it(self, snapshot):
         decided = live.decide(snapshot)

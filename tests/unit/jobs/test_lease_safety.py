@@ -16,6 +16,7 @@ from datetime import datetime, timedelta
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from tests.support.examples import examples
 from tests.support.job_objects import NOON, job_object, pod_object
 from tests.support.memory_api import MemoryApi
 
@@ -241,7 +242,9 @@ class Simulation:
 
 
 @settings(
-    max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large]
+    max_examples=examples(100),
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
 )
 @given(data=st.data())
 def test_conflicting_jobs_never_run_concurrently(data):
@@ -326,7 +329,7 @@ def _perform_random_action(simulation: Simulation, data: st.DataObject) -> None:
 
 
 @pytest.mark.parametrize("owner", OWNERS)
-@settings(max_examples=25, deadline=None)
+@settings(max_examples=examples(25), deadline=None)
 @given(data=st.data())
 def test_start_eventually_succeeds(owner, data):
     """After any sequence of crashes, a start succeeds once all Jobs have ended and the grace periods are over."""

@@ -93,9 +93,13 @@ def test_a_name_cannot_be_defined_twice() -> None:
         define("NotReady", "second")
 
 
+@pytest.fixture(scope="module")
+def page() -> str:
+    return api_reference.page()
+
+
 @pytest.mark.parametrize("kind", api_reference.RESOURCES)
-def test_every_crd_field_has_a_description_on_the_api_page(kind: str) -> None:
-    page = api_reference.page()
+def test_every_crd_field_has_a_description_on_the_api_page(kind: str, page: str) -> None:
     fields = api_reference.fields(api_reference.schemas()[kind], expand_shared=True)
     own = [field for field in fields if field.path.startswith(("spec.", "status."))]
     assert own
@@ -105,7 +109,6 @@ def test_every_crd_field_has_a_description_on_the_api_page(kind: str) -> None:
         assert first_sentence in page, field.path
 
 
-def test_api_page_lists_shared_fields_once_with_default_and_limits() -> None:
-    page = api_reference.page()
+def test_api_page_lists_shared_fields_once_with_default_and_limits(page: str) -> None:
     assert page.count("| `activeDeadlineSeconds` | integer | no | 3600 | 1 to 86400 |") == 1
     assert page.count("| `spec.source.image` | string | yes |  | 1 to 512 characters |") == 1

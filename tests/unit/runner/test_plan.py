@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.support.examples import examples
 from tests.support.fake_runtime import change
 
 from captf_controllers.runner.plan.summary import (
@@ -226,7 +227,7 @@ CHANGES = st.fixed_dictionaries(
 )
 
 
-@settings(deadline=None, max_examples=50)
+@settings(deadline=None, max_examples=examples(50))
 @given(PLAN_PARTS | st.lists(CHANGES).map(lambda listed: {"format_version": "1", "resource_changes": listed}))
 def test_parser_raises_only_plan_errors(document: Any) -> None:
     try:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.support.examples import examples
 
 from captf_controllers.api.canonical import compact
 from captf_controllers.api.cluster import Endpoint
@@ -365,7 +366,7 @@ values_of_any_shape = st.recursive(
     kind=st.sampled_from(["TerraformCluster", "TerraformMachine", "TerraformMachinePool"]),
     values=st.dictionaries(st.sampled_from(sorted({*CLUSTER, *MACHINE, *POOL})), values_of_any_shape),
 )
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 def test_arbitrary_outputs_never_raise(kind: str, values: dict[str, Any]) -> None:
     result = map_outputs(
         kind,

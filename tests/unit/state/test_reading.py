@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.support.examples import examples
 from tests.support.state_secrets import SUFFIX, chunks_of, document, payload, secret, state_secrets
 
 from captf_controllers.state.parsing import (
@@ -307,14 +308,14 @@ json_values = st.recursive(
         json_values,
     )
 )
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 def test_arbitrary_documents_never_raise(fields: dict[str, Any]) -> None:
     reading = classify(SUFFIX, state_secrets([payload(json.dumps(fields).encode())]))
     assert reading.readable or reading.problem is not None
 
 
 @given(data=st.binary(max_size=200), names_=st.lists(st.text(max_size=40), max_size=4), base=st.booleans())
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 def test_arbitrary_secrets_never_raise(data: bytes, names_: list[str], base: bool) -> None:
     secrets = [secret(name, data) for name in names_]
     if base:
@@ -324,7 +325,7 @@ def test_arbitrary_secrets_never_raise(data: bytes, names_: list[str], base: boo
 
 
 @given(cut=st.integers(0, 400), flip=st.integers(0, 400), change=st.integers(1, 255))
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 def test_damaged_gzip_never_yields_a_different_state(cut: int, flip: int, change: int) -> None:
     good = payload(document(serial=12, outputs={"x": "abcdefgh" * 10}))
     data = bytearray(good[: len(good) - cut] if cut < len(good) else good)

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+from tests.support.examples import examples
 from tests.support.library_fakes import DEADLINE
 from tests.unit.runtime.cache.objects import stored
 
@@ -111,7 +112,7 @@ class StoreMachine(RuleBasedStateMachine):
                 assert found == [obj for obj in ordered if value in function(obj.header)]
 
 
-StoreMachine.TestCase.settings = settings(max_examples=60, stateful_step_count=30, deadline=None)
+StoreMachine.TestCase.settings = settings(max_examples=examples(60), stateful_step_count=30, deadline=None)
 TestStore = StoreMachine.TestCase
 
 

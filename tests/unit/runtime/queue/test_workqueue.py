@@ -11,6 +11,7 @@ import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+from tests.support.examples import examples
 
 from captf_runtime.queue import LOW, Item, RateLimits, WorkQueue
 from captf_runtime.testing.clock import VirtualClock
@@ -356,7 +357,7 @@ class QueueModel(RuleBasedStateMachine):
         assert len(self.queue) == len(self.ready())
 
 
-QueueModel.TestCase.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+QueueModel.TestCase.settings = settings(max_examples=examples(60), stateful_step_count=40, deadline=None)
 TestQueueModel = QueueModel.TestCase
 
 
