@@ -11,11 +11,16 @@ STAMP := $(VENV)/.installed
 HAS_PYTHON = test -n "$(PYTHON)" || { echo "captf needs Python 3.11 or newer; name one with make PYTHON=/path/to/python3" >&2; exit 2; }
 # The number of test processes: one per CPU plus one, because tests often wait, and at most four.
 WORKERS ?= $(shell n=$$(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 2); echo $$((n > 3 ? 4 : n + 1)))
+# The generated code of `kubernetes` is two thirds of the installed source. Compiling it would take 20 seconds.
+NEVER_IMPORTED := /kubernetes/(aio|client/api|client/models)/
+# The unit tests, and the reconcile tests that cover the most for their time.
+QUICK_TESTS := tests/unit --ignore=tests/unit/project tests/integration/reconcile/test_golden_reconciles.py \
+  tests/integration/deletion/test_scenarios.py tests/integration/deletion/test_held_deletions.py
 # Many Python container images set this variable. With it, hundreds of test processes would each compile every module.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run quickstart quickstart-clean runner test test-lowest e2e aws docs lint bench bench-fleet bench-job manifests release wheel publish-image publish-files lock image clean
+.PHONY: help setup run quickstart quickstart-clean runner test test-quick test-lowest e2e aws docs lint bench bench-fleet bench-job manifests release wheel publish-image publish-files lock image clean
 
 help: ## List the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 18
@@ -26,8 +31,9 @@ $(STAMP): requirements.txt pyproject.toml $(VERSION_FILE)
 	@$(HAS_PYTHON)
 	@echo "Setting up $(VENV); this takes about a minute the first time." >&2
 	@test -x $(BIN)/python || "$(PYTHON)" -m venv $(VENV)
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements.txt
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r requirements.txt
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation --editable .
+	@$(BIN)/python -m compileall -qq -j0 -x '$(NEVER_IMPORTED)' $(VENV)/lib || true
 	@touch $@
 
 run: $(STAMP) ## Run the tour: apply and destroy a cluster and two machines with real Terraform (ARGS=...)
@@ -45,7 +51,11 @@ runner: ## Build the runner as a static executable (dist/captf-runner)
 
 test: $(STAMP) ## Run every test that this machine supports (ARGS=... goes to pytest)
 	@$(BIN)/python -m captf_runtime.testing.programs >/dev/null || echo "Tests that need the missing binaries will be skipped." >&2
-	@$(BIN)/python -m pytest --numprocesses=$(WORKERS) --dist=worksteal $(ARGS)
+	@$(BIN)/python -m pytest --numprocesses=$(WORKERS) --dist=worksteal $(if $(CI),,--rotate-kinds) $(ARGS)
+
+test-quick: $(STAMP) ## Run the unit tests and the main reconcile tests in a minute (ARGS=... goes to pytest)
+	@CAPTF_EXAMPLES=10 $(BIN)/python -m pytest --numprocesses=auto --maxprocesses=4 --dist=worksteal --rotate-kinds \
+	  -m 'not slow and not real_apiserver' $(QUICK_TESTS) $(ARGS)
 
 test-lowest: ## Test with the lowest allowed version of every dependency (ARGS=... goes to pytest)
 	@$(HAS_PYTHON)

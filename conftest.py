@@ -1,4 +1,4 @@
-"""Test configuration for the whole repository: Hypothesis settings, missing binaries, and the order of tests."""
+"""Test configuration for the whole repository: Hypothesis settings, missing binaries, and the selection of tests."""
 
 from __future__ import annotations
 
@@ -23,6 +23,18 @@ settings.register_profile(
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("any speed")
+
+#: The fixtures that repeat a test for TerraformCluster, TerraformMachine and TerraformMachinePool.
+_KIND_FIXTURES = {"case", "member_case", "mutable_case"}
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Add the option with which `make test` and `make test-quick` save time."""
+    parser.addoption(
+        "--rotate-kinds",
+        action="store_true",
+        help="run each row of a parametrized test for one kind of object instead of all",
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -54,7 +66,35 @@ def _unless_a_program_is_missing() -> Iterator[None]:
 
 
 @pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Deselect repeated kinds if that is requested, and order the tests for xdist."""
+    if config.getoption("rotate_kinds") and (repeated := _repeated_kinds(items)):
+        config.hook.pytest_deselected(items=list(repeated))
+        items[:] = [item for item in items if item not in repeated]
+    _balance_workers(items)
+
+
+def _repeated_kinds(items: list[pytest.Item]) -> set[pytest.Item]:
+    """Return the tests that repeat a row of a parametrized test for another kind.
+
+    The rows take turns with the kinds, so each row runs once and each test function still runs for every kind.
+    """
+    tables: dict[str, dict[tuple[int, ...], list[pytest.Item]]] = {}
+    for item in items:
+        spec = getattr(item, "callspec", None)
+        if spec is not None and spec.params.keys() & _KIND_FIXTURES:
+            row = tuple(id(value) for name, value in spec.params.items() if name not in _KIND_FIXTURES)
+            tables.setdefault(item.nodeid.partition("[")[0], {}).setdefault(row, []).append(item)
+    return {
+        item
+        for rows in tables.values()
+        for turn, kinds in enumerate(rows.values())
+        for index, item in enumerate(kinds)
+        if index % len(rows) != turn % min(len(rows), len(kinds))
+    }
+
+
+def _balance_workers(items: list[pytest.Item]) -> None:
     """Start each xdist worker with an equal share of the modules that contain slow tests.
 
     xdist gives each worker a contiguous slice of the list, and an idle worker steals from the end of another slice.
