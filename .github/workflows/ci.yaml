@@ -47,6 +47,7 @@ jobs:
           sudo apt-get update
           sudo apt-get install --yes --no-install-recommends prometheus docker-registry patchelf binutils python3-venv
       - run: make runner run test PYTHON=python
+      - run: .venv/bin/python -m hack.compat.behaviour
 
   lowest-versions:
     runs-on: ubuntu-24.04
