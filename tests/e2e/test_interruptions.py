@@ -155,7 +155,7 @@ def test_rescue_destroys_a_cluster_from_a_deleted_namespace(
     management.until(
         "the Deleting condition suggests captf rescue",
         lambda: (
-            f"captf rescue {namespace} --to"
+            "To destroy from another namespace, use captf rescue"
             in condition(site.terraform_objects()[0], "Deleting").get("message", "")
         ),
     )

@@ -1,24 +1,21 @@
-"""Selects the conditions that need a user's attention, and pairs their reasons with recovery options.
-
-A reason without an explanation is displayed with the message of its condition.
-"""
+"""Selects the conditions that need a user's attention, and pairs their reasons with recovery options."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Final, NamedTuple
+from typing import Final
 
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.workspace import Condition
 from captf_controllers.cli import recovery_options
 from captf_controllers.cli.inspection import Inspection
+from captf_controllers.observe.evidence import NO_CREDENTIALS
 from captf_controllers.observe.recovery import RecoveryOption
+from captf_controllers.observe.waits import CREDENTIALS
 from captf_controllers.status.conditions import Conditions
 from captf_controllers.status.transitions import is_abnormal
 
-#: The credential conditions that can block a Job.
-CREDENTIALS: Final = (types.IDENTITY_ALLOWED, types.CREDENTIALS_MIRRORED, types.RUNNER_RBAC_READY)
 # The order in which `captf why` and `captf top` report conditions: causes before their consequences.
 _SHARED_ORDER: Final = (
     *CREDENTIALS,
@@ -60,24 +57,11 @@ def problem_conditions(conditions: Conditions, running: str, *, deleting: bool) 
         ignored.add(reasons.NO_APPLY_YET)
     for condition in filter(None, map(conditions.get, _DELETING_ORDER if deleting else _LIVE_ORDER)):
         reason = condition.reason
+        is_wait = reason in reasons.REASONS and reasons.REASONS[reason].ends
         # InfrastructureHealthy already reports a terminated instance.
         duplicate = (condition.type, reason) == (types.OUTPUTS_VALID, reasons.INSTANCE_TERMINATED)
-        if (reason in EXPLANATIONS or is_abnormal(condition)) and reason not in ignored and not duplicate:
+        if (is_wait or is_abnormal(condition)) and reason not in ignored and not duplicate:
             yield condition
-
-
-class Explanation(NamedTuple):
-    """The explanation of a condition reason.
-
-    Attributes:
-        title: a one-line description of the situation.
-        ends: completes the sentence "Ends when: ...".
-        options: builds the recovery options for an inspected object.
-    """
-
-    title: str
-    ends: str
-    options: Callable[[Inspection], Iterable[RecoveryOption]] = lambda _: ()
 
 
 #: The recovery options that `captf why` suggests for a reason.
@@ -103,6 +87,7 @@ _OPTIONS: Final[Mapping[str, Callable[[Inspection], Iterable[RecoveryOption]]]] 
     reasons.IMAGE_PULL_FAILED: recovery_options.other_image,
     reasons.IMAGE_INVALID: recovery_options.other_image,
     reasons.IDENTITY_NOT_ALLOWED: recovery_options.show_identity,
+    NO_CREDENTIALS: recovery_options.show_identity,
     reasons.PLAN_AWAITING_APPROVAL: recovery_options.approve,
     reasons.DESTRUCTIVE_PLAN_BLOCKED: recovery_options.approve,
     reasons.PLAN_CHANGED: recovery_options.approve,
@@ -126,9 +111,7 @@ _OPTIONS: Final[Mapping[str, Callable[[Inspection], Iterable[RecoveryOption]]]] 
     reasons.DEPENDENTS_EXIST: recovery_options.list_dependents,
 }
 
-#: The explanation of each reason that describes a wait or a problem. The texts are defined in `api.reasons`.
-EXPLANATIONS: Final[Mapping[str, Explanation]] = {
-    name: Explanation(reason.description, reason.ends, _OPTIONS.get(name, lambda _: ()))
-    for name, reason in reasons.REASONS.items()
-    if reason.ends
-}
+
+def options_for(inspection: Inspection, reason: str) -> tuple[RecoveryOption, ...]:
+    """Return the recovery options that `captf why` suggests for the reason of a condition or a wait."""
+    return tuple(_OPTIONS[reason](inspection)) if reason in _OPTIONS else ()

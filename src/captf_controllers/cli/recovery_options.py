@@ -23,7 +23,6 @@ from captf_controllers.identity.sources import Source, source_of
 from captf_controllers.inputs.variables import source_refs
 from captf_controllers.jobs.attachments import read_saved_log
 from captf_controllers.jobs.views import list_pods
-from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH
 from captf_controllers.observe import recovery
 from captf_controllers.observe.recovery import RecoveryOption
 from captf_controllers.reconcile.config import job_access
@@ -36,8 +35,8 @@ def _option(purpose: str, *commands: str) -> RecoveryOption:
     return RecoveryOption(purpose, commands)
 
 
-def for_deletion(inspection: Inspection, options: tuple[RecoveryOption, ...]) -> tuple[RecoveryOption, ...]:
-    """Return the recovery options of a deletion, with the details that do not fit in a condition message."""
+def with_details(inspection: Inspection, options: tuple[RecoveryOption, ...]) -> tuple[RecoveryOption, ...]:
+    """Return the recovery options of a wait, with details that only `captf why` reads, such as the backups."""
 
     def add_details(option: RecoveryOption) -> RecoveryOption:
         if option.name == "restore":
@@ -78,17 +77,12 @@ def restore(inspection: Inspection) -> RecoveryOption:
 
 def for_unreadable_state(inspection: Inspection) -> Iterator[RecoveryOption]:
     """Offer the recovery options of a live object whose state is lost, outdated or unreadable."""
-    if inspection.hold and inspection.hold.too_large:
-        yield recovery.shrink()
-        return
-    yield restore(inspection)
-    if (hold := inspection.hold) and hold.annotation:
-        purposes = {
-            START_FRESH: "start fresh with a first apply, only if none of the infrastructure exists",
-            ACCEPT_STATE: "accept this state, only if it lists all resources that exist",
-        }
-        yield _option(purposes[hold.annotation], inspection.override_command(hold))
-    if inspection.backups is not None and not inspection.complete_serials:
+    hold = inspection.hold
+    yield from with_details(
+        inspection,
+        recovery.for_live_hold(inspection, hold) if hold else (recovery.restore(inspection.owner),),
+    )
+    if inspection.backups is not None and not inspection.complete_serials and not (hold and hold.too_large):
         yield RecoveryOption(
             "delete the object; the deletion is then held until you run captf retain or captf abandon"
         )
@@ -106,12 +100,8 @@ def confirm(inspection: Inspection) -> Iterator[RecoveryOption]:
         yield recovery.confirm(inspection.subject, job)
 
 
-def adopt_or_discard(inspection: Inspection) -> Iterator[RecoveryOption]:
-    adopt = inspection.subject.command("patch", """--type merge -p '{"spec":{"adoptRetainedState":true}}'""")
-    yield _option("manage that infrastructure with this object", adopt)
-    if uid := inspection.retained_by:
-        discard = f"kubectl delete secrets -n {inspection.namespace} -l {labels.RETAINED_FROM_UID}={uid}"
-        yield _option("delete the retained state and leave that infrastructure unmanaged", discard)
+def adopt_or_discard(inspection: Inspection) -> tuple[RecoveryOption, ...]:
+    return recovery.for_retained_state(inspection.owner, inspection.retained_by)
 
 
 def unlock(inspection: Inspection) -> Iterator[RecoveryOption]:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import datetime, timedelta
-from typing import Literal
 
 from msgspec.structs import replace
 
@@ -18,36 +17,23 @@ from captf_controllers.api import labels, names, reasons
 from captf_controllers.api.conditions import FALSE, TRUE
 from captf_controllers.cli import recovery_options
 from captf_controllers.cli.diagnosis import Diagnosis, Finding, age, when
-from captf_controllers.cli.explanations import CREDENTIALS, EXPLANATIONS, Explanation, problem_conditions
+from captf_controllers.cli.explanations import options_for, problem_conditions
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.owner_health import owner_findings
-from captf_controllers.deletion.decision import (
-    AWAITING_RESCUE,
-    AdoptRetained,
-    Cleanup,
-    Start,
-    Step,
-    Wait,
-    decide,
-    decide_blocked,
-    wait_for_rescue,
-)
+from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step, decide, decide_blocked
 from captf_controllers.jobs.history import retry_time
 from captf_controllers.jobs.operations import condition_type
-from captf_controllers.jobs.summaries import RETAIN_HINT
 from captf_controllers.jobs.views import JobView
-from captf_controllers.observe import messages, recovery
+from captf_controllers.observe import messages, recovery, waits
 from captf_controllers.observe.evidence import (
     NO_CREDENTIALS,
     TERMINATING,
-    TOO_LARGE,
-    Blocker,
     Facts,
-    credentials_blocker,
-    missing_inputs_blocker,
 )
 from captf_controllers.observe.recovery import RecoveryOption
+from captf_controllers.observe.waits import AWAITING_RESCUE, Wait
 from captf_controllers.state.lock import LockKind
+from captf_controllers.status.conditions import CONSEQUENCES
 from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import Forbidden
 from captf_runtime.objects import (
@@ -71,10 +57,6 @@ LEASE_AGE = timedelta(seconds=30)
 #: The consequence of stopping a destroy Job.
 PARTIAL_DESTROY = "the infrastructure is left partly destroyed: destroyed resources are not created again"
 
-#: Reasons that are consequences of other problems. They are shown only if there is no other finding.
-_CONSEQUENCES = frozenset(
-    {reasons.NO_APPLY_YET, reasons.OUTPUTS_PENDING, reasons.PROVISIONING, reasons.WAITING_FOR_PROVISIONING}
-)
 #: The operations whose Job the object waits for. Refresh and drift Jobs run in the background.
 _AWAITED = frozenset({"apply", "plan", "destroy", "restore"})
 
@@ -127,14 +109,11 @@ def _deleting(inspection: Inspection) -> Iterator[Finding]:
         and inspection.kept.states
         and inspection.facts
     ):
-        yield from _waiting(
-            inspection, inspection.facts, wait_for_rescue(inspection.subject, can_abandon=False)
-        )
+        yield from _waiting(inspection, waits.for_rescue(inspection.subject, can_abandon=False))
     elif inspection.external:
         yield _external_release(inspection)
     elif inspection.facts is None:
-        waits = list(_deletion_from_conditions(inspection))
-        yield from waits or [
+        yield from list(_deletion_from_conditions(inspection)) or [
             Finding("Deleting", "the deletion is in progress", ends="the next reconcile finishes it")
         ]
     else:
@@ -155,12 +134,14 @@ def _deleting_condition(inspection: Inspection, *causes: str) -> Observation | N
 
 
 def next_step(inspection: Inspection, facts: Facts) -> Step:
-    """Predict the step that the next reconcile takes for a deleting object.
+    """Return the controller's decision about a deleting object.
 
-    If the step starts a Job, the result accounts for a blocker that exists now or that stopped the last attempt.
+    If the step starts a Job, the result accounts for the blocker that stopped the controller's last attempt.
     """
     step = decide(facts)
-    if isinstance(step, Start) and (blocker := _find_blocker(inspection, step.operation)):
+    if isinstance(step, Start) and (
+        blocker := waits.recorded_blocker(facts.subject, inspection.recorded_conditions, step.operation)
+    ):
         return decide_blocked(facts, step.operation, blocker)
     return step
 
@@ -190,68 +171,29 @@ def _decided(inspection: Inspection, facts: Facts) -> Iterator[Finding]:
                 f"a {operation} Job is due",
                 message,
                 ends="the next reconcile starts the Job",
-                options=recovery_options.for_deletion(inspection, step.options),
+                options=recovery_options.with_details(inspection, step.options),
                 due=True,
             )
         case Wait():
-            yield from _waiting(inspection, facts, step)
+            yield from _waiting(inspection, step)
 
 
-#: Explanations for the waits of a deletion that their condition's reason does not describe.
-_WAITS = {
-    NO_CREDENTIALS: Explanation(
-        "the Job waits for its credentials",
-        "the credentials are ready (checked every 30 seconds)",
-        recovery_options.show_identity,
-    ),
-    TERMINATING: Explanation(
-        "the Job cannot be created: the namespace is being deleted",
-        "you take one of the steps below; Kubernetes rejects new objects in a terminating namespace",
-    ),
-    reasons.LEFT_BEHIND: Explanation(
-        "the deletion is held: clusterctl move may have left the object behind",
-        "you take one of the steps below",
-    ),
-    reasons.CRD_DELETED: Explanation(
-        "the deletion is held: a CRD was deleted", "you take one of the steps below"
-    ),
-    reasons.STALE_OWNER_REFERENCE: Explanation(
-        "the deletion is held: the object was restored with an outdated owner reference",
-        "you take one of the steps below",
-    ),
-    AWAITING_RESCUE: Explanation(
-        "the deletion is held: the terminating namespace would delete the retained state",
-        "you take one of the steps below",
-    ),
-    reasons.DESTROY_FAILED: Explanation(
-        "the destroy cannot start: its inputs are missing",
-        "the object's captf-inputs-* or captf-applied-* Secret is restored",
-    ),
-}
-
-
-def _waiting(inspection: Inspection, facts: Facts, step: Wait) -> Iterator[Finding]:
-    first, *others = step.conditions
-    # A cluster that waits for its machines reports the side effect first.
-    code = first.cause if first.cause in (*reasons.SIDE_EFFECTS, AWAITING_RESCUE) else ""
-    explained = _WAITS.get(code or step.reason) or _explanation(first)
-    message = _without_options(first.message, step.options)
-    if step.reason == "DeletionHeld":
-        ends = "the state is readable again (checked every minute), or you take one of the steps below"
-        explained = Explanation(f"the deletion is held: {explained.title}", ends)
-        if facts.restore.consumed:
-            message += (
-                f" {keys.RESTORE_STATE} names serial {inspection.status.last_restored_serial}, whose restore already "
-                "ran. To retry it, remove the annotation and set it again."
-            )
+def _waiting(inspection: Inspection, wait: Wait) -> Iterator[Finding]:
+    first, *others = wait.conditions
+    # The options of a held deletion replace those that a live object has for the same reason.
+    suggested = (
+        ()
+        if first.type == types.STATE_READABLE
+        else options_for(inspection, first.cause if first.type == types.DELETING else first.reason)
+    )
     yield Finding(
-        code or first.reason,
-        explained.title,
-        message,
+        wait.code,
+        wait.title,
+        wait.cause,
         since=_since(inspection, first),
-        ends=explained.ends,
-        next_attempt=_retry_time(inspection, "destroy") if step.reason == "DeletingBackoff" else None,
-        options=(*explained.options(inspection), *recovery_options.for_deletion(inspection, step.options)),
+        ends=wait.ends,
+        next_attempt=_retry_time(inspection, "destroy") if wait.reason == "DeletingBackoff" else None,
+        options=(*suggested, *recovery_options.with_details(inspection, wait.options)),
     )
     yield from (_explained(inspection, other) for other in others)
 
@@ -286,38 +228,6 @@ def _cleanup(inspection: Inspection, step: Cleanup) -> Finding:
     )
 
 
-def _find_blocker(inspection: Inspection, operation: Literal["destroy", "restore"]) -> Blocker | None:
-    """Return the problem, such as missing credentials, that would prevent the object's next Job from starting.
-
-    The result is based on the last reconcile and on the current objects.
-    """
-    recorded = inspection.recorded_conditions.get(condition_type(operation)) or Observation("", TRUE, "")
-    waiting = _deleting_condition(inspection, NO_CREDENTIALS, TERMINATING)
-    if waiting and inspection.namespace_terminating:
-        return Blocker(TERMINATING, waiting.detail)
-    if waiting or recorded.reason == reasons.IDENTITY_NOT_ALLOWED:
-        for type_ in CREDENTIALS:
-            if (condition := inspection.recorded_conditions.get(type_)) and condition.status != TRUE:
-                return credentials_blocker(condition)
-    if recorded.reason in (reasons.WAITING_FOR_JOB_SLOT, TOO_LARGE):
-        return Blocker(recorded.reason, recorded.finding)
-    unrendered = not inspection.mutable or (recorded.reason == reasons.DESTROY_FAILED and not recorded.job)
-    if operation == "destroy" and unrendered and not inspection.ledger.has_inputs:
-        return missing_inputs_blocker(inspection.owner)
-    if recorded.reason in reasons.WAITS and (
-        inspection.lease or recorded.reason != reasons.WAITING_FOR_RUN_LEASE
-    ):
-        return Blocker(recorded.reason, recorded.finding)
-    if inspection.lease is not None:
-        text = f"The {operation} Job waits for Job {inspection.lease.holder} of this object"
-        return Blocker(reasons.WAITING_FOR_RUN_LEASE, text)
-    if inspection.namespace_terminating:
-        return Blocker(
-            TERMINATING, f"namespace {inspection.namespace} is terminating and rejects new objects"
-        )
-    return None
-
-
 def _external_release(inspection: Inspection) -> Finding:
     message = f"The annotation {keys.MANAGED_BY} is set: nothing is destroyed, and the state is kept."
     if inspection.lease is not None:
@@ -338,22 +248,28 @@ def _deletion_from_conditions(inspection: Inspection) -> Iterator[Finding]:
     conditions, subject = inspection.recorded_conditions, inspection.subject
     assumed = Facts(subject=subject, retain_loses_state=inspection.namespace_terminating)
     if held := _deleting_condition(inspection, *reasons.SIDE_EFFECTS, AWAITING_RESCUE):
-        meaning = _WAITS[held.cause]
-        yield Finding(
-            held.cause, meaning.title, held.message, since=_since(inspection, held), ends=meaning.ends
-        )
+        wait = waits.for_rescue(subject, can_abandon=not inspection.external)
+        if (side_effect := inspection.previous.side_effect) is not None and held.cause != AWAITING_RESCUE:
+            wait = waits.for_side_effect(assumed, side_effect)
+        yield from _waiting(inspection, wait)
     elif (blocked := conditions.get(types.DELETION_BLOCKED)) and blocked.status == TRUE:
         yield _explained(inspection, blocked)
     elif (state := conditions.get(types.STATE_READABLE)) and state.reason in reasons.STATE_HOLDS:
         restore = () if state.reason == reasons.APPLY_OUTCOME_UNKNOWN else (recovery.restore(subject),)
         yield _with_options(inspection, state, (*restore, *recovery.without_destroy(assumed)))
     else:
-        if (deleting := conditions.get(types.DELETING)) and deleting.message:
-            yield Finding(
-                "Deleting", "the deletion is waiting", deleting.message, since=_since(inspection, deleting)
+        deleting, apply = conditions.get(types.DELETING), conditions.get(types.APPLY_JOB_SUCCEEDED)
+        if apply and apply.status != FALSE and apply.reason not in reasons.WAITS:
+            apply = None
+        if deleting and deleting.status == TRUE and (deleting.cause or apply is None):
+            since = _since(inspection, deleting)
+            options = recovery.without_destroy(
+                assumed, abandonable=deleting.cause in (NO_CREDENTIALS, TERMINATING)
             )
-        apply = conditions.get(types.APPLY_JOB_SUCCEEDED)
-        if apply and (apply.status == FALSE or apply.reason in reasons.WAITS):
+            yield Finding(
+                "Deleting", "the deletion is waiting", deleting.finding, since=since, options=options
+            )
+        if apply:
             abandonable = apply.status == FALSE or apply.cause == reasons.DESTROY_FAILED
             options = recovery.without_destroy(assumed, abandonable=abandonable)
             retry_at = _retry_time(inspection, "destroy")
@@ -365,12 +281,10 @@ def _deletion_from_conditions(inspection: Inspection) -> Iterator[Finding]:
 def _with_options(
     inspection: Inspection, condition: Observation, options: tuple[RecoveryOption, ...]
 ) -> Finding:
-    message = _without_options(condition.message, options)
     return replace(
         _explained(inspection, condition),
-        message=message,
         next_attempt=None,
-        options=recovery_options.for_deletion(inspection, options),
+        options=recovery_options.with_details(inspection, options),
     )
 
 
@@ -402,7 +316,7 @@ def _live(inspection: Inspection) -> Iterator[Finding]:
             inspection.conditions, inspection.active.op if inspection.active else "", deleting=False
         )
     )
-    shown = [one.type for one in causes if one.reason not in _CONSEQUENCES]
+    shown = [one.type for one in causes if one.reason not in CONSEQUENCES]
     if not (shown or inspection.paused or inspection.active):
         pending = inspection.conditions.reason(types.INPUTS_APPLIED) == reasons.APPLY_PENDING
         shown = [causes[0].type] if causes else [types.INPUTS_APPLIED] if pending else []
@@ -410,27 +324,21 @@ def _live(inspection: Inspection) -> Iterator[Finding]:
     yield from owner_findings(inspection)
 
 
-def _explanation(condition: Observation) -> Explanation:
-    return EXPLANATIONS.get(condition.reason) or Explanation(
-        f"{condition.type} is {condition.status} ({condition.reason})", ""
-    )
-
-
 def _explained(inspection: Inspection, condition: Observation) -> Finding:
-    explained = _explanation(condition)
-    message = condition.message
+    title, ends = waits.title_and_end(condition)
+    message = condition.finding
     if condition.reason == reasons.WAITING_FOR_RUN_LEASE and inspection.lease is None:
         message = f"{message} (the lease is free now: the next reconcile acquires it)".strip()
     next_attempt = _next_attempt(inspection, condition)
     retry = (recovery.retry(inspection.subject),) if next_attempt is not None else ()
     return Finding(
         condition.reason,
-        explained.title,
+        title,
         message,
         since=_since(inspection, condition),
-        ends=explained.ends,
+        ends=ends,
         next_attempt=next_attempt,
-        options=(*explained.options(inspection), *retry),
+        options=(*options_for(inspection, condition.reason), *retry),
     )
 
 
@@ -628,10 +536,3 @@ def _since(inspection: Inspection, condition: Observation) -> datetime | None:
     if stored is None or stored.status != condition.status or stored.reason != condition.reason:
         return None
     return stored.last_transition_time
-
-
-def _without_options(message: str, options: tuple[RecoveryOption, ...]) -> str:
-    """Remove the recovery options from a condition message, because the output lists them separately."""
-    if not options:
-        return message
-    return message.replace(f" {recovery.describe(*options)}.", "").replace(f"; {RETAIN_HINT}", "")

@@ -67,6 +67,12 @@ from captf_runtime.objects import (
 )
 from captf_runtime.resources import spec_of, status_of
 
+_SHORT_NAMES: Final = {
+    TERRAFORM_CLUSTER.kind: "tfc",
+    TERRAFORM_MACHINE.kind: "tfm",
+    TERRAFORM_MACHINE_POOL.kind: "tfmp",
+}
+
 
 class Subject(Owner):
     """The kind, namespace, name and UID of the object that messages and suggested commands refer to."""
@@ -74,6 +80,11 @@ class Subject(Owner):
     @property
     def finalizer(self) -> str:
         return finalizer_of(self.kind)
+
+    @property
+    def details(self) -> str:
+        """The last sentence of a message about a wait: the command that prints all recovery options."""
+        return f"Details: captf why {_SHORT_NAMES[self.kind]}/{self.name} -n {self.namespace}"
 
     def command(self, verb: str, change: str) -> str:
         """Return a kubectl command for this object that a user can paste into a shell."""

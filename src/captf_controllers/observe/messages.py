@@ -1,20 +1,14 @@
-"""The condition and event messages of a deletion. The controller and ``captf why`` show the same text."""
+"""The sentences that describe a deletion in conditions and events. `waits` adds the recovery options."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import reasons
-from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.kinds import TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL
-from captf_controllers.api.labels import RETAINED_FROM_UID
-from captf_controllers.observe import recovery
-from captf_controllers.observe.evidence import Dependent, Facts, Subject
-from captf_controllers.observe.holds import Hold, MoveEvidence
-from captf_controllers.observe.recovery import RecoveryOption
-from captf_controllers.observe.side_effects import SideEffect
-from captf_controllers.status.conditions import MAX_NOTE_BYTES, clamp, legible
+from captf_controllers.observe.evidence import Dependent, Subject
+from captf_controllers.observe.holds import MoveEvidence
+from captf_controllers.status.conditions import MAX_NOTE_BYTES, clamp
 from captf_controllers.status.observation import Observation
 
 NAMES_SHOWN = 3
@@ -23,17 +17,11 @@ NOT_STARTED = "NotStarted"
 STEP_REJECTED = "StepRefused"
 
 
-def held_as_side_effect(facts: Facts, side_effect: SideEffect) -> str:
-    """Return the ``Deleting`` message for a deletion that a move, a restore or an uninstall may have caused.
-
-    The message includes the procedure that recovers the object.
-    """
-    held = f"Deletion is held: {side_effect.message}."
-    if side_effect.reason == reasons.LEFT_BEHIND:
-        return held
-    save = facts.subject.command("get", f"-o yaml > {facts.subject.name}.yaml")
+def adoption_procedure(subject: Subject, *, reinstall: bool = False) -> str:
+    """Return the steps that replace a terminating object with a new one and keep its infrastructure."""
+    save = subject.command("get", f"-o yaml > {subject.name}.yaml")
     steps = [f"Save its manifest ({save})", "Retain it with the command below"]
-    if side_effect.reason == reasons.CRD_DELETED:
+    if reinstall:
         steps.append("When the CRD is gone, install the provider again")
     steps.append(
         "Create the object again from the manifest, without metadata.ownerReferences and with "
@@ -41,7 +29,7 @@ def held_as_side_effect(facts: Facts, side_effect: SideEffect) -> str:
     )
     numbered = " ".join(f"{number}. {step}." for number, step in enumerate(steps, start=1))
     return (
-        f"{held} Kubernetes cannot undo a deletion, but a new object can adopt the infrastructure and its state: "
+        "Kubernetes cannot undo a deletion, but a new object can adopt the infrastructure and its state: "
         f"{numbered} Do not remove the finalizer by hand: that deletes the state. See docs/disaster-recovery.md."
     )
 
@@ -77,12 +65,6 @@ def paused() -> Observation:
 def cannot_start(operation: str, why: str) -> str:
     """Return the first sentence of a message about a Job whose creation failed or was postponed."""
     return f"The {operation} Job cannot be started: {why}"
-
-
-def not_started(operation: str, why: str, options: Sequence[RecoveryOption]) -> Observation:
-    """Return the `Deleting` condition for a Job whose creation was postponed or failed, for example on a quota."""
-    text = cannot_start(operation, legible(why, MAX_NOTE_BYTES).rstrip(". ")) + ". The controller will retry."
-    return deleting(f"{text} {recovery.describe(*options)}.", NOT_STARTED, text)
 
 
 def left_behind(evidence: MoveEvidence, owner: str) -> str:
@@ -123,27 +105,12 @@ def dependents(remaining: Sequence[Dependent], cluster_name: str, *, side_effect
     if side_effect:
         return (
             f"Cluster {cluster_name} still has {' and '.join(groups)}. Do not delete their Machines or "
-            "MachinePools if the cluster is in use: follow the steps in the Deleting condition"
+            "MachinePools if the cluster is in use: see the Deleting condition"
         )
     return (
         f"Waiting for {' and '.join(groups)} of Cluster {cluster_name} to be deleted. Delete their Machines or "
         "MachinePools"
     )
-
-
-def held(facts: Facts, hold: Hold) -> str:
-    """Return the `StateReadable` message of a deletion that waits for a user, with its cause and recovery options.
-
-    The message also reports an abandon annotation whose value is not the UID, which is otherwise silently ignored.
-    """
-    subject = facts.subject
-    parts = [f"Deletion is held: {hold.cause}.", recovery.describe(*recovery.for_hold(facts, hold)) + "."]
-    if facts.abandon is not None and not facts.abandon_requested:
-        parts.append(
-            f"The current value {quoted(facts.abandon)} of {keys.ABANDON_INFRASTRUCTURE} is ignored: "
-            f"it is not this object's UID {subject.uid}."
-        )
-    return " ".join(parts)
 
 
 def quoted(value: str, limit: int = 64) -> str:
@@ -160,14 +127,3 @@ def abandoned_note(subject: Subject, cause: str) -> str:
     )
     room = MAX_NOTE_BYTES - len(head.encode()) - len(tail.encode())
     return head + clamp(cause, room) + tail
-
-
-def retained_state_found(retaining_uid: str, *, namespace: str) -> str:
-    """Return the `RetainedStateFound` message for a new object that finds the state of an earlier object."""
-    return (
-        "An earlier object with the same name retained its state "
-        f"({RETAINED_FROM_UID}={retaining_uid}), so no Job runs. To manage that infrastructure with this "
-        "object, set spec.adoptRetainedState: true. To start fresh instead, delete the retained Secrets and remove "
-        f"the finalizer {STATE_PROTECTION} from any that remain: kubectl delete secrets "
-        f"-n {namespace} -l {RETAINED_FROM_UID}={retaining_uid}"
-    )

@@ -2,24 +2,29 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from json import dumps
 from typing import Literal
 
 import msgspec
+from msgspec.structs import replace
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons
-from captf_controllers.api.labels import MOVE_HIERARCHY
-from captf_controllers.observe.evidence import Facts, Subject
+from captf_controllers.api.finalizers import STATE_PROTECTION
+from captf_controllers.api.labels import MOVE_HIERARCHY, RETAINED_FROM_UID
+from captf_controllers.ledger.marks import ACCEPT_STATE
+from captf_controllers.observe.evidence import Evidence, Facts, Subject
 from captf_controllers.observe.holds import Hold
 from captf_controllers.observe.side_effects import SideEffect
 
 #: The placeholder in a restore command for the serial of the backup, which the user has to choose.
 SERIAL = "<serial>"
+_RETAIN = "spec.deletionPolicy: Retain"
 
 OptionName = Literal[
     "", "retain", "abandon", "restore", "confirm", "destroy", "move", "rescue", "rescue-retain", "discard", "shrink",
-    "retry",
+    "retry", "adopt",
 ]  # fmt: skip
 
 
@@ -30,11 +35,13 @@ class RecoveryOption(msgspec.Struct, frozen=True):
         purpose: what the action achieves, as a verb phrase such as "restore a state backup".
         commands: the shell commands to run, in order. Empty if no single command performs the action.
         name: identifies the options of this module to code. Options that only ``captf why`` offers have no name.
+        setting: the field or annotation that a condition names for this option, or "" if it names none.
     """
 
     purpose: str
     commands: tuple[str, ...] = ()
     name: OptionName = ""
+    setting: str = ""
 
     @property
     def phrase(self) -> str:
@@ -46,21 +53,29 @@ def retain(subject: Subject) -> RecoveryOption:
     """Return the option that removes the finalizer without a destroy and keeps the state for adoption."""
     command = subject.command("patch", """--type merge -p '{"spec":{"deletionPolicy":"Retain"}}'""")
     purpose = "skip the destroy and keep the state for a later object with spec.deletionPolicy: Retain"
-    return RecoveryOption(purpose, (command,), "retain")
+    return RecoveryOption(purpose, (command,), "retain", _RETAIN)
 
 
 def abandon(subject: Subject) -> RecoveryOption:
     """Return the option that removes the finalizer without a destroy and deletes the state."""
     command = subject.command("annotate", f"{keys.ABANDON_INFRASTRUCTURE}={subject.uid} --overwrite")
     return RecoveryOption(
-        "abandon the infrastructure and leave it running and untracked", (command,), "abandon"
+        "abandon the infrastructure and leave it running and untracked",
+        (command,),
+        "abandon",
+        f"{keys.ABANDON_INFRASTRUCTURE}={subject.uid}",
     )
 
 
 def restore(subject: Subject, serial: str = SERIAL) -> RecoveryOption:
     """Return the option that restores the state from the backup with the given serial."""
     command = subject.command("annotate", f"{keys.RESTORE_STATE}={serial} --overwrite")
-    return RecoveryOption("restore a backup that is listed in status.stateBackups", (command,), "restore")
+    return RecoveryOption(
+        "restore a backup that is listed in status.stateBackups",
+        (command,),
+        "restore",
+        f"{keys.RESTORE_STATE}={serial} (status.stateBackups)",
+    )
 
 
 def retry(subject: Subject) -> RecoveryOption:
@@ -84,7 +99,9 @@ def confirm(subject: Subject, job: str) -> RecoveryOption:
     purpose = (
         f"confirm that Job {job} left no untracked resources, after you have checked at the cloud provider"
     )
-    return RecoveryOption(purpose, (command,), "confirm")
+    return RecoveryOption(
+        purpose, (command,), "confirm", f"{keys.CONFIRM_NO_RESOURCES}={job} (check the cloud first)"
+    )
 
 
 def include_in_move(subject: Subject) -> RecoveryOption:
@@ -100,7 +117,12 @@ def include_in_move(subject: Subject) -> RecoveryOption:
 def destroy(subject: Subject) -> RecoveryOption:
     """Return the option that destroys the infrastructure although the deletion looks like a side effect."""
     command = subject.command("annotate", f"{keys.DESTROY_INFRASTRUCTURE}={subject.uid} --overwrite")
-    return RecoveryOption("destroy the infrastructure, if no running cluster uses it", (command,), "destroy")
+    return RecoveryOption(
+        "destroy the infrastructure, if no running cluster uses it",
+        (command,),
+        "destroy",
+        f"{keys.DESTROY_INFRASTRUCTURE}={subject.uid} (if unused)",
+    )
 
 
 def rescue(subject: Subject) -> RecoveryOption:
@@ -114,7 +136,12 @@ def rescue_and_retain(subject: Subject) -> RecoveryOption:
     purpose = (
         "keep the infrastructure and retain its state in another namespace with spec.deletionPolicy: Retain"
     )
-    return RecoveryOption(purpose, (f"{_rescue_command(subject)} --retain",), "rescue-retain")
+    return RecoveryOption(
+        purpose,
+        (f"{_rescue_command(subject)} --retain",),
+        "rescue-retain",
+        f"{_RETAIN} with captf rescue --retain",
+    )
 
 
 def _rescue_command(subject: Subject) -> str:
@@ -139,9 +166,10 @@ def discard(subject: Subject) -> RecoveryOption:
     return RecoveryOption(purpose, (command,), "discard")
 
 
-def describe(*options: RecoveryOption) -> str:
-    """Format options as the last sentence of a condition message, without the final period."""
-    return "Recovery options: " + "; ".join(option.phrase for option in options)
+def summarize(options: Sequence[RecoveryOption]) -> str:
+    """Return the sentence of a condition message that names the settings of the options, or "" if there are none."""
+    *others, last = [option.setting for option in options if option.setting] or [""]
+    return last and f"Recovery options: set {' or '.join(filter(None, (', '.join(others), last)))}."
 
 
 def keep_state(facts: Facts) -> RecoveryOption:
@@ -170,7 +198,36 @@ def for_hold(facts: Facts, hold: Hold) -> tuple[RecoveryOption, ...]:
 
 def for_side_effect(facts: Facts, side_effect: SideEffect) -> tuple[RecoveryOption, ...]:
     """Return the options for a deletion that a move, a restore or an uninstall caused, the safest option first."""
-    moved = (include_in_move(facts.subject),) if side_effect.reason == reasons.LEFT_BEHIND else ()
+    # The infrastructure is probably in use, so the condition names few of the options that give it up.
     # An abandon does not skip the wait for a cluster's machines and pools.
-    untracked = () if facts.dependents else (abandon(facts.subject),)
-    return (*moved, keep_state(facts), destroy(facts.subject), *untracked)
+    untracked = () if facts.dependents else (replace(abandon(facts.subject), setting=""),)
+    if side_effect.reason == reasons.LEFT_BEHIND:
+        return (include_in_move(facts.subject), keep_state(facts), destroy(facts.subject), *untracked)
+    return (keep_state(facts), replace(destroy(facts.subject), setting=""), *untracked)
+
+
+def for_live_hold(evidence: Evidence, hold: Hold) -> tuple[RecoveryOption, ...]:
+    """Return the options of an object that is not being deleted and whose state is lost, unreadable or incomplete."""
+    if hold.job or hold.too_large:
+        return (confirm(evidence.owner, hold.job) if hold.job else shrink(),)
+    if not hold.annotation:
+        return (restore(evidence.owner),)
+    purpose = "start fresh with a first apply, only if none of the infrastructure exists"
+    if hold.annotation == ACCEPT_STATE:
+        purpose = "accept this state, only if it lists all resources that exist"
+    return restore(evidence.owner), RecoveryOption(purpose, (evidence.override_command(hold),))
+
+
+def for_retained_state(subject: Subject, retaining_uid: str) -> tuple[RecoveryOption, ...]:
+    """Return the options of a new object that finds the state of an earlier one. Its UID is "" if it is unknown."""
+    command = subject.command("patch", """--type merge -p '{"spec":{"adoptRetainedState":true}}'""")
+    purpose = "manage that infrastructure with this object"
+    adopt = RecoveryOption(purpose, (command,), "adopt", "spec.adoptRetainedState: true")
+    if not retaining_uid:
+        return (adopt,)
+    command = f"kubectl delete secrets -n {subject.namespace} -l {RETAINED_FROM_UID}={retaining_uid}"
+    purpose = (
+        f"delete the retained state and leave that infrastructure unmanaged (remove the finalizer {STATE_PROTECTION} "
+        "from any Secret that remains)"
+    )
+    return adopt, RecoveryOption(purpose, (command,))

@@ -18,7 +18,6 @@ from captf_controllers.deletion.decision import (
     CleanupMode,
     Start,
     Step,
-    Wait,
     decide,
     decide_before_state,
     decide_blocked,
@@ -36,6 +35,7 @@ from captf_controllers.observe.evidence import (
     find_ineffective_destroy,
     gather_facts,
 )
+from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile import state
 from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.results import StartRequest
@@ -135,9 +135,14 @@ def _prepare_credentials(scope: Scope) -> Blocker | None:
     if prepared.ready:
         return None
     unchecked = Observation(types.IDENTITY_ALLOWED, types.UNKNOWN, reasons.IDENTITY_CHECK_FAILED)
-    found = credentials_blocker(prepared.first_not_true or unchecked)
+    failed = prepared.first_not_true or unchecked
+    found = credentials_blocker(failed)
     if found.refusal is None and start.is_namespace_terminating(scope):
-        return Blocker(TERMINATING, found.detail)
+        # The message of the condition advises changing a policy, which does not help here.
+        return Blocker(
+            TERMINATING,
+            credentials_blocker(failed._replace(message="the namespace is being terminated")).detail,
+        )
     return found
 
 

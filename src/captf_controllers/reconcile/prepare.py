@@ -12,10 +12,9 @@ from captf_controllers.api import finalizers, labels, reasons
 from captf_controllers.api.annotations import DELETE_FOR_MOVE, DESTROY_INFRASTRUCTURE, MANAGED_BY, PAUSED
 from captf_controllers.api.kinds import OWNER_KINDS
 from captf_controllers.deletion.cleanup import KeptSecrets, clean_up, state_chunks
-from captf_controllers.deletion.decision import wait_for_rescue
 from captf_controllers.jobs.policy import restrict
 from captf_controllers.jobs.views import active_job, list_jobs
-from captf_controllers.observe import messages
+from captf_controllers.observe import messages, waits
 from captf_controllers.observe.deletion_cause import find_side_effect, was_reconciled
 from captf_controllers.observe.evidence import find_dependents, find_hold, retained_by
 from captf_controllers.observe.holds import MoveEvidence, is_left_behind
@@ -199,7 +198,7 @@ def _release_externally_managed(scope: Scope) -> Outcome:
     if not job and start.is_decision_stale(scope):
         return Outcome(delays.LAG)
     if not job and start.is_namespace_terminating(scope) and state_chunks(scope.client, scope.owner):
-        wait = wait_for_rescue(scope.owner, can_abandon=False)
+        wait = waits.for_rescue(scope.owner, can_abandon=False)
         scope.preflight.skip_reason, scope.preflight.waiting_for = "externally-managed", wait
         return Outcome(wait.requeue_after)
     result = job or clean_up(scope.leases, "retained")

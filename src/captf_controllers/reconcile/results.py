@@ -12,13 +12,14 @@ from typing import Literal
 
 from captf_controllers.api.workspace import Operation
 from captf_controllers.approvals.plans import PlanView
-from captf_controllers.deletion.decision import Start, Wait
+from captf_controllers.deletion.decision import Start
 from captf_controllers.identity.credentials import Credentials
 from captf_controllers.inputs.build import Inputs
 from captf_controllers.jobs.leases import LiveLease
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.views import JobView, Stop
 from captf_controllers.observe.evidence import Blocker
+from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile.next_job import Decision
 from captf_controllers.state.outputs import OutputsResult
 from captf_controllers.status.observation import Observation

@@ -5,8 +5,9 @@ Conditions that other controllers set are preserved.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from datetime import datetime
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -21,6 +22,9 @@ from captf_runtime.resources.conditions import legible as legible
 
 MAX_NOTE_BYTES: Final = 512
 """The maximum size of the message of an event that the manager emits."""
+
+MESSAGE_LENGTH: Final = 400
+"""The number of characters that a message should not exceed. Only a long name or quoted error makes it longer."""
 
 
 def prepare_for_write(conditions: Conditions, generation: int) -> tuple[Condition, ...]:
@@ -56,8 +60,13 @@ def job_message(job: str, detail: str = "") -> str:
 
 
 def next_attempt(at: str) -> str:
-    """Return a sentence with the time of the next retry, preceded by a space. `at` is "" if the time is unknown."""
-    return f" Next attempt {f'not before {at}' if at else 'after the backoff'}."
+    """Return a sentence with the time of the next retry. `at` is "" if the time is unknown."""
+    return f"Next attempt {f'not before {at}' if at else 'after the backoff'}."
+
+
+def sentence(clause: str) -> str:
+    """Capitalize the first letter of a clause."""
+    return clause[:1].upper() + clause[1:]
 
 
 _BEFORE_PROVISIONING: Final = (
@@ -73,6 +82,16 @@ _BEFORE_PROVISIONING: Final = (
 )
 _AFTER_PROVISIONING: Final = (types.INFRASTRUCTURE_HEALTHY, types.DELETING)
 _POOL_AFTER_PROVISIONING: Final = (types.INFRASTRUCTURE_HEALTHY, types.APPLY_JOB_SUCCEEDED, types.DELETING)
+#: Reasons that only report that nothing has happened yet. They are shown only if there is no other problem.
+CONSEQUENCES: Final = frozenset(
+    {
+        reasons.NO_APPLY_YET,
+        reasons.STATE_NOT_FOUND,
+        reasons.OUTPUTS_PENDING,
+        reasons.PROVISIONING,
+        reasons.WAITING_FOR_PROVISIONING,
+    }
+)
 _UNREADABLE_STATE: Final = reasons.STATE_HOLDS - {reasons.APPLY_OUTCOME_UNKNOWN}
 
 
@@ -87,31 +106,68 @@ def ready_inputs(kind: str, provisioned: bool) -> tuple[str, ...]:
     return _POOL_AFTER_PROVISIONING if kind == "TerraformMachinePool" else _AFTER_PROVISIONING
 
 
+class _Input(NamedTuple):
+    """The contribution of one condition to `Ready`."""
+
+    verdict: Status
+    type: str
+    message: str
+    #: The condition only reports that nothing has happened yet, which any other problem explains.
+    is_consequence: bool = False
+
+
 def set_ready(
-    conditions: Conditions, kind: str, *, provisioned: bool, now: datetime, generation: int
+    conditions: Conditions,
+    kind: str,
+    *,
+    provisioned: bool,
+    now: datetime,
+    generation: int,
+    causes: Mapping[str, str] | None = None,
+    details: str = "",
 ) -> Conditions:
     """Return the conditions with `Ready` set to their summary.
 
-    The message lists the conditions that are abnormal or Unknown. If there are none, it lists all non-empty messages.
+    The message lists the conditions that are abnormal or Unknown, without those that are only consequences of the
+    others. If there are none, it lists all non-empty messages.
+
+    Args:
+        causes: the message of each condition type without its next steps. They are used if the list is too long.
+        details: the line that then replaces the next steps.
     """
-    found: list[tuple[Status, str, str]] = []
+    found: list[_Input] = []
     for type_ in ready_inputs(kind, provisioned):
         if condition := conditions.get(type_):
             verdict = _verdict(condition)
-            found.append((verdict, type_, condition.message or ("" if verdict == TRUE else condition.reason)))
+            text = condition.message or ("" if verdict == TRUE else condition.reason)
+            found.append(_Input(verdict, type_, text, condition.reason in CONSEQUENCES))
         elif type_ != types.DELETING:
-            found.append((UNKNOWN, type_, f"Condition {type_} is not yet reported"))
-    if provisioned and (state_reason := conditions.reason(types.STATE_READABLE)) in _UNREADABLE_STATE:
+            found.append(_Input(UNKNOWN, type_, f"Condition {type_} is not yet reported", True))
+    if provisioned and (state := conditions.get(types.STATE_READABLE)) and state.reason in _UNREADABLE_STATE:
         # Unknown, never False: an unreadable state does not harm the infrastructure, but hides its health.
-        found.append((UNKNOWN, types.STATE_READABLE, state_reason))
-    status = min((verdict for verdict, _, _ in found), key=(FALSE, UNKNOWN, TRUE).index)
+        found.append(_Input(UNKNOWN, state.type, state.message or state.reason))
+    status = min((one.verdict for one in found), key=(FALSE, UNKNOWN, TRUE).index)
     reason = {FALSE: reasons.NOT_READY, UNKNOWN: reasons.READY_UNKNOWN, TRUE: reasons.READY}[status]
-    shown = [one for one in found if one[0] != TRUE] or found
-    message = "\n".join(_bullet(type_, text) for _, type_, text in shown if text)
+    problems = [one for one in found if one.verdict != TRUE]
+    shown = [one for one in problems if not one.is_consequence] or problems or found
+    message = "\n".join(_bullet(one.type, one.message) for one in shown if one.message)
+    if len(message) > MESSAGE_LENGTH and causes and any(one.type in causes for one in shown):
+        message = "\n".join(
+            [*(_bullet(one.type, causes.get(one.type, one.message)) for one in shown), details]
+        )
     return conditions.set(types.READY, status, reason, message, now=now, generation=generation)
 
 
-def _verdict(condition: Condition) -> Status:
+def with_message(condition: Observation) -> Observation:
+    """Give a condition the description of its reason if its message repeats the reason, or is empty for a problem."""
+    known = reasons.REASONS.get(condition.reason)
+    is_empty = not condition.message and _verdict(condition) != TRUE and condition.type != types.PAUSED
+    if known is None or not (is_empty or condition.message == condition.reason):
+        return condition
+    return condition._replace(message=sentence(known.description))
+
+
+def _verdict(condition: Condition | Observation) -> Status:
     if condition.status == UNKNOWN:
         return UNKNOWN
     if condition.type in types.NEGATIVE_POLARITY:

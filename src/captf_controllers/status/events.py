@@ -7,9 +7,10 @@ A failure to emit an event never fails the reconcile.
 
 from __future__ import annotations
 
+import re
 from typing import Final, Literal, NamedTuple, Protocol
 
-from captf_controllers.status.conditions import MAX_NOTE_BYTES, legible
+from captf_controllers.status.conditions import MAX_NOTE_BYTES, clamp, legible
 from captf_runtime.objects import Object
 
 CONTROLLER: Final = "captf-manager"
@@ -21,6 +22,21 @@ DELETE: Final = "Delete"
 
 EventType = Literal["Normal", "Warning"]
 Action = Literal["Reconcile", "Delete"]
+
+
+#: A suggested command, up to the end of its sentence or its parentheses.
+_COMMAND: Final = re.compile(r"\b(?:kubectl|captf|clusterctl) .*?(?=[.;)](?:\s|$)|$)", re.MULTILINE)
+
+
+def shorten(note: str, limit: int = MAX_NOTE_BYTES) -> str:
+    """Truncate a note to `limit` bytes. A command that does not fit is omitted, because a part of it may do harm."""
+    text = legible(note)
+    kept = clamp(text, limit)
+    if kept == text:
+        return text
+    end = len(kept) - 1  # The last character is the ellipsis.
+    cut = next((one.start() for one in _COMMAND.finditer(text) if one.start() < end < one.end()), end)
+    return text[:cut] + kept[end:]
 
 
 class EventSink(Protocol):
@@ -59,8 +75,8 @@ class Events(NamedTuple):
         job: Object | None = None,
         action: Action = RECONCILE,
     ) -> None:
-        """Emit an event, optionally related to a Job. The note is truncated to `MAX_NOTE_BYTES`."""
+        """Emit an event, optionally related to a Job. A long note is truncated with `shorten`."""
         if self.sink is not None:
             # A deletion event is emitted only once and is never repeated, so it must not be dropped.
-            important, note = action == DELETE or type_ == "Warning", legible(note, MAX_NOTE_BYTES)
+            important, note = action == DELETE or type_ == "Warning", shorten(note)
             self.sink.emit(self.obj, type_, reason, action, note, related=job, important=important)

@@ -8,13 +8,13 @@ outcome of a Job is not a transition: `reconcile.report.job_events` reports it w
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.workspace import Condition
-from captf_controllers.status.conditions import changed
+from captf_controllers.status.conditions import MESSAGE_LENGTH, changed
 from captf_controllers.status.events import EventType
 from captf_controllers.status.observation import Observation, Observations
 
@@ -78,18 +78,27 @@ class EventSpec:
 
 
 def transition_events(
-    before: Observations, after: Observations, finished_jobs: Collection[str] = ()
+    before: Observations, after: Observations, finished_jobs: Collection[str], details: str
 ) -> list[EventSpec]:
     """Return the events for the changes between two sets of conditions, in the order of `after`.
 
-    A condition that reports the outcome of one of the `finished_jobs` has no event.
+    Args:
+        finished_jobs: a condition that reports the outcome of one of these Jobs has no event.
+        details: the sentence that replaces the next steps in a long note.
     """
     relevant = (
         one
         for one in after.values()
         if one.type in types.OWNED_TYPES and one.type not in _TYPES_WITHOUT_EVENTS
     )
-    return [event for one in relevant if (event := _event(before.get(one.type), one, finished_jobs))]
+    events = []
+    for condition in relevant:
+        if event := _event(before.get(condition.type), condition, finished_jobs):
+            if len(event.note) > MESSAGE_LENGTH and condition.detail:
+                cause = condition._replace(message=f"{condition.detail}. {details}")
+                event = replace(event, note=condition_note(cause))
+            events.append(event)
+    return events
 
 
 def is_abnormal(condition: Condition | Observation | None) -> bool:

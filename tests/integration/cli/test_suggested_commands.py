@@ -1,14 +1,14 @@
-"""The commands in condition messages work when kubectl runs them unchanged."""
+"""The commands that `captf why` prints work when kubectl runs them unchanged."""
 
 from __future__ import annotations
 
 import os
-import re
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 
 from captf_runtime.testing.programs import require
@@ -56,28 +56,23 @@ def hold(case: Case) -> None:
     assert case.reconcile() == 60
 
 
-def commands(message: str) -> list[str]:
-    """Extract all kubectl commands from a message."""
-    found = re.findall(r"kubectl \w+ [^;()]*?(?:--overwrite|-p '[^']*')", message)
-    assert found, message
-    return [str(command) for command in found]
-
-
-def command_with(message: str, part: str) -> str:
-    (found,) = [command for command in commands(message) if part in command]
+def command_with(captf: CommandLine, case: Case, part: str) -> str:
+    (found,) = {command for command in captf.commands(case) if part in command}
     return found
 
 
 @pytest.mark.acceptance("HD14", "HD35")
-@pytest.mark.parametrize("option", ["restore-state", "abandon-infrastructure", "Retain"])
-def test_each_command_of_a_hold_works_as_printed(case: Case, shell: Shell, option: str) -> None:
+@pytest.mark.parametrize("option", ["restore-state=", "abandon-infrastructure", "Retain"])
+def test_each_command_of_a_hold_works_as_printed(
+    captf: CommandLine, case: Case, shell: Shell, option: str
+) -> None:
     hold(case)
     case.abandon("some other value")
     case.restore(77)
     assert case.reconcile() == 60
-    shell(command_with(case.message("StateReadable"), option).replace("<serial>", "1"))
+    shell(command_with(captf, case, option))
     requeue = case.reconcile()
-    if option == "restore-state":
+    if option == "restore-state=":
         assert requeue == 60
         assert case.job("restore")
     else:
@@ -86,9 +81,11 @@ def test_each_command_of_a_hold_works_as_printed(case: Case, shell: Shell, optio
 
 
 @pytest.mark.parametrize("option", ["abandon-infrastructure", "Retain"])
-def test_each_command_of_a_failed_destroy_works_as_printed(case: Case, shell: Shell, option: str) -> None:
+def test_each_command_of_a_failed_destroy_works_as_printed(
+    captf: CommandLine, case: Case, shell: Shell, option: str
+) -> None:
     case.destroying()
     case.fail()
-    shell(command_with(case.message("ApplyJobSucceeded"), option))
+    shell(command_with(captf, case, option))
     assert case.reconcile() == 0
     assert case.released

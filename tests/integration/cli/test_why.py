@@ -19,7 +19,8 @@ from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_PLAN
 from captf_controllers.cli.connection import connect
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.why import next_step
-from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Wait
+from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start
+from captf_controllers.observe.waits import Wait
 from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import EVENTS_V1, LEASE, POD, SECRET, format_time, labels_of, name_of
 from captf_runtime.testing.faults import Match, forbidden
@@ -58,7 +59,7 @@ def missing_options(step: Wait, found: Inspection, answer: list[str]) -> list[st
 
 
 @pytest.mark.parametrize("situation", DELETIONS)
-def test_why_predicts_the_next_reconcile_and_prints_its_recovery_options(
+def test_why_agrees_with_the_next_reconcile_and_prints_its_recovery_options(
     captf: CommandLine, case: Case, situation: str
 ) -> None:
     DELETIONS[situation](case)
@@ -445,7 +446,7 @@ def test_destroy_that_would_forget_resources_waits_for_the_annotation(captf: Com
                 reconcile.requeues(delays.FIRST_BACKOFF),
             ),
             "StateLost",
-            "names serial 1, whose restore already ran",
+            "names a backup whose restore already ran",
         ),
         (
             Scenario(given.running_destroy, do.start_job_pod, do.lock_state),
@@ -514,7 +515,7 @@ def test_destroy_that_would_forget_resources_waits_for_the_annotation(captf: Com
                 given.provisioned, inject.lost_state, inject.lost_backups, reconcile.requeues(delays.POLL)
             ),
             "StateLost",
-            "if none is left|held until you run",
+            "no complete backup exists|held until you run",
         ),
         (
             Scenario(given.provisioned, inject.lost_identity, do.settle),

@@ -7,7 +7,6 @@ import gzip
 import json
 import random
 import re
-import shlex
 from collections.abc import Callable
 
 import pytest
@@ -31,7 +30,7 @@ from tests.support.steps import (
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import ledger_keys, names
-from captf_runtime.objects import SECRET, Object, annotations_of, name_of
+from captf_runtime.objects import SECRET, annotations_of, name_of
 from captf_runtime.testing.faults import Match, internal_error
 
 MIB = 1 << 20
@@ -298,7 +297,7 @@ def test_deletion_is_held_if_the_destroy_ran_on_a_different_state(case: Case) ->
     run_steps(case, reconcile.requeues(delays.POLL, "StateLost", "DestroyFailed"))
     run_steps(
         case,
-        check.message_contains("StateReadable", "destroy Job {job} found nothing to destroy in it"),
+        check.message_contains("StateReadable", "destroy Job {job} found nothing to destroy"),
         do.request_restore,
         reconcile.starts("restore"),
     )
@@ -376,23 +375,6 @@ def test_unexpected_secret_among_the_chunks_holds_the_deletion(
     assert_held(case, "StateInconsistent")
 
 
-def command_in(message: str, key: str) -> list[str]:
-    """Return the kubectl command in the message that sets this annotation."""
-    found = re.search(rf"kubectl annotate [^;.]*{re.escape(key)}=\S+ --overwrite", message)
-    assert found is not None, message
-    return shlex.split(found[0])
-
-
-def run(case: Case, command: list[str]) -> None:
-    """Apply a `kubectl annotate` command exactly as it is written."""
-    assert command[:2] == ["kubectl", "annotate"]
-    resource, flag, namespace, name, change, overwrite = command[2:]
-    assert (resource, flag, overwrite) == (case.kind.lower(), "-n", "--overwrite")
-    key, _, value = change.partition("=")
-    patch: Object = {"metadata": {"annotations": {key: value}}}
-    case.harness.client.patch(KINDS[case.kind], name, patch, namespace)
-
-
 @pytest.mark.acceptance("HD14", "HD35")
 @pytest.mark.parametrize(("kind", "reason"), BROKEN)
 def test_hold_message_lists_the_recovery_options(harness: Harness, kind: str, reason: str) -> None:
@@ -403,7 +385,9 @@ def test_hold_message_lists_the_recovery_options(harness: Harness, kind: str, re
     assert "status.stateBackups" in message
     assert f"captf.io/abandon-infrastructure={case.uid}" in message
     run_steps(case, check.offers_retain("StateReadable"))
-    run(case, command_in(message, "captf.io/abandon-infrastructure"))
+    assert message.endswith(f"Details: captf why tf{case.short}/{case.name} -n {TEAM}")
+    (value,) = re.findall(r"captf\.io/abandon-infrastructure=(\S+)", message)
+    case.abandon(value)
     run_steps(case, reconcile.abandons)
 
 
@@ -437,12 +421,14 @@ def test_state_lock_of_another_process_does_not_hold_the_deletion(case: Case, sc
 
 @pytest.mark.acceptance("HD14", "HD18")
 @pytest.mark.parametrize(("kind", "reason"), BROKEN)
-def test_printed_command_starts_a_restore_during_a_hold(harness: Harness, kind: str, reason: str) -> None:
+def test_suggested_annotation_starts_a_restore_during_a_hold(
+    harness: Harness, kind: str, reason: str
+) -> None:
     case = Case(harness, kind)
     hold(case, reason)
     serial = case.status["stateBackups"][0]["serial"]
-    command = command_in(case.message("StateReadable"), "captf.io/restore-state")
-    run(case, [part.replace("<serial>", f" {serial} ") for part in command])
+    assert "captf.io/restore-state=<serial>" in case.message("StateReadable")
+    case.restore(f" {serial} ")
     run_steps(case, reconcile.starts("restore"), check.condition("StateReadable", "False", reason))
     assert annotations_of(case.job())["captf.io/restore-serial"] == str(serial)
     assert {"--op=restore", "--restore-chunks=1"} <= set(arguments_of(case.job()))
@@ -549,7 +535,9 @@ def test_abandon_with_a_wrong_value_is_ignored_and_reported(harness: Harness, ki
     assert f'"{other}"' in message
     assert "is ignored" in message
     assert case.uid in message
-    run(case, command_in(message, "captf.io/abandon-infrastructure"))
+    assert message.endswith(f"Details: captf why tf{case.short}/{case.name} -n {TEAM}")
+    (value,) = re.findall(r"captf\.io/abandon-infrastructure=(\S+)", message)
+    case.abandon(value)
     run_steps(case, reconcile.abandons)
 
 

@@ -353,7 +353,7 @@ def test_exceeded_quota_is_reported_with_retain_as_the_recovery_option(
         )
         message = case.message("Deleting")
         assert "exceeded quota" in message
-        assert '{"spec":{"deletionPolicy":"Retain"}}' in message
+        assert "spec.deletionPolicy: Retain" in message
         assert "abandon" not in message
     run_steps(case, do.set_retain_policy, reconcile.retains)
 

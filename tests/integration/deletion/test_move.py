@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 import pytest
+from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM, Harness
 from tests.support.owned_objects import add_lock_lease_and_plan_key
@@ -244,7 +245,9 @@ def test_missing_state_after_a_move_is_reported_as_lost_and_not_applied_again(mo
 # A move that skips CAPTF's kinds: clusterctl force-deletes their owners, and the garbage collector deletes them
 
 
-def test_object_left_behind_by_a_move_is_held_and_lists_every_recovery_option(case: Case) -> None:
+def test_object_left_behind_by_a_move_is_held_and_lists_every_recovery_option(
+    case: Case, captf: CommandLine
+) -> None:
     run_steps(
         case,
         given.left_behind_by_move,
@@ -256,8 +259,8 @@ def test_object_left_behind_by_a_move_is_held_and_lists_every_recovery_option(ca
         case,
         check.message_starts_with("Deleting", "Deletion is held:"),
         check.offers_retain("Deleting"),
-        check.offers_abandon("Deleting"),
     )
+    assert any(f"abandon-infrastructure={case.uid}" in command for command in captf.commands(case))
     run_steps(
         case,
         check.message_contains("Deleting", "captf.io/destroy-infrastructure"),

@@ -219,7 +219,12 @@ def test_rescue_destroys_the_infrastructure_and_unblocks_the_namespace(case: Cas
     harness.patch("TerraformCluster", case.cluster, {"spec": {"jobs": {"activeDeadlineSeconds": 1234}}})
     applied = content(case)[case.inputs_secrets[1]]
     delete_namespace(case)
-    assert f"captf rescue {TEAM} --to" in case.message("Deleting")
+    assert "To destroy from another namespace, use captf rescue" in case.message("Deleting")
+    assert (
+        CommandLine(harness, harness.server.kubeconfig())
+        .commands(case)[0]
+        .endswith(f"captf rescue {TEAM} --to {TEAM}-rescue")
+    )
     assert f"{case.kind} {case.name}: its infrastructure will be destroyed" in rescue(harness, "--yes").text
     harness.step()
     assert not harness.exists(NAMESPACE, TEAM, "")

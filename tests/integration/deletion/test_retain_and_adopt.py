@@ -328,9 +328,8 @@ def test_recreated_object_is_held_changes_nothing_and_offers_adopt_or_discard(ca
     run_steps(case, check.message_contains("StateReadable", "spec.adoptRetainedState: true"))
     run_steps(
         case,
-        check.message_contains(
-            "StateReadable", f"kubectl delete secrets -n {TEAM} -l captf.io/retained-from-uid={uid}"
-        ),
+        check.message_contains("StateReadable", f"(captf.io/retained-from-uid={uid})"),
+        check.message_contains("StateReadable", "delete the Secrets with that label"),
     )
     shown = {"observedStateSerial", "addresses", "exports", "providerIDList", "stateBackups", "instances"}
     assert shown.isdisjoint(case.status)

@@ -37,7 +37,7 @@ def test_retain_waits_for_a_rescue(case: Case, captf: CommandLine, scenario: Sce
     harness.step()
     assert (case.released, len(protected_secrets(case))) == (False, secrets)
     command = f"captf rescue {TEAM} --to {TEAM}-rescue --retain"
-    assert command in case.message("Deleting")
+    assert "captf rescue --retain" in case.message("Deleting")
     assert captf.why(case)["findings"][0]["code"] == "AwaitingRescue"
     assert captf.commands(case)[0].endswith(command)
     state = [secret["data"] for secret in case.states()]
@@ -74,7 +74,7 @@ def test_retain_does_not_wait_when_there_is_nothing_to_keep(case: Case, scenario
     run_steps(case, scenario, do.delete_namespace, do.delete, reconcile.retains)
 
 
-def test_an_abandon_needs_the_policy_destroy_as_the_message_says(case: Case) -> None:
+def test_an_abandon_needs_the_policy_destroy_as_captf_why_says(case: Case, captf: CommandLine) -> None:
     run_steps(
         case,
         given.provisioned,
@@ -84,7 +84,7 @@ def test_an_abandon_needs_the_policy_destroy_as_the_message_says(case: Case) -> 
         do.delete,
         reconcile.requeues(delays.POLL),
     )
-    assert '"deletionPolicy":"Destroy"' in case.message("Deleting")
+    assert '"deletionPolicy":"Destroy"' in captf.commands(case)[-1]
     case.spec(deletionPolicy="Destroy")
     run_steps(case, reconcile.abandons)
 

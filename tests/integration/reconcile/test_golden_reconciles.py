@@ -14,6 +14,7 @@ import json
 import re
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
 from tests.support import situations
@@ -21,6 +22,7 @@ from tests.support.deletion_case import Case
 from tests.support.environment import KINDS, TEAM, Checkpoint, Harness
 
 from captf_controllers.api.kinds import TERRAFORM_PLAN
+from captf_controllers.api.reasons import REASONS
 from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import Object, name_of
 from captf_runtime.testing.faults import Match, error
@@ -162,6 +164,7 @@ OF_ONE_KIND = {
 }
 
 
+@cache
 def record() -> dict[str, list[str]]:
     """Set up each situation, continue until the next Job succeeds, and return the lines of each golden file."""
     behaviour, messages = [], []
@@ -180,15 +183,37 @@ def record() -> dict[str, list[str]]:
                 heading = f"{kind}: {situation.__name__}"
                 behaviour += [heading, *harness.behaviour]
                 messages += [heading, *harness.messages]
-    files = {"behaviour.txt": behaviour, "messages.txt": messages}
-    return {name: [HEX_ID.sub("<id>", line) for line in lines] for name, lines in files.items()}
+    return {"behaviour.txt": behaviour, "messages.txt": messages}
+
+
+def without_ids(lines: list[str]) -> list[str]:
+    return [HEX_ID.sub("<id>", line) for line in lines]
+
+
+def texts() -> set[tuple[str, str]]:
+    """Return the source and the text of every recorded condition and event, with real UIDs and hashes."""
+    lines = (line.strip().partition(": ") for line in record()["messages.txt"] if line.startswith(" "))
+    return {(source, json.loads(text)) for source, _, text in lines if not source.startswith("status.")}
 
 
 def test_reconciles_match_the_golden_records() -> None:
     for name, lines in record().items():
-        assert lines == (GOLDEN / name).read_text().splitlines(), name
+        assert without_ids(lines) == (GOLDEN / name).read_text().splitlines(), name
+
+
+def test_messages_have_at_most_400_characters_and_are_not_truncated() -> None:
+    assert [(len(text), source, text) for source, text in texts() if len(text) > 400 or "…" in text] == []
+
+
+def test_no_message_only_repeats_a_reason() -> None:
+    parts = {
+        line.rpartition(": ")[2] if line.startswith("* ") else line
+        for _, text in texts()
+        for line in text.splitlines()
+    }
+    assert parts & set(REASONS) == set()
 
 
 if __name__ == "__main__":
     for name, lines in record().items():
-        (GOLDEN / name).write_text("\n".join(lines) + "\n")
+        (GOLDEN / name).write_text("\n".join(without_ids(lines)) + "\n")

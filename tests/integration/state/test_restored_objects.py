@@ -95,10 +95,10 @@ def assert_continues_without_an_apply(case: Case) -> None:
     assert case.jobs("apply") == []
 
 
-def run_override_command(case: Case) -> list[str]:
-    """Remove the annotations that the condition's command removes, and return their keys."""
+def run_override_command(captf: CommandLine, case: Case) -> list[str]:
+    """Remove the annotations that the command of `captf why` removes, and return their keys."""
     prefix = f"kubectl annotate {case.kind.lower()} -n {TEAM} {case.name}"
-    command = re.search(rf"{prefix}((?: captf\.io/[a-z-]+-)+)$", case.message("StateReadable"))
+    command = re.search(rf"{prefix}((?: captf\.io/[a-z-]+-)+)$", "\n".join(captf.commands(case)))
     assert command, case.message("StateReadable")
     removed = [argument.removesuffix("-") for argument in command[1].split()]
     case.patch({"metadata": {"annotations": dict.fromkeys(removed)}})
@@ -140,7 +140,7 @@ def test_object_that_arrives_after_its_secrets_continues(case: Case) -> None:
 
 
 @pytest.mark.parametrize("stripped", [False, True], ids=["exported", "annotation stripped"])
-def test_printed_command_starts_fresh(case: Case, stripped: bool) -> None:
+def test_printed_command_starts_fresh(captf: CommandLine, case: Case, stripped: bool) -> None:
     case.provision()
     manifest = back_up(case).obj
     if stripped:
@@ -149,7 +149,7 @@ def test_printed_command_starts_fresh(case: Case, stripped: bool) -> None:
     assert_held(case)
     assert generated_fields(case)
 
-    assert run_override_command(case) == [ledger_keys.APPLIED_AS]
+    assert run_override_command(captf, case) == [ledger_keys.APPLIED_AS]
 
     assert generated_fields(case) == set()
     outputs = OUTPUTS[case.kind] | {"provider_id": "noop:///new"}
@@ -298,7 +298,7 @@ def test_state_of_another_lineage_is_held(case: Case) -> None:
 
 
 @pytest.mark.parametrize("recovery", ["newer state arrives", "backup is restored", "state is accepted"])
-def test_older_state_is_held(mutable_case: Case, recovery: str) -> None:
+def test_older_state_is_held(captf: CommandLine, mutable_case: Case, recovery: str) -> None:
     case = mutable_case
     case.provision()
     older = back_up(case)
@@ -317,7 +317,7 @@ def test_older_state_is_held(mutable_case: Case, recovery: str) -> None:
         run_steps(case, do.request_restore_of(2), reconcile.starts("restore"), do.succeed_job)
         assert_continues_without_an_apply(case)
     else:
-        assert run_override_command(case) == [ledger_keys.OBSERVED_STATE]
+        assert run_override_command(captf, case) == [ledger_keys.OBSERVED_STATE]
         assert case.job("apply")
 
 

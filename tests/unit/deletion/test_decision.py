@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from captf_controllers.deletion import decision
-from captf_controllers.deletion.decision import Cleanup, Start, Step, Wait
+from captf_controllers.deletion.decision import Cleanup, Start, Step
 from captf_controllers.observe import messages
 from captf_controllers.observe.evidence import (
     TERMINATING,
@@ -21,6 +21,7 @@ from captf_controllers.observe.evidence import (
 )
 from captf_controllers.observe.holds import Hold
 from captf_controllers.observe.previous import FailedJob
+from captf_controllers.observe.waits import Wait
 from captf_controllers.state.restore import RestoreEvaluation, RestoreRequest
 from captf_controllers.status.conditions import MAX_NOTE_BYTES
 from captf_controllers.status.observation import Observation
@@ -176,7 +177,7 @@ def test_truth_table(state: str, annotation: str, ok: str, denied: str, missing:
 
 
 class TestMessages:
-    """Every wait reports its cause and lists complete recovery commands."""
+    """Every wait reports its cause and names its recovery options."""
 
     def held(self, **changes: object) -> str:
         step = decision.decide(facts(hold=Hold("StateLost", "the state Secret x is missing"), **changes))
@@ -188,11 +189,11 @@ class TestMessages:
         for part in (
             "Deletion is held",
             "the state Secret x is missing",
-            "kubectl annotate terraformmachine -n team-a m1 captf.io/restore-state=<serial>",
+            "captf.io/restore-state=<serial>",
             "status.stateBackups",
-            f"kubectl annotate terraformmachine -n team-a m1 captf.io/abandon-infrastructure={UID}",
+            f"captf.io/abandon-infrastructure={UID}",
             "spec.deletionPolicy: Retain",
-            """kubectl patch terraformmachine -n team-a m1 --type merge -p '{"spec":""",
+            "Details: captf why tfm/m1 -n team-a",
         ):
             assert part in message
 
@@ -200,7 +201,8 @@ class TestMessages:
     def test_abandon_value_other_than_the_uid_is_reported_as_ignored(self, value: str) -> None:
         message = self.held(abandon=value)
         assert messages.quoted(value) in message
-        assert f"is ignored: it is not this object's UID {UID}" in message
+        assert "of captf.io/abandon-infrastructure is ignored" in message
+        assert f"captf.io/abandon-infrastructure={UID}" in message
 
     def test_unknown_outcome_offers_confirmation_but_no_restore(self) -> None:
         step = decision.decide(facts(**STATES["unknown"]))

@@ -15,7 +15,7 @@ from tests.unit.deletion.test_decision import FAILED, STARTABLE
 
 from captf_controllers.api.reasons import SIDE_EFFECTS
 from captf_controllers.deletion import decision
-from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step, Wait
+from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step
 from captf_controllers.inputs.rendering import Files
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import DurableInputs
@@ -39,6 +39,7 @@ from captf_controllers.observe.holds import (
     present_state,
 )
 from captf_controllers.observe.side_effects import SideEffect
+from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile import next_job as live
 from captf_controllers.state.parsing import State
 from captf_controllers.state.restore import RestoreEvaluation
@@ -291,7 +292,8 @@ class TestRecoveryOptions:
         if facts.hold is not None and step.reason == "DeletionHeld":
             annotation = "captf.io/confirm-no-resources" if facts.hold.job else "captf.io/restore-state"
             assert annotation in text
-        assert (f"captf.io/destroy-infrastructure={UID}" in text) == (step.reason in SIDE_EFFECTS)
+        assert (f"captf.io/destroy-infrastructure={UID}" in text) == (step.reason == "LeftBehind")
+        assert any(option.name == "destroy" for option in step.options) == (step.reason in SIDE_EFFECTS)
 
     @settings(max_examples=examples(600))
     @given(all_facts(), st.one_of(st.none(), blockers))
@@ -299,11 +301,13 @@ class TestRecoveryOptions:
         step = final_step(facts, blocker)
         if not isinstance(step, Wait) or step.reason == "DependentsExist":
             return
-        text = message(facts, blocker)
+        text = " ".join(command for option in step.options for command in option.commands)
         retained = final_step(dataclasses.replace(facts, policy="Retain"), blocker)
         assert retained == Cleanup("retained")
         abandoned = final_step(dataclasses.replace(facts, abandon=UID), blocker)
         assert (ABANDON in text) == isinstance(abandoned, Cleanup)
+        if step.reason not in SIDE_EFFECTS:
+            assert (ABANDON in message(facts, blocker)) == isinstance(abandoned, Cleanup)
 
     @given(all_facts(), st.one_of(st.none(), blockers))
     def test_retain_finishes_the_deletion(self, facts, blocker):

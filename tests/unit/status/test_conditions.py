@@ -19,7 +19,7 @@ from captf_controllers.status.conditions import (
     ready_inputs,
     set_ready,
 )
-from captf_controllers.status.events import Events
+from captf_controllers.status.events import Events, shorten
 from captf_controllers.status.observation import facts_to_store, stored_observations
 from captf_runtime.resources.conditions import MAX_MESSAGE_BYTES
 
@@ -135,7 +135,7 @@ FAILED, HEALTH = "ApplyJobSucceeded/False/ApplyFailed/no", "InfrastructureHealth
         (POOL, False, [FAILED, f"{HEALTH}/Unknown/X/"], "False", f"* ApplyJobSucceeded: no\n* {HEALTH}: X"),
         (MACHINE, True, ["Deleting/True/Deleting/", f"{HEALTH}/True/X/ok"], "False", "* Deleting: Deleting"),
         (MACHINE, False, ["StateReadable/False/StateLost/gone"], "False", "* StateReadable: gone"),
-        (MACHINE, True, ["StateReadable/False/StateLost/gone"], "Unknown", "* StateReadable: StateLost"),
+        (MACHINE, True, ["StateReadable/False/StateLost/gone"], "Unknown", "* StateReadable: gone"),
         (POOL, True, ["StateReadable/False/StateCorrupt/"], "Unknown", "* StateReadable: StateCorrupt"),
         (CLUSTER, True, ["StateReadable/False/StateLocked/"], "True", ""),
         (MACHINE, True, ["StateReadable/False/ApplyOutcomeUnknown/"], "True", ""),
@@ -152,6 +152,20 @@ def test_ready_summarizes_the_abnormal_conditions(kind, provisioned, stored, sta
     ready = ready_condition(conditions, kind, provisioned)
     assert (ready.status, ready.message) == (status, message)
     assert ready.reason == {"True": "Ready", "False": "NotReady", "Unknown": "ReadyUnknown"}[status]
+
+
+def test_ready_omits_conditions_that_are_only_consequences() -> None:
+    conditions = Conditions().set("DependenciesReady", "False", "VariablesInvalid", "bad", now=NOW)
+    conditions = conditions.set("ApplyJobSucceeded", "Unknown", "NoApplyYet", "none yet", now=NOW)
+    assert ready_condition(conditions, MACHINE, False).message == "* DependenciesReady: bad"
+
+
+@given(st.integers(0, 600), st.sampled_from(["", ". More text follows", "); or wait"]))
+def test_event_has_all_of_a_command_or_none_of_it(padding: int, rest: str) -> None:
+    command = "kubectl delete secrets -n team-a -l captf.io/retained-from-uid=1234"
+    note = shorten(f"{'é' * (padding // 2)}{'x' * (padding % 2)} run: {command}{rest}")
+    assert len(note.encode()) <= 512
+    assert command in note or (note.endswith("…") and "k" not in note)
 
 
 @given(

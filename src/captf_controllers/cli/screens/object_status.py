@@ -16,10 +16,11 @@ from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.workspace import Condition, WorkspaceStatus
-from captf_controllers.cli.explanations import EXPLANATIONS, problem_conditions
+from captf_controllers.cli.explanations import problem_conditions
 from captf_controllers.cli.screens.canvas import Tone
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.status.conditions import Conditions
+from captf_controllers.status.observation import stored_observations
 from captf_controllers.status.transitions import is_abnormal
 from captf_runtime.objects import Object, annotations_of, generation_of, has_finalizer, is_deleting
 
@@ -81,7 +82,8 @@ def status_summary(obj: Object) -> ObjectStatus:
         return min(found, key=lambda one: URGENCY[one.state])
     if (deleting := conditions.get(types.DELETING)) and deleting.status == types.TRUE:
         # A deletion with neither a Job nor a wait is held, or the API server rejects one of its steps.
-        return ObjectStatus("attention", deleting.reason, deleting.message, deleting.last_transition_time)
+        cause = stored_observations(status)[types.DELETING].finding
+        return ObjectStatus("attention", deleting.reason, cause, deleting.last_transition_time)
     ready = conditions.get(types.READY)
     if ready is None or is_deleting(obj) or status.observed_generation != generation_of(obj):
         return ObjectStatus("waiting", "NotReconciled", "not reconciled yet")
@@ -101,7 +103,8 @@ def _findings(status: WorkspaceStatus, conditions: Conditions, deleting: bool) -
 
 def _finding(status: WorkspaceStatus, condition: Condition) -> ObjectStatus:
     reason, since, run = condition.reason, condition.last_transition_time, status.last_run
-    title = EXPLANATIONS[reason].title if reason in EXPLANATIONS else condition.message
+    entry = reasons.REASONS.get(reason)
+    title = entry.description if entry is not None and entry.ends else condition.message
     if reason in _RETRIED and run and run.retry_time and condition_type(run.operation) == condition.type:
         summary = f"{run.operation}: {run.error.summary}" if run.error and run.error.summary else title
         return ObjectStatus("failed", reason, summary, since, run.job, retry_time=run.retry_time)

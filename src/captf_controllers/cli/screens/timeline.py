@@ -22,7 +22,6 @@ from captf_controllers.api.kinds import TERRAFORM_PLAN
 from captf_controllers.approvals.plans import PlanView, owned_plans
 from captf_controllers.cli.connection import Connection, permission
 from captf_controllers.cli.diagnosis import age
-from captf_controllers.cli.explanations import EXPLANATIONS
 from captf_controllers.cli.screens.canvas import PAGE, SHADED, SOLID, Line, Span, Tone, draw, table
 from captf_controllers.cli.screens.object_status import ObjectStatus, status_summary
 from captf_controllers.cli.target import Target
@@ -227,7 +226,7 @@ class _History:
                 yield Bar("wait", "paused", event.time, self._end(event, {reasons.EVENT_RESUMED}), event.note)
             elif event.reason in reasons.WAITS:
                 end = self._end(event, {reasons.EVENT_JOB_CREATED, reasons.PAUSED, *reasons.WAITS})
-                yield Bar("wait", "waiting", event.time, end, EXPLANATIONS[event.reason].title)
+                yield Bar("wait", "waiting", event.time, end, reasons.REASONS[event.reason].description)
             elif event.reason not in _DECIDED and not (event.reason in _DRAWN and event.job in drawn):
                 yield Bar(
                     "warning" if event.warning else "event", event.reason, event.time, detail=event.note

@@ -20,21 +20,26 @@ from captf_controllers.api.conditions import FALSE, TRUE, UNKNOWN
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER
 from captf_controllers.approvals import changes
 from captf_controllers.approvals.plans import live_plan
-from captf_controllers.deletion.decision import Wait
 from captf_controllers.inputs.build import Inputs
 from captf_controllers.inputs.contract import at, valid_endpoint
 from captf_controllers.jobs import summaries
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.views import JobView, Stop
-from captf_controllers.ledger.marks import START_FRESH
-from captf_controllers.observe import messages, recovery
+from captf_controllers.observe import messages, recovery, waits
 from captf_controllers.observe.evidence import NO_INPUTS, retained_by
-from captf_controllers.observe.holds import Hold
 from captf_controllers.observe.owners import GATE_REASONS
+from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile.next_job import STATE_HELD
 from captf_controllers.reconcile.scope import Scope
-from captf_controllers.status.conditions import Conditions, job_message, legible, set_ready
+from captf_controllers.status.conditions import (
+    Conditions,
+    job_message,
+    legible,
+    sentence,
+    set_ready,
+    with_message,
+)
 from captf_controllers.status.observation import Observation, Observations
 from captf_controllers.status.rejections import REJECTION_ADVICE, is_rejection, safe_message
 from captf_runtime.client.errors import ApiError
@@ -45,6 +50,7 @@ MaybeCondition = Observation | None
 Rule = Callable[[Scope, MaybeCondition], MaybeCondition]
 #: Builds the result of a rule. `compute_conditions` fills in the condition type.
 _condition = partial(Observation, "")
+_BEING_DELETED = "The object is being deleted"
 
 
 def compute_conditions(scope: Scope) -> Observations:
@@ -60,7 +66,7 @@ def compute_conditions(scope: Scope) -> Observations:
     return {
         type_: condition
         if condition == scope.recorded_conditions.get(type_)
-        else condition._replace(type=type_, message=legible(condition.message))
+        else with_message(condition._replace(type=type_, message=legible(condition.message)))
         for type_, condition in desired.items()
         if condition is not None
     }
@@ -78,7 +84,16 @@ def with_ready(scope: Scope, desired: Observations) -> Conditions:
         return merged.set(types.READY, gate.status, reason, f"{gate.reason}: {gate.message}", now=now)
     if scope.preflight.skip_reason:
         return merged
-    return set_ready(merged, scope.kind.kind, provisioned=scope.provisioned, now=now, generation=generation)
+    causes = {type_: condition.detail for type_, condition in desired.items() if condition.detail}
+    return set_ready(
+        merged,
+        scope.kind.kind,
+        provisioned=scope.provisioned,
+        now=now,
+        generation=generation,
+        causes=causes,
+        details=scope.owner.details,
+    )
 
 
 def _evaluate(scope: Scope, type_: str) -> MaybeCondition:
@@ -131,10 +146,7 @@ def _apply_job_succeeded(scope: Scope, current: MaybeCondition) -> MaybeConditio
     elif scope.deleting:
         current = _withdrawn(current, UNKNOWN)
     elif scope.active.vanished_apply:
-        why = (
-            "the Job disappeared while it was running and may have changed some resources; the current inputs "
-            "will be applied again"
-        )
+        why = "disappeared while it was running and may have changed resources; the apply is repeated"
         if scope.kind == TERRAFORM_CLUSTER or scope.ledger.exports_partly_applied:
             why += ", and any deletion will need approval"
         current = _job_condition(scope.active.vanished_apply, FALSE, reasons.APPLY_FAILED, why)
@@ -469,8 +481,7 @@ def _running_apply(scope: Scope) -> str:
 def _state_readable(scope: Scope, current: MaybeCondition) -> MaybeCondition:
     foreign = scope.retained_by
     if foreign and not scope.deleting and not scope.spec.adopt_retained_state:
-        text = messages.retained_state_found(foreign, namespace=scope.namespace)
-        return _condition(FALSE, reasons.RETAINED_STATE_FOUND, text)
+        return waits.for_retained_state(scope.owner, foreign).conditions[0]
     if not scope.state_check.done:
         return current
     if scope.normal.inputs_lost:
@@ -483,33 +494,12 @@ def _state_readable(scope: Scope, current: MaybeCondition) -> MaybeCondition:
         # The lock does not block new Jobs. They wait for it and then fail.
         return _condition(FALSE, reasons.STATE_LOCKED, scope.lock.message)
     if scope.hold is not None:
-        return _condition(FALSE, scope.hold.reason, _hold_message(scope, scope.hold))
+        return waits.for_state(scope.owner, scope.hold, recovery.for_live_hold(scope, scope.hold)).conditions[
+            0
+        ]
     if scope.state is None:
         return _condition(UNKNOWN, reasons.STATE_NOT_FOUND, "No Terraform state exists yet")
     return _condition(TRUE, reasons.STATE_READ, scope.state.size_warning)
-
-
-def _hold_message(scope: Scope, hold: Hold) -> str:
-    """Return the `StateReadable` message for an object that may run no Job because of a problem with its state.
-
-    This is for an object that is not being deleted. `deletion.messages.held` writes the message of a terminating one.
-    """
-    cause = hold.cause[:1].upper() + hold.cause[1:]
-    if hold.job:
-        return (
-            f"{cause}. No Job runs until this is resolved; {recovery.confirm(scope.owner, hold.job).phrase}"
-        )
-    if hold.too_large:
-        return f"{cause}. No Job runs until the state is smaller; {recovery.shrink().phrase}"
-    override = ""
-    if hold.annotation:
-        purpose = "start fresh" if hold.annotation == START_FRESH else "accept this state"
-        override = f". To {purpose} instead, run: {scope.override_command(hold)}"
-    return (
-        f"{cause}. No Job runs until the state is available, and the object continues automatically if a restore of "
-        f"the management cluster brings its Secrets back; {recovery.restore(scope.owner).phrase}; if none is "
-        f"left, delete the object: the deletion is held and lists the recovery options{override}"
-    )
 
 
 def _no_state_yet(scope: Scope) -> bool:
@@ -524,7 +514,9 @@ def _outputs_valid(scope: Scope, current: MaybeCondition) -> MaybeCondition:
 
 def _infrastructure_healthy(scope: Scope, current: MaybeCondition) -> MaybeCondition:
     if not scope.provisioned and (scope.outputs.mapped is not None or _running_apply(scope)):
-        return _condition(FALSE, reasons.PROVISIONING, "The infrastructure is being provisioned")
+        current = _condition(FALSE, reasons.PROVISIONING, "The infrastructure is being provisioned")
+    if scope.deleting and current is not None and current.reason == reasons.PROVISIONING:
+        current = current._replace(message="The object was deleted before its infrastructure was provisioned")
     if current is None and _no_state_yet(scope):
         return _condition(UNKNOWN, reasons.WAITING_FOR_PROVISIONING, "No apply has started yet")
     return scope.outputs.health or current
@@ -574,7 +566,7 @@ def _deleting(scope: Scope, current: MaybeCondition) -> MaybeCondition:
         return current or _condition(FALSE, reasons.NOT_DELETING)
     # If the reconcile failed before it determined what the deletion waits for, keep the previous condition.
     kept = current if scope.error is not None and current and current.status == TRUE else None
-    current = _deletion_waits(scope) or kept or _condition(TRUE, "Deleting")
+    current = _deletion_waits(scope) or kept or messages.deleting(_BEING_DELETED)
     # Report a rejected request, unless that would hide the recovery options or a Job that may still be running.
     keep_current = current.cause not in ("", messages.STEP_REJECTED) or (
         current.job and scope.status.active_job
@@ -603,6 +595,12 @@ def _deletion_waits(scope: Scope) -> MaybeCondition:
         return messages.waiting_for_job(job.op, job.name)
     if scope.deletion.lease_holder is not None:
         return messages.waiting_for_run_lease(scope.deletion.lease_holder)
+    if scope.deletion.steps and isinstance(wait := scope.deletion.steps[-1], Wait):
+        # `Ready` uses the detail if it has no room to repeat the cause.
+        detail = _BEING_DELETED if wait.conditions[0].type == types.STATE_READABLE else ""
+        return messages.deleting(
+            f"{sentence(wait.title)}. See the condition {wait.conditions[0].type}", detail=detail
+        )
     request = scope.start.request
     if request is None or scope.start.blocker is not None:
         return None
@@ -613,7 +611,10 @@ def _deletion_waits(scope: Scope) -> MaybeCondition:
         if scope.start.error and scope.start.error.code
         else scope.start.deferred_reason
     )
-    return messages.not_started(request.operation, why, scope.deletion.steps[0].options) if why else None
+    options = scope.deletion.steps[0].options
+    return (
+        waits.for_rejected_start(scope.owner, request.operation, why, options).conditions[0] if why else None
+    )
 
 
 _TYPES_WHEN_SKIPPED = {

@@ -30,7 +30,7 @@ def changes(scope: Scope, desired: Observations) -> None:
     finished = {job.name for job in scope.jobs.finished}
     for event in (
         *_job_events(scope),
-        *transition_events(scope.recorded_conditions, desired, finished),
+        *transition_events(scope.recorded_conditions, desired, finished, scope.owner.details),
         *scope.events,
     ):
         metadata = {"namespace": scope.namespace, "name": event.job}

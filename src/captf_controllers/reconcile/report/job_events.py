@@ -15,7 +15,8 @@ from captf_controllers.jobs import summaries
 from captf_controllers.jobs.history import History, retry_note
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.outcomes import FinishedJob
-from captf_controllers.status.conditions import MAX_NOTE_BYTES, clamp
+from captf_controllers.status.conditions import MAX_NOTE_BYTES
+from captf_controllers.status.events import shorten
 from captf_controllers.status.observation import Observation
 from captf_controllers.status.transitions import EventSpec, condition_note
 
@@ -76,6 +77,6 @@ def _failed(job: FinishedJob, failure: Observation, retry: str) -> EventSpec:
     if retry:
         tail = f"; {retry}"
         # A Terraform error may end with a period, a colon or no punctuation.
-        note = clamp(note.rstrip(".:; "), MAX_NOTE_BYTES - len(tail.encode())) + tail
+        note = shorten(note.rstrip(".:; "), MAX_NOTE_BYTES - len(tail.encode())) + tail
     reason = reasons.JOB_DEADLINE_EXCEEDED if timed_out else reasons.EVENT_JOB_FAILED
     return EventSpec("Warning", reason, note, job.name)

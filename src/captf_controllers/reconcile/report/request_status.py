@@ -8,11 +8,11 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.workspace import MAX_REQUEST_MESSAGE, RequestPhase, RunRequest
-from captf_controllers.deletion.decision import Wait
 from captf_controllers.jobs import summaries
 from captf_controllers.jobs.operations import BACKGROUND, condition_type
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.observe import recovery
+from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile import run_requests
 from captf_controllers.reconcile.next_job import STATE_HELD
 from captf_controllers.reconcile.scope import Scope

@@ -1,0 +1,299 @@
+"""Describes why an object waits: the cause, what ends the wait, and the recovery options. All functions are pure.
+
+The controller writes `Wait.conditions`, and `captf why` prints the other fields of the same `Wait`. A condition has
+the cause, the settings that end the wait, and the `captf why` command. Only `captf why` prints the kubectl commands.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final, Literal
+
+from captf_controllers import delays
+from captf_controllers.api import annotations as keys
+from captf_controllers.api import conditions as types
+from captf_controllers.api import reasons
+from captf_controllers.api.labels import RETAINED_FROM_UID
+from captf_controllers.jobs.operations import condition_type
+from captf_controllers.observe import messages, recovery
+from captf_controllers.observe.evidence import (
+    NO_CREDENTIALS,
+    NO_INPUTS,
+    TERMINATING,
+    TOO_LARGE,
+    Blocker,
+    Dependent,
+    Facts,
+    Subject,
+    credentials_blocker,
+    missing_inputs_blocker,
+)
+from captf_controllers.observe.holds import Hold
+from captf_controllers.observe.previous import FailedJob
+from captf_controllers.observe.recovery import RecoveryOption
+from captf_controllers.observe.side_effects import SideEffect
+from captf_controllers.status.conditions import MAX_NOTE_BYTES, legible, next_attempt, sentence
+from captf_controllers.status.observation import Observation, Observations
+
+#: The reason of a `Wait`, and the cause of `Deleting`, while Retain would lose the state with the namespace.
+AWAITING_RESCUE: Final = "AwaitingRescue"
+#: The credential conditions that can block a Job.
+CREDENTIALS: Final = (types.IDENTITY_ALLOWED, types.CREDENTIALS_MIRRORED, types.RUNNER_RBAC_READY)
+
+_SHRUNK: Final = "you make the state smaller with terraform state rm"
+#: The cause of a backoff whose failed Job was deleted before the status reported it.
+_UNKNOWN_FAILURE: Final = "the last destroy failed"
+_USER_ACTS: Final = "you take one of the steps below"
+#: The title and the end of the waits that the reason of their condition does not describe. See `api.reasons`.
+_DESCRIPTIONS: Final = {
+    NO_CREDENTIALS: (
+        "the Job waits for its credentials",
+        "the credentials are ready (checked every 30 seconds)",
+    ),
+    TERMINATING: (
+        "the Job cannot be created: the namespace is being deleted",
+        f"{_USER_ACTS}; Kubernetes rejects new objects in a terminating namespace",
+    ),
+    reasons.LEFT_BEHIND: (
+        "the deletion is held: clusterctl move may have left the object behind",
+        _USER_ACTS,
+    ),
+    reasons.CRD_DELETED: ("the deletion is held: a CRD was deleted", _USER_ACTS),
+    reasons.STALE_OWNER_REFERENCE: (
+        "the deletion is held: the object was restored with an outdated owner reference",
+        _USER_ACTS,
+    ),
+    AWAITING_RESCUE: (
+        "the deletion is held: the terminating namespace would delete the retained state",
+        _USER_ACTS,
+    ),
+}
+
+_failure = partial(Observation, types.APPLY_JOB_SUCCEEDED, types.FALSE)
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """One wait of an object.
+
+    Attributes:
+        reason: the value of the `reason` label in the decision metric.
+        requeue_after: the seconds until the controller checks again.
+        conditions: the conditions that report the wait. The first one has the cause and the recovery options.
+        options: what a user can do, the safest option first.
+        title: a one-line summary.
+        cause: what was found, with any advice that is too long for a condition.
+        ends: completes the sentence "Ends when: ...".
+    """
+
+    reason: str
+    requeue_after: float
+    conditions: tuple[Observation, ...]
+    options: tuple[RecoveryOption, ...]
+    title: str
+    cause: str
+    ends: str
+
+    @property
+    def code(self) -> str:
+        """The stable identifier that `captf why` prints."""
+        first = self.conditions[0]
+        return first.cause if first.cause in (*reasons.SIDE_EFFECTS, AWAITING_RESCUE) else first.reason
+
+
+def title_and_end(condition: Observation) -> tuple[str, str]:
+    """Return the one-line summary of a condition that reports a wait or a problem, and what ends it."""
+    if condition.type == types.DELETING and condition.cause in _DESCRIPTIONS:
+        return _DESCRIPTIONS[condition.cause]
+    if (reason := reasons.REASONS.get(condition.reason)) and reason.ends:
+        return reason.description, reason.ends
+    return f"{condition.type} is {condition.status} ({condition.reason})", ""
+
+
+def wait(
+    subject: Subject,
+    reason: str,
+    requeue_after: float,
+    condition: Observation,
+    options: Sequence[RecoveryOption],
+    advice: str = "",
+) -> Wait:
+    """Return the wait whose cause is the message of `condition`. Every other function here builds on this one.
+
+    Args:
+        advice: sentences for the condition that are not part of the cause, such as the time of the next attempt.
+    """
+    cause = condition.message.rstrip(".:; ")
+    parts = (f"{cause}.", advice, recovery.summarize(options), subject.details)
+    reported = condition._replace(message=" ".join(filter(None, parts)), detail=condition.detail or cause)
+    title, ends = title_and_end(condition)
+    return Wait(reason, requeue_after, (reported,), tuple(options), title, f"{cause}.", ends)
+
+
+# Objects that are not being deleted
+
+
+def for_state(subject: Subject, hold: Hold, options: Sequence[RecoveryOption]) -> Wait:
+    """Return the wait of an object whose state is lost, unreadable or incomplete."""
+    until = "the state is restored, from a backup or with the management cluster"
+    if hold.job or hold.too_large:
+        until = "this is resolved" if hold.job else _SHRUNK
+    condition = Observation(types.STATE_READABLE, types.FALSE, hold.reason, sentence(hold.cause))
+    return wait(subject, "StateHeld", delays.STATE, condition, options, f"No Job runs until {until}.")
+
+
+def for_retained_state(subject: Subject, retaining_uid: str) -> Wait:
+    """Return the wait of a new object that finds the state of an earlier object with the same name."""
+    cause = (
+        f"An earlier object with the same name retained its state ({RETAINED_FROM_UID}={retaining_uid}), so no "
+        "Job runs"
+    )
+    condition = Observation(types.STATE_READABLE, types.FALSE, reasons.RETAINED_STATE_FOUND, cause)
+    options = recovery.for_retained_state(subject, retaining_uid)
+    advice = "To start fresh and leave that infrastructure unmanaged, delete the Secrets with that label."
+    return wait(subject, condition.reason, delays.STATE, condition, options, advice)
+
+
+# Deletions, in the order in which `deletion.decision` checks them
+
+
+def for_dependents(facts: Facts, remaining: Sequence[Dependent]) -> Wait:
+    """Return the wait of a TerraformCluster for its machines and pools."""
+    message = messages.dependents(remaining, facts.cluster_name, side_effect=facts.side_effect is not None)
+    blocked = Observation(types.DELETION_BLOCKED, types.TRUE, reasons.DEPENDENTS_EXIST, message)
+    if facts.side_effect is None:
+        return wait(facts.subject, blocked.reason, delays.GATE, blocked, ())
+    # The state is not read yet, so assume that a terminating namespace would take one with it.
+    held = for_side_effect(replace(facts, retain_loses_state=facts.namespace_terminating), facts.side_effect)
+    return replace(
+        held, reason=blocked.reason, requeue_after=delays.GATE, conditions=(*held.conditions, blocked)
+    )
+
+
+def for_rescue(subject: Subject, *, can_abandon: bool = True) -> Wait:
+    """Return the wait for a user to move the object out of a terminating namespace, which would delete its state."""
+    cause = (
+        f"Deletion is held: the state is to be retained, but namespace {subject.namespace} is terminating and would "
+        "delete it"
+    )
+    options = (recovery.rescue_and_retain(subject), *([recovery.discard(subject)] if can_abandon else []))
+    return wait(subject, AWAITING_RESCUE, delays.STATE, messages.deleting(cause, AWAITING_RESCUE), options)
+
+
+def for_hold(facts: Facts, hold: Hold) -> Wait:
+    """Return the wait of a deletion whose state is lost, unreadable or incomplete.
+
+    It also reports an abandon annotation whose value is not the UID, which is otherwise silently ignored.
+    """
+    ignored = ""
+    if facts.abandon is not None and not facts.abandon_requested:
+        ignored = f"The value {messages.quoted(facts.abandon)} of {keys.ABANDON_INFRASTRUCTURE} is ignored."
+    advice = f"No destroy runs until {_SHRUNK}. {ignored}".strip() if hold.too_large else ignored
+    condition = Observation(types.STATE_READABLE, types.FALSE, hold.reason, f"Deletion is held: {hold.cause}")
+    held = wait(
+        facts.subject, "DeletionHeld", delays.STATE, condition, recovery.for_hold(facts, hold), advice
+    )
+    cause, conditions = [held.cause], held.conditions
+    if ignored:
+        cause.append(f"{ignored} It is not this object's UID {facts.subject.uid}.")
+    if facts.restore.consumed:
+        cause.append(
+            f"{keys.RESTORE_STATE} names a backup whose restore already ran. To retry it, remove the annotation and "
+            "set it again."
+        )
+    if problem := facts.restore.not_found:
+        type_ = types.RESTORE_JOB_SUCCEEDED
+        conditions += (Observation(type_, types.FALSE, reasons.RESTORE_BACKUP_NOT_FOUND, problem),)
+    return replace(
+        held,
+        conditions=conditions,
+        title=f"the deletion is held: {held.title}",
+        cause=" ".join(cause),
+        ends=f"the state is readable again (checked every minute), or {_USER_ACTS}",
+    )
+
+
+def for_side_effect(facts: Facts, side_effect: SideEffect) -> Wait:
+    """Return the wait of a deletion that a move, a restore or an uninstall may have caused."""
+    condition = messages.deleting(f"Deletion is held: {side_effect.message}", side_effect.reason)
+    options = recovery.for_side_effect(facts, side_effect)
+    if side_effect.reason == reasons.LEFT_BEHIND:
+        return wait(facts.subject, side_effect.reason, delays.STATE, condition, options)
+    advice = "Save the manifest: after Retain, a new object with spec.adoptRetainedState: true takes over."
+    held = wait(facts.subject, side_effect.reason, delays.STATE, condition, options, advice)
+    procedure = messages.adoption_procedure(
+        facts.subject, reinstall=side_effect.reason == reasons.CRD_DELETED
+    )
+    return replace(held, cause=f"{held.cause} {procedure}")
+
+
+def for_backoff(facts: Facts) -> Wait:
+    """Return the wait of a deletion between a failed destroy and the next attempt."""
+    failed = facts.failed_destroy or FailedJob("", reasons.DESTROY_FAILED, _UNKNOWN_FAILURE)
+    options = (recovery.retry(facts.subject), *recovery.without_destroy(facts))
+    condition, retry = _failure(failed.reason, failed.error, failed.name), next_attempt(facts.next_attempt)
+    return wait(facts.subject, "DeletingBackoff", facts.destroy_backoff, condition, options, retry)
+
+
+def for_blocker(
+    facts: Facts, operation: Literal["destroy", "restore"], blocker: Blocker, *, abandonable: bool
+) -> Wait:
+    """Return the wait of a deletion whose Job cannot start. `recorded_blocker` is the inverse of this function."""
+    reason, detail, advice = blocker.reason, blocker.detail, ""
+    options = recovery.without_destroy(facts, abandonable=abandonable)
+    if blocker.refusal is not None and operation == "destroy":
+        reason, why = reasons.IDENTITY_NOT_ALLOWED, f" ({blocker.refusal})" if blocker.refusal else ""
+        condition = _failure(reason, f"Destroy waits until the identity allows this namespace again{why}")
+    elif reason in (NO_CREDENTIALS, TERMINATING):
+        cause = f"The {operation} Job waits for its credentials: {detail}"
+        condition = messages.deleting(cause, reason, detail)
+        if reason == TERMINATING:
+            options = (recovery.rescue(facts.subject), *options)
+            advice = "To destroy from another namespace, use captf rescue."
+    elif reason == NO_INPUTS:
+        reason = reasons.DESTROY_FAILED
+        cause = (
+            "The destroy cannot start: the durable inputs Secret is missing, and so is the applied inputs Secret "
+            f"({detail}), so the applied values are unknown"
+        )
+        condition = _failure(reason, cause, cause=NO_INPUTS)
+    elif reason in (reasons.DESTROY_FAILED, TOO_LARGE):
+        condition = _failure(reason, detail)
+    else:
+        retry = reasons.DESTROY_FAILED if facts.failed_destroy else ""
+        condition = Observation(condition_type(operation), types.UNKNOWN, reason, detail, cause=retry)
+    blocked = wait(facts.subject, reason, blocker.requeue_after, condition, options, advice)
+    if reason != reasons.DESTROY_FAILED:
+        return blocked
+    return replace(
+        blocked,
+        title="the destroy cannot start: its inputs are missing",
+        ends="the object's captf-inputs-* or captf-applied-* Secret is restored",
+    )
+
+
+def recorded_blocker(subject: Subject, conditions: Observations, operation: str) -> Blocker | None:
+    """Return the blocker that stopped the controller's last attempt to start a Job of a terminating object.
+
+    Only an attempt shows whether a Job can start, so `captf` reports this result and does not repeat the checks.
+    """
+    deleting, job = conditions.get(types.DELETING), conditions.get(condition_type(operation))
+    if deleting is not None and deleting.cause in (NO_CREDENTIALS, TERMINATING):
+        return Blocker(deleting.cause, deleting.detail)
+    if job is None or job.job or job.status == types.TRUE:
+        return None
+    if job.reason == reasons.IDENTITY_NOT_ALLOWED and (identity := conditions.get(types.IDENTITY_ALLOWED)):
+        return credentials_blocker(identity)
+    if job.cause == NO_INPUTS:
+        return missing_inputs_blocker(subject)
+    blocked = job.reason in reasons.WAITS or job.reason in (reasons.DESTROY_FAILED, TOO_LARGE)
+    return Blocker(job.reason, job.finding) if blocked and job.finding != _UNKNOWN_FAILURE else None
+
+
+def for_rejected_start(subject: Subject, operation: str, why: str, options: Sequence[RecoveryOption]) -> Wait:
+    """Return the wait of a deletion whose Job was postponed or rejected, for example by a quota."""
+    cause = messages.cannot_start(operation, legible(why, MAX_NOTE_BYTES))
+    condition = messages.deleting(cause, messages.NOT_STARTED)
+    return wait(subject, messages.NOT_STARTED, delays.LAG, condition, options, "The controller will retry.")
