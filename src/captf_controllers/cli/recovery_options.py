@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
 from captf_controllers.api import labels, names, reasons
+from captf_controllers.api.commands import kubectl
 from captf_controllers.api.kinds import OWNER_KINDS, TERRAFORM_CLUSTER, TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.approvals.plans import approve_command, live_plan
 from captf_controllers.approvals.store import list_plans
@@ -123,8 +124,8 @@ def _check_now(inspection: Inspection, command: str, purpose: str) -> Iterator[R
 def unpause(inspection: Inspection) -> Iterator[RecoveryOption]:
     if cluster := inspection.owners.pausing_cluster:
         change = """--type merge -p '{"spec":{"paused":false}}'"""
-        command = (
-            f"kubectl patch clusters.cluster.x-k8s.io -n {inspection.namespace} {name_of(cluster)} {change}"
+        command = kubectl(
+            "patch", "clusters.cluster.x-k8s.io", inspection.namespace, name_of(cluster), change
         )
         yield _option(
             "unpause the whole Cluster, unless it was moved or restored to another management cluster",
@@ -192,7 +193,9 @@ def variables_source(inspection: Inspection) -> Iterator[RecoveryOption]:
             yield _option(f"list the {ref.kind}s that modules may read", show)
             continue
         if labels_of(source).get(labels.VARIABLES) != labels.TRUE:
-            command = f"kubectl label {ref.kind.lower()} {where} {ref.name} {label} --overwrite"
+            command = kubectl(
+                "label", ref.kind.lower(), inspection.namespace, ref.name, f"{label} --overwrite"
+            )
             yield _option(f"allow the modules of this namespace to read that {ref.kind}", command)
 
 
@@ -209,8 +212,8 @@ def drift(inspection: Inspection) -> Iterator[RecoveryOption]:
 
 def opt_in_service_account(inspection: Inspection) -> Iterator[RecoveryOption]:
     account = inspection.config.jobs.service_account
-    command = (
-        f"kubectl label serviceaccount -n {inspection.namespace} {account} {labels.RUNNER}=true --overwrite"
+    command = kubectl(
+        "label", "serviceaccount", inspection.namespace, account, f"{labels.RUNNER}=true --overwrite"
     )
     yield _option(f"allow Jobs to run as ServiceAccount {account}", command)
 

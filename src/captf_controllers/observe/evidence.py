@@ -15,6 +15,7 @@ from typing import Final, cast
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import names, reasons
+from captf_controllers.api.commands import kubectl
 from captf_controllers.api.definitions import RESOURCES
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.kinds import (
@@ -88,7 +89,7 @@ class Subject(Owner):
 
     def command(self, verb: str, change: str) -> str:
         """Return a kubectl command for this object that a user can paste into a shell."""
-        return f"kubectl {verb} {self.kind.lower()} -n {self.namespace} {self.name} {change}"
+        return kubectl(verb, self.kind.lower(), self.namespace, self.name, change)
 
 
 @dataclass(frozen=True, slots=True)

@@ -67,6 +67,9 @@ def test_why_agrees_with_the_next_reconcile_and_prints_its_recovery_options(
     diagnosis = captf.why(case)
     assert {finding["code"] for finding in diagnosis["findings"]} <= known
     assert "s3cret" not in str(diagnosis)
+    for command in captf.commands(case):
+        if re.match(r"kubectl (patch|(annotate|label) .*=)", command):
+            assert command.endswith(" --field-manager=captf"), "Flux would undo it"
     assert {one.verb for one in case.harness.server.requests if "captf-cli" in one.user_agent} == {
         "get",
         "list",

@@ -1,0 +1,18 @@
+"""Builds the kubectl commands that conditions, events and the `captf` command suggest."""
+
+from __future__ import annotations
+
+from typing import Final
+
+#: Flux removes every field whose manager starts with `kubectl`, which is kubectl's default. It keeps other fields.
+FIELD_MANAGER: Final = "captf"
+
+
+def kubectl(verb: str, resource: str, namespace: str, name: str, arguments: str) -> str:
+    """Return a command for one object that a user can paste into a shell.
+
+    A command that sets a field names a field manager, so that a GitOps tool does not undo it.
+    """
+    sets_a_field = verb == "patch" or (verb in ("annotate", "label") and "=" in arguments)
+    command = f"kubectl {verb} {resource} -n {namespace} {name} {arguments}".rstrip()
+    return f"{command} --field-manager={FIELD_MANAGER}" if sets_a_field else command
