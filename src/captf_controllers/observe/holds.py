@@ -102,9 +102,7 @@ def present_state(
                 if state.untouched
                 else "lists no resources and is not the state of the last apply"
             )
-            destroy_note = (
-                f"; destroy Job {destroyed_by} found nothing to destroy" if destroyed_by else ""
-            )
+            destroy_note = f"; destroy Job {destroyed_by} found nothing to destroy" if destroyed_by else ""
             cause = f"the state Secret {base_secret} {found}{destroy_note}"
             return _state_lost(cause, annotation_only=not (ledger.has_succeeded or destroyed_by))
     # A pushed state replaces the previous one on purpose, even if its restore Job failed after writing it.
