@@ -1174,7 +1174,7 @@ spec:
                     - refresh
                     - restore
                   retryTime:
-                    description: The time when the backoff after a failure ends. A correction of the spec, the image
+                    description: The time when the backoff after a failure ends. A change of the spec, the image
                       or the credentials ends the backoff early, and so does captf retry.
                     type: string
                     format: date-time

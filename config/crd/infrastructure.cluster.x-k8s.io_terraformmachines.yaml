@@ -86,7 +86,7 @@ spec:
                 - Destroy
                 - Retain
               drift:
-                description: The drift settings of the machine. Drift of a machine is reported but never corrected.
+                description: The drift settings of the machine. Drift of a machine is reported but never remediated.
                 type: object
                 properties:
                   intervalSeconds:
@@ -1140,7 +1140,7 @@ spec:
                     - refresh
                     - restore
                   retryTime:
-                    description: The time when the backoff after a failure ends. A correction of the spec, the image
+                    description: The time when the backoff after a failure ends. A change of the spec, the image
                       or the credentials ends the backoff early, and so does captf retry.
                     type: string
                     format: date-time

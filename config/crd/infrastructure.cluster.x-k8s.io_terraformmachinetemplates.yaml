@@ -115,7 +115,7 @@ spec:
                         - Retain
                       drift:
                         description: The drift settings of the machine. Drift of a machine is reported but never
-                          corrected.
+                          remediated.
                         type: object
                         properties:
                           intervalSeconds:

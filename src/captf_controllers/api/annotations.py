@@ -143,7 +143,7 @@ _annotation = ANNOTATIONS.section("On Jobs")
 BOOKKEPT: Final = _annotation("captf.io/bookkept", "The controller has recorded the outcome of the Job.")
 USES: Final = _annotation(
     "captf.io/uses",
-    "Fingerprints of the Job's image, inputs, policy and credentials, used to detect a correction.",
+    "Fingerprints of the Job's image, inputs, policy and credentials, used to detect a settings change.",
 )
 SERVES_REQUESTS: Final = _annotation(
     "captf.io/serves-requests",

@@ -21,7 +21,7 @@ MAX_INPUT_DEPTH = MAX_DEPTH - 2
 """The maximum nesting depth of a variable or of the exports. The inputs hash wraps them in two more levels."""
 
 MAX_INDENTED_BYTES = 2_000_000
-"""The maximum size of a JSON text plus the indentation that rendering adds. It is twice what an inputs Secret holds.
+"""The maximum size of a JSON text plus the indentation that rendering adds. It is twice what one Secret holds.
 
 The indentation counts because it bounds the number of values, and because deep nesting multiplies the rendered size.
 """

@@ -29,7 +29,7 @@ class TerraformMachineSpec(WorkspaceSpec, frozen=True):
     ] = None
     drift: Annotated[
         DriftReporting | None,
-        doc("The drift settings of the machine. Drift of a machine is reported but never corrected."),
+        doc("The drift settings of the machine. Drift of a machine is reported but never remediated."),
     ] = None
     remediation: Annotated[
         RemediationPolicy | None,

@@ -452,7 +452,7 @@ DRIFT_PENDING: Final = _reason(
     "DriftPending", "drift was detected, and an apply to correct it is pending", ends="the apply succeeds"
 )
 DRIFT_REMEDIATING: Final = _reason(
-    "DriftRemediating", "drift is being corrected", ends="the running apply finishes"
+    "DriftRemediating", "drift is being remediated", ends="the running apply finishes"
 )
 NO_DRIFT: Final = _reason("NoDrift", "no drift was detected")
 
@@ -522,7 +522,7 @@ MEMBER_UPDATE_FAILED: Final = _reason(
 MEMBERS_UNKNOWN: Final = _reason(
     "MembersUnknown",
     "the pool's members cannot be determined, so none is added or removed",
-    ends="the pool's state and inputs Secrets are available, and match its spec.machinePoolMachines",
+    ends="the pool's state and applied inputs are available, and match its spec.machinePoolMachines",
 )
 
 _reason = REASONS.section("Paused")

@@ -521,7 +521,7 @@ class LastRun(Wire, frozen=True):
     retry_time: Annotated[
         datetime | None,
         doc(
-            "The time when the backoff after a failure ends. A correction of the spec, the image or the "
+            "The time when the backoff after a failure ends. A change of the spec, the image or the "
             "credentials ends the backoff early, and so does captf retry."
         ),
     ] = None

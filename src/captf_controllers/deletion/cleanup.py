@@ -87,7 +87,7 @@ def clean_up(leases: Leases, mode: CleanupMode) -> KeptSecrets | LiveLease:
 
 
 def _remove(client: Verbs, owner: Owner) -> None:
-    """Delete the state, the state lock and the inputs records, and leave the backups to the garbage collector.
+    """Delete the state, its lock and the durable and applied inputs. The garbage collector deletes the backups.
 
     Terraform and OpenTofu never delete a state; a destroy only empties it. State chunks without an owner reference
     indicate a deletion with ``--cascade=orphan``. In that case the backups get their owner reference back. Otherwise
@@ -116,7 +116,7 @@ def _retain(client: Verbs, owner: Owner) -> KeptSecrets:
         _without_foreign(found.inputs, owner),
     )
     for secret in (*kept.states, *kept.backups, *kept.inputs):
-        # clusterctl move found the inputs records through the owner reference, so they now need the move label.
+        # clusterctl move found these Secrets through the owner reference, so they now need the move label.
         moves = {MOVE: ""} if secret in kept.inputs else {}
         references = metadata(secret).get("ownerReferences") or ()
         others = [item for item in references if not owner.is_named_by(OwnerReference.from_dict(item))]

@@ -57,7 +57,7 @@ def users_of(reader: Reader, identity: str, namespace: str = "") -> Iterator[Obj
     """Yield each object that uses the identity once. Requests are made only as far as the iterator is consumed.
 
     Objects whose spec names or inherits the identity come first: clusters, then machines, then pools. They are followed
-    by objects that only have an inputs record with the identity, which their destroy needs. Of those, only the kind,
+    by objects whose durable or applied inputs name the identity, which their destroy needs. Of those, only the kind,
     namespace and name are returned. Terminating objects count. A reference of kind Secret does not, even if the Secret
     has the same name as the identity.
     """

@@ -305,7 +305,7 @@ def _render_and_hash(
 def was_initialized(ledger: Ledger) -> bool:
     """Return whether an earlier apply of a cluster set the input `control_plane_initialized` to true.
 
-    The value in either of the two inputs Secrets is enough, so it does not revert when the other Secret is unreadable
+    The value in the durable or the applied inputs is enough, so it does not revert when the other Secret is unreadable
     or was recreated.
     """
     return any(

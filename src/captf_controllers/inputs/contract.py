@@ -249,7 +249,7 @@ def endpoint_input(obj: Object, cluster: Object, *, recorded: bool, copied: bool
     Cluster. Otherwise the module would treat its own endpoint as externally managed.
 
     Args:
-        recorded: whether the object has an inputs record, which means that an apply was started before.
+        recorded: whether the object has durable or applied inputs, which means that an apply was started before.
         copied: whether the Cluster's endpoint was created by the module of an earlier TerraformCluster.
     """
     source = annotations_of(obj).get(keys.ENDPOINT_SOURCE, "")

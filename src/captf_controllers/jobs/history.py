@@ -177,7 +177,7 @@ def backoff_remaining(failures: Failures, limit: int, now: datetime) -> float:
 def backoff_for(
     failures: Failures, limit: int, now: datetime, next_fingerprints: Callable[[], JobFingerprints]
 ) -> float:
-    """Return the remaining backoff in seconds, or 0 if a user has corrected something since the last failure.
+    """Return the remaining backoff in seconds, or 0 after a settings change since the last failure.
 
     `next_fingerprints` returns the fingerprints that the next Job would have. Credentials that also changed before the
     last attempt may be rotating constantly, so such a change only reduces the backoff to its minimum.

@@ -151,7 +151,7 @@ def stop_if_blocking(client: Verbs, job: JobView, now: datetime) -> bool:
 
 
 def lacks_secret(client: Verbs, job: JobView, pods: Sequence[PodFacts], now: datetime) -> bool:
-    """Return whether the Job's pod waits for its inputs Secret, which an interrupted reconcile never created."""
+    """Return whether the Job's pod waits for its per-run Secret, which an interrupted reconcile never created."""
     if now - job.created < STUCK_JOB_AGE or any(pod.phase != "Pending" for pod in pods):
         return False
     try:

@@ -43,7 +43,7 @@ _T = TypeVar("_T")
 
 
 class JobFingerprints(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Hashes of the settings that a Job started with, used to detect that a user has corrected one of them.
+    """Hashes of the settings that a Job started with, used to detect a settings change.
 
     An empty hash means unknown, and never counts as a change. The field names are stored in a Job annotation.
     """

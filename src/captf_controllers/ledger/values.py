@@ -266,7 +266,7 @@ def _to_destroy(
         return _with_corrections(ledger, spec, situation, _as_applied(ledger, spec, situation, access, found))
     assert spec.files is not None
     differs = situation.state_hash not in ("", spec.inputs_hash)
-    mismatch = "the inputs Secrets are missing, so the current spec is used" if differs else ""
+    mismatch = "the durable and applied inputs are missing, so the current spec is used" if differs else ""
     return replace(
         _in_image(ledger, situation, access, spec.files, spec.image), warning=_mismatch_warning(mismatch)
     )

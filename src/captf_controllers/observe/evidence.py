@@ -129,7 +129,7 @@ def credentials_blocker(condition: Observation) -> Blocker:
 
 
 def missing_inputs_blocker(owner: Owner) -> Blocker:
-    """Return the blocker for a Job whose inputs cannot be rendered because both inputs Secrets are missing."""
+    """Return the blocker for a Job that cannot be rendered because the durable and applied inputs are missing."""
     return Blocker(NO_INPUTS, ", ".join(record_names(owner)), delays.RETRY.cap)
 
 
@@ -195,7 +195,7 @@ class Evidence:
     restore: RestoreEvaluation = field(default_factory=RestoreEvaluation)
     side_effect: SideEffect | None = None
     namespace_terminating: bool = False
-    #: At least one state, backup or inputs Secret exists.
+    #: A state, a backup, or the durable or applied inputs exist.
     has_secrets: bool = False
 
     def __post_init__(self) -> None:

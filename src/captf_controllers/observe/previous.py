@@ -50,7 +50,7 @@ class Previous:
     #: The results of the last destroy Job, which outlive the Job and its pod.
     destroy_succeeded: bool = False
     failed_destroy: FailedJob | None = None
-    #: The description of the drift that is not corrected yet, or None if there is none.
+    #: The description of the drift that is not remediated yet, or None if there is none.
     drift: str | None = None
     #: The last health of the infrastructure, such as `InstancePending`, and the module's redacted message.
     health: str = ""

@@ -88,7 +88,7 @@ def reconcile_delete(scope: Scope) -> Outcome:
         state.evaluate_restore_request(scope)
     scope.has_secrets = bool(scope.state_check.chunks or scope.state_check.backups or scope.ledger.secrets)
     scope.namespace_terminating = scope.has_secrets and start.is_namespace_terminating(scope)
-    # A correction ends the backoff.
+    # A settings change ends the backoff.
     facts = replace(_facts(scope), destroy_backoff=job_inputs.destroy_backoff(scope))
     return _execute(scope, facts, decide(facts))
 

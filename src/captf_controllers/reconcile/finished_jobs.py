@@ -2,7 +2,7 @@
 
 The first reconcile that sees a finished Job reads the result from its pod. The writes that follow are idempotent and
 ordered so that a crash only repeats them: the inputs of a successful apply are copied to the applied inputs Secret
-before the Job's own inputs Secret is deleted, and the Job is marked as recorded only after the status patch.
+before the Job's per-run Secret is deleted, and the Job is marked as recorded only after the status patch.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def record_finished_jobs(scope: Scope) -> Outcome | None:
     scope.finished.recorded = True
     _update_check_times(scope)
     _copy_last_run(scope)
-    # Do not publish values from the records that an earlier object retained.
+    # Do not publish values from the inputs that an earlier object retained.
     foreign = retained_by(scope.ledger.secrets, other_than=scope.uid)
     _update_source_status(scope, image_digest=None if foreign else scope.ledger.pinned_digest or None)
     _prune(scope)
@@ -140,7 +140,7 @@ def _record_pool_exports(scope: Scope, apply: FinishedJob) -> None:
 
 
 def _delete_run_secrets(scope: Scope) -> None:
-    """Delete the inputs Secret of each newly finished Job (its per-run Secret), and emit its events and metrics.
+    """Delete the per-run Secret of each newly finished Job, and emit its events and metrics.
 
     Only one reconcile can delete a Secret, so the events and metrics of a Job are emitted at most once.
     """

@@ -34,7 +34,7 @@ _CONCLUSIVE_HEALTH = frozenset(
 )
 
 _MESSAGE_WITHHELD = (
-    "The module's message is hidden: it may contain secrets, and the inputs Secrets are missing"
+    "The module's message is hidden: it may contain secrets, and the applied inputs are missing"
 )
 
 

@@ -134,7 +134,7 @@ class Normal:
     """The result of the reconcile phase that chooses the next Job of an object that is not being deleted."""
 
     inputs: Inputs | None = None
-    #: The state of a provisioned machine records no apply, and no inputs record is left to apply again.
+    #: The state of a provisioned machine records no apply, and no durable inputs are left to apply again.
     inputs_lost: bool = False
     apply_due: bool = True
     decision: Decision | None = None

@@ -84,7 +84,7 @@ def _fetch(scope: Scope) -> StateReading:
 
     The only write restores a label that a state Secret (a chunk) has lost.
 
-    The inputs Secrets and state chunks have already been read. Backups are listed only if the state is missing or
+    The ledger and the state chunks have already been read. Backups are listed only if the state is missing or
     unreadable, and chunks only if it is unreadable, so the label check normally costs no request.
     """
     reading = read_state(scope.client, scope.namespace, scope.owner.suffix, scope.env.states)

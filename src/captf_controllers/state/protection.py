@@ -1,4 +1,4 @@
-"""The finalizer that keeps the state, its backups and the inputs records until their object no longer needs them.
+"""The finalizer that keeps the state, its backups and the durable and applied inputs while their object needs them.
 
 CAPTF and the backend read and write a terminating Secret like any other. Its deletion cannot be undone, so removing
 the finalizer from such a Secret deletes it.
@@ -37,7 +37,7 @@ from captf_runtime.objects import (
     uid_of,
 )
 
-#: How long an orphaned backup or inputs record waits for its state Secret, which a restore may create after it.
+#: How long an orphaned backup or inputs Secret waits for its state Secret, which a restore may create after it.
 RESTORE_GRACE: Final = timedelta(minutes=10)
 
 

@@ -74,7 +74,7 @@ def test_approved_change_is_applied_and_its_plan_becomes_applied(harness: Harnes
 
 
 def record(harness: Harness) -> dict[str, str]:
-    """Return the annotations of the attempt record."""
+    """Return the annotations of the durable inputs Secret."""
     return annotations_of(harness.client.get(SECRET, f"captf-inputs-mp-{NAME}", TEAM))
 
 

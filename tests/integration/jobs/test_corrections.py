@@ -1,4 +1,4 @@
-"""Tests that corrections take effect immediately, and that stuck Jobs and sidecars do not block progress."""
+"""Tests that settings changes take effect immediately, and that stuck Jobs and sidecars do not block progress."""
 
 from __future__ import annotations
 

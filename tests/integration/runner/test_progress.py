@@ -1,4 +1,4 @@
-"""The attempt record names the resources that an apply is creating, even if the runner is killed."""
+"""The durable inputs Secret names the resources that an apply is creating, even if the runner is killed."""
 
 from __future__ import annotations
 

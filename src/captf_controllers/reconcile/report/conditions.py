@@ -215,12 +215,12 @@ def _newest_apply_or_destroy(scope: Scope, current: MaybeCondition) -> MaybeCond
     return (
         current
         if current and _unless_start_blocked(current) and current.reason != reasons.NO_APPLY_YET
-        else _apply_from_records(scope)
+        else _apply_from_ledger(scope)
     )
 
 
-def _apply_from_records(scope: Scope) -> MaybeCondition:
-    """Return the condition for the last apply from the inputs Secrets, for an object whose Jobs are gone.
+def _apply_from_ledger(scope: Scope) -> MaybeCondition:
+    """Return the condition for the last apply from the ledger, for an object whose Jobs are gone.
 
     No Job is left after a `clusterctl move` or after the object adopted a retained state.
     """
@@ -308,7 +308,7 @@ def _blocked_start(scope: Scope, type_: str) -> MaybeCondition:
         return _condition(FALSE, reasons.JOB_CANNOT_START, text + REJECTION_ADVICE)
     if scope.start.blocker and scope.start.blocker.reason == NO_INPUTS:
         text = (
-            f"The {operation} Job cannot start: its inputs Secrets are missing ({scope.start.blocker.detail})"
+            f"The {operation} Job cannot start: its durable inputs are missing ({scope.start.blocker.detail})"
         )
         return _condition(UNKNOWN, NO_INPUTS, text)
     if scope.start.blocker and scope.start.blocker.reason in reasons.WAITS:
