@@ -92,7 +92,8 @@ def store(client: Verbs, old: Ledger, new: Ledger, annotate: Callable[[Annotatio
     unfinished apply only after the applied inputs show its success. Equal ledgers cause no request.
 
     Args:
-        annotate: sets and removes annotations of the object. It may defer the write to the end of the reconcile.
+        annotate: is called once with the changed annotations of the object, which may be none. It may defer the write
+            to the end of the reconcile.
 
     Raises:
         ApiError: a write failed, and the later writes were skipped. A conflict means that a Secret whose inputs are
@@ -105,8 +106,7 @@ def store(client: Verbs, old: Ledger, new: Ledger, annotate: Callable[[Annotatio
     if new.durable is not None and new.durable != old.durable:
         stored = _write(client, owner, _durable_name(owner), old.durable, new.durable)
         new = replace(new, durable=decode_durable(stored)) if stored else transitions.durable_inputs_lost(new)
-    if new.marks != old.marks:
-        annotate(_difference(encode_marks(old.marks), encode_marks(new.marks)))
+    annotate({} if new.marks == old.marks else _difference(encode_marks(old.marks), encode_marks(new.marks)))
     return new
 
 

@@ -29,7 +29,7 @@ from captf_controllers.jobs.outcomes import (
 )
 from captf_controllers.jobs.summaries import last_run, sample_of
 from captf_controllers.jobs.views import active_job, delete_job, list_jobs
-from captf_controllers.ledger import storage, transitions
+from captf_controllers.ledger import transitions
 from captf_controllers.ledger.access_changes import applied_access
 from captf_controllers.ledger.exports import PoolApply, pool_apply_finished
 from captf_controllers.ledger.per_run import inputs_of_apply
@@ -46,7 +46,7 @@ PERMANENT_ERRORS = (Invalid, Forbidden, BadRequest, RequestTooLarge)
 def record_finished_jobs(scope: Scope) -> Outcome | None:
     """Read the Jobs and the ledger, and record the outcome of each Job that has newly finished."""
     views = list_jobs(scope.env.cache, scope.namespace, scope.kind.kind, scope.name, uid=scope.uid)
-    scope.ledger = storage.load(scope.client, scope.ledger, job_running=active_job(views) is not None)
+    scope.load_ledger(job_running=active_job(views) is not None)
     finished = collect_finished(scope.client, views)
     scope.jobs = History(views, finished, active_job(views), scope.status.failures or ())
     scope.update_status(failures=scope.jobs.to_record() or None)

@@ -7,7 +7,7 @@ all conditions from those results.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
@@ -20,6 +20,7 @@ from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.ledger import storage
+from captf_controllers.ledger.encoding import Annotations
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.observe.drift import Drift, find_drift
 from captf_controllers.observe.evidence import Blocker, Evidence
@@ -144,13 +145,17 @@ class Scope(Evidence):
             self.state_hash, has_apply_job=has_job
         )
 
-    def load_ledger(self) -> None:
+    def load_ledger(self, *, job_running: bool = False) -> None:
         """Read the ledger, including its Secrets. `record` keeps it current afterwards."""
-        self.ledger = storage.load(self.client, self.ledger, job_running=self.jobs.active is not None)
+        self.ledger = storage.load(self.client, self.ledger, job_running=job_running)
 
-    def record(self, ledger: Ledger) -> None:
-        """Store a transition of `self.ledger`: its Secrets now, and its annotations in the final patch."""
-        self.ledger = storage.store(self.client, self.ledger, ledger, self._annotate_all)
+    def record(self, ledger: Ledger, annotate: Callable[[Annotations], None] | None = None) -> Ledger:
+        """Store a transition of `self.ledger`, and return the stored ledger.
+
+        Its Secrets are written now. Its annotations are part of the final patch, unless `annotate` writes them.
+        """
+        self.ledger = storage.store(self.client, self.ledger, ledger, annotate or self._annotate_all)
+        return self.ledger
 
     def _annotate_all(self, changes: Mapping[str, str | None]) -> None:
         for key, value in changes.items():

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterable
-from dataclasses import replace
 from functools import partial
 
 from cachetools import LRUCache
@@ -19,8 +18,7 @@ from captf_controllers.api.definitions import to_object
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.cache.reads import CacheReader
 from captf_controllers.jobs.outcomes import annotate_outcome
-from captf_controllers.ledger import storage
-from captf_controllers.ledger.encoding import needed_before_job
+from captf_controllers.ledger.encoding import Annotations, needed_before_job
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.status_copies import status_copied
 from captf_controllers.rbac.sweep import sweep_namespace
@@ -160,16 +158,15 @@ def consume_annotations(scope: Scope, *used: str, ledger: Ledger | None = None) 
     Args:
         ledger: the transition that the annotations requested. Its own annotations are part of the same patch.
     """
-    changes: dict[str, str | None] = dict.fromkeys(used)
-    stored = storage.store(scope.client, scope.ledger, ledger or scope.ledger, changes.update)
+
+    def patch(marks: Annotations) -> None:
+        locked = resource_version_of(scope.before)
+        _track_resource_version(scope, _annotate(scope, dict.fromkeys(used) | marks, resourceVersion=locked))
+
     try:
-        _track_resource_version(
-            scope, _annotate(scope, changes, resourceVersion=resource_version_of(scope.before))
-        )
+        scope.record(ledger or scope.ledger, patch)
     except Conflict:
-        scope.ledger = replace(stored, marks=scope.ledger.marks)
         return False
-    scope.ledger = stored
     return True
 
 
@@ -181,17 +178,19 @@ def block_move(scope: Scope, ledger: Ledger, *, blocked: bool) -> None:
     Args:
         ledger: the transition that announces or withdraws the Job. Its annotations are part of the same patch.
     """
-    changes = {BLOCK_MOVE: "" if blocked else None, **needed_before_job(ledger.marks)}
-    ledger = storage.store(scope.client, scope.ledger, ledger, changes.update)
-    if blocked and changes.items() <= annotations_of(scope.before).items():
-        for key, value in changes.items():
-            scope.annotate(key, value)
-    else:
+
+    def patch(marks: Annotations) -> None:
+        changes = {BLOCK_MOVE: "" if blocked else None, **needed_before_job(ledger.marks), **marks}
+        if blocked and changes.items() <= annotations_of(scope.before).items():
+            for key, value in changes.items():
+                scope.annotate(key, value)
+            return
         stored = _annotate(scope, changes)
         # Use the new resourceVersion only without a concurrent change. Otherwise later locked writes must conflict.
         if _content(stored) == _content(scope.before):
             _track_resource_version(scope, stored)
-    scope.ledger = ledger
+
+    scope.record(ledger, patch)
 
 
 def _annotate(scope: Scope, changes: dict[str, str | None], **lock: str) -> Object:
