@@ -18,6 +18,7 @@ from captf_controllers.localenv.environment import MODULES, LocalEnvironment, fi
 ADDITIONS = Path(__file__).with_name("modules")
 LARGE_CLUSTER = "example.com/tests/large-cluster:v1"
 LEAKING_MACHINE = "example.com/tests/leaking-machine:v1"
+MEMBER_POOL = "example.com/tests/member-pool:v1"
 
 
 @pytest.fixture(scope="module")
@@ -29,6 +30,7 @@ def images(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
         (tenants.CLOUD_MACHINE, "machine", ["servers.tf"]),
         (LARGE_CLUSTER, "cluster", ["ballast.tf", "exports_override.tf"]),
         (LEAKING_MACHINE, "machine", ["leak.tf"]),
+        (MEMBER_POOL, "machinepool", ["members.tf", "members_override.tf"]),
     ):
         folder = tmp_path_factory.mktemp("images") / role
         shutil.copytree(MODULES / role, folder)
