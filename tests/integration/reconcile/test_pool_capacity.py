@@ -90,6 +90,28 @@ def test_dead_member_is_replaced_while_another_keeps_failing(harness: Harness) -
     assert set(pool.failing()) == pool.broken
 
 
+@pytest.mark.parametrize(
+    ("node", "left_out"), [("Unknown/NodeStatusUnknown", True), ("True/NodeReady", False)]
+)
+def test_dead_member_that_cannot_be_created_again(harness: Harness, node: str, left_out: bool) -> None:
+    """Its tainted resource is destroyed without a drain only if the Node is down."""
+    pool = CloudPool(harness, "tainted")
+    pool.start(2, "a")
+    pool.run_until_ready(seconds=1)
+    dead, kept = pool.servers
+    del pool.servers[dead]
+    pool.full_zones = {"a"}
+    pool.set_conditions(dead, NodeReady=node)
+    pool.run(2, seconds=130)  # A refresh finds that the instance is gone.
+    harness.patch(POOL, NAME, {"spec": {"variables": {"size": "large"}}})
+    pool.run(6)
+    assert pool.failing() == ([dead] if left_out else [])
+    assert pool.condition("InputsApplied")[0] == (
+        "True/InputsApplied" if left_out else "False/InputsApplyFailed"
+    )
+    assert pool.published() == {kept}
+
+
 def test_failed_refresh_and_incomplete_outputs_replace_no_member(harness: Harness) -> None:
     """A wrong key fails the refresh. A failed apply may write outputs that omit a running instance."""
     pool = ready_pool(harness, 2, "a")

@@ -15,12 +15,12 @@ from captf_controllers.api.references import pool_member_of
 from captf_controllers.inputs.contract import at
 from captf_controllers.metrics import Metrics
 from captf_controllers.reconcile.config import Remediation
+from captf_controllers.reconcile.pool.machines import deletion_timeouts
 from captf_controllers.reconcile.pool.member_status import (
-    MemberView,
-    deletion_timeouts,
     desired_status,
     ready_condition,
 )
+from captf_controllers.reconcile.pool.member_view import MemberView
 from captf_controllers.reconcile.remediation import annotate_machine, remediation_annotations
 from captf_controllers.status.events import Events
 from captf_runtime.client.errors import NotFound

@@ -34,16 +34,11 @@ from captf_controllers.observe.crds import read_crd
 from captf_controllers.observe.evidence import Blocker
 from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.pool import member_facts, next_members
+from captf_controllers.reconcile.pool.machines import is_machine_drained, is_owned, waiting_for_drain
 from captf_controllers.reconcile.pool.member_client import MemberClient
 from captf_controllers.reconcile.pool.member_facts import PoolFacts
-from captf_controllers.reconcile.pool.member_status import (
-    MemberView,
-    due_retries,
-    facts_of,
-    is_machine_drained,
-    is_owned,
-    waiting_for_drain,
-)
+from captf_controllers.reconcile.pool.member_status import due_retries, facts_of
+from captf_controllers.reconcile.pool.member_view import MemberView
 from captf_controllers.reconcile.results import Children
 from captf_controllers.reconcile.scope import Scope
 from captf_controllers.state.reader import read_addresses

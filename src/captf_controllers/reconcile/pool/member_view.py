@@ -1,0 +1,225 @@
+"""Derives the state of one pool member from its object, its Machine and its instance. It does no I/O."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from functools import cached_property
+
+import msgspec
+
+from captf_controllers import delays
+from captf_controllers.api import annotations as keys
+from captf_controllers.api import conditions as types
+from captf_controllers.api import reasons
+from captf_controllers.api.machinepool import PoolInstance
+from captf_controllers.api.pool_machine import (
+    MemberFailure,
+    MemberOrigin,
+    TerraformMachinePoolMachineSpec,
+    TerraformMachinePoolMachineStatus,
+)
+from captf_controllers.inputs.contract import at
+from captf_controllers.observe.side_effects import Crd, SideEffect, caused_by_crd
+from captf_controllers.reconcile.pool.machines import (
+    is_machine_drained,
+    is_owned,
+    machine_condition,
+)
+from captf_controllers.reconcile.pool.member_facts import PoolFacts, has_instance, is_deferred, is_drained
+from captf_controllers.reconcile.pool.next_members import Stage
+from captf_runtime.objects import (
+    Object,
+    annotations_of,
+    creation_timestamp_of,
+    deletion_timestamp_of,
+    is_deleting,
+    name_of,
+    parse_time,
+    uid_of,
+)
+from captf_runtime.resources.conversion import spec_of, status_of
+
+
+@dataclass(frozen=True, kw_only=True)
+class MemberView:
+    """A TerraformMachinePoolMachine with its Machine, at the time `now`.
+
+    Attributes:
+        machine_crd: the CRD of Machines. It is needed only while the Machine is terminating.
+    """
+
+    obj: Object
+    machine: Object | None
+    pool: PoolFacts
+    now: datetime
+    machine_crd: Crd | None = None
+
+    @property
+    def name(self) -> str:
+        return name_of(self.obj)
+
+    @cached_property
+    def spec(self) -> TerraformMachinePoolMachineSpec:
+        return spec_of(self.obj, TerraformMachinePoolMachineSpec)
+
+    @cached_property
+    def status(self) -> TerraformMachinePoolMachineStatus:
+        return status_of(self.obj, TerraformMachinePoolMachineStatus)
+
+    @property
+    def applied(self) -> bool:
+        """Whether the member may have an instance."""
+        return self.name in self.pool.members
+
+    @property
+    def instance(self) -> PoolInstance | None:
+        return None if self.pool.has_no_resources(self.name) else (self.pool.instances or {}).get(self.name)
+
+    @property
+    def is_terminated(self) -> bool:
+        """Whether the member had an instance, and it is certain that the instance no longer exists."""
+        if self.status.initialization is None:
+            return False
+        if self.pool.apply_incomplete:  # The outputs may not show an instance that the apply has created.
+            return self.pool.has_no_resources(self.name)
+        if self.instance is not None:
+            return self.instance.state == "terminated"
+        return self.pool.instances is not None
+
+    @property
+    def would_be_created_again(self) -> bool:
+        """Whether the member's instance is terminated, but the member may still be in the module's input."""
+        return self.is_terminated and self.applied
+
+    @property
+    def failure(self) -> MemberFailure | None:
+        """The failed attempts to create the instance. The latest apply counts if it failed for this member."""
+        pool, stored = self.pool, self.status.failure
+        if has_instance(pool, self.name):
+            return None
+        if is_deferred(self.obj) or pool.failed_apply is None or not self._failed_in_latest_apply:
+            return stored
+        count, apply = stored.count + 1 if stored else 1, pool.failed_apply
+        # The summary is more detailed, but describes only the first error.
+        error = pool.errors.get(self.name, "") if len(apply.resources) > 1 else ""
+        return MemberFailure(
+            count=count,
+            message=f"Job {apply.job} failed: {error or apply.summary or 'see its logs'}",
+            retry_time=self.now.replace(microsecond=0) + timedelta(seconds=delays.RETRY.delay(count)),
+        )
+
+    @property
+    def _failed_in_latest_apply(self) -> bool:
+        """Whether the failed apply had the member, and leaving it out destroys nothing that works.
+
+        A failed apply does not write the outputs, so only the state and the errors show which members it created.
+        """
+        pool = self.pool
+        if self.name not in pool.attempted_members or not pool.knows_instances:
+            return False
+        return pool.has_no_resources(self.name) or (self.name in pool.errors and not self._may_run_pods)
+
+    @property
+    def _may_run_pods(self) -> bool:
+        """Whether the member has had an instance, and its Node is not known to be down."""
+        node_ready = machine_condition(self.machine or {}, "NodeReady").get("status", types.TRUE)
+        return bool(self.spec.provider_id) and node_ready == types.TRUE
+
+    @property
+    def retry_at(self) -> datetime | None:
+        """The time of the next attempt to create the instance. A change of the image or variables ends the backoff."""
+        if self.failure is None or self.failure.retry_time is None or self.stage != "active":
+            return None
+        return min(self.failure.retry_time, self.now) if self.is_stale else self.failure.retry_time
+
+    @property
+    def available_at(self) -> datetime | None:
+        """The time at which the Node will have been Ready for `minReadySeconds`, or None if it is not Ready."""
+        ready = machine_condition(self.machine or {}, "NodeReady")
+        if ready.get("status") != types.TRUE or self.is_terminated:
+            return None
+        if not self.pool.min_ready_seconds:
+            return self.now
+        return parse_time(ready["lastTransitionTime"]) + timedelta(seconds=self.pool.min_ready_seconds)
+
+    @property
+    def origin(self) -> MemberOrigin:
+        """The pool's settings at the creation of the member.
+
+        A member that has none, because it was restored or an earlier release created it, gets the current ones.
+        """
+        pool = self.pool
+        stored = self.spec.origin or MemberOrigin(failure_domains=pool.requested_domains or None)
+        # Until the instance exists, each attempt uses the current image and variables.
+        exists = self.spec.provider_id and self.status.failure is None
+        is_final = stored.module_hash and (exists or is_deferred(self.obj))
+        return msgspec.structs.replace(
+            stored,
+            bootstrap_secret=stored.bootstrap_secret or pool.bootstrap_secret,
+            module_hash=stored.module_hash if is_final else pool.module_hash or stored.module_hash,
+        )
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether the image or the variables have changed since the last attempt to create the instance."""
+        return self.pool.module_hash not in (None, self.origin.module_hash)
+
+    @property
+    def outdated(self) -> str:
+        """The setting of the MachinePool whose change requires the member's replacement, or ""."""
+        pool, origin = self.pool, self.origin
+        if self.spec.version != pool.version:
+            return "version"
+        if pool.bootstrap_secret not in (None, origin.bootstrap_secret):
+            return "bootstrap configuration"
+        before, now = set(origin.failure_domains or ()), set(pool.requested_domains)
+        # If domains were only removed, the members in the remaining ones stay.
+        remains = self.spec.failure_domain in now and (not before or now < before)
+        return "" if now == before or remains else "failure domain"
+
+    @property
+    def has_live_machine(self) -> bool:
+        """Whether the member has a Machine that is not terminating and belongs to the current MachinePool."""
+        machine = self.machine
+        return machine is not None and not is_deleting(machine) and is_owned(machine, self.pool.machine_pool)
+
+    @property
+    def hold(self) -> SideEffect | None:
+        """The reason why the deletion of the Machine is not a request to destroy the instance, or None."""
+        machine = self.machine
+        if machine is None or not (deleted := deletion_timestamp_of(machine)) or not self.applied:
+            return None
+        if is_drained(self.obj) or annotations_of(self.obj).get(keys.DESTROY_INFRASTRUCTURE) == uid_of(
+            self.obj
+        ):
+            return None
+        crds = [self.machine_crd] if self.machine_crd else []
+        if found := caused_by_crd(crds, created=creation_timestamp_of(machine) or deleted, deleted=deleted):
+            return found
+        if at(self.obj, "status", "observedOwner") != uid_of(self.pool.machine_pool):
+            message = (
+                "the Machine was deleted before the controller saw it with the current MachinePool, so the garbage "
+                "collector may have deleted it after a restore from a backup"
+            )
+            return SideEffect(reasons.STALE_OWNER_REFERENCE, message)
+        return None
+
+    @property
+    def stage(self) -> Stage:
+        if is_drained(self.obj):
+            return "drained"
+        if self.machine is None or not is_deleting(self.machine):
+            return "active"
+        if self.hold is not None:
+            return "held"
+        return "drained" if is_deleting(self.obj) and is_machine_drained(self.machine) else "draining"
+
+    @property
+    def can_be_released(self) -> bool:
+        """Whether the object is terminating and its finalizer can be removed.
+
+        That is the case if the member has no instance, or if only this object was deleted and not the Machine. The
+        instance then keeps running, and the controller creates the object again.
+        """
+        return is_deleting(self.obj) and (not self.applied or self.stage == "active")
