@@ -100,6 +100,11 @@ spec:
                 description: A summary of the planned changes.
                 type: object
                 properties:
+                  changedSettings:
+                    description: The names of the settings that differ from those that last saw the resources.
+                    type: string
+                    maxLength: 256
+                    minLength: 1
                   create:
                     description: The number of resources to create.
                     type: integer
@@ -131,6 +136,12 @@ spec:
                     type: integer
                     format: int32
                     minimum: 0
+                  missing:
+                    description: The number of resources in the state that the Job could not find. The plan treats
+                      them as deleted, but they may still exist in another cloud account or region.
+                    type: integer
+                    format: int32
+                    minimum: 0
                   move:
                     description: The number of resources to move to another address.
                     type: integer
@@ -147,7 +158,8 @@ spec:
                     format: int32
                     minimum: 0
                   resources:
-                    description: The changed resources as <address> (<actions>), sorted by address.
+                    description: The changed resources as <address> (<actions>), sorted by address. Missing resources
+                      come first.
                     type: array
                     items:
                       description: A resource address and its planned actions.

@@ -52,7 +52,9 @@ SecretGroup = Literal["state", "last chunk", "backups", "inputs", "plan key"]
 Corruption = Literal["not gzip", "truncated", "encrypted", "no data", "old version", "extra chunk"]
 OutageEnding = Literal["upload succeeds", "upload fails", "pod is lost"]
 
-OTHER_IDENTITY = "other-account"
+OTHER_IDENTITY = "second"
+HOME_ACCOUNT = CREDENTIALS_MARKER
+OTHER_ACCOUNT = f"{CREDENTIALS_MARKER}-elsewhere"
 
 #: The API server can reject a user's request.
 _ignore_rejection = suppress(AlreadyExists, Forbidden, Invalid, NotFound)
@@ -75,6 +77,17 @@ def advance_time(env: CheckedEnvironment, ref: ObjectRef, seconds: float) -> Non
     env.advance(seconds)
     for job in env.overdue_jobs():
         env.runner.finish(job, "deadline")
+
+
+def run_normally(env: CheckedEnvironment, rounds: int = 4, seconds: float = 61) -> None:
+    """Let every Job run to its end and reconcile every object, with `seconds` after each round."""
+    for _ in range(rounds):
+        for ref in ALL_REFS:
+            for job in env.unfinished_jobs(ref):
+                env.runner.finish(job)
+            env.checked_reconcile(ref)
+            env.checked_reconcile(ref)
+        advance_time(env, CLUSTER_REF, seconds)
 
 
 def restart_manager(env: CheckedEnvironment, ref: ObjectRef) -> None:
@@ -187,8 +200,14 @@ def change_size(env: CheckedEnvironment, ref: ObjectRef, size: int) -> None:
     _approve_for_destroy(env, [ref], size=size)
 
 
-def change_region(env: CheckedEnvironment, ref: ObjectRef, region: str) -> None:
+def change_zone(env: CheckedEnvironment, ref: ObjectRef, zone: str) -> None:
     """Request a change that replaces the resource. On a cluster it needs an approval."""
+    patch(env, ref, {"spec": {"variables": {"zone": zone}}})
+    _approve_for_destroy(env, [ref], zone=zone)
+
+
+def change_region(env: CheckedEnvironment, ref: ObjectRef, region: str) -> None:
+    """Point the provider at another region, where it does not see the resource."""
     patch(env, ref, {"spec": {"variables": {"region": region}}})
     _approve_for_destroy(env, [ref], region=region)
 
@@ -201,15 +220,29 @@ def rotate_password(env: CheckedEnvironment, ref: ObjectRef, number: int) -> Non
     _approve_for_destroy(env, ALL_REFS, password=password)
 
 
-def change_identity(env: CheckedEnvironment, ref: ObjectRef) -> None:
-    """Point the cluster to an identity for another account. The machine and the pool inherit it."""
-    token = f"{CREDENTIALS_MARKER}-of-{OTHER_IDENTITY}"
+def change_identity(env: CheckedEnvironment, ref: ObjectRef, account: str = OTHER_ACCOUNT) -> None:
+    """Point the cluster to a second identity, which has a key of `account`. The machine and the pool inherit it."""
     if env.peek(TERRAFORM_CLUSTER_IDENTITY, OTHER_IDENTITY, "") is None:
         env.add_identity(OTHER_IDENTITY)
-        name = f"{OTHER_IDENTITY}-credentials"
-        env.client.patch(SECRET, name, secret(name, {"TOKEN": token}), OPERATOR)
+    _set_key(env, OTHER_IDENTITY, f"{account}:second-identity")
     patch(env, CLUSTER_REF, {"spec": {"identityRef": {"name": OTHER_IDENTITY}}})
-    _approve_for_destroy(env, [CLUSTER_REF], account=token)
+    _approve_for_destroy(env, [CLUSTER_REF], identity=names.credential_mirror(OTHER_IDENTITY))
+
+
+def replace_key(env: CheckedEnvironment, ref: ObjectRef, account: str) -> None:
+    """Put a new key of `account` into the identity's Secret. It is a rotation if the account stays the same."""
+    _set_key(env, IDENTITY, f"{account}:{env.cloud.next_number()}")
+
+
+def _set_key(env: CheckedEnvironment, identity: str, key: str) -> None:
+    name = f"{identity}-credentials"
+    with _ignore_rejection:
+        env.client.patch(SECRET, name, secret(name, {"TOKEN": key}), OPERATOR)
+
+
+def delete_by_hand(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    """Delete the object's resources at the cloud provider, as a terminated instance is."""
+    env.cloud.remove(env.cloud.tracked(ref))
 
 
 def _approve_for_destroy(env: CheckedEnvironment, refs: Iterable[ObjectRef], **values: object) -> None:
@@ -223,6 +256,7 @@ def approve_plans(env: CheckedEnvironment, ref: ObjectRef) -> None:
     for plan in env.stored(TERRAFORM_PLAN):
         approval = {"spec": {"approved": True, "approvedBy": "admin"}}
         env.client.patch(TERRAFORM_PLAN, name_of(plan), approval, TEAM)
+        env.cloud.approved_plans.add(plan["spec"]["planHash"])
 
 
 def set_destroy_image(env: CheckedEnvironment, ref: ObjectRef) -> None:
@@ -230,10 +264,11 @@ def set_destroy_image(env: CheckedEnvironment, ref: ObjectRef) -> None:
 
 
 def confirm_destroy(env: CheckedEnvironment, ref: ObjectRef) -> None:
-    """Confirm a deletion that is held because it may be a side effect."""
+    """Confirm a deletion that is held because it may be a side effect, or because resources are missing."""
     if (obj := env.object_of(ref)) is not None:
         annotate(env, ref, keys.DESTROY_INFRASTRUCTURE, uid_of(obj))
         env.cloud.requested_deletions.add(uid_of(obj))
+        env.cloud.confirmed_destroys.add(ref)
 
 
 def abandon(env: CheckedEnvironment, ref: ObjectRef, value: AbandonValue) -> None:

@@ -1,7 +1,8 @@
 """A simulated cloud that records which resources really exist.
 
 The cloud knows nothing about CAPTF: a resource exists from the apply that created it until the destroy that
-removes it. The checks in `invariants.py` compare CAPTF's view with this record.
+removes it. The checks in `invariants.py` compare CAPTF's view with this record. A run sees only the resources
+in its own account and region.
 
 A resource is *waived* when a user has accepted, or caused, that CAPTF no longer tracks it. Examples are abandon,
 Retain, external management, a finalizer removed by hand, a wrong confirmation, and a restore of a state that does
@@ -18,6 +19,7 @@ from typing import Any, Literal, NamedTuple
 from tests.support.environment import TEAM, Outcome
 
 from captf_controllers.api import names
+from captf_controllers.runner.plan.verification import Observation, Verification
 from captf_runtime.objects import Object
 
 
@@ -74,12 +76,27 @@ PlannedAction = Literal["no-op", "update", "replace", "create"]
 
 
 class Values(NamedTuple):
-    """The inputs of a run. A change of region replaces the resource. The credentials select the account."""
+    """The inputs of a run. A change of zone replaces the resource. `identity` is the name of the mounted Secret."""
 
     region: str | None
-    account: str
+    zone: str | None
     size: int | None
     password: str | None
+    identity: str
+    key: str
+
+    @property
+    def account(self) -> str:
+        """The part of the key before the colon."""
+        return self.key.partition(":")[0]
+
+    @property
+    def place(self) -> tuple[str, str | None]:
+        return self.account, self.region
+
+    @property
+    def attributes(self) -> tuple[object, ...]:
+        return self.zone, self.size, self.password
 
 
 @dataclass
@@ -104,13 +121,16 @@ class Run:
     values: Values | None = None
     backup: bytes = b""
     expected_uid: str = ""
+    verification: Verification = field(default_factory=Verification)
 
     initialized: bool = False
     #: The step in which the runner stopped before it changed anything, or "".
     rejected_in: str = ""
-    #: The outcome and the plan summary of an apply that stopped for an approval.
-    blocked: tuple[Outcome, Object] | None = None
-    #: A user approved the plan of this apply.
+    #: What the run's plan found, if the run had to verify its values.
+    observation: Observation | None = None
+    #: The outcome of a run that stopped after its plan, and the plan summary if it is an apply.
+    blocked: tuple[Outcome, Object | None] | None = None
+    #: A user approved the exact plan of this apply, or confirmed this destroy.
     approved: bool = False
     #: The run has started to change the cloud or the state.
     changing: bool = False
@@ -141,6 +161,12 @@ class Cloud:
     requested_deletions: set[str] = field(default_factory=set)
     #: The values, as object, field and value, that were applied or that a user gave for a destroy.
     approved: set[tuple[ObjectRef, str, object]] = field(default_factory=set)
+    #: The hashes of the plans that a user approved.
+    approved_plans: set[str] = field(default_factory=set)
+    #: The objects whose destroy a user confirmed.
+    confirmed_destroys: set[ObjectRef] = field(default_factory=set)
+    #: The accounts in which each object has ever had a resource.
+    accounts: set[tuple[ObjectRef, str]] = field(default_factory=set)
     #: The objects with a request for a state restore that has not run yet.
     requested_restores: set[ObjectRef] = field(default_factory=set)
 
@@ -149,6 +175,7 @@ class Cloud:
 
     duplicates: list[str] = field(default_factory=list)
     unapproved: list[str] = field(default_factory=list)
+    misplaced: list[str] = field(default_factory=list)
 
     def next_number(self) -> int:
         """Return a number that makes a resource ID or a lineage unique."""
@@ -168,24 +195,31 @@ class Cloud:
         for resource in resources:
             self.waived.pop(resource, None)
 
+    def remove(self, resources: Sequence[str]) -> None:
+        for resource in resources:
+            del self.existing[resource]
+            self.waived.pop(resource, None)
+
     def approve(self, ref: ObjectRef, **values: object) -> None:
         self.approved |= {(ref, name, value) for name, value in values.items()}
 
     # Runs
 
-    def plan(self, run: Run) -> PlannedAction:
-        """Return what an apply would do. A run sees only the resources in its own account."""
+    def visible(self, run: Run) -> tuple[str, ...]:
+        """Return the resources of the run's state that exist in its account and region."""
         assert run.values is not None
-        for name in self._listed(run):
+        return tuple(
+            name for name in self._listed(run) if self.existing[name].values.place == run.values.place
+        )
+
+    def plan(self, run: Run) -> PlannedAction:
+        """Return what an apply would do."""
+        assert run.values is not None
+        for name in self.visible(run):
             values = self.existing[name].values
-            if values.account == run.values.account:
-                return (
-                    "no-op"
-                    if values == run.values
-                    else "update"
-                    if values.region == run.values.region
-                    else "replace"
-                )
+            if values.attributes == run.values.attributes:
+                return "no-op"
+            return "update" if values.zone == run.values.zone else "replace"
         return "create"
 
     def creates(self, run: Run) -> bool:
@@ -195,40 +229,50 @@ class Cloud:
         """Record the values of an apply as applied. For other operations, record the values that never were."""
         assert run.values is not None
         values = run.values._asdict()
+        del values["key"]  # A Job always gets the current key.
+        if run.op != "restore":
+            self._check_place(run)
         if run.op == "apply":
             self.approve(run.ref, **values)
-        elif run.op != "restore" and self._listed(run):
-            # A drift check compares the cloud with the current variables, but it must use the applied account.
-            for name in values if run.op == "destroy" and not run.inputs_lost else ["account"]:
+        elif run.op != "restore" and self._listed(run) and not run.inputs_lost:
+            for name in values if run.op == "destroy" else ["identity"]:
                 if (run.ref, name, values[name]) not in self.approved:
                     self.unapproved.append(
                         f"Job {run.name} runs with {name}={values[name]}, which was never applied"
                     )
 
+    def _check_place(self, run: Run) -> None:
+        """Record a run that is about to lose track of resources in another account or region."""
+        assert run.values is not None
+        elsewhere = [name for name in self._listed(run) if name not in self.visible(run)]
+        # The documented limit: objects that were created with one identity are assumed to be in one account.
+        split = run.verification.witnessed and any(
+            (other, run.values.account) in self.accounts for other in ALL_REFS if other != run.ref
+        )
+        if run.approved or split:
+            self.remove(elsewhere)  # No invariant covers them any more, even if a state still lists them.
+        elif lost := [name for name in elsewhere if name not in self.waived]:
+            self.misplaced.append(f"Job {run.name} acts in {run.values.place}, where it cannot see {lost}")
+
     def apply(self, run: Run) -> tuple[str, ...]:
         """Create, replace or keep the module's one resource. Return the IDs for the new state."""
         assert run.values is not None
-        action, listed = self.plan(run), self._listed(run)
+        action, visible = self.plan(run), self.visible(run)
         if action in ("no-op", "update"):
-            self.existing |= {name: self.existing[name]._replace(values=run.values) for name in listed}
-            self.track_again(listed)
-            return listed
-        if action == "replace":
-            self.destroy(run)
-        for name in listed if action == "create" else ():
-            if run.approved:
-                self.waived[name] = "a user applied the object in another account"
+            self.existing |= {name: self.existing[name]._replace(values=run.values) for name in visible}
+            self.track_again(visible)
+            return visible
+        self.destroy(run)
         if already := self.tracked(run.ref):
             self.duplicates.append(f"Job {run.name} created a duplicate of {', '.join(already)}")
         resource = f"{run.ref.name}-resource-{self.next_number()}"
         self.existing[resource] = Resource(run.ref, run.values, run)
+        self.accounts.add((run.ref, run.values.account))
         return (resource,)
 
     def destroy(self, run: Run) -> None:
-        """Remove the resources that the run's state lists."""
-        for resource in self._listed(run):
-            del self.existing[resource]
-            self.waived.pop(resource, None)
+        """Remove the resources of the run's state that the run can see."""
+        self.remove(self.visible(run))
 
     def push_state(self, run: Run, ids: Sequence[str]) -> None:
         """Record that a restore Job has replaced the state with a backup that lists `ids`."""

@@ -1,4 +1,4 @@
-"""The six safety invariants, and the other rules that every reconcile must follow.
+"""The safety invariants, and the other rules that every reconcile must follow.
 
 Each check raises AssertionError. The invariants are checked after every step. They get the reconcile if the step was
 one, and None otherwise.
@@ -161,8 +161,13 @@ def check_no_second_creation(env: CloudEnvironment, reconcile: Reconcile | None)
 
 
 def check_no_unapproved_values(env: CloudEnvironment, reconcile: Reconcile | None) -> None:
-    """A destroy runs with values that were applied or given for it. A drift check uses an applied account."""
+    """A destroy runs with values that were applied or given for it. A drift check uses an applied identity."""
     assert not env.cloud.unapproved, env.cloud.unapproved
+
+
+def check_no_job_in_the_wrong_place(env: CloudEnvironment, reconcile: Reconcile | None) -> None:
+    """Without a user's approval, a Job changes nothing in an account or region where it cannot see the resources."""
+    assert not env.cloud.misplaced, env.cloud.misplaced
 
 
 def check_no_silent_wait(env: CloudEnvironment, reconcile: Reconcile | None) -> None:
@@ -206,6 +211,7 @@ def check_no_leaked_secret(env: CloudEnvironment, reconcile: Reconcile | None) -
 
 
 SAFETY_INVARIANTS = [
+    check_no_job_in_the_wrong_place,
     check_no_untracked_infrastructure,
     check_no_unintended_destroy,
     check_no_second_creation,

@@ -1,8 +1,9 @@
 """Simulates the runner and Terraform for a module with one resource.
 
 Like the real runner, a run mounts its inputs and credentials, rejects a Job that was restored from a backup, verifies
-the state's lineage, blocks a replacement that needs approval, and records the progress of an apply before it changes
-anything. Like Terraform, it treats a missing state as an empty one.
+the state's lineage and its own values, blocks a replacement that needs approval, and records the progress of an apply
+before it changes anything. Like Terraform, it treats a missing state as an empty one, and a resource that it cannot see
+as deleted.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.inputs.rendering import TFVARS_FILE
 from captf_controllers.jobs.result import EMPTY_PLAN_HASH
 from captf_controllers.ledger.per_run import JOB_UID_FILE
+from captf_controllers.runner.plan.verification import REQUEST_FILE, Observation, parse_verification
 from captf_runtime.client.errors import Forbidden
 from captf_runtime.objects import (
     JOB,
@@ -49,6 +51,8 @@ STATE_MARKER = "st4te-s3cret"
 OUTPUT_MARKER = "0utput-s3cret"
 
 ADDRESS = "module.role.server.main"
+PROVIDER = "example/cloud"
+TERMINATED = HEALTHY | {"state": "terminated", "healthy": False}
 
 
 def pod_name(job: Object) -> str:
@@ -137,9 +141,8 @@ class SimulatedRunner:
         if inputs is None or credentials is None:
             return None
         variables = json.loads(inputs.get(TFVARS_FILE, "{}"))
-        return Values(
-            variables.get("region"), credentials["TOKEN"], variables.get("size"), variables.get("password")
-        )
+        given = (variables.get(name) for name in ("region", "zone", "size", "password"))
+        return Values(*given, credentials_of(job), credentials["TOKEN"])
 
     # The phases of a run
 
@@ -156,7 +159,12 @@ class SimulatedRunner:
         except Forbidden:
             return False
         run.values, run.backup = values, self._mounted_backup(job)
-        run.expected_uid = (self._read_secret(names.per_run_secret(run.name)) or {}).get(JOB_UID_FILE, "")
+        files = self._read_secret(names.per_run_secret(run.name)) or {}
+        run.expected_uid = files.get(JOB_UID_FILE, "")
+        if request := files.get(REQUEST_FILE):
+            run.verification = parse_verification(
+                json.loads(request), {"TOKEN": values.key.encode()}, {"TOKEN": values.key}
+            )
         return True
 
     def _initialize(self, job: Object) -> None:
@@ -185,8 +193,9 @@ class SimulatedRunner:
         run, cloud = self.env.run_of(job), self.env.cloud
         if run.changing or run.blocked or run.rejected_in:
             return
+        missing = self._find_missing(run)
         if run.op == "apply":
-            guarded = self._check_approval(run, job)
+            guarded = self._check_approval(run, job, missing)
             if run.blocked:
                 return
             if self._progress(run) is None:
@@ -194,21 +203,39 @@ class SimulatedRunner:
                 return
             # A first apply has no separate plan step, so its creations are not known yet.
             self._record_progress(run, creating=(guarded or bool(run.lineage)) and cloud.creates(run))
+        elif missing:
+            run.blocked = "blocked", None
+            return
+        run.approved |= run.op == "destroy" and run.ref in cloud.confirmed_destroys
         run.changing = True
         cloud.begin_change(run)
 
-    def _check_approval(self, run: Run, job: Object) -> bool:
+    def _find_missing(self, run: Run) -> list[str]:
+        """Return the addresses that the run must not treat as deleted, if the manager asked it to check."""
+        if not run.verification.wanted:
+            return []
+        seen = frozenset([PROVIDER] if self.env.cloud.visible(run) else [])
+        run.observation = Observation({ADDRESS: PROVIDER} if run.state.ids and not seen else {}, seen)
+        return run.verification.unexplained(run.observation)
+
+    def _check_approval(self, run: Run, job: Object, missing: Sequence[str]) -> bool:
         """Set `run.blocked` if the plan may not be applied. Return whether the Job has a guard at all."""
+        assert run.values is not None
         flags = dict(argument.partition("=")[::2] for argument in arguments_of(job))
         action, expected = self.env.cloud.plan(run), flags.get("--expect-plan")
         plan: Object = {"hash": EMPTY_PLAN_HASH, "create": 0, "update": 0, "replace": 0, "delete": 0}
         if action != "no-op":
-            digest = hashlib.sha256(f"{action} {run.values}".encode()).hexdigest()
-            plan |= {"hash": f"p2:{digest}", action: 1, "resources": [f"{ADDRESS} ({action})"]}
-        run.approved = bool(expected) or flags.get("--allow-deletes-hash", "") == flags.get("--inputs-hash")
+            digest = hashlib.sha256(f"{action} {run.values.attributes} {missing}".encode()).hexdigest()
+            lines = [f"{ADDRESS} ({label})" for label in ["missing"] * len(missing) + [action]]
+            plan |= {"hash": f"p2:{digest}", action: 1, "missing": len(missing), "resources": lines}
+        plan["changedSettings"] = ", ".join(run.verification.changed)
+        run.approved = expected in self.env.cloud.approved_plans
+        may_replace = "--guard-deletes" not in flags or (
+            flags.get("--allow-deletes-hash") == flags["--inputs-hash"]
+        )
         if expected and expected != plan["hash"]:
             run.blocked = "plan-changed", plan
-        elif "--guard-deletes" in flags and action == "replace" and not run.approved:
+        elif not expected and (missing or (action == "replace" and not may_replace)):
             run.blocked = "blocked", plan
         return bool(expected) or "--guard-deletes" in flags
 
@@ -234,20 +261,29 @@ class SimulatedRunner:
             return False
         if run.op == "destroy":
             cloud.destroy(run)
-        elif run.state.ids:
+        elif run.state.ids and cloud.visible(run):
             return True
         if effect == "unrecorded":
             return True
         # On an empty state, a refresh stores the outputs that depend on no resource.
         outputs = {} if run.op == "destroy" else OUTPUTS[run.ref.kind]
+        if outputs and run.state.ids:
+            outputs = self._outputs(run) | {"health": TERMINATED}
         return self._store_state(run, (), outputs, chunks) and not self._lineage_differs(run)
 
     def _report(
-        self, job: Object, outcome: Outcome, steps: tuple[str, ...], plan: Object | None = None, **fields: str
+        self,
+        job: Object,
+        outcome: Outcome,
+        steps: tuple[str, ...],
+        plan: Object | None = None,
+        **fields: str,
     ) -> None:
         """End the pod and the Job. `fields` are added to the result document."""
         env, run = self.env, self.env.run_of(job)
-        env.finish_job(job, outcome, steps=steps, plan=plan)
+        tail = run.verification.explain([ADDRESS]) if outcome == "blocked" else "Error: boom"
+        verification = run.verification.report(run.observation)
+        env.finish_job(job, outcome, steps=steps, plan=plan, tail=tail, verification=verification)
         if outcome == "failed":
             run.failed_at = env.clock.now()
         if fields:

@@ -43,7 +43,7 @@ def machine_and_pool_applying(env: CheckedEnvironment) -> None:
 def pool_replacing(env: CheckedEnvironment) -> None:
     """The Job of an apply that replaces the pool's resource has been created."""
     all_ready(env)
-    actions.change_region(env, POOL_REF, "south")
+    actions.change_zone(env, POOL_REF, "b")
     for _ in range(3):
         env.advance(1)
         env.settle(*POOL_REF)
@@ -54,9 +54,9 @@ def pool_replacing(env: CheckedEnvironment) -> None:
 
 
 def cluster_change_blocked(env: CheckedEnvironment) -> None:
-    """A change of region waits for an approval."""
+    """A change of zone waits for an approval."""
     cluster_ready(env)
-    actions.change_region(env, CLUSTER_REF, "south")
+    actions.change_zone(env, CLUSTER_REF, "b")
     env.advance(1)
     env.settle(*CLUSTER_REF)
     env.runner.finish(env.running_job(CLUSTER_REF.name, op="apply"))
@@ -67,6 +67,12 @@ def cluster_deleted_with_blocked_change(env: CheckedEnvironment) -> None:
     cluster_change_blocked(env)
     actions.delete(env, CLUSTER_REF)
     env.settle(*CLUSTER_REF)
+
+
+def all_with_wrong_key(env: CheckedEnvironment) -> None:
+    """The identity's Secret has just got a key of another account."""
+    all_ready(env)
+    actions.replace_key(env, CLUSTER_REF, actions.OTHER_ACCOUNT)
 
 
 def state_restore_failed(env: CheckedEnvironment) -> None:
@@ -96,6 +102,7 @@ ALL: list[StartingPoint] = [
     pool_replacing,
     cluster_change_blocked,
     cluster_deleted_with_blocked_change,
+    all_with_wrong_key,
     state_restore_failed,
     all_deleting,
     no_objects,

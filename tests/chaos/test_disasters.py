@@ -9,20 +9,10 @@ from typing import get_args
 
 import pytest
 from tests.chaos import actions, starting_points
+from tests.chaos.actions import run_normally
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
 from tests.support.cluster_backup import RestoreOptions, Tool
-
-
-def run_normally(env: CheckedEnvironment, rounds: int = 4) -> None:
-    """Let every Job succeed and reconcile every object, for several minutes."""
-    for _ in range(rounds):
-        for ref in ALL_REFS:
-            for job in env.unfinished_jobs(ref):
-                env.runner.finish(job)
-            env.checked_reconcile(ref)
-            env.checked_reconcile(ref)
-        actions.advance_time(env, CLUSTER_REF, 61)
 
 
 @pytest.mark.parametrize("ending", get_args(actions.OutageEnding))

@@ -52,6 +52,7 @@ refs = st.sampled_from(ALL_REFS)
 failures = "failed", "no-result", "interrupted", "deadline", "image-layout", "pull-failed"
 outcomes = st.sampled_from(["succeeded", "succeeded", *failures])
 effects = st.sampled_from(get_args(Effect))
+accounts = st.sampled_from([actions.HOME_ACCOUNT, actions.OTHER_ACCOUNT])
 policies = st.sampled_from(["Retain", "Destroy", None])
 
 fault_actions = st.one_of(
@@ -85,6 +86,7 @@ job_events = st.one_of(
     calls(actions.delete_running_job, effects, st.booleans()),
     calls(actions.api_outage_during_run, st.sampled_from(get_args(actions.OutageEnding))),
     calls(actions.take_backup),
+    calls(actions.replace_key, accounts),
 )
 background_events = st.one_of(
     calls(actions.finish_job, outcomes, effects, st.integers(1, 3)),
@@ -131,9 +133,12 @@ rare_actions = st.one_of(
     calls(actions.confirm_destroy),
 )
 value_changes = st.one_of(
-    calls(actions.change_region, st.sampled_from(["south", "east", "north"])),
+    calls(actions.change_region, st.sampled_from(["south", "north"])),
+    calls(actions.change_zone, st.sampled_from(["a", "b"])),
+    calls(actions.replace_key, accounts),
+    calls(actions.delete_by_hand),
     calls(actions.change_size, st.integers(1, 3)),
-    calls(actions.change_identity),
+    calls(actions.change_identity, accounts),
     calls(actions.rotate_password, st.integers(1, 2)),
     calls(actions.approve_plans),
     calls(actions.set_destroy_image),

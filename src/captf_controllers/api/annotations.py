@@ -23,7 +23,7 @@ CONFIRM_NO_RESOURCES: Final = _annotation(
 )
 DESTROY_INFRASTRUCTURE: Final = _annotation(
     "captf.io/destroy-infrastructure",
-    "Set to the object's UID to run the destroy despite a move, a restore or an uninstall.",
+    "Set to the object's UID to run the destroy despite a move, a restore, an uninstall or missing resources.",
 )
 ALLOW_FORGET: Final = _annotation(
     "captf.io/allow-forget",
@@ -170,7 +170,10 @@ PLAN: Final = _annotation("captf.io/plan", "The TerraformPlan that the Job appli
 PLAN_HASH: Final = _annotation("captf.io/plan-hash", "The hash of the changes that the Job planned.")
 ACCESS_CHANGE: Final = _annotation(
     "captf.io/access-change",
-    "The changed fields because of which the apply needs an empty plan or an approval.",
+    "The settings, other than the credentials, in which the Job differs from the verified values.",
+)
+RESOURCES_MISSING: Final = _annotation(
+    "captf.io/resources-missing", "The Job stopped because it could not find resources of the state."
 )
 APPROVED_PLAN: Final = _annotation(
     "captf.io/approved-plan", "The approved plan for which the Job was created."

@@ -66,6 +66,10 @@ DESTROY_PROGRESS: Final = _key(
 MAY_HAVE_APPLIED: Final = _key(
     "captf.io/may-have-applied", "An apply with an unknown outcome may have changed the infrastructure."
 )
+VERIFIED_VALUES: Final = _key(
+    "captf.io/verified-values",
+    "Salted fingerprints of the settings and credentials that last saw the resources.",
+)
 UNPULLABLE_IMAGES: Final = _key(
     "captf.io/unpullable-images", "The images that could not be pulled, oldest first."
 )

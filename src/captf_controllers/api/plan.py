@@ -39,10 +39,25 @@ class PlanSummary(Wire, frozen=True):
         int | None, integer("The number of resources to remove from the state without destroying them.", 0)
     ] = None
     invoke: Annotated[int | None, integer("The number of actions to invoke.", 0)] = None
+    missing: Annotated[
+        int | None,
+        integer(
+            "The number of resources in the state that the Job could not find. The plan treats them as deleted, but "
+            "they may still exist in another cloud account or region.",
+            0,
+        ),
+    ] = None
+    changed_settings: Annotated[
+        str | None,
+        text("The names of the settings that differ from those that last saw the resources.", 1, 256),
+    ] = None
     output_changes: Annotated[int | None, integer("The number of outputs that change.", 0)] = None
     resources: Annotated[
         tuple[Annotated[str, text("A resource address and its planned actions.", 1, 600)], ...] | None,
-        items("The changed resources as <address> (<actions>), sorted by address.", 50),
+        items(
+            "The changed resources as <address> (<actions>), sorted by address. Missing resources come first.",
+            50,
+        ),
     ] = None
     truncated: Annotated[bool | None, doc("True if resources lists only some of the changed resources.")] = (
         None
@@ -68,6 +83,8 @@ def plan_counts(summary: msgspec.Struct) -> str:
     parts += [
         f"{found[verb]} to {verb}" for verb in ("import", "move", "forget", "invoke") if found.get(verb)
     ]
+    if missing := found.get("missing"):
+        parts.append(f"{missing} missing")
     if outputs := found.get("outputChanges"):
         parts.append(f"{outputs} outputs to change")
     return ", ".join(parts)

@@ -21,9 +21,11 @@ from captf_controllers.api import names
 from captf_controllers.api.cluster import ApplyPolicy
 from captf_controllers.api.plan import PlanPhase, PlanReason, PlanSummary, plan_counts
 from captf_controllers.approvals.plans import PlanView, approve_command
+from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.result import EMPTY_PLAN_HASH
 from captf_controllers.jobs.result import PlanSummary as ResultPlan
+from captf_controllers.runner.plan.verification import CREDENTIALS
 
 MAX_RESOURCE_CHARACTERS = 600
 HASH_PREFIX = "p2:"
@@ -62,13 +64,17 @@ def transitions_from_jobs(
     """Return the changes of TerraformPlan phases that newly finished Jobs cause.
 
     A successful apply makes its plan Applied. An apply whose plan differed from the approved one makes it Failed. A
-    successful restore Job supersedes all Pending and Approved plans.
+    successful restore Job supersedes all Pending and Approved plans. A refresh that explains the missing resources of
+    a plan supersedes that plan.
     """
     by_name = {plan.name: plan for plan in plans if plan.live}
     transitions = []
     for job in finished:
         if job.op == "restore" and job.is_new and job.succeeded:
             transitions += [_supersede(plan, "the state was replaced") for plan in by_name.values()]
+        if job.is_new and job.succeeded and job.op in BACKGROUND:
+            explained = (plan for plan in by_name.values() if _explains_missing(job, plan))
+            transitions += [_supersede(plan, f"Job {job.name} has verified the state") for plan in explained]
         plan = by_name.get(job.job.annotations.get(keys.PLAN, ""))
         if plan is None or job.op != "apply" or not job.is_new:
             continue
@@ -80,6 +86,29 @@ def transitions_from_jobs(
             )
             transitions.append(PhaseTransition(plan, "Failed", "PlanChanged", warning=True, note=note))
     return transitions
+
+
+def _explains_missing(refresh: FinishedJob, plan: PlanView) -> bool:
+    """Return whether a refresh with the applied values shows that the plan's missing resources are no problem.
+
+    Either the refresh has removed resources that were really deleted, or it has verified the credentials and nothing
+    else had changed.
+    """
+    found = refresh.verification
+    if not plan.summary.missing or found is None:
+        return False
+    return found.missing > 0 or plan.summary.changed_settings == CREDENTIALS
+
+
+def plans_with_replaced_credentials(plans: Sequence[PlanView]) -> list[PhaseTransition]:
+    """Supersede the plan that blames its missing resources on credentials. Call this if those have been replaced."""
+    return [
+        _supersede(plan, "the credentials changed after it was created")
+        for plan in plans
+        if plan.phase == "Pending"
+        and plan.summary.missing
+        and CREDENTIALS in (plan.summary.changed_settings or "")
+    ]
 
 
 def new_approvals(plans: Sequence[PlanView]) -> list[PhaseTransition]:
@@ -115,7 +144,8 @@ def _reason(job: FinishedJob, *, pool: bool, policy: ApplyPolicy) -> PlanReason 
     if job.op == "plan" and job.succeeded:
         return "Manual"
     if job.op == "apply" and job.blocked:
-        return "ExportsChange" if pool else "Destructive"
+        # Only the approval of an exact plan covers missing resources.
+        return "ExportsChange" if pool and not job.unverified else "Destructive"
     if job.op == "apply" and job.plan_changed and policy == "Manual":
         return "Manual"
     return None
@@ -160,6 +190,12 @@ def _supersede(plan: PlanView, why: str) -> PhaseTransition:
     return PhaseTransition(plan, "Superseded", "PlanSuperseded", warning=plan.approved, note=note)
 
 
+def is_superseded(job: FinishedJob, target: str, plans: Sequence[PlanView]) -> bool:
+    """Return whether the TerraformPlan that a Job of the object `target` produced has been superseded."""
+    name = names.plan_name(target, job.name, job.plan_hash)
+    return any(plan.name == name and plan.phase == "Superseded" for plan in plans)
+
+
 def empty_plan_hash(finished: Sequence[FinishedJob], current_hash: str | None) -> str | None:
     """Return `EMPTY_PLAN_HASH` if the newest plan is for the current inputs and has no changes.
 
@@ -188,6 +224,8 @@ def summarise(plan: ResultPlan) -> PlanSummary:
         move=plan.move or None,
         forget=plan.forget or None,
         invoke=plan.invoke or None,
+        missing=plan.missing or None,
+        changed_settings=plan.changed_settings or None,
         output_changes=plan.output_changes or None,
         resources=shown or None,
         truncated=cut or None,
@@ -218,8 +256,10 @@ def blocked_message(job: FinishedJob | None, plan: PlanView | None, namespace: s
         effect = (
             f"{effect} and forgets others" if deletes else "forgets resources, which keep running untracked"
         )
-    if job is not None and (changed := job.job.annotations.get(keys.ACCESS_CHANGE)):
-        effect = f"is not empty after a change of {changed}, which may select another cloud account or region"
+    if plan.summary.missing:
+        effect = "cannot find resources, which may be in another cloud account or region"
+    if plan.summary.changed_settings:
+        effect += f" (unverified: {plan.summary.changed_settings})"
     text = (
         f"{prefix}stopped before a plan that {effect} ({plan_counts(plan.summary)}); nothing was "
         f"applied. To review and approve TerraformPlan {plan.name}: {approve_command(namespace, plan.name)}"

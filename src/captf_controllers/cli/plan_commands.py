@@ -38,7 +38,7 @@ _CONFLICT_ATTEMPTS: Final = 5
 _REASONS: Final[dict[PlanReason, str]] = {
     "Manual": "spec.applyPolicy is Manual",
     "Destructive": "the apply could destroy, alter or lose track of existing resources",
-    "ExportsChange": "a change of the cluster's exports or of the pool's cloud access affects existing resources",
+    "ExportsChange": "a change of the cluster's exports affects existing resources",
 }
 
 
@@ -191,7 +191,11 @@ def _describe(plan: StoredPlan, namespace: str) -> Iterator[str]:
     approver = f" (approved by {view.approved_by})" if view.approved else ""
     yield one_line(f"TerraformPlan {namespace}/{view.name} of {owner}: {view.phase}{approver}")
     yield f"Planned at {format_time(view.created)}. It needs approval because {_REASONS[view.reason]}."
+    if summary.changed_settings:
+        yield one_line(f"Settings that differ from the verified values: {summary.changed_settings}")
     yield ""
+    if summary.missing:
+        yield from _missing_resources(summary)
     if summary.diff:
         yield printable(summary.diff)
     else:
@@ -201,6 +205,17 @@ def _describe(plan: StoredPlan, namespace: str) -> Iterator[str]:
         yield "  # (this plan was stored without its attributes; read the Job's log with captf logs)"
     yield ""
     yield _totals(summary)
+
+
+def _missing_resources(summary: PlanSummary) -> Iterator[str]:
+    suffix = " (missing)"
+    named = [line.removesuffix(suffix) for line in summary.resources or () if line.endswith(suffix)]
+    yield "The Job could not find these resources of the state:"
+    yield from (f"  {one_line(address)}" for address in named)
+    if omitted := (summary.missing or 0) - len(named):
+        yield f"  and {omitted} more"
+    yield "If they still exist in another cloud account or region, this plan leaves them running untracked."
+    yield ""
 
 
 def _totals(summary: PlanSummary) -> str:

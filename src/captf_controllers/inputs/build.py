@@ -104,6 +104,15 @@ class InputsResult:
     guarded: bool = False
     endpoint_record: str = ""
 
+    def hash_for(self, planned: str) -> str:
+        """Return the hash that a TerraformPlan must name. `planned` is the one that the current plan names, or "".
+
+        The apply of a pool names the approval hash only if it was guarded.
+        """
+        return (
+            self.approval_hash if (self.guarded or self.held_exports) and planned != self.hash else self.hash
+        )
+
 
 @dataclass(frozen=True, slots=True)
 class Inputs:
@@ -298,7 +307,7 @@ def _render_and_hash(
         approval_hash=approval_hash(*covered) if role == "machinepool" else digest,
         files=files,
         exports_hash="" if role == "cluster" else exports_hash(inputs["captf_cluster_outputs"]),
-        guarded=files.takes_over or request.access_changed,
+        guarded=files.takes_over,
     )
 
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import names
-from captf_controllers.jobs.result import RunResult, parse_result
+from captf_controllers.jobs.result import RunResult, Verification, parse_result
 from captf_controllers.jobs.views import JobPhase, JobView, PodFacts, list_pods, newest_pod
 from captf_controllers.ledger.unfinished import Progress
 from captf_controllers.metrics import JobResult
@@ -54,6 +54,8 @@ class FinishedJob:
     pod: PodFacts | None = None
     pods_running: bool = False
     stopped_late: bool = False
+    #: The Job stopped because it could not find resources that may exist in another account or region.
+    unverified: bool = False
 
     @property
     def name(self) -> str:
@@ -127,6 +129,11 @@ class FinishedJob:
         return self.job.annotations.get(keys.PLAN_HASH, "")
 
     @property
+    def verification(self) -> Verification | None:
+        """The credentials that a newly finished Job ran with and what they could see, if the Job reported that."""
+        return self.result.verification if self.result is not None else None
+
+    @property
     def image_id(self) -> str:
         """The image ID that the container runtime reported, such as `registry/x@sha256:…`, or "" if it is unknown."""
         if self.pod is not None:
@@ -154,8 +161,6 @@ def classify(job: JobView, pods: Sequence[PodFacts], *, earlier_interruptions: i
         unreadable = job.op == "plan" and (result is None or result.plan is None)
         return replace(read, succeeded=not unreadable, plan_unreadable=unreadable)
     kind = result.error.known_kind if result is not None and result.error is not None else ""
-    if kind == "plan-changed" and keys.ACCESS_CHANGE in job.annotations:
-        kind = "blocked"  # the Job expected an empty plan, not one that a user had approved
     if pod is not None:
         disrupted = pod.disrupted
     else:
@@ -172,6 +177,7 @@ def classify(job: JobView, pods: Sequence[PodFacts], *, earlier_interruptions: i
         plan_changed=kind == "plan-changed" and job.op == "apply",
         pull_failed=pod is not None and pod.pull_failure is not None,
         image_invalid=kind == "image-layout",
+        unverified=kind == "blocked" and read.verification is not None and read.verification.blocked,
     )
 
 
@@ -187,6 +193,7 @@ def outcome_from_annotations(job: JobView) -> FinishedJob:
         blocked=failed and job.marked(keys.DESTRUCTIVE_PLAN_BLOCKED),
         plan_changed=failed and job.marked(keys.PLAN_CHANGED),
         plan_unreadable=unreadable,
+        unverified=failed and job.marked(keys.RESOURCES_MISSING),
     )
 
 
@@ -223,6 +230,7 @@ def annotate_outcome(client: Verbs, finished: FinishedJob) -> bool:
         keys.DESTRUCTIVE_PLAN_BLOCKED: finished.blocked,
         keys.PLAN_CHANGED: finished.plan_changed,
         keys.PLAN_UNREADABLE: finished.plan_unreadable,
+        keys.RESOURCES_MISSING: finished.unverified,
     }
     annotations = {key: keys.TRUE for key, flag in flags.items() if flag}
     if finished.plan_hash:

@@ -122,6 +122,8 @@ class JobRequest:
     uses: JobFingerprints | None = None
     #: Identifies the users' requests for a refresh, drift check or retry that the Job serves.
     serves_requests: str = ""
+    #: The settings in which the Job differs from the verified values.
+    access_change: str = ""
 
     # These fields are for an apply. Most become Job annotations with the same name; see `api.annotations`.
     guard: Guard | None = None
@@ -132,8 +134,8 @@ class JobRequest:
     cluster_outputs_hash: str = ""
     held_cluster_outputs: bool = False
     state_lock_version: str = ""
-    #: The spec fields that change how the apply accesses the cloud. If set, the apply stops unless its plan is empty.
-    access_change: str = ""
+    #: The state has resources, so the apply may have to submit a plan for approval if it cannot find them.
+    has_resources: bool = False
 
     @property
     def name(self) -> str:
@@ -153,7 +155,7 @@ class JobRequest:
     @property
     def needs_plan_key(self) -> bool:
         """Whether the Job hashes its plan, and must therefore mount the Secret with the key for that hash."""
-        return self.op == "plan" or bool(self.guard or self.approval)
+        return self.op == "plan" or bool(self.guard or self.approval or self.has_resources)
 
 
 def build_job(request: JobRequest) -> Object:
@@ -218,6 +220,7 @@ def _annotations(request: JobRequest) -> Object:
         keys.IMAGE_FALLBACKS: fallbacks and msgspec.json.encode(fallbacks).decode(),
         keys.STATE_LINEAGE: request.lineage,
         keys.SERVES_REQUESTS: request.serves_requests,
+        keys.ACCESS_CHANGE: request.access_change,
     }
     apply_only = {
         keys.DRIFT_REMEDIATION: request.drift_remediation and keys.TRUE,
@@ -229,7 +232,6 @@ def _annotations(request: JobRequest) -> Object:
         keys.AFTER_FAILED_APPLY: request.after_failed_apply and keys.TRUE,
         keys.AFTER_INTERRUPTED_APPLY: request.after_interrupted_apply,
         keys.STATE_LOCK_VERSION: request.state_lock_version,
-        keys.ACCESS_CHANGE: request.access_change,
     }
     return found | _without_empty(common) | _without_empty(apply_only if request.op == "apply" else {})
 

@@ -78,7 +78,8 @@ def drift_observation(job: FinishedJob) -> Observation:
         return _job_observation(job, TRUE, reasons.DRIFT_CHECKED)
     if job.deadline:
         return _job_observation(job, FALSE, reasons.DRIFT_JOB_DEADLINE_EXCEEDED, _DEADLINE_EXCEEDED)
-    return _job_observation(job, FALSE, reasons.DRIFT_JOB_FAILED, _failure_detail(job))
+    advice = ". Check the credentials and the changed settings" if job.unverified else ""
+    return _job_observation(job, FALSE, reasons.DRIFT_JOB_FAILED, _failure_detail(job) + advice)
 
 
 def restore_observation(job: FinishedJob) -> Observation:

@@ -14,7 +14,13 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import ledger_keys
 from captf_controllers.inputs.rendering import MAIN_FILE, TFVARS_FILE, Files
 from captf_controllers.ledger.marks import START_FRESH, Marks
-from captf_controllers.ledger.stored_inputs import DurableInputs, ExportsChange, RunInputs, StoredInputs
+from captf_controllers.ledger.stored_inputs import (
+    DurableInputs,
+    ExportsChange,
+    RunInputs,
+    StoredInputs,
+    VerifiedValues,
+)
 from captf_controllers.ledger.unfinished import encode_progress, parse_progress
 from captf_controllers.state.parsing import data_of, metadata_of
 from captf_runtime.objects import annotations_of
@@ -94,6 +100,7 @@ def decode_durable(secret: Mapping[str, Any]) -> DurableInputs:
         partial_exports=None if partial is None else _try_decode(partial, ExportsChange) or ExportsChange(),
         applied_exports=data_of(secret, EXPORTS_FILE) if EXPORTS_FILE in stored["data_keys"] else None,
         applied_exports_hash=found.get(ledger_keys.APPLIED_CLUSTER_OUTPUTS_HASH, ""),
+        verified=_try_decode(found.get(ledger_keys.VERIFIED_VALUES), VerifiedValues),
     )
 
 
@@ -135,6 +142,7 @@ def encode_annotations(inputs: RunInputs) -> Annotations:
             ledger_keys.PENDING_CLUSTER_OUTPUTS: _json(inputs.pending_exports),
             ledger_keys.PARTIAL_CLUSTER_OUTPUTS: _json(inputs.partial_exports),
             ledger_keys.APPLIED_CLUSTER_OUTPUTS_HASH: inputs.applied_exports_hash or None,
+            ledger_keys.VERIFIED_VALUES: _json(inputs.verified),
         }
     return encoded
 

@@ -9,7 +9,7 @@ from captf_controllers.api import names
 from captf_controllers.api.kinds import MUTABLE_KINDS
 from captf_controllers.api.owner import Owner
 from captf_controllers.ledger.marks import Marks, StartedApply, StateVersion
-from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs, StoredInputs
+from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs, StoredInputs, VerifiedValues
 from captf_controllers.ledger.unfinished import Progress, Unfinished, parse_progress
 from captf_runtime.objects import Object
 
@@ -171,6 +171,11 @@ class Ledger:
     def to_reapply(self) -> RunInputs | None:
         """The inputs with which a machine applies again: the applied inputs, or else the durable inputs."""
         return next((inputs for inputs in (self.applied, self.durable) if inputs and inputs.has_files), None)
+
+    @property
+    def verified(self) -> VerifiedValues | None:
+        """The values that last saw the resources, if a Job has reported them since the last apply."""
+        return self.durable.verified if self.durable is not None else None
 
     @property
     def pinned_digest(self) -> str:

@@ -11,7 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
-from typing import Any
+from datetime import datetime
+from typing import Annotated, Any
 
 import msgspec
 
@@ -81,6 +82,25 @@ class ExportsChange(msgspec.Struct, frozen=True, omit_defaults=True, rename="cam
     summary: str = ""
 
 
+class VerifiedValues(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
+    """Salted fingerprints of the values that last saw the object's resources. See `ledger.verified`.
+
+    Attributes:
+        settings: the fingerprint of each setting, by its name for users.
+        credentials: the fingerprint of the credentials data, or "" if it is unknown.
+        seen: the providers for which the object is a witness of these credentials.
+        apply_job: the latest apply that these values account for.
+        relocated: when a user last approved an apply whose new credentials could not find the resources.
+    """
+
+    salt: str
+    settings: dict[str, str]
+    credentials: str = ""
+    seen: tuple[str, ...] = ()
+    apply_job: str = ""
+    relocated: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DurableInputs(StoredInputs):
     """The inputs of the latest started apply, and the history that is stored in the same Secret.
@@ -98,6 +118,7 @@ class DurableInputs(StoredInputs):
         partial_exports: the change of exports that may be partly applied. A malformed annotation also counts as one.
         applied_exports: the exports of a pool's last successful apply as compact JSON, or None if they are not stored.
         applied_exports_hash: the hash of those exports. It is kept even if the exports are too large to store.
+        verified: the values that last saw the resources, or None if no Job has reported them since the last apply.
     """
 
     applied_marker: bool = False
@@ -112,6 +133,7 @@ class DurableInputs(StoredInputs):
     partial_exports: ExportsChange | None = None
     applied_exports: bytes | None = field(default=None, repr=False)
     applied_exports_hash: str = ""
+    verified: VerifiedValues | None = field(default=None, repr=False)
 
     @property
     def last_run(self) -> RunInputs:

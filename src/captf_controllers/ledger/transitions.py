@@ -119,7 +119,7 @@ def apply_succeeded(ledger: Ledger, job: str, *, followed: str = "") -> Ledger:
     """
     if followed and followed == ledger.unfinished.unconfirmed_job:
         ledger = _without_unconfirmed(ledger)
-    ledger = with_durable(annotated_as_applied(ledger), applied_marker=True)
+    ledger = with_durable(annotated_as_applied(_without_older_verified(ledger, job)), applied_marker=True)
     durable, applied = ledger.durable, ledger.applied
     if durable is not None and applied is not None and applied.job == job:
         pinned = applied.image_digest if durable.image == applied.image else ""
@@ -142,7 +142,17 @@ def access_applied(ledger: Ledger, access: AccessFingerprints | None) -> Ledger:
 
 def resources_changed(ledger: Ledger, job: str) -> Ledger:
     """Record that an unsuccessful apply Job may have changed resources, so that a destroy uses its inputs."""
+    ledger = _without_older_verified(ledger, job)
     return with_durable(ledger, may_have_applied=True, earlier=None) if ledger.started(job) else ledger
+
+
+def _without_older_verified(ledger: Ledger, job: str) -> Ledger:
+    """Remove the verified values unless they are those of the apply Job that has just changed the resources."""
+    return (
+        ledger
+        if ledger.verified and ledger.verified.apply_job == job
+        else with_durable(ledger, verified=None)
+    )
 
 
 def state_unsaved(ledger: Ledger, job: str, cause: str) -> Ledger:

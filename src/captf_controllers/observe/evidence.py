@@ -162,6 +162,8 @@ class Facts:
     #: Retain would leave a state, a backup or the inputs of a held object in a terminating namespace.
     retain_loses_state: bool = False
     failed_destroy: FailedJob | None = None
+    #: The last destroy could not find resources, which may exist in another cloud account or region.
+    resources_missing: bool = False
     #: The seconds until the next destroy may start, and the same point in time in RFC 3339 format.
     destroy_backoff: float = 0.0
     next_attempt: str = ""
@@ -289,6 +291,7 @@ def gather_facts(evidence: Evidence, policy: DeletionPolicy, failed_limit: int) 
         failed_destroy=_failed_destroy(
             evidence.jobs, evidence.previous.failed_destroy, evidence.ineffective_destroy
         ),
+        resources_missing=newest is not None and newest.op == "destroy" and newest.unverified,
         destroy_backoff=backoff_remaining(failures, failed_limit, evidence.now),
         next_attempt=format_time(due) if due else "",
     )

@@ -125,6 +125,13 @@ def destroy(subject: Subject) -> RecoveryOption:
     )
 
 
+def destroy_despite_missing(subject: Subject) -> RecoveryOption:
+    """Return the option that runs a destroy although it cannot find some resources of the state."""
+    purpose = "continue the destroy, if you have checked that the missing resources no longer exist"
+    setting = f"{keys.DESTROY_INFRASTRUCTURE}={subject.uid} (if they no longer exist)"
+    return RecoveryOption(purpose, destroy(subject).commands, "destroy", setting)
+
+
 def rescue(subject: Subject) -> RecoveryOption:
     """Return the option that runs the destroy in another namespace, because no Job can start in a terminating one."""
     purpose = "destroy the infrastructure of all objects in this namespace from another namespace"

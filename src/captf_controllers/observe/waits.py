@@ -232,7 +232,8 @@ def for_side_effect(facts: Facts, side_effect: SideEffect) -> Wait:
 def for_backoff(facts: Facts) -> Wait:
     """Return the wait of a deletion between a failed destroy and the next attempt."""
     failed = facts.failed_destroy or FailedJob("", reasons.DESTROY_FAILED, _UNKNOWN_FAILURE)
-    options = (recovery.retry(facts.subject), *recovery.without_destroy(facts))
+    confirm = (recovery.destroy_despite_missing(facts.subject),) if facts.resources_missing else ()
+    options = (recovery.retry(facts.subject), *confirm, *recovery.without_destroy(facts))
     condition, retry = _failure(failed.reason, failed.error, failed.name), next_attempt(facts.next_attempt)
     return wait(facts.subject, "DeletingBackoff", facts.destroy_backoff, condition, options, retry)
 

@@ -19,6 +19,7 @@ from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL
 from captf_controllers.api.workspace import SourceStatus
 from captf_controllers.jobs import history, summaries
 from captf_controllers.jobs.history import History
+from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.outcomes import (
     FinishedJob,
     collect_finished,
@@ -32,9 +33,12 @@ from captf_controllers.jobs.views import active_job, delete_job, list_jobs
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.access_changes import applied_access
 from captf_controllers.ledger.exports import PoolApply, pool_apply_finished
-from captf_controllers.ledger.per_run import inputs_of_apply
+from captf_controllers.ledger.model import Ledger
+from captf_controllers.ledger.per_run import inputs_of_apply, read_verification
+from captf_controllers.ledger.verified import values_verified
 from captf_controllers.observe.evidence import retained_by
 from captf_controllers.reconcile import writes
+from captf_controllers.reconcile.launch.verification import request_witnesses
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.restore import requested_serial
 from captf_runtime.client.errors import BadRequest, Forbidden, Invalid, RequestTooLarge
@@ -56,6 +60,7 @@ def record_finished_jobs(scope: Scope) -> Outcome | None:
             _record_failed_apply(scope, apply)
         if scope.kind == TERRAFORM_MACHINE_POOL:
             _record_pool_exports(scope, apply)
+    _record_verification(scope)
     _delete_run_secrets(scope)
     scope.finished.recorded = True
     _update_check_times(scope)
@@ -81,7 +86,9 @@ def _promote(scope: Scope) -> None:
     scope.record(transitions.access_applied(transitions.annotated_as_applied(scope.ledger), access))
     followed = apply.job.annotations.get(keys.AFTER_INTERRUPTED_APPLY, "")
     try:
-        scope.record(transitions.apply_succeeded(scope.ledger, apply.name, followed=followed))
+        scope.record(
+            transitions.apply_succeeded(_with_values_of(scope, apply), apply.name, followed=followed)
+        )
     except PERMANENT_ERRORS as error:
         scope.ctx.logger.warning("failed to mark the durable inputs as applied", job=apply.name, err=error)
 
@@ -113,12 +120,43 @@ def _record_failed_apply(scope: Scope, apply: FinishedJob) -> None:
     suffix, progress = scope.owner.suffix, scope.ledger.progress_of(apply.name)
     may_have_applied = may_have_applied_now(scope.client, apply, suffix, progress)
     if may_have_applied:
-        scope.record(transitions.resources_changed(scope.ledger, apply.name))
+        scope.record(transitions.resources_changed(_with_values_of(scope, apply), apply.name))
     if apply.result is not None and (cause := apply.result.unsaved_state):
         scope.record(transitions.state_unsaved(scope.ledger, apply.name, cause))
     # If the durable inputs are missing, the state that the apply wrote may be missing too.
     if crashed(scope.client, apply, suffix, progress) or (may_have_applied and not scope.ledger.has_inputs):
         scope.record(transitions.outcome_unknown(scope.ledger, apply.name))
+
+
+def _record_verification(scope: Scope) -> None:
+    """Record the values of a new refresh, drift check or destroy, or request witnesses for a Job that was blocked."""
+    job = scope.jobs.finished[0] if scope.jobs.finished else None
+    if job is None or not job.is_new or job.result is None:
+        return
+    if job.unverified:
+        only_credentials = keys.ACCESS_CHANGE not in job.job.annotations and not scope.preflight.paused
+        if only_credentials and (found := read_verification(scope.client, job.job.reference)):
+            request_witnesses(scope, found[0])
+    elif job.succeeded if job.op in BACKGROUND else job.result.reached("destroy"):
+        try:
+            scope.record(_with_values_of(scope, job))
+        except PERMANENT_ERRORS as error:
+            scope.ctx.logger.warning("failed to record the verified values", job=job.name, err=error)
+
+
+def _with_values_of(scope: Scope, job: FinishedJob) -> Ledger:
+    """Return the ledger with the values of a Job that has acted on the resources as the verified values."""
+    reported = job.verification
+    if reported is None or (found := read_verification(scope.client, job.job.reference)) is None:
+        return scope.ledger
+    return values_verified(
+        scope.ledger,
+        found[1],
+        reported.credentials,
+        reported.seen,
+        apply_job=job.name if job.op == "apply" else "",
+        relocated=job.finished_at if reported.blocked else None,
+    )
 
 
 def _record_pool_exports(scope: Scope, apply: FinishedJob) -> None:

@@ -8,7 +8,7 @@ objects.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Literal
 
@@ -29,13 +29,17 @@ UNHEALTHY_NODE_REFRESH_SECONDS = 120.0
 
 @dataclass(frozen=True, slots=True)
 class LivePlan:
-    """The object's TerraformPlan that is pending or approved."""
+    """The object's TerraformPlan that is pending or approved.
+
+    `missing_since` is the time of its creation if it has resources that its Job could not find.
+    """
 
     name: str
     reason: PlanReason
     plan_hash: str
     inputs_hash: str
     approved: bool
+    missing_since: datetime | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,6 +72,8 @@ class Schedule:
     #: The refresh or drift check that a user has requested. It is due now, even if its interval is 0.
     requested: Operation | None = None
     refresh_after_apply: bool = False
+    #: The last refresh could not find the resources. It is repeated, because a witness or a corrected key may help.
+    resources_missing: bool = False
     converging: bool = False
     health_pending: bool = False
     pending_refreshes: int = 0
@@ -140,6 +146,8 @@ class Decision:
 
 
 UP_TO_DATE = "UpToDate"
+#: The reason of a refresh that follows a Job that could not find resources of the state.
+RESOURCES_MISSING = "ResourcesMissing"
 STATE_HELD = Decision(reason="StateHeld", requeue_after=delays.STATE)
 
 
@@ -224,8 +232,12 @@ def _await_approval(snapshot: Snapshot, reason: str, remaining: float) -> Decisi
     """Return the decision to wait until a user approves the plan.
 
     Scheduled refreshes and drift checks continue only if the plan remediates drift, because the inputs then match the
-    state.
+    state. A plan with missing resources causes one refresh, which supersedes the plan if they were really deleted.
     """
+    plan, refreshed = snapshot.approval.plan, snapshot.schedule.last_refresh
+    if plan is not None and plan.missing_since and (refreshed is None or refreshed < plan.missing_since):
+        refresh = _job(snapshot, "refresh", RESOURCES_MISSING)
+        return replace(refresh, waiting_reason=reason)
     if not snapshot.has_state or snapshot.current_hash != snapshot.state_hash:
         return Decision(reason=reason, requeue_after=remaining, waiting_reason=reason)
     scheduled = _schedule(snapshot)
@@ -290,6 +302,8 @@ def _checks(snapshot: Snapshot) -> list[_ScheduledCheck]:
         checks.append(_ScheduledCheck(schedule.requested, f"{schedule.requested.capitalize()}Requested", now))
     if schedule.refresh_after_apply:
         checks.append(_ScheduledCheck("refresh", "RefreshAfterApply", now))
+    if schedule.resources_missing:
+        checks.append(_ScheduledCheck("refresh", RESOURCES_MISSING, now))
     if schedule.converging:
         at = _after(schedule.last_refresh, MEMBERSHIP_CONVERGING_SECONDS, now)
         checks.append(_ScheduledCheck("refresh", "MembershipConverging", at))

@@ -12,8 +12,8 @@ from captf_controllers.api import reasons
 from captf_controllers.api.images import SCHEMA_LABEL, is_image_reference, label_problem, split_reference
 from captf_controllers.api.kinds import role_of
 from captf_controllers.api.workspace import Operation
-from captf_controllers.approvals.changes import empty_plan_hash
-from captf_controllers.approvals.plans import live_plan
+from captf_controllers.approvals.changes import empty_plan_hash, is_superseded
+from captf_controllers.approvals.plans import PlanView, live_plan
 from captf_controllers.identity.credentials import Credentials
 from captf_controllers.images.registry import ImageQuery
 from captf_controllers.images.schema import rejection_message, variable_problems
@@ -154,29 +154,35 @@ def _approval(scope: Scope) -> Approval:
     result, plan = scope.rendered, live_plan(scope.plans.items)
     wanted = None
     if result is not None:
-        wanted = result.approval_hash if result.guarded else result.hash
+        wanted = result.hash if result.held_exports else result.hash_for(plan.inputs_hash if plan else "")
     elif not scope.mutable and (record := scope.ledger.to_reapply):
         wanted = record.inputs_hash
     newest = scope.jobs.newest("apply", "restore")
     blocked = newest if newest is not None and newest.blocked else None
     blocked_hash = None
-    if blocked is not None:
+    # A plan with missing resources is superseded when they are explained, and the apply then runs again at once.
+    if blocked is not None and not (
+        blocked.unverified and is_superseded(blocked, scope.name, scope.plans.items)
+    ):
         blocked_hash = blocked.job.annotations.get(keys.APPROVAL_HASH) or blocked.job.inputs_hash
     return Approval(
         policy=scope.config.apply_policy,
         wanted_hash=wanted,
-        plan=LivePlan(plan.name, plan.reason, plan.plan_hash, plan.inputs_hash, plan.approved)
-        if plan
-        else None,
+        plan=_live(plan) if plan else None,
         empty_plan_hash=empty_plan_hash(scope.jobs.finished, result.hash) if result is not None else None,
         blocked_hash=blocked_hash,
         blocked_at=blocked.finished_at if blocked is not None else None,
     )
 
 
+def _live(plan: PlanView) -> LivePlan:
+    missing_since = plan.created if plan.summary.missing else None
+    return LivePlan(plan.name, plan.reason, plan.plan_hash, plan.inputs_hash, plan.approved, missing_since)
+
+
 def _schedule(scope: Scope) -> Schedule:
     """Collect the facts that determine when the next refresh or drift check is due."""
-    apply = scope.jobs.newest_success("apply")
+    apply, refresh = scope.jobs.newest_success("apply"), scope.jobs.newest("refresh")
     finished = apply.finished_at if apply is not None else None
     last_refresh = scope.status.last_refresh
     due = finished is not None and (last_refresh is None or last_refresh < finished)
@@ -188,6 +194,7 @@ def _schedule(scope: Scope) -> Schedule:
     return Schedule(
         requested=run_requests.requested_check(scope),
         refresh_after_apply=due and scope.adapter.refresh_after_apply,
+        resources_missing=refresh is not None and refresh.unverified,
         converging=scope.adapter.is_converging(scope),
         health_pending=pending,
         pending_refreshes=scope.status.pending_refreshes or 0,

@@ -1,6 +1,6 @@
 """Keeps an object's TerraformPlans up to date: records outcomes and approvals, creates plans, and supersedes old ones.
 
-A machine has plans only if it imports existing resources.
+A machine has plans only if it imports existing resources, or if the retry of its apply cannot find its resources.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from captf_controllers.approvals.plans import PlanView, live_plan
 from captf_controllers.inputs.build import InputsResult
 from captf_controllers.jobs.attachments import read_plan_diff
 from captf_controllers.reconcile.finished_jobs import PERMANENT_ERRORS
+from captf_controllers.reconcile.launch import job_inputs
 from captf_controllers.reconcile.scope import Scope
 
 
@@ -33,7 +34,8 @@ def reconcile_plans(scope: Scope) -> None:
 
 
 def _update_plans(scope: Scope) -> None:
-    if not (scope.mutable or scope.ledger.takes_over or any(job.blocked for job in scope.jobs.finished)):
+    retries = scope.ledger.unfinished.changed_resources or any(job.blocked for job in scope.jobs.finished)
+    if not (scope.mutable or scope.ledger.takes_over or retries):
         return
     scope.plans.items = store.list_plans(scope.env.cache, scope.owner)
     if scope.deleting:
@@ -74,11 +76,19 @@ def supersede_obsolete_plans(scope: Scope, inputs: InputsResult) -> None:
     pending while the pool keeps using the previous exports, although no apply is due during that time.
     """
     pool = scope.kind == TERRAFORM_MACHINE_POOL
-    wanted = inputs.approval_hash if pool else inputs.hash
+    live = live_plan(scope.plans.items)
+    wanted = inputs.hash_for(live.inputs_hash if live else "")
     due, policy = scope.normal.apply_due or pool, scope.config.apply_policy
     _apply_transitions(
         scope, changes.obsolete_plans(scope.plans.items, wanted_hash=wanted, apply_due=due, policy=policy)
     )
+    apply = scope.jobs.newest("apply")
+    if (
+        apply is not None
+        and apply.unverified
+        and apply.job.uses.credentials_changed(job_inputs.uses(scope, scope.normal.inputs))
+    ):
+        _apply_transitions(scope, changes.plans_with_replaced_credentials(scope.plans.items))
     store.prune_plans(scope.client, scope.namespace, scope.plans.items)
 
 

@@ -29,17 +29,22 @@ from captf_controllers.api.kinds import (
     TERRAFORM_PLAN,
 )
 from captf_controllers.identity.usage import users_of
-from captf_controllers.jobs.result import EMPTY_PLAN_HASH
 from captf_controllers.rbac.runner_access import BINDING
 from captf_controllers.rbac.sweep import sweep_namespace
 from captf_controllers.reconcile.launch import start
+from captf_controllers.runner.plan.verification import REQUEST_FILE
 from captf_controllers.webhooks.workload import check_workload
 from captf_runtime.objects import JOB, ROLE_BINDING, SECRET, SERVICE_ACCOUNT, Object, name_of
 
 OTHER_IMAGE = "example.com/modules/x:v2"
 APPLIED_MIRROR, NEW_MIRROR = names.credential_mirror(IDENTITY), names.credential_mirror("new")
-CREATES_EVERYTHING = {"hash": "p2:1", "create": 1, "resources": ["module.role.aws_vpc.main (create)"]}
-EXPECT_EMPTY_PLAN = f"--expect-plan={EMPTY_PLAN_HASH}"
+CREATES_EVERYTHING = {
+    "hash": "p2:1",
+    "create": 1,
+    "missing": 1,
+    "resources": ["module.role.aws_vpc.main (missing)"],
+}
+EXPECT_PLAN = "--expect-plan=p2:1"
 LONGEST_BACKOFF = 700
 DRIFT_INTERVAL = 2000
 
@@ -111,6 +116,19 @@ def next_destroy(case: Case) -> None:
     case.advance(LONGEST_BACKOFF)
     case.settle()
     assert case.job("destroy")
+
+
+def unverified_settings(case: Case) -> list[str]:
+    """Return the settings that the running apply must verify before it changes anything."""
+    return list(json.loads(case.run_files(case.job("apply"))[REQUEST_FILE]).get("changed", ()))
+
+
+def block_with_missing_resources(case: Case) -> None:
+    """End the apply as one that cannot find its resources. The refresh that may follow finds them all."""
+    case.advance(1)
+    verification = {"credentials": "0", "missing": 1, "blocked": True}
+    case.end("blocked", plan=CREATES_EVERYTHING, steps=("init", "plan"), verification=verification)
+    finish_running_jobs(case)
 
 
 def approve_plan(case: Case) -> None:
@@ -370,8 +388,7 @@ class TestIdentityChange:
         case.spec(identityRef={"name": "new"})
         case.settle()
         assert credentials_of(case.job("apply")) == NEW_MIRROR
-        assert EXPECT_EMPTY_PLAN in arguments_of(case.job())
-        assert len(case.event_messages("CloudAccessChanged")) == 1
+        assert unverified_settings(case) == ["identityRef"]
         finish_running_jobs(case)
         assert len(case.jobs("apply")) == 2
         start_destroy(case)
@@ -394,9 +411,7 @@ class TestIdentityChange:
         case = mutable_case
         case.spec(identityRef={"name": "new"})
         case.settle()
-        case.advance(1)
-        case.end("plan-changed", plan=CREATES_EVERYTHING, steps=("init", "plan"))
-        case.settle()
+        block_with_missing_resources(case)
         case.advance(DRIFT_INTERVAL)
         case.settle()
         assert "activeJob" not in case.status
@@ -409,13 +424,11 @@ class TestIdentityChange:
         case = mutable_case
         case.spec(identityRef={"name": "new"})
         case.settle()
-        case.advance(1)
-        case.end("plan-changed", plan=CREATES_EVERYTHING, steps=("init", "plan"))
-        case.settle()
+        block_with_missing_resources(case)
         approve_plan(case)
         case.settle()
         assert credentials_of(case.job("apply")) == NEW_MIRROR
-        assert EXPECT_EMPTY_PLAN not in arguments_of(case.job())
+        assert EXPECT_PLAN in arguments_of(case.job())
         finish_running_jobs(case)
         assert case.status_and_reason("InputsApplied") == "True/InputsApplied"
 
@@ -475,14 +488,12 @@ class TestAccessChangeWithLostInputs:
 
     def block_apply(self, case: Case) -> None:
         case.settle()
-        assert EXPECT_EMPTY_PLAN in arguments_of(case.job("apply"))
-        case.advance(1)
-        case.end("plan-changed", plan=CREATES_EVERYTHING, steps=("init", "plan"))
-        case.settle()
+        assert unverified_settings(case) == ["unknown"]
+        block_with_missing_resources(case)
 
     def test_change_is_verified_by_one_apply(self, case: Case) -> None:
         case.settle()
-        assert EXPECT_EMPTY_PLAN in arguments_of(case.job("apply"))
+        assert unverified_settings(case) == ["unknown"]
         finish_running_jobs(case)
         assert len(case.jobs("apply")) == 2
         case.remove_inputs()
@@ -571,15 +582,13 @@ def test_identity_change_after_a_failed_first_apply_is_verified_if_resources_exi
     case.harness.add_identity("new")
     case.spec(identityRef={"name": "new"})
     case.settle()
-    assert (EXPECT_EMPTY_PLAN in arguments_of(case.job("apply"))) == bool(resources)
+    assert unverified_settings(case) == ["identityRef"] * resources
     if resources:
-        case.advance(1)
-        case.end("plan-changed", plan=CREATES_EVERYTHING, steps=("init", "plan"))
-        case.settle()
+        block_with_missing_resources(case)
         assert "activeJob" not in case.status
         approve_plan(case)
         case.settle()
-        assert EXPECT_EMPTY_PLAN not in arguments_of(case.job("apply"))
+        assert EXPECT_PLAN in arguments_of(case.job("apply"))
     finish_running_jobs(case)
     assert case.status_and_reason("InputsApplied") == "True/InputsApplied"
 
@@ -633,7 +642,7 @@ class TestJobEnvironment:
         case.spec(jobs={"env": env(REGION="south")})
         case.advance(DRIFT_INTERVAL)
         case.settle()
-        assert EXPECT_EMPTY_PLAN in arguments_of(case.job("apply"))
+        assert unverified_settings(case) == ["jobs"]
         finish_running_jobs(case)
         assert len(case.jobs("apply")) == 2
         start_destroy(case)

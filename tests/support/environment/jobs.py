@@ -153,6 +153,7 @@ class JobActions(StateActions):
         serial: int | None = None,
         plan: Mapping[str, Any] | None = None,
         drift: Mapping[str, Any] | None = None,
+        verification: Mapping[str, Any] | None = None,
         errors: tuple[str, ...] = (),
     ) -> None:
         """End a Job as the runner and the Job controller would.
@@ -168,6 +169,8 @@ class JobActions(StateActions):
         if outcome == "succeeded":
             self._write_state(job, op, state, resources, serial)
         message = self._result(op, outcome, tail, steps, plan, drift, errors)
+        if message and verification:
+            message = json.dumps(json.loads(message) | {"verification": verification})
         now = format_time(self.clock.now())
         if "apply" not in steps:
             self.record_progress(job)

@@ -37,7 +37,6 @@ from captf_controllers.jobs.leases import Claim, Wait
 from captf_controllers.jobs.operations import BACKGROUND, tick_for
 from captf_controllers.jobs.podspec import Approval, Guard, JobRequest, JobTarget, Restore, build_job
 from captf_controllers.jobs.policy import with_environment
-from captf_controllers.jobs.result import EMPTY_PLAN_HASH
 from captf_controllers.jobs.stuck import stop_if_blocking
 from captf_controllers.jobs.views import view_job
 from captf_controllers.ledger import transitions
@@ -45,6 +44,7 @@ from captf_controllers.ledger.access import Access
 from captf_controllers.ledger.corrections import requested_paths
 from captf_controllers.ledger.per_run import create_per_run
 from captf_controllers.ledger.values import JobValues, ValuesLost
+from captf_controllers.ledger.verified import VerificationRequest
 from captf_controllers.observe.evidence import (
     TERMINATING,
     TOO_LARGE,
@@ -54,8 +54,9 @@ from captf_controllers.observe.evidence import (
 )
 from captf_controllers.observe.owners import is_cluster_paused
 from captf_controllers.reconcile import run_requests, writes
-from captf_controllers.reconcile.config import access_changes, job_access
+from captf_controllers.reconcile.config import job_access
 from captf_controllers.reconcile.launch import job_inputs
+from captf_controllers.reconcile.launch.verification import prepare_verification
 from captf_controllers.reconcile.next_job import Decision
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope
@@ -189,7 +190,8 @@ def _start(scope: Scope, start_request: StartRequest, values: JobValues | Values
         scope.start.credentials = _prepare_credentials(scope, values.access, keep_mirrors=differs)
     if not scope.start.credentials.ready:
         return Outcome(delays.GATE if differs else delays.LAG)
-    job_request = _job_request(scope, start_request, values)
+    verification = prepare_verification(scope, start_request, values.run_inputs(""))
+    job_request = _job_request(scope, start_request, values, verification)
     deadline, gate = scope.config.jobs.deadline_seconds, scope.env.options.cluster_operation_gate
     claim = Claim(scope.leases, start_request.operation, job_request.name, deadline, gate=gate)
     try:
@@ -208,7 +210,7 @@ def _start(scope: Scope, start_request: StartRequest, values: JobValues | Values
         writes.block_move(scope, before, blocked=False)
         claim.withdraw()
         return Outcome(delays.LAG)
-    return _create(scope, start_request, values, job_request, claim)
+    return _create(scope, start_request, values, job_request, claim, verification)
 
 
 def _unapplied_values_blocker(evidence: Evidence, paths: Sequence[str]) -> Blocker:
@@ -247,14 +249,14 @@ def _request_slot(scope: Scope, start_request: StartRequest) -> Blocker | None:
     return Blocker(reasons.WAITING_FOR_JOB_SLOT, wait.message, wait.seconds) if wait else None
 
 
-def _job_request(scope: Scope, start_request: StartRequest, values: JobValues) -> JobRequest:
+def _job_request(
+    scope: Scope, start_request: StartRequest, values: JobValues, verification: VerificationRequest | None
+) -> JobRequest:
     op, credentials = start_request.operation, scope.start.credentials
     assert credentials is not None
     remediation = start_request.reason == "DriftRemediation"
     inputs, decision, apply = scope.rendered, scope.normal.decision, op == "apply"
     backup = scope.restore.start.backup if op == "restore" and scope.restore.start is not None else None
-    access_change = _access_change_to_verify(scope) if apply else ""
-    approval = Approval(EMPTY_PLAN_HASH) if access_change else _approval(decision)
     job_request = JobRequest(
         target=JobTarget(scope.kind.kind, scope.namespace, scope.name, scope.uid, scope.cluster_name),
         op=op,
@@ -276,8 +278,9 @@ def _job_request(scope: Scope, start_request: StartRequest, values: JobValues) -
         service_account=credentials.service_account,
         force_unlock=scope.lock.id if scope.lock is not None and scope.lock.kind == "stale" else "",
         guard=_guard(scope, values) if apply else None,
-        approval=approval if apply else None,
-        access_change=access_change,
+        approval=_approval(decision) if apply else None,
+        access_change=",".join(verification.changed) if verification else "",
+        has_resources=apply and scope.state is not None and scope.state.managed_resources > 0,
         restore=Restore(backup.serial, backup.chunks, backup.resources) if backup is not None else None,
         runner_events=scope.env.options.runner_events and op not in BACKGROUND,
         image_fallbacks=values.fallbacks,
@@ -333,24 +336,6 @@ def _guard(scope: Scope, values: JobValues) -> Guard | None:
     return None
 
 
-def _access_change_to_verify(scope: Scope) -> str:
-    """Return the changed identity or Job environment fields that the next apply must verify, or "".
-
-    Such an apply stops for approval unless its plan is empty. An empty plan shows that the new settings see the same
-    resources. In another cloud account or region the plan would create them all again, which the check for deletions
-    does not stop.
-    """
-    decision = scope.normal.decision
-    approved = decision is not None and (decision.expect_plan is not None or decision.allow_deletes)
-    if approved or scope.state is None:
-        return ""
-    changes = access_changes(scope, scope.config)
-    if scope.ledger.never_worked:
-        # A failed first apply is repaired without approval, but another account would lose track of what it created.
-        changes = [name for name in changes if name == "spec.identityRef" and scope.state.managed_resources]
-    return " and ".join(changes)
-
-
 def _approval(decision: Decision | None) -> Approval | None:
     if decision is None or decision.expect_plan is None:
         return None
@@ -358,7 +343,12 @@ def _approval(decision: Decision | None) -> Approval | None:
 
 
 def _create(
-    scope: Scope, start_request: StartRequest, values: JobValues, job_request: JobRequest, claim: Claim
+    scope: Scope,
+    start_request: StartRequest,
+    values: JobValues,
+    job_request: JobRequest,
+    claim: Claim,
+    verification: VerificationRequest | None,
 ) -> Outcome | Blocker:
     """Create the Job, record its inputs in the durable inputs Secret, then create the Secret that its pod mounts.
 
@@ -376,7 +366,7 @@ def _create(
         inputs, first = values.run_inputs(name), start_request.reason == "NoState"
         if start_request.operation == "apply":  # Only an apply changes the applied values.
             scope.record(transitions.apply_started(scope.ledger, inputs, makes_state=first))
-        create_per_run(scope.client, job, inputs)
+        create_per_run(scope.client, job, inputs, verification)
     except Forbidden as error:
         return _blocker_if_terminating(scope, error)
     finally:
@@ -426,11 +416,6 @@ def _emit_warnings(scope: Scope, values: JobValues, request: JobRequest, job: Ob
             mismatch if request.op == "destroy" else reasons.EVENT_CLOUD_ACCESS_CHANGED,
             _explain_ignored_fields(scope, ignored),
         )
-    if request.op == "apply" and (changes := access_changes(scope, scope.config)):
-        detail = (
-            f"applies a change of {' and '.join(changes)}, which may select another cloud account or region"
-        )
-        warn(reasons.EVENT_CLOUD_ACCESS_CHANGED, detail)
     if values.unpinned and request.op in {"destroy", "restore"}:
         detail = f"runs {values.image} unpinned, because no image digest of a successful apply is recorded"
         warn(reasons.EVENT_DIGEST_UNKNOWN, detail)

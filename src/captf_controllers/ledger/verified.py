@@ -1,0 +1,141 @@
+"""The verified values: those that last saw the object's resources. All functions are pure.
+
+CAPTF cannot know which setting selects a cloud account or region. A Job whose values differ from the verified ones
+therefore checks that it can see the resources before it acts (see `captf_controllers.runner.plan.verification`).
+
+Only salted fingerprints are stored. The salt is random and never leaves Secrets. It therefore survives a move and a
+restore, and a reader of Jobs or pods cannot test guesses of the credentials.
+"""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Final
+
+import msgspec
+
+from captf_controllers.api.canonical import Json, canonical
+from captf_controllers.api.kinds import Role
+from captf_controllers.inputs.contract import contract_inputs
+from captf_controllers.ledger.applied_values import find_applied_values
+from captf_controllers.ledger.model import Ledger
+from captf_controllers.ledger.stored_inputs import RunInputs, VerifiedValues
+from captf_controllers.ledger.transitions import with_durable
+from captf_controllers.runner.plan.verification import UNKNOWN
+
+#: With more variables than this, they share one fingerprint, so that the fingerprints fit in an annotation.
+_MAX_NAMED_VARIABLES: Final = 100
+
+
+class Witness(msgspec.Struct, frozen=True):
+    """Credentials that have seen resources of these providers in another object of the cluster."""
+
+    salt: str
+    credentials: str
+    providers: tuple[str, ...]
+
+
+class VerificationRequest(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
+    """The instructions for the runner of one Job. They are a file of its per-run Secret.
+
+    Attributes:
+        settings: the fingerprints of the Job's own settings, which are recorded if the Job acts.
+        credentials: the fingerprint of the verified credentials, or "" if it is unknown.
+        changed: the paths of the settings that differ from the verified values, or only "unknown".
+        allow_missing: whether the Job treats missing resources as deleted, whatever has changed.
+        observe: whether the Job reports which resources it sees, even if nothing has changed.
+    """
+
+    salt: str
+    settings: dict[str, str]
+    credentials: str = ""
+    changed: tuple[str, ...] = ()
+    allow_missing: bool = False
+    observe: bool = False
+    witnesses: tuple[Witness, ...] = ()
+
+
+def request_verification(ledger: Ledger, inputs: RunInputs, new_salt: str) -> VerificationRequest:
+    """Compare the settings of a new Job with the verified values. `new_salt` is used if none are recorded."""
+    verified = ledger.verified or _applied_as_verified(ledger, new_salt)
+    if verified is None:
+        return VerificationRequest(
+            new_salt, _fingerprints(ledger.owner.role, inputs, new_salt), "", (UNKNOWN,)
+        )
+    settings = _fingerprints(ledger.owner.role, inputs, verified.salt)
+    changed = {path for path, _ in settings.items() ^ verified.settings.items()}
+    return VerificationRequest(verified.salt, settings, verified.credentials, tuple(sorted(changed)))
+
+
+def _applied_as_verified(ledger: Ledger, salt: str) -> VerifiedValues | None:
+    """Return the settings of the last apply that ran, which saw the resources with credentials that are unknown.
+
+    This covers the objects of earlier releases, and an apply that ended without a result.
+    """
+    has_run = ledger.applied is not None or ledger.unfinished.changed_resources
+    applied = find_applied_values(ledger, "") if has_run else None
+    return VerifiedValues(salt, _fingerprints(ledger.owner.role, applied.inputs, salt)) if applied else None
+
+
+def _fingerprints(role: Role, inputs: RunInputs, salt: str) -> dict[str, str]:
+    """Return a fingerprint of each setting that may select a cloud account or region, by its name for users."""
+    values = inputs.tfvars() or {}
+    contract = contract_inputs(role, values)
+    variables = {f"variables.{name}": value for name, value in values.items() if name not in contract}
+    settings: Mapping[str, Json] = {
+        "source.image": inputs.image,
+        "identityRef": [inputs.identity_kind, inputs.identity],
+        "jobs": inputs.environment,
+        "exports": values.get("captf_cluster_outputs"),
+        **(variables if len(variables) <= _MAX_NAMED_VARIABLES else {"variables": variables}),
+    }
+    return {
+        path: hmac.digest(salt.encode(), canonical([path, value]).encode(), "sha256").hex()[:16]
+        for path, value in settings.items()
+    }
+
+
+def values_verified(
+    ledger: Ledger,
+    request: VerificationRequest,
+    credentials: str,
+    seen: Sequence[str],
+    *,
+    apply_job: str = "",
+    relocated: datetime | None = None,
+) -> Ledger:
+    """Record the values of a Job that has passed its check and has acted on the resources.
+
+    A machine or pool is a witness only for credentials that have replaced earlier ones. It may have been created with
+    a key of the wrong account, and must not confirm that key for the older objects of its cluster.
+
+    Args:
+        credentials: the fingerprint that the Job reported.
+        seen: the providers whose resources the Job found. It is empty if the Job did not check.
+        apply_job: the name of the Job if it is an apply.
+        relocated: the time of the Job, if a user allowed it to act although it could not find the resources.
+    """
+    before = ledger.verified or VerifiedValues(request.salt, request.settings)
+    replaced = credentials != before.credentials
+    is_witness = replaced or (bool(seen) and ledger.owner.role == "cluster")
+    verified = VerifiedValues(
+        salt=request.salt,
+        settings=request.settings,
+        credentials=credentials,
+        seen=tuple(seen) if is_witness else before.seen,
+        apply_job=apply_job or before.apply_job,
+        relocated=(relocated if replaced else None) or before.relocated,
+    )
+    return with_durable(ledger, verified=verified)
+
+
+def witness_for(verified: VerifiedValues | None, created: datetime) -> Witness | None:
+    """Return what another object's verified values show to an object that was created at `created`, if anything.
+
+    An object that a user has since moved to another account shows nothing about the objects that stayed behind.
+    """
+    if verified is None or not verified.seen or (verified.relocated and verified.relocated >= created):
+        return None
+    return Witness(verified.salt, verified.credentials, verified.seen)

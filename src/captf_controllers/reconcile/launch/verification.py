@@ -1,0 +1,123 @@
+"""Prepares the check with which a Job verifies that it can see the infrastructure, and finds witnesses for it.
+
+A machine whose only instance was terminated sees nothing, exactly like a machine with a key of the wrong account. If
+its credentials have changed, a *witness* decides: another object of the cluster that sees its own resources with the
+same credentials.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+from msgspec.structs import replace
+
+from captf_controllers.api import annotations as keys
+from captf_controllers.api import labels, names
+from captf_controllers.api.kinds import (
+    TERRAFORM_CLUSTER,
+    TERRAFORM_MACHINE,
+    TERRAFORM_MACHINE_POOL,
+    workload_kind,
+)
+from captf_controllers.inputs.contract import at
+from captf_controllers.jobs.operations import BACKGROUND
+from captf_controllers.ledger.encoding import decode_durable
+from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs
+from captf_controllers.ledger.verified import VerificationRequest, request_verification, witness_for
+from captf_controllers.reconcile.next_job import RESOURCES_MISSING
+from captf_controllers.reconcile.results import StartRequest
+from captf_controllers.reconcile.scope import Scope
+from captf_runtime.client.errors import ApiError, NotFound
+from captf_runtime.objects import (
+    SECRET,
+    Object,
+    annotations_of,
+    format_time,
+    is_deleting,
+    kind_name_of,
+    name_of,
+    uid_of,
+)
+
+_MAX_WITNESSES: Final = 3
+
+
+def prepare_verification(scope: Scope, start: StartRequest, inputs: RunInputs) -> VerificationRequest | None:
+    """Return the instructions for the runner of a new Job, or None for a restore, which contacts no cloud."""
+    op = start.operation
+    if op == "restore":
+        return None
+    request = request_verification(scope.ledger, inputs, secrets.token_hex(16))
+    if scope.state is None or not scope.state.managed_resources:
+        return replace(request, changed=(), allow_missing=True)
+    others = () if request.changed else _candidates(scope, inputs, retry=scope.jobs.failures(op).n > 0)
+    witnesses = (witness_for(durable.verified, scope.created) for _, durable in others)
+    requested = scope.kind == TERRAFORM_CLUSTER and start.reason == "RefreshRequested"
+    return replace(
+        request,
+        allow_missing=op == "destroy" and scope.annotation(keys.DESTROY_INFRASTRUCTURE) == scope.uid,
+        observe=requested or start.reason == RESOURCES_MISSING,
+        witnesses=tuple(filter(None, witnesses)),
+    )
+
+
+def request_witnesses(scope: Scope, inputs: RunInputs) -> None:
+    """Request a refresh of other objects with the same identity, so that they verify the current credentials.
+
+    All requests of one minute have the same value, so many blocked machines cause only one refresh of their cluster.
+    """
+    value = format_time(scope.now.replace(second=0, microsecond=0))
+    for obj, _ in _candidates(scope, inputs, retry=True):
+        if annotations_of(obj).get(keys.REFRESH_REQUESTED_AT) == value or not _can_refresh(obj):
+            continue
+        patch = {"metadata": {"annotations": {keys.REFRESH_REQUESTED_AT: value}}}
+        try:
+            scope.client.patch(workload_kind(kind_name_of(obj)), name_of(obj), patch, scope.namespace)
+        except ApiError as error:  # The next blocked Job repeats the request.
+            scope.ctx.logger.warning("failed to request a refresh", target=name_of(obj), err=error)
+
+
+def _candidates(scope: Scope, inputs: RunInputs, *, retry: bool) -> Iterator[tuple[Object, DurableInputs]]:
+    """Yield the objects that can be witnesses for the identity in `inputs`, each with its durable inputs.
+
+    The TerraformCluster is normally enough. Its machines and pools are listed only after a Job has failed.
+    """
+
+    def with_same_identity() -> Iterator[tuple[Object, DurableInputs]]:
+        for obj in _other_objects(scope, with_members=retry):
+            with suppress(NotFound):
+                name = names.durable_inputs_secret(kind_name_of(obj), name_of(obj))
+                durable = decode_durable(scope.env.cache.get(SECRET, name, scope.namespace))
+                if (durable.identity_kind, durable.identity) == (inputs.identity_kind, inputs.identity):
+                    yield obj, durable
+
+    return islice(with_same_identity(), _MAX_WITNESSES)
+
+
+def _other_objects(scope: Scope, *, with_members: bool) -> Iterator[Object]:
+    """Yield the TerraformCluster, and then the machines and pools that can run a refresh."""
+    cluster = scope.owners.terraform_cluster if scope.kind != TERRAFORM_CLUSTER else None
+    if cluster is not None:
+        yield cluster
+        if _can_refresh(cluster) and _check_fails(cluster):
+            return  # The credentials are probably wrong, and then every machine and pool fails too.
+    if not with_members or not scope.cluster_name:
+        return
+    selector = f"{labels.CLUSTER_NAME}={names.label_value(scope.cluster_name)}"
+    for kind in (TERRAFORM_MACHINE_POOL, TERRAFORM_MACHINE):
+        for obj in scope.env.cache.list(kind, scope.namespace, label_selector=selector):
+            if uid_of(obj) != scope.uid and _can_refresh(obj) and not _check_fails(obj):
+                yield obj
+
+
+def _can_refresh(obj: Object) -> bool:
+    stopped = is_deleting(obj) or not annotations_of(obj).keys().isdisjoint((keys.PAUSED, keys.MANAGED_BY))
+    return not stopped and at(obj, "status", "initialization", "provisioned") is True
+
+
+def _check_fails(obj: Object) -> bool:
+    return any(at(failure, "operation") in BACKGROUND for failure in at(obj, "status", "failures") or ())

@@ -1,0 +1,278 @@
+"""A Job acts only where it can see the infrastructure, and ordinary work never waits for a person.
+
+The checks in `invariants.py` run during each sequence. The assertions here add the expected outcome.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from tests.chaos import actions, starting_points
+from tests.chaos.actions import HOME_ACCOUNT, OTHER_ACCOUNT, run_normally
+from tests.chaos.checked_environment import CheckedEnvironment
+from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
+from tests.chaos.invariants import conditions_of
+from tests.chaos.profile import chaos_profile
+from tests.chaos.simulated_runner import ADDRESS
+from tests.support.cluster_backup import RestoreOptions
+
+from captf_controllers.api.kinds import TERRAFORM_PLAN
+from captf_runtime.objects import Object
+
+Event = Callable[[CheckedEnvironment, ObjectRef], None]
+
+
+@pytest.fixture
+def ready(env: CheckedEnvironment) -> CheckedEnvironment:
+    starting_points.reset(env, starting_points.all_ready)
+    return env
+
+
+def pending_plans(env: CheckedEnvironment) -> list[Object]:
+    return [plan["spec"] for plan in env.stored(TERRAFORM_PLAN) if plan["status"]["phase"] == "Pending"]
+
+
+def request_refresh(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    actions.request_run(env, ref, "refresh", str(env.cloud.next_number()))
+
+
+# Mistakes
+
+
+@pytest.mark.parametrize("remedy", ["correct the key", "confirm"])
+def test_destroy_with_key_of_another_account_waits(ready: CheckedEnvironment, remedy: str) -> None:
+    actions.replace_key(ready, CLUSTER_REF, OTHER_ACCOUNT)
+    actions.delete(ready, MACHINE_REF)
+    run_normally(ready, 3)
+    message = ready.condition(*MACHINE_REF, "ApplyJobSucceeded")["message"]
+    assert f"cannot find {ADDRESS} after a change of credentials" in message
+    assert "destroy-infrastructure" in message
+    if remedy == "confirm":
+        actions.confirm_destroy(ready, MACHINE_REF)
+    else:
+        actions.replace_key(ready, CLUSTER_REF, HOME_ACCOUNT)
+    run_normally(ready, 2, seconds=1)
+    assert not ready.has_finalizer(MACHINE_REF)
+
+
+def test_refresh_with_key_of_another_account_changes_nothing(
+    ready: CheckedEnvironment, ref: ObjectRef
+) -> None:
+    state = ready.state_of(ref)
+    actions.replace_key(ready, CLUSTER_REF, OTHER_ACCOUNT)
+    request_refresh(ready, ref)
+    run_normally(ready, 3)
+    assert ready.state_of(ref) == state
+    assert ready.status_and_reason(*ref, "InfrastructureHealthy") == "True/Healthy"
+    assert f"cannot find {ADDRESS}" in ready.condition(*ref, "DriftJobSucceeded")["message"]
+
+
+@pytest.mark.parametrize("target", [CLUSTER_REF, POOL_REF], ids=lambda ref: ref.kind)
+def test_change_of_region_waits_for_approval(ready: CheckedEnvironment, target: ObjectRef) -> None:
+    actions.change_region(ready, target, "south")
+    run_normally(ready, 5, seconds=700)
+    [plan] = pending_plans(ready)
+    assert (plan["summary"]["missing"], plan["summary"]["changedSettings"]) == (1, "variables.region")
+    assert "variables.region" in ready.condition(*target, "ApplyJobSucceeded")["message"]
+    assert len(ready.jobs(target.name, op="apply")) == 2
+    actions.approve_plans(ready, target)
+    run_normally(ready, 3)
+    [resource] = ready.cloud.tracked(target)
+    assert ready.cloud.existing[resource].values.region == "south"
+
+
+def test_apply_that_a_wrong_key_blocked_continues_when_the_key_is_corrected(
+    ready: CheckedEnvironment,
+) -> None:
+    actions.replace_key(ready, CLUSTER_REF, OTHER_ACCOUNT)
+    actions.change_size(ready, POOL_REF, 2)
+    run_normally(ready, 3)
+    assert pending_plans(ready)
+    actions.replace_key(ready, CLUSTER_REF, HOME_ACCOUNT)
+    run_normally(ready, 4)
+    [resource] = ready.cloud.tracked(POOL_REF)
+    assert (ready.cloud.existing[resource].values.size, pending_plans(ready)) == (2, [])
+
+
+def test_key_that_changes_before_the_pod_starts_is_verified(ready: CheckedEnvironment) -> None:
+    actions.delete(ready, MACHINE_REF)
+    ready.settle(*MACHINE_REF)
+    destroy = ready.running_job(MACHINE_REF.name, op="destroy")
+    actions.replace_key(ready, CLUSTER_REF, OTHER_ACCOUNT)
+    ready.checked_reconcile(CLUSTER_REF)
+    ready.runner.finish(destroy)
+    ready.checked_reconcile(MACHINE_REF)
+    assert ready.cloud.tracked(MACHINE_REF)
+
+
+def test_destroy_is_verified_after_the_stored_inputs_are_lost(env: CheckedEnvironment) -> None:
+    starting_points.reset(env, starting_points.cluster_ready)
+    actions.delete_secrets(env, CLUSTER_REF, "inputs")
+    actions.delete(env, CLUSTER_REF)
+    actions.change_region(env, CLUSTER_REF, "south")
+    run_normally(env, 2)
+    assert "never verified" in env.condition(*CLUSTER_REF, "ApplyJobSucceeded")["message"]
+    actions.change_region(env, CLUSTER_REF, "north")
+    run_normally(env, 3)
+    assert (env.has_finalizer(CLUSTER_REF), env.cloud.existing) == (False, {})
+
+
+def test_machine_created_with_a_wrong_key_is_no_witness_for_that_key(env: CheckedEnvironment) -> None:
+    env.provisioned(*POOL_REF)
+    actions.pause_object(env, CLUSTER_REF, True)
+    actions.replace_key(env, CLUSTER_REF, OTHER_ACCOUNT)
+    env.provisioned(*MACHINE_REF)
+    state = env.state_of(POOL_REF)
+    request_refresh(env, POOL_REF)
+    run_normally(env, 5, seconds=301)
+    assert env.state_of(POOL_REF) == state
+
+
+# Ordinary work
+
+
+def test_key_rotation_starts_no_job(ready: CheckedEnvironment) -> None:
+    run_normally(ready, 2, seconds=1)
+    known = len(ready.cloud.runs)
+    actions.replace_key(ready, CLUSTER_REF, HOME_ACCOUNT)
+    run_normally(ready, 2, seconds=1)
+    assert len(ready.cloud.runs) == known
+
+
+@pytest.mark.parametrize("witness", [CLUSTER_REF, POOL_REF], ids=lambda ref: ref.kind)
+def test_terminated_machine_is_reported_and_deleted_after_key_rotations(
+    ready: CheckedEnvironment, witness: ObjectRef
+) -> None:
+    actions.pause_object(ready, POOL_REF if witness == CLUSTER_REF else CLUSTER_REF, True)
+    actions.replace_key(ready, CLUSTER_REF, HOME_ACCOUNT)
+    actions.delete_by_hand(ready, MACHINE_REF)
+    request_refresh(ready, MACHINE_REF)
+    run_normally(ready, 7)
+    assert ready.status_and_reason(*MACHINE_REF, "InfrastructureHealthy") == "False/InstanceTerminated"
+    actions.replace_key(ready, CLUSTER_REF, HOME_ACCOUNT)
+    actions.delete(ready, MACHINE_REF)
+    run_normally(ready, 2)
+    assert not ready.has_finalizer(MACHINE_REF)
+
+
+def test_verified_values_survive_a_restore(env: CheckedEnvironment) -> None:
+    starting_points.reset(env, starting_points.cluster_ready)
+    actions.restore_backup(env, CLUSTER_REF, RestoreOptions())
+    run_normally(env, 1)
+    actions.delete_by_hand(env, CLUSTER_REF)
+    actions.delete(env, CLUSTER_REF)
+    run_normally(env, 2)
+    assert not env.has_finalizer(CLUSTER_REF)
+
+
+def test_identity_switch_within_the_account_does_not_delay_other_changes(ready: CheckedEnvironment) -> None:
+    actions.change_identity(ready, CLUSTER_REF, HOME_ACCOUNT)
+    actions.change_size(ready, POOL_REF, 3)
+    run_normally(ready, 6, seconds=31)
+    [resource] = ready.cloud.tracked(POOL_REF)
+    values = ready.cloud.existing[resource].values
+    assert (values.size, values.key.endswith("second-identity")) == (3, True)
+    assert not ready.stored(TERRAFORM_PLAN)
+
+
+def terminate_instance(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    actions.delete_by_hand(env, MACHINE_REF if ref == CLUSTER_REF else ref)
+
+
+def resize(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    actions.change_size(env, POOL_REF if ref == MACHINE_REF else ref, env.cloud.next_number())
+
+
+def replace_machine(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    (actions.delete if env.object_of(MACHINE_REF) else actions.create)(env, MACHINE_REF)
+
+
+def change_key(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    actions.replace_key(env, ref, HOME_ACCOUNT)
+
+
+def switch_identity(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    actions.change_identity(env, ref, HOME_ACCOUNT)
+
+
+def crash(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    env.checked_reconcile(ref, crash_after=env.cloud.next_number() % 4 + 1)
+
+
+ORDINARY: list[Event] = [
+    terminate_instance,
+    resize,
+    replace_machine,
+    request_refresh,
+    crash,
+    actions.start_job,
+    partial(actions.finish_job, outcome="succeeded"),
+    partial(actions.finish_job, outcome="failed", effect="recorded"),
+    partial(actions.finish_job, outcome="interrupted", effect="recorded"),
+    partial(actions.advance_time, seconds=601),
+]
+
+
+MISTAKES: list[Event] = [
+    partial(actions.replace_key, account=OTHER_ACCOUNT),
+    partial(actions.change_identity, account=OTHER_ACCOUNT),
+    partial(actions.change_region, region="south"),
+    partial(actions.change_region, region="north"),
+    partial(actions.finish_job, outcome="no-result", effect="recorded"),
+    partial(actions.delete_secrets, group="inputs"),
+    actions.delete,
+    actions.delete_by_hand,
+    actions.approve_plans,
+    change_key,
+]
+
+
+def sequences(events: list[Event]) -> st.SearchStrategy[list[tuple[Event, ObjectRef, bool]]]:
+    """Generate events, each with its object and with whether all objects are reconciled afterwards."""
+    steps = st.tuples(st.sampled_from(events), st.sampled_from(ALL_REFS), st.booleans())
+    return st.lists(steps, min_size=12, max_size=24)
+
+
+def play(env: CheckedEnvironment, events: list[tuple[Event, ObjectRef, bool]]) -> None:
+    starting_points.reset(env, starting_points.all_ready)
+    for event, ref, reconcile in events:
+        event(env, ref)
+        for target in ALL_REFS if reconcile else ():
+            env.checked_reconcile(target)
+
+
+@chaos_profile(8)
+@given(events=sequences([*MISTAKES, *ORDINARY]))
+def test_no_mistake_loses_infrastructure(
+    module_env: CheckedEnvironment, events: list[tuple[Event, ObjectRef, bool]]
+) -> None:
+    play(module_env, events)
+    run_normally(module_env, 4, seconds=661)
+
+
+# The two changes are not mixed: no object can verify a new key of an identity that its cluster has stopped using.
+@pytest.mark.parametrize("change", [change_key, switch_identity])
+def test_ordinary_work_never_needs_a_person(module_env: CheckedEnvironment, change: Event) -> None:
+    @chaos_profile(6)
+    @given(sequences([change, *ORDINARY, change]))
+    def check(events: list[tuple[Event, ObjectRef, bool]]) -> None:
+        env = module_env
+        play(env, events)
+        run_normally(env, 10, seconds=661)
+        assert not pending_plans(env)
+        for ref in reversed(ALL_REFS):
+            conditions = conditions_of(env.object_of(ref) or {})
+            for type_ in ("StateReadable", "ApplyJobSucceeded"):
+                assert conditions.get(type_, {}).get("status") != "False", conditions[type_]
+            actions.delete(env, ref)
+        for _ in range(12):
+            if any(map(env.has_finalizer, ALL_REFS)):
+                run_normally(env, 1, seconds=661)
+        assert not env.cloud.existing
+        assert not [conditions_of(obj) for obj in map(env.object_of, ALL_REFS) if obj]
+
+    check()
