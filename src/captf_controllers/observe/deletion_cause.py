@@ -1,11 +1,13 @@
-"""Gather the evidence that a deletion is a side effect of an uninstall or a restore."""
+"""Gather the evidence that a deletion is a side effect of an uninstall, a restore or a `clusterctl move`."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from datetime import datetime
 
-from captf_controllers.api.annotations import DESTROY_INFRASTRUCTURE
+from captf_controllers.api import reasons
+from captf_controllers.api.annotations import DELETE_FOR_MOVE, DESTROY_INFRASTRUCTURE
 from captf_controllers.api.kinds import CLUSTER, MACHINE_OWNER_KINDS, OWNER_KINDS
 from captf_controllers.api.names import is_valid_object_name
 from captf_controllers.ledger import storage
@@ -14,10 +16,13 @@ from captf_controllers.observe.evidence import Evidence
 from captf_controllers.observe.owners import Owners, owner_reference
 from captf_controllers.observe.side_effects import (
     Crd,
+    MoveEvidence,
     Ownership,
     SideEffect,
     caused_by_crd,
     caused_by_stale_owner,
+    is_left_behind,
+    left_behind_message,
 )
 from captf_runtime.client import Client
 from captf_runtime.client.errors import Forbidden, NotFound
@@ -52,6 +57,26 @@ def find_side_effect(
     return caused_by_crd(crds, created=evidence.created, deleted=deleted) or _stale_owner(
         client, evidence, owners
     )
+
+
+def find_left_behind(evidence: Evidence, observing_since: datetime | None) -> SideEffect | None:
+    """Return the side effect if a `clusterctl move` may have left a terminating object behind. Pure."""
+    deleted = deletion_timestamp_of(evidence.obj)
+    if deleted is None or evidence.paused:
+        return None
+    move = MoveEvidence(
+        confirmed=evidence.annotation(DESTROY_INFRASTRUCTURE) == evidence.uid,
+        marked_for_move=evidence.annotation(DELETE_FOR_MOVE) is not None,
+        owner_missing=evidence.owners.owner_gone,
+        paused_since=evidence.previous.cluster_paused_since,
+        deleting_since=evidence.previous.deleting_since,
+        pause_observable=evidence.owners.labelled_cluster is not None
+        or observing_since is None
+        or observing_since.replace(microsecond=0) <= deleted,
+    )
+    if not is_left_behind(move):
+        return None
+    return SideEffect(reasons.LEFT_BEHIND, left_behind_message(move, OWNER_KINDS[evidence.kind.kind].kind))
 
 
 def was_reconciled(evidence: Evidence) -> bool:

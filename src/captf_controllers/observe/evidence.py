@@ -1,15 +1,13 @@
-"""Gather the facts that decide a deletion.
+"""The evidence about one object, and the facts that decide its deletion. All functions are pure.
 
-The controller and ``captf why`` both fill an `Evidence` from the API server and convert it with `gather_facts`.
+`observer` fills an `Evidence` from the API server, and `gather_facts` converts it for `deletion.decision`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from functools import cache, partial
 from typing import Final, cast
 
 from captf_controllers import delays
@@ -34,26 +32,18 @@ from captf_controllers.jobs.history import History, backoff_remaining, retry_tim
 from captf_controllers.jobs.stuck import StopSignals
 from captf_controllers.ledger import storage
 from captf_controllers.ledger.encoding import annotations_to_remove
-from captf_controllers.ledger.marks import StateVersion
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.ledger.status_copies import restore_has_run
 from captf_controllers.observe.holds import (
     Hold,
-    HoldReason,
     may_list_resources,
-    missing_state,
-    present_state,
 )
+from captf_controllers.observe.owners import Owners
 from captf_controllers.observe.previous import FailedJob, read_previous
 from captf_controllers.observe.side_effects import SideEffect
-from captf_controllers.state.backups import list_backups
 from captf_controllers.state.lock import Lock
-from captf_controllers.state.parsing import State, StateReading
-from captf_controllers.state.reader import read_addresses
-from captf_controllers.state.restore import RestoreEvaluation, RestoreFacts, evaluate_restore
+from captf_controllers.state.parsing import State
+from captf_controllers.state.restore import RestoreEvaluation
 from captf_controllers.status.observation import Observation
-from captf_runtime.client.errors import NotFound
-from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (
     Object,
     annotations_of,
@@ -180,7 +170,7 @@ class Evidence:
 
     obj: Object
     now: datetime
-    cluster_name: str = ""
+    owners: Owners = field(default_factory=Owners)
     #: Only the copies on the object itself until `storage.load` has read the Secrets.
     ledger: Ledger = field(init=False)
     jobs: History = field(default_factory=History)
@@ -197,8 +187,10 @@ class Evidence:
     restore: RestoreEvaluation = field(default_factory=RestoreEvaluation)
     side_effect: SideEffect | None = None
     namespace_terminating: bool = False
-    #: A state, a backup, or the durable or applied inputs exist.
-    has_secrets: bool = False
+    #: The metadata of the state Secrets, whether or not the state is readable.
+    state_secrets: Sequence[Object] = ()
+    #: The metadata of the backup Secrets. They are listed only if the state is missing or unreadable.
+    backup_secrets: Sequence[Object] = ()
 
     def __post_init__(self) -> None:
         obj, kind = self.obj, kind_name_of(self.obj)
@@ -217,6 +209,28 @@ class Evidence:
 
     def annotation(self, key: str) -> str | None:
         return annotations_of(self.obj).get(key)
+
+    @property
+    def cluster_name(self) -> str:
+        return self.owners.cluster_name or labels_of(self.obj).get(CLUSTER_NAME, "")
+
+    @property
+    def paused(self) -> bool:
+        """True if the object's Cluster or its own annotation pauses it."""
+        return self.owners.pausing_cluster is not None or self.annotation(keys.PAUSED) is not None
+
+    @property
+    def secrets(self) -> list[Object]:
+        """The inputs, state and backup Secrets that have been read."""
+        return [*self.ledger.secrets, *self.state_secrets, *self.backup_secrets]
+
+    @property
+    def destroy_succeeded(self) -> bool:
+        """True if the object is terminating and a destroy Job has destroyed its resources."""
+        newest = self.jobs.newest("apply", "destroy")
+        if newest is None:  # The Jobs are deleted, and an earlier cleanup failed to remove the finalizer.
+            return self.deleting and self.previous.destroy_succeeded
+        return self.deleting and newest.op == "destroy" and newest.succeeded and not self.ineffective_destroy
 
     def stop_signals(self, policy: DeletionPolicy) -> StopSignals:
         """Return the facts about a deletion that can stop the object's active Job. The object is not paused."""
@@ -265,17 +279,13 @@ def gather_facts(evidence: Evidence, policy: DeletionPolicy, failed_limit: int) 
     """Build the facts of a deletion from the evidence. Pure."""
     failures, has_state = evidence.jobs.failures("destroy"), may_list_resources(evidence.state, evidence.lock)
     newest = evidence.jobs.newest("apply", "destroy")
-    if newest is not None:
-        succeeded = newest.op == "destroy" and newest.succeeded and not evidence.ineffective_destroy
-    else:  # The Jobs are deleted, and an earlier cleanup failed to remove the finalizer.
-        succeeded = evidence.previous.destroy_succeeded
     due = retry_time(failures, failed_limit)
     # A state that a user pushed and that was never applied here is not destroyed. The user still has the file.
     pushed = evidence.push_pending or (evidence.state is not None and evidence.state.pushed)
-    worth_keeping = not pushed and (has_state or (evidence.hold is not None and evidence.has_secrets))
+    worth_keeping = not pushed and (has_state or (evidence.hold is not None and bool(evidence.secrets)))
     return Facts(
         subject=evidence.owner,
-        destroy_succeeded=evidence.deleting and succeeded,
+        destroy_succeeded=evidence.destroy_succeeded,
         cluster_name=evidence.cluster_name,
         dependents=evidence.dependents or (),
         policy="Retain" if pushed else policy,
@@ -315,83 +325,6 @@ def _failed_destroy(jobs: History, recorded: FailedJob | None, ineffective: str)
     else:
         failure = summaries.apply_observation(job)
     return FailedJob(failure.job, failure.reason, failure.finding) if failure else None
-
-
-def find_hold(client: Verbs, evidence: Evidence, reading: StateReading, *, has_backups: bool) -> Hold | None:
-    """Return why no Job may run on the state, or None. Backups and addresses are read only if they matter."""
-    if reading.problem is not None:
-        return Hold(cast(HoldReason, reading.problem.reason), reading.message, too_large=reading.too_large)
-    ledger, suffix = evidence.ledger, evidence.owner.suffix
-    secret = names.state_secret(suffix)
-    if reading.state is None:
-        return missing_state(ledger, secret, has_backups=has_backups)
-
-    @cache
-    def backups() -> list[StateVersion]:
-        found = list_backups(client, evidence.namespace, suffix)
-        return [StateVersion(item.serial, item.resources, item.lineage) for item in found]
-
-    def lineages() -> set[str]:
-        started_for = {job.job.annotations.get(keys.STATE_LINEAGE, "") for job in evidence.jobs.finished}
-        return (started_for | {item.lineage for item in backups()}) - {""}
-
-    listed = partial(read_addresses, client, evidence.namespace, suffix)
-    apply = evidence.jobs.newest("apply")
-    return present_state(
-        ledger,
-        secret,
-        reading.state,
-        lineages,
-        listed,
-        evidence.ineffective_destroy,
-        backups,
-        apply_succeeded=apply is not None and apply.succeeded,
-    )
-
-
-def find_restore(client: Verbs, evidence: Evidence, policy: DeletionPolicy) -> RestoreEvaluation:
-    """Evaluate the `captf.io/restore-state` annotation. Call this after `evidence.hold` has been set."""
-    request = RestoreFacts(
-        annotation=evidence.annotation(keys.RESTORE_STATE),
-        last_restored_serial=evidence.status.last_restored_serial or 0,
-        deleting=evidence.deleting,
-        held=evidence.hold is not None,
-        retain=policy == "Retain",
-    )
-    return evaluate_restore(client, evidence.owner, request, restore_has_run)
-
-
-def find_ineffective_destroy(jobs: History, read: Callable[[], State | None]) -> str:
-    """Return the name of a destroy Job that succeeded without destroying the object's resources, or "".
-
-    Terraform treats a missing state as empty, so a destroy whose state was deleted before the Job read it succeeds and
-    leaves a state with a new lineage. If the state lists resources, the state was restored after the destroy. A missing
-    state is no evidence, because an interrupted cleanup may have deleted it.
-    """
-    destroy = jobs.newest("apply", "destroy")
-    if destroy is None or not (destroy.op == "destroy" and destroy.succeeded):
-        return ""
-    recorded = destroy.job.annotations.get(keys.STATE_LINEAGE, "")
-    state = read() if recorded else None
-    if state is None or (state.lineage == recorded and not state.managed_resources):
-        return ""
-    return destroy.name
-
-
-def find_dependents(client: Verbs, evidence: Evidence) -> tuple[Dependent, ...]:
-    """List the machines and pools of a cluster on the API server, including terminating ones.
-
-    The watch filter does not apply. Without a cluster name, nothing identifies them and the result is empty.
-    """
-    if evidence.kind != TERRAFORM_CLUSTER or not evidence.cluster_name:
-        return ()
-    selector = f"{CLUSTER_NAME}={names.label_value(evidence.cluster_name)}"
-    found: list[Dependent] = []
-    for kind in (TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL):
-        with suppress(NotFound):  # An uninstall removes the CRD of a kind without objects at once.
-            items = client.list(kind, evidence.namespace, label_selector=selector, metadata_only=True)
-            found += (Dependent(kind.kind, name_of(item), is_deleting(item)) for item in items)
-    return tuple(found)
 
 
 def retained_by(secrets: Iterable[Object], *, other_than: str = "") -> str:

@@ -1,6 +1,6 @@
 """Decides when to *hold* an object, which means that no Job runs until a user acts. All functions are pure.
 
-An object is held if its state may not list all that it created, or if `clusterctl move` left it behind.
+An object is held if its state may not list all that it created.
 
 The meaning of a missing state depends on whether the object ever applied. If it did not, a non-terminating object runs
 its first apply and a terminating one has nothing to destroy. If it did, the state is lost and no Job may run.
@@ -11,7 +11,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
-from datetime import datetime
 from typing import Final, Literal
 
 from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH, StateVersion
@@ -225,44 +224,3 @@ def _untracked(progress: Progress, listed: Collection[str]) -> Hold | None:
 def _type_of(address: str) -> str:
     """Return the resource type of an address, for example `aws_instance` for `module.role.aws_instance.web["a.b"]`."""
     return _INDEX.sub("", address).rpartition(".")[0].rpartition(".")[2]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class MoveEvidence:
-    """The evidence that a `clusterctl move` caused the deletion of an object that is not paused.
-
-    Args:
-        confirmed: a user has requested the destroy with the `captf.io/destroy-infrastructure` annotation.
-        marked_for_move: clusterctl has set its delete-for-move annotation, which it does after copying all objects.
-        owner_missing: the owner reference names an owner that does not exist.
-        paused_since: when the controller first saw the Cluster paused, or None if it was last seen unpaused.
-        deleting_since: when the controller first saw the deletion, or None if this reconcile is the first.
-        pause_observable: the controller would have noticed a pause of the Cluster.
-    """
-
-    confirmed: bool = False
-    marked_for_move: bool = False
-    owner_missing: bool = False
-    paused_since: datetime | None = None
-    deleting_since: datetime | None = None
-    pause_observable: bool = True
-
-
-def is_left_behind(evidence: MoveEvidence) -> bool:
-    """Return True if the object may be deleted only because a move deleted its owner while the Cluster was paused.
-
-    A move pauses the Cluster, copies the objects that it discovers, and force-deletes the originals. It does not
-    discover an object whose CRD lacks the label ``clusterctl.cluster.x-k8s.io``. The garbage collector then deletes
-    that object, and a destroy would damage a cluster that is now managed elsewhere. In a normal deletion, Cluster API
-    keeps the owner until its infrastructure object is deleted. A deletion that began before the pause was requested by
-    a user and continues.
-    """
-    if evidence.confirmed:
-        return False
-    if evidence.marked_for_move:
-        return True
-    if not evidence.owner_missing:
-        return False
-    if evidence.paused_since is not None:
-        return evidence.deleting_since is None or evidence.deleting_since >= evidence.paused_since
-    return evidence.deleting_since is None and not evidence.pause_observable

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.kinds import TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL
 from captf_controllers.observe.evidence import Dependent, Subject
-from captf_controllers.observe.holds import MoveEvidence
 from captf_controllers.status.conditions import MAX_NOTE_BYTES, clamp
 from captf_controllers.status.observation import Observation
 
@@ -65,24 +64,6 @@ def paused() -> Observation:
 def cannot_start(operation: str, why: str) -> str:
     """Return the first sentence of a message about a Job whose creation failed or was postponed."""
     return f"The {operation} Job cannot be started: {why}"
-
-
-def left_behind(evidence: MoveEvidence, owner: str) -> str:
-    """Return the `Paused` message for an object that `clusterctl move` did not move.
-
-    ``owner`` is the kind of its owner.
-    """
-    if evidence.marked_for_move:
-        return "an unfinished clusterctl move deleted this object, and the target management cluster has a copy of it"
-    when = (
-        "while the Cluster was paused"
-        if evidence.paused_since is not None
-        else "while no manager was running"
-    )
-    return (
-        f"the {owner} that owns this object was deleted {when}. A clusterctl move may have moved the {owner} "
-        "without this object, so a running cluster may still use the infrastructure"
-    )
 
 
 def dependents(remaining: Sequence[Dependent], cluster_name: str, *, side_effect: bool = False) -> str:

@@ -1,8 +1,8 @@
-"""Detect a deletion that is a side effect of an uninstall or a restore. Pure.
+"""Detect a deletion that is a side effect of an uninstall, a restore or a `clusterctl move`. Pure.
 
 Kubernetes sets the same `deletionTimestamp` whether a user, Cluster API, the CRD finalizer or the garbage collector
 deletes an object. Only the first two are requests to destroy infrastructure. The functions here recognise the other
-two from the CRDs and from the object's owner. `holds.is_left_behind` does the same for `clusterctl move`.
+two from the CRDs and from the object's owner. `deletion_cause` gathers their arguments.
 """
 
 from __future__ import annotations
@@ -110,4 +110,63 @@ def caused_by_stale_owner(ownership: Ownership) -> SideEffect | None:
     return SideEffect(
         reasons.STALE_OWNER_REFERENCE,
         f"{found}, so the garbage collector may have deleted it after a restore from a backup",
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MoveEvidence:
+    """The evidence that a `clusterctl move` caused the deletion of an object that is not paused.
+
+    Args:
+        confirmed: a user has requested the destroy with the `captf.io/destroy-infrastructure` annotation.
+        marked_for_move: clusterctl has set its delete-for-move annotation, which it does after copying all objects.
+        owner_missing: the owner reference names an owner that does not exist.
+        paused_since: when the controller first saw the Cluster paused, or None if it was last seen unpaused.
+        deleting_since: when the controller first saw the deletion, or None if this reconcile is the first.
+        pause_observable: the controller would have noticed a pause of the Cluster.
+    """
+
+    confirmed: bool = False
+    marked_for_move: bool = False
+    owner_missing: bool = False
+    paused_since: datetime | None = None
+    deleting_since: datetime | None = None
+    pause_observable: bool = True
+
+
+def is_left_behind(evidence: MoveEvidence) -> bool:
+    """Return True if the object may be deleted only because a move deleted its owner while the Cluster was paused.
+
+    A move pauses the Cluster, copies the objects that it discovers, and force-deletes the originals. It does not
+    discover an object whose CRD lacks the label ``clusterctl.cluster.x-k8s.io``. The garbage collector then deletes
+    that object, and a destroy would damage a cluster that is now managed elsewhere. In a normal deletion, Cluster API
+    keeps the owner until its infrastructure object is deleted. A deletion that began before the pause was requested by
+    a user and continues.
+    """
+    if evidence.confirmed:
+        return False
+    if evidence.marked_for_move:
+        return True
+    if not evidence.owner_missing:
+        return False
+    if evidence.paused_since is not None:
+        return evidence.deleting_since is None or evidence.deleting_since >= evidence.paused_since
+    return evidence.deleting_since is None and not evidence.pause_observable
+
+
+def left_behind_message(evidence: MoveEvidence, owner: str) -> str:
+    """Return the `Paused` message for an object that `clusterctl move` did not move.
+
+    ``owner`` is the kind of its owner.
+    """
+    if evidence.marked_for_move:
+        return "an unfinished clusterctl move deleted this object, and the target management cluster has a copy of it"
+    when = (
+        "while the Cluster was paused"
+        if evidence.paused_since is not None
+        else "while no manager was running"
+    )
+    return (
+        f"the {owner} that owns this object was deleted {when}. A clusterctl move may have moved the {owner} "
+        "without this object, so a running cluster may still use the infrastructure"
     )

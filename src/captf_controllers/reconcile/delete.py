@@ -9,7 +9,6 @@ from functools import partial
 from captf_controllers import delays
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
-from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.api.labels import RETAINED_FROM_UID
 from captf_controllers.deletion.cleanup import KeptSecrets, clean_up
 from captf_controllers.deletion.decision import (
@@ -25,24 +24,14 @@ from captf_controllers.deletion.decision import (
 from captf_controllers.identity.credentials import leave_mirror
 from captf_controllers.identity.mirror import MirrorResult
 from captf_controllers.ledger import transitions
-from captf_controllers.observe import messages
-from captf_controllers.observe.evidence import (
-    TERMINATING,
-    Blocker,
-    Facts,
-    credentials_blocker,
-    find_dependents,
-    find_ineffective_destroy,
-    gather_facts,
-)
+from captf_controllers.observe import messages, observer
+from captf_controllers.observe.evidence import TERMINATING, Blocker, Facts, credentials_blocker, gather_facts
 from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile import state
 from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.backups import backup_chunks
-from captf_controllers.state.parsing import classify
-from captf_controllers.state.reader import fetch_state
 from captf_controllers.status.events import Events
 from captf_controllers.status.observation import Observation
 from captf_controllers.status.transitions import EventSpec
@@ -66,16 +55,12 @@ def reconcile_delete_before_state(scope: Scope) -> Outcome | None:
     """
     if not scope.deleting:
         return None
-    suffix = scope.owner.suffix
-    scope.ineffective_destroy = find_ineffective_destroy(
-        scope.jobs, lambda: classify(suffix, fetch_state(scope.client, scope.namespace, suffix)).state
-    )
+    observer.observe_last_destroy(scope.client, scope)
+    if not scope.destroy_succeeded:
+        scope.dependents = observer.find_dependents(scope.client, scope)
+    if scope.dependents and scope.side_effect is not None:
+        scope.namespace_terminating = observer.is_namespace_terminating(scope.client, scope.namespace)
     facts = _facts(scope)
-    if not facts.destroy_succeeded and scope.kind == TERRAFORM_CLUSTER:
-        scope.dependents = find_dependents(scope.client, scope)
-        facts = replace(facts, dependents=scope.dependents)
-    if facts.dependents and facts.side_effect is not None:
-        facts = replace(facts, namespace_terminating=start.is_namespace_terminating(scope))
     step = decide_before_state(facts)
     return _execute(scope, facts, step) if step else None
 
@@ -86,8 +71,9 @@ def reconcile_delete(scope: Scope) -> Outcome:
         if not scope.retaining:
             state.repair_secrets(scope)
         state.evaluate_restore_request(scope)
-    scope.has_secrets = bool(scope.state_check.chunks or scope.state_check.backups or scope.ledger.secrets)
-    scope.namespace_terminating = scope.has_secrets and start.is_namespace_terminating(scope)
+    scope.namespace_terminating = bool(scope.secrets) and observer.is_namespace_terminating(
+        scope.client, scope.namespace
+    )
     # A settings change ends the backoff.
     facts = replace(_facts(scope), destroy_backoff=job_inputs.destroy_backoff(scope))
     return _execute(scope, facts, decide(facts))
@@ -137,7 +123,7 @@ def _prepare_credentials(scope: Scope) -> Blocker | None:
     unchecked = Observation(types.IDENTITY_ALLOWED, types.UNKNOWN, reasons.IDENTITY_CHECK_FAILED)
     failed = prepared.first_not_true or unchecked
     found = credentials_blocker(failed)
-    if found.refusal is None and start.is_namespace_terminating(scope):
+    if found.refusal is None and observer.is_namespace_terminating(scope.client, scope.namespace):
         # The message of the condition advises changing a policy, which does not help here.
         return Blocker(
             TERMINATING,

@@ -18,24 +18,23 @@ from captf_controllers.api import reasons
 from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL
 from captf_controllers.api.workspace import SourceStatus
 from captf_controllers.jobs import history, summaries
-from captf_controllers.jobs.history import History
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.outcomes import (
     FinishedJob,
-    collect_finished,
     crashed,
     delete_run_secret,
     may_have_applied_now,
     pinned_digest,
 )
 from captf_controllers.jobs.summaries import last_run, sample_of
-from captf_controllers.jobs.views import active_job, delete_job, list_jobs
+from captf_controllers.jobs.views import delete_job
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.access_changes import applied_access
 from captf_controllers.ledger.exports import PoolApply, pool_apply_finished
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.per_run import inputs_of_apply, read_verification
 from captf_controllers.ledger.verified import values_verified
+from captf_controllers.observe import observer
 from captf_controllers.observe.evidence import retained_by
 from captf_controllers.reconcile import writes
 from captf_controllers.reconcile.launch.verification import request_witnesses
@@ -49,10 +48,8 @@ PERMANENT_ERRORS = (Invalid, Forbidden, BadRequest, RequestTooLarge)
 
 def record_finished_jobs(scope: Scope) -> Outcome | None:
     """Read the Jobs and the ledger, and record the outcome of each Job that has newly finished."""
-    views = list_jobs(scope.env.cache, scope.namespace, scope.kind.kind, scope.name, uid=scope.uid)
-    scope.load_ledger(job_running=active_job(views) is not None)
-    finished = collect_finished(scope.client, views)
-    scope.jobs = History(views, finished, active_job(views), scope.status.failures or ())
+    observer.observe_jobs(scope.client, scope.env.cache, scope)
+    observer.observe_ledger(scope.client, scope)
     scope.update_status(failures=scope.jobs.to_record() or None)
     _promote(scope)
     if (apply := scope.jobs.newest("apply")) and apply.is_new:

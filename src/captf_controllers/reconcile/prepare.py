@@ -9,32 +9,27 @@ from dataclasses import replace
 
 from captf_controllers import delays
 from captf_controllers.api import finalizers, labels, reasons
-from captf_controllers.api.annotations import DELETE_FOR_MOVE, DESTROY_INFRASTRUCTURE, MANAGED_BY, PAUSED
+from captf_controllers.api.annotations import DELETE_FOR_MOVE, MANAGED_BY
 from captf_controllers.api.kinds import OWNER_KINDS
 from captf_controllers.deletion.cleanup import KeptSecrets, clean_up, state_chunks
 from captf_controllers.jobs.policy import restrict
 from captf_controllers.jobs.views import active_job, list_jobs
-from captf_controllers.observe import messages, waits
-from captf_controllers.observe.deletion_cause import find_side_effect, was_reconciled
-from captf_controllers.observe.evidence import find_dependents, find_hold, retained_by
-from captf_controllers.observe.holds import MoveEvidence, is_left_behind
+from captf_controllers.observe import observer, waits
+from captf_controllers.observe.deletion_cause import was_reconciled
+from captf_controllers.observe.evidence import retained_by
+from captf_controllers.observe.observer import find_dependents, find_hold
 from captf_controllers.observe.owners import Owners, find_owners
-from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.reconcile import running_job, writes
 from captf_controllers.reconcile.config import read_accepted, resolve_config
 from captf_controllers.reconcile.launch import start
 from captf_controllers.reconcile.scope import Outcome, Scope
-from captf_controllers.state.backups import backup_chunks
-from captf_controllers.state.reader import read_state
 from captf_controllers.status.transitions import EventSpec
 from captf_runtime.client.errors import ApiError, Conflict, NotFound
 from captf_runtime.client.patches import add_finalizer
 from captf_runtime.objects import (
     annotations_of,
-    deletion_timestamp_of,
     has_finalizer,
     is_deleting,
-    labels_of,
     name_of,
     uid_of,
 )
@@ -55,11 +50,9 @@ def run_preflight_checks(scope: Scope) -> Outcome | None:
         )
         scope.emit("Normal", reasons.EVENT_FOREGROUND_DELETION_CONVERTED, note)
     if MANAGED_BY in annotations_of(scope.obj):
-        scope.cluster_name = labels_of(scope.obj).get(labels.CLUSTER_NAME, "")
         return _release_externally_managed(scope) if scope.deleting else Outcome()
     scope.owners = owners = _find_owners(scope)
-    scope.cluster_name = owners.cluster_name
-    scope.preflight.paused = owners.pausing_cluster is not None or PAUSED in annotations_of(scope.obj)
+    scope.preflight.paused = scope.paused
     if scope.deleting:
         if not owners.has_reference and _nothing_to_destroy(scope):
             why = ": the object has no owner and nothing to destroy"
@@ -121,14 +114,10 @@ def _check_pause(scope: Scope) -> Outcome | None:
 
     A reconcile that finds the object unpaused again only updates the `Paused` condition.
     """
-    move = _move_evidence(scope)
-    scope.side_effect = find_side_effect(scope.client, scope.env.api, scope, scope.owners)
+    observer.observe_deletion_cause(scope.client, scope.env.api, scope, scope.reconciling_since)
     if scope.side_effect is not None:
         return None
-    if scope.deleting and not scope.preflight.paused and is_left_behind(move):
-        message = messages.left_behind(move, OWNER_KINDS[scope.kind.kind].kind)
-        scope.side_effect = SideEffect(reasons.LEFT_BEHIND, message)
-    elif not scope.deleting and move.owner_missing and move.paused_since is not None:
+    if not scope.deleting and scope.owners.owner_gone and scope.previous.cluster_paused_since is not None:
         # The garbage collector is about to delete the object. Keep the Paused condition, so that the next reconcile
         # knows that the owner was deleted during a pause.
         scope.preflight.paused = True
@@ -136,19 +125,6 @@ def _check_pause(scope: Scope) -> Outcome | None:
         scope.preflight.skip_reason = "resumed"
         return Outcome()
     return None
-
-
-def _move_evidence(scope: Scope) -> MoveEvidence:
-    deleted = deletion_timestamp_of(scope.obj) or scope.now
-    return MoveEvidence(
-        confirmed=scope.annotation(DESTROY_INFRASTRUCTURE) == scope.uid,
-        marked_for_move=scope.annotation(DELETE_FOR_MOVE) is not None,
-        owner_missing=scope.owners.owner_gone,
-        paused_since=scope.previous.cluster_paused_since,
-        deleting_since=scope.previous.deleting_since,
-        pause_observable=scope.owners.labelled_cluster is not None
-        or scope.reconciling_since.replace(microsecond=0) <= deleted,
-    )
 
 
 # Deletions that skip the phases
@@ -174,18 +150,17 @@ def _nothing_to_destroy(scope: Scope) -> bool:
     if find_dependents(scope.client, scope):
         return False
     try:
-        reading = read_state(scope.client, scope.namespace, scope.owner.suffix, scope.env.states)
+        reading = observer.observe_state(scope.client, scope, scope.env.states)
     except ApiError as error:
         scope.ctx.logger.warning("failed to read the state; assuming that it exists", err=error)
         return False
     if not reading.no_state:
         return False
-    scope.load_ledger()
+    observer.observe_ledger(scope.client, scope)
     if retained_by(scope.ledger.secrets, other_than=scope.uid):
         # The phases also remove the finalizer in this case, and their event names the earlier object.
         return False
-    has_backups = bool(backup_chunks(scope.client, scope.owner))
-    return find_hold(scope.client, scope, reading, has_backups=has_backups) is None
+    return find_hold(scope.client, scope, reading) is None
 
 
 def _release_externally_managed(scope: Scope) -> Outcome:
@@ -197,7 +172,11 @@ def _release_externally_managed(scope: Scope) -> Outcome:
     job = active_job(views) or running_job.check_cache_lag(scope, views)
     if not job and start.is_decision_stale(scope):
         return Outcome(delays.LAG)
-    if not job and start.is_namespace_terminating(scope) and state_chunks(scope.client, scope.owner):
+    if (
+        not job
+        and observer.is_namespace_terminating(scope.client, scope.namespace)
+        and state_chunks(scope.client, scope.owner)
+    ):
         wait = waits.for_rescue(scope.owner, can_abandon=False)
         scope.preflight.skip_reason, scope.preflight.waiting_for = "externally-managed", wait
         return Outcome(wait.requeue_after)

@@ -84,13 +84,9 @@ class ActiveJobCheck:
 class StateCheck:
     """The result of the reconcile phases that read the Terraform state and repair its Secrets."""
 
-    #: The metadata of the state Secrets, whether or not the state is readable.
-    chunks: Sequence[Object] = ()
-    #: The metadata of the backup Secrets. They are listed only if the state is missing or unreadable.
-    backups: Sequence[Object] = ()
     #: The state was checked for problems that block all Jobs. Until then, a `Scope.hold` of None has no meaning.
     done: bool = False
-    #: This reconcile wrote the inputs hash to the state Secrets, so `chunks` is outdated.
+    #: This reconcile wrote the inputs hash to the state Secrets, so `Evidence.state_secrets` is outdated.
     adopted: bool = False
     #: The serial of the state differs from the one in the status.
     new_serial: bool = False

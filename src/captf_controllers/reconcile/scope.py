@@ -24,7 +24,6 @@ from captf_controllers.ledger.encoding import Annotations
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.observe.drift import Drift, find_drift
 from captf_controllers.observe.evidence import Blocker, Evidence
-from captf_controllers.observe.owners import Owners
 from captf_controllers.reconcile import results
 from captf_controllers.reconcile.config import EffectiveConfig, job_access
 from captf_controllers.reconcile.environment import Environment
@@ -63,7 +62,6 @@ class Scope(Evidence):
     adapter: Adapter
     #: The time of this manager's first reconcile of the kind.
     reconciling_since: datetime
-    owners: Owners = field(default_factory=Owners)
     config: EffectiveConfig = field(init=False)
     #: The exception that a phase raised.
     error: Exception | None = None
@@ -144,10 +142,6 @@ class Scope(Evidence):
         return self.jobs.last_apply_failed or self.ledger.needs_another_apply(
             self.state_hash, has_apply_job=has_job
         )
-
-    def load_ledger(self, *, job_running: bool = False) -> None:
-        """Read the ledger, including its Secrets. `record` keeps it current afterwards."""
-        self.ledger = storage.load(self.client, self.ledger, job_running=job_running)
 
     def record(self, ledger: Ledger, annotate: Callable[[Annotations], None] | None = None) -> Ledger:
         """Store a transition of `self.ledger`, and return the stored ledger.

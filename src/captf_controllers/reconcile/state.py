@@ -13,22 +13,23 @@ from captf_controllers import delays
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons
 from captf_controllers.api.workspace import StateBackup
-from captf_controllers.deletion.cleanup import adopt_secrets, state_chunks
+from captf_controllers.deletion.cleanup import adopt_secrets
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.access_changes import applied_access
 from captf_controllers.ledger.marks import generated_spec_fields
-from captf_controllers.observe.evidence import find_hold, find_restore, retained_by
+from captf_controllers.observe import observer
+from captf_controllers.observe.evidence import retained_by
 from captf_controllers.observe.holds import Hold
+from captf_controllers.observe.observer import find_hold, find_restore
 from captf_controllers.reconcile import writes
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.adoption import Writer, adopt, hash_to_record
-from captf_controllers.state.backups import backup_chunks, list_backups, status_backups, take_backup
+from captf_controllers.state.backups import list_backups, status_backups, take_backup
 from captf_controllers.state.lock import read_lock
 from captf_controllers.state.ownership import chunk_repairs, metadata_changes, relabel, repair_owners
 from captf_controllers.state.parsing import MAX_SECRETS, State, StateProblem, StateReading
 from captf_controllers.state.protection import is_held, unprotect
-from captf_controllers.state.reader import read_state
 from captf_controllers.state.restore import requested_serial
 from captf_runtime.client.errors import ApiError
 from captf_runtime.resources import spec_of
@@ -43,20 +44,17 @@ def reconcile_state(scope: Scope) -> None:
     reading = _fetch(scope)
     if scope.retained_by:
         return
-    if (
-        retained_by([*scope.ledger.secrets, *scope.state_check.chunks, *scope.state_check.backups])
-        and not scope.retaining
-    ):
+    if retained_by(scope.secrets) and not scope.retaining:
         # A Retain was interrupted and then reverted. Remove the object's own retained label and read again.
         adopt_secrets(scope.client, scope.owner)
-        scope.load_ledger()
+        observer.observe_ledger(scope.client, scope)
         reading = _fetch(scope)
-    check_hold = partial(find_hold, scope.client, scope, reading, has_backups=bool(scope.state_check.backups))
+    check_hold = partial(find_hold, scope.client, scope, reading)
     hold = check_hold()
     scope.hold = hold = check_hold() if hold and hold.job and _consume_confirmation(scope, hold) else hold
     if hold:
         scope.record(transitions.state_held(scope.ledger, hold.job))
-    if hold and not scope.status.state_backups and (scope.state_check.backups or scope.state):
+    if hold and not scope.status.state_backups and (scope.backup_secrets or scope.state):
         # The hold message refers to status.stateBackups, which is empty after a move or an adoption.
         _update_backups_status(
             scope, status_backups(list_backups(scope.client, scope.namespace, scope.owner.suffix))
@@ -80,25 +78,11 @@ def _clear_stale_outputs(scope: Scope) -> None:
 
 
 def _fetch(scope: Scope) -> StateReading:
-    """Read the Terraform state, and check whether its Secrets are labelled as retained by a deleted object.
-
-    The only write restores a label that a state Secret (a chunk) has lost.
-
-    The ledger and the state chunks have already been read. Backups are listed only if the state is missing or
-    unreadable, and chunks only if it is unreadable, so the label check normally costs no request.
-    """
-    reading = read_state(scope.client, scope.namespace, scope.owner.suffix, scope.env.states)
+    """Read the Terraform state. If it is incomplete because a Secret has lost its labels, restore them first."""
+    reading = observer.observe_state(scope.client, scope, scope.env.states)
     incomplete = reading.no_state or reading.problem is StateProblem.INCONSISTENT
     if incomplete and relabel(scope.client, scope.namespace, scope.owner.suffix):
-        reading = read_state(scope.client, scope.namespace, scope.owner.suffix, scope.env.states)
-    scope.state = reading.state
-    if reading.state is not None:
-        scope.state_check.backups, scope.state_check.chunks = (), reading.state.secrets
-    else:
-        scope.state_check.backups = backup_chunks(scope.client, scope.owner)
-        scope.state_check.chunks = () if reading.no_state else state_chunks(scope.client, scope.owner)
-    secrets = [*scope.ledger.secrets, *scope.state_check.chunks, *scope.state_check.backups]
-    scope.retained_by = retained_by(secrets, other_than=scope.uid)
+        return observer.observe_state(scope.client, scope, scope.env.states)
     return reading
 
 
@@ -209,8 +193,8 @@ def repair_secrets(scope: Scope) -> None:
     """
     owner = scope.owner
     chunks = (
-        scope.state_check.chunks
-        if len(scope.state_check.chunks) <= MAX_SECRETS and not scope.state_check.adopted
+        scope.state_secrets
+        if len(scope.state_secrets) <= MAX_SECRETS and not scope.state_check.adopted
         else ()
     )
     cluster = scope.cluster_name
@@ -230,11 +214,11 @@ def repair_secrets(scope: Scope) -> None:
         owner,
         states=chunks,
         inputs=scope.ledger.secrets,
-        backups=scope.state_check.backups,
+        backups=scope.backup_secrets,
         cluster=cluster,
     )
     if any(metadata_changes(secret, owner) for secret in scope.ledger.secrets):
-        scope.load_ledger()  # The repair has changed their resourceVersions.
+        observer.observe_ledger(scope.client, scope)  # The repair has changed their resourceVersions.
     if repaired:
         note = f"Repaired the owner references of the object's Secrets: {repaired}"
         scope.emit_after_patch("Normal", reasons.EVENT_OWNER_REFERENCES_REPAIRED, note)

@@ -31,14 +31,8 @@ from captf_controllers.observe.evidence import (
     Subject,
     credentials_blocker,
 )
-from captf_controllers.observe.holds import (
-    Hold,
-    MoveEvidence,
-    is_left_behind,
-    may_list_resources,
-    present_state,
-)
-from captf_controllers.observe.side_effects import SideEffect
+from captf_controllers.observe.holds import Hold, may_list_resources, present_state
+from captf_controllers.observe.side_effects import MoveEvidence, SideEffect, is_left_behind
 from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile import next_job as live
 from captf_controllers.state.parsing import State

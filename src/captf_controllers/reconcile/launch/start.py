@@ -52,6 +52,7 @@ from captf_controllers.observe.evidence import (
     Evidence,
     missing_inputs_blocker,
 )
+from captf_controllers.observe.observer import is_namespace_terminating
 from captf_controllers.observe.owners import is_cluster_paused
 from captf_controllers.reconcile import run_requests, writes
 from captf_controllers.reconcile.config import job_access
@@ -66,7 +67,6 @@ from captf_controllers.status.rejections import safe_message
 from captf_runtime.client.errors import ApiError, Forbidden, NamespaceTerminating, NotFound
 from captf_runtime.objects import (
     JOB,
-    NAMESPACE,
     SECRET,
     Object,
     annotations_of,
@@ -386,18 +386,12 @@ def _create(
 
 def _blocker_if_terminating(scope: Scope, error: Forbidden) -> Blocker:
     """Return a blocker if a terminating namespace rejected a create. Raise any other rejection."""
-    if isinstance(error, NamespaceTerminating) or (scope.deleting and is_namespace_terminating(scope)):
+    if isinstance(error, NamespaceTerminating) or (
+        scope.deleting and is_namespace_terminating(scope.client, scope.namespace)
+    ):
         scope.start.error = error
         return Blocker(TERMINATING, safe_message(error))
     raise error
-
-
-def is_namespace_terminating(scope: Scope) -> bool:
-    """Return whether the object's namespace is terminating or deleted, so that nothing can be created in it."""
-    try:
-        return is_deleting(scope.client.get(NAMESPACE, scope.namespace, metadata_only=True))
-    except NotFound:
-        return True
 
 
 def _emit_warnings(scope: Scope, values: JobValues, request: JobRequest, job: Object) -> None:
