@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from functools import partial
+
 import msgspec
 
 from captf_controllers.api import annotations as keys
+from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.cluster import (
     MAX_EXPORTS_BYTES,
@@ -13,9 +17,11 @@ from captf_controllers.api.cluster import (
     TerraformClusterStatus,
 )
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
+from captf_controllers.inputs.contract import at, valid_endpoint
 from captf_controllers.reconcile.scope import Adapter, Scope
 from captf_controllers.state.outputs import ClusterOutputs, OutputsResult
-from captf_runtime.objects import annotations_of
+from captf_controllers.status.observation import Observation
+from captf_runtime.objects import Object, annotations_of
 from captf_runtime.resources import narrow
 
 
@@ -24,6 +30,22 @@ class ClusterAdapter(Adapter):
 
     kind = TERRAFORM_CLUSTER
     refresh_after_apply = False
+    guards_every_apply = True
+
+    def conditions(self, scope: Scope) -> Mapping[str, Observation | None]:
+        """Return `DeletionBlocked` if no machine or pool blocks a deletion, and `EndpointAvailable`."""
+        found = []
+        if not scope.deleting or scope.dependents == ():
+            found.append(Observation(types.DELETION_BLOCKED, types.FALSE, reasons.NOT_BLOCKED))
+        if (
+            scope.provisioned
+            and scope.outputs.mapped is not None
+            and scope.outputs.mapped.cluster is not None
+        ):
+            spec, output = narrow(scope.spec, TerraformClusterSpec), scope.outputs.mapped.cluster.endpoint
+            source = scope.annotation(keys.ENDPOINT_SOURCE)
+            found.append(_endpoint_available(spec, scope.owners.cluster or {}, output, source))
+        return {condition.type: condition for condition in found}
 
     def publish_outputs(self, scope: Scope, outputs: OutputsResult) -> None:
         cluster = outputs.cluster
@@ -79,3 +101,26 @@ class ClusterAdapter(Adapter):
             return
         scope.obj["spec"]["controlPlaneEndpoint"] = {"host": endpoint.host, "port": endpoint.port}
         scope.spec = msgspec.structs.replace(scope.spec, control_plane_endpoint=endpoint)
+
+
+def _endpoint_available(
+    spec: TerraformClusterSpec, cluster: Object, output: Endpoint | None, source: str | None
+) -> Observation:
+    """Report whether a cluster has a control plane endpoint, and whether it still matches the module's output."""
+    condition = partial(Observation, types.ENDPOINT_AVAILABLE)
+    present = spec.control_plane_endpoint
+    own = present if present is not None and present.complete else None
+    copied = valid_endpoint(at(cluster, "spec", "controlPlaneEndpoint"))
+    used = msgspec.convert(copied, Endpoint) if copied is not None else own
+    from_module = output or own
+    if used is None:
+        text = "Waiting for a valid control plane endpoint in the TerraformCluster, the Cluster or the module's outputs"
+        return condition(types.FALSE, reasons.WAITING_FOR_ENDPOINT, text)
+    if source == "module" and from_module != used:
+        text = (
+            f"The module now outputs the endpoint {from_module}, but the Cluster still uses {used}. Change the "
+            "module to keep the old address, or remove spec.controlPlaneEndpoint from this object and set the "
+            "new endpoint on the Cluster"
+        )
+        return condition(types.FALSE, reasons.ENDPOINT_CHANGED, text)
+    return condition(types.TRUE, reasons.ENDPOINT_AVAILABLE)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from datetime import datetime, timedelta
+
 import msgspec
 
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.kinds import MACHINE, TERRAFORM_MACHINE
 from captf_controllers.api.machine import TerraformMachineSpec, TerraformMachineStatus
+from captf_controllers.observe.node_health import unhealthy_node
 from captf_controllers.reconcile.remediation import (
     UNHEALTHY_REASONS,
     annotate_machine,
@@ -20,6 +23,9 @@ from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import Conflict
 from captf_runtime.objects import Object, name_of
 from captf_runtime.resources import narrow
+
+#: How long a running kubelet may report a problem before its machine is refreshed. Each new Node does so briefly.
+_NOT_READY_GRACE = timedelta(seconds=60)
 
 
 class MachineAdapter(Adapter):
@@ -81,6 +87,12 @@ class MachineAdapter(Adapter):
             scope.update_status(
                 unhealthy_samples=(narrow(scope.status, TerraformMachineStatus).unhealthy_samples or 0) + 1
             )
+
+    def node_unhealthy_since(self, scope: Scope) -> datetime | None:
+        node = unhealthy_node(scope.owners.owner or {}) if scope.provisioned else None
+        if node is None or scope.health == reasons.INSTANCE_TERMINATED:
+            return None
+        return node.since + _NOT_READY_GRACE if node.kubelet_reports else node.since
 
     def after_reconcile(self, scope: Scope) -> None:
         """Request or withdraw remediation of the owning Machine, according to the instance's health."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from dataclasses import replace
-from datetime import datetime, timedelta
 
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
@@ -21,7 +20,6 @@ from captf_controllers.inputs.contract import contract_inputs
 from captf_controllers.jobs.operations import UNCHECKED_POLICY
 from captf_controllers.jobs.policy import policy_problem
 from captf_controllers.observe.evidence import Blocker
-from captf_controllers.observe.node_health import unhealthy_node
 from captf_controllers.reconcile import plans, run_requests, state
 from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.next_job import (
@@ -40,8 +38,6 @@ from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.lock import LockKind
 
 _OPERATIONS_WITH_BACKOFF: tuple[Operation, ...] = ("apply", "plan", "refresh", "drift")
-#: How long a running kubelet may report a problem before its machine is refreshed. Each new Node does so briefly.
-_NOT_READY_GRACE = timedelta(seconds=60)
 #: The reasons of blockers that only a change of the spec can resolve.
 _SPEC_ERRORS = (
     reasons.JOB_POLICY_INVALID,
@@ -198,7 +194,7 @@ def _schedule(scope: Scope) -> Schedule:
         converging=scope.adapter.is_converging(scope),
         health_pending=pending,
         pending_refreshes=scope.status.pending_refreshes or 0,
-        node_unhealthy_since=_node_unhealthy_since(scope),
+        node_unhealthy_since=scope.adapter.node_unhealthy_since(scope),
         membership_interval=scope.config.membership_refresh_interval,
         health_interval=scope.config.health_check_interval if scope.provisioned else 0.0,
         drift_interval=scope.config.drift_interval,
@@ -206,14 +202,6 @@ def _schedule(scope: Scope) -> Schedule:
         last_drift_check=scope.status.last_drift_check,
         newest_successful_apply=finished,
     )
-
-
-def _node_unhealthy_since(scope: Scope) -> datetime | None:
-    """Return the time from which an unhealthy Node is a reason to refresh a machine, or None if it is no reason."""
-    node = unhealthy_node(scope.owners.owner or {}) if scope.provisioned else None
-    if node is None or scope.health == reasons.INSTANCE_TERMINATED:
-        return None
-    return node.since + _NOT_READY_GRACE if node.kubelet_reports else node.since
 
 
 def _check_before_start(scope: Scope, operation: Operation) -> Blocker | Outcome | None:

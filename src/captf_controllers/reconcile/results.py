@@ -76,6 +76,8 @@ class ActiveJobCheck:
     pod_unblocked: bool = False
     #: The name of an apply Job that disappeared while it was running.
     vanished_apply: str = ""
+    #: The apply that repeats it needs approval for a plan that deletes resources.
+    deletions_need_approval: bool = False
     #: The name of a Job that this reconcile deleted because it could never start.
     deleted_job: str = ""
 

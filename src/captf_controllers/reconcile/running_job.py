@@ -180,3 +180,6 @@ def _record_vanished(scope: Scope) -> None:
         scope.record(pool_apply_vanished(scope.ledger, vanished))
     scope.record(transitions.outcome_unknown(scope.ledger, vanished))
     scope.active.vanished_apply = vanished
+    scope.active.deletions_need_approval = (
+        scope.adapter.guards_every_apply or scope.ledger.exports_partly_applied
+    )

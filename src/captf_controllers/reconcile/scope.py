@@ -189,6 +189,8 @@ class Adapter:
     kind: Kind
     #: If True, a refresh follows each apply whose outputs did not report a definite health.
     refresh_after_apply = True
+    #: If True, every plan that deletes resources in use needs approval.
+    guards_every_apply = False
 
     def output_facts(self, scope: Scope) -> OutputFacts:
         """Return the facts about the object, such as its provider ID, that module outputs are validated against.
@@ -229,6 +231,10 @@ class Adapter:
 
     def after_reconcile(self, scope: Scope) -> None:
         """Update other objects after the status has been written. Not called for a paused or terminating object."""
+
+    def node_unhealthy_since(self, scope: Scope) -> datetime | None:
+        """Return the time from which an unhealthy Node is a reason to refresh, or None if it is no reason."""
+        return None
 
     def is_converging(self, scope: Scope) -> bool:
         """Return whether the number of instances still differs from the number of replicas."""

@@ -57,7 +57,8 @@ def finish_reconcile(scope: Scope, outcome: Outcome) -> Outcome:
     Raises:
         ApiError: a patch failed. No event is emitted and no Job is marked.
     """
-    desired, generation = conditions.compute_conditions(scope), generation_of(scope.obj)
+    desired = conditions.compute_conditions(scope, scope.adapter.conditions(scope))
+    generation = generation_of(scope.obj)
     if scope.obj.get("spec") != scope.before.get("spec"):
         generation += 1  # This patch increments the generation. Recording that now saves one status write.
     request_status.update_requests(scope, desired)

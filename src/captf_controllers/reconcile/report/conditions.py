@@ -7,21 +7,17 @@ reconcile does not erase earlier information.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-
-import msgspec
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
-from captf_controllers.api.cluster import Endpoint, TerraformClusterSpec
 from captf_controllers.api.conditions import FALSE, TRUE, UNKNOWN
-from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER
+from captf_controllers.api.kinds import CLUSTER
 from captf_controllers.approvals import changes
 from captf_controllers.approvals.plans import live_plan
 from captf_controllers.inputs.build import Inputs
-from captf_controllers.inputs.contract import at, valid_endpoint
 from captf_controllers.jobs import summaries
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.jobs.outcomes import FinishedJob
@@ -44,7 +40,6 @@ from captf_controllers.status.observation import Observation, Observations
 from captf_controllers.status.rejections import REJECTION_ADVICE, is_rejection, safe_message
 from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import generation_of, name_of
-from captf_runtime.resources import narrow
 
 MaybeCondition = Observation | None
 Rule = Callable[[Scope, MaybeCondition], MaybeCondition]
@@ -53,15 +48,18 @@ _condition = partial(Observation, "")
 _BEING_DELETED = "The object is being deleted"
 
 
-def compute_conditions(scope: Scope) -> Observations:
+def compute_conditions(scope: Scope, of_kind: Mapping[str, MaybeCondition]) -> Observations:
     """Return the object's desired conditions.
 
     If a preflight check, such as the check for a pause, ended the reconcile early, only that check's condition changes.
+
+    Args:
+        of_kind: the result of `Adapter.conditions`.
     """
     known = _TYPES_WHEN_SKIPPED[scope.preflight.skip_reason] if scope.preflight.skip_reason else _RULES
     desired = {**scope.recorded_conditions, **{type_: _evaluate(scope, type_) for type_ in known}}
     if not scope.preflight.skip_reason:
-        desired |= scope.adapter.conditions(scope)
+        desired |= of_kind
     desired |= {condition.type: condition for condition in _external_conditions(scope)}
     return {
         type_: condition
@@ -147,7 +145,7 @@ def _apply_job_succeeded(scope: Scope, current: MaybeCondition) -> MaybeConditio
         current = _withdrawn(current, UNKNOWN)
     elif scope.active.vanished_apply:
         why = "disappeared while it was running and may have changed resources; the apply is repeated"
-        if scope.kind == TERRAFORM_CLUSTER or scope.ledger.exports_partly_applied:
+        if scope.active.deletions_need_approval:
             why += ", and any deletion will need approval"
         current = _job_condition(scope.active.vanished_apply, FALSE, reasons.APPLY_FAILED, why)
     if scope.normal.spec_error:
@@ -522,28 +520,6 @@ def _infrastructure_healthy(scope: Scope, current: MaybeCondition) -> MaybeCondi
     return scope.outputs.health or current
 
 
-def _endpoint_available(scope: Scope, current: MaybeCondition) -> MaybeCondition:
-    """Report whether a cluster has a control plane endpoint, and whether it still matches the module's output."""
-    if scope.outputs.mapped is None or scope.outputs.mapped.cluster is None or not scope.provisioned:
-        return current
-    present = narrow(scope.spec, TerraformClusterSpec).control_plane_endpoint
-    own = present if present is not None and present.complete else None
-    copied = valid_endpoint(at(scope.owners.cluster or {}, "spec", "controlPlaneEndpoint"))
-    used = msgspec.convert(copied, Endpoint) if copied is not None else own
-    from_module = scope.outputs.mapped.cluster.endpoint or own
-    if used is None:
-        text = "Waiting for a valid control plane endpoint in the TerraformCluster, the Cluster or the module's outputs"
-        return _condition(FALSE, reasons.WAITING_FOR_ENDPOINT, text)
-    if scope.annotation(keys.ENDPOINT_SOURCE) == "module" and from_module != used:
-        text = (
-            f"The module now outputs the endpoint {from_module}, but the Cluster still uses {used}. Change the "
-            "module to keep the old address, or remove spec.controlPlaneEndpoint from this object and set the "
-            "new endpoint on the Cluster"
-        )
-        return _condition(FALSE, reasons.ENDPOINT_CHANGED, text)
-    return _condition(TRUE, reasons.ENDPOINT_AVAILABLE)
-
-
 def _outputs_published(scope: Scope, current: MaybeCondition) -> MaybeCondition:
     if scope.outputs.published is None:
         return current
@@ -554,11 +530,6 @@ def _outputs_published(scope: Scope, current: MaybeCondition) -> MaybeCondition:
 
 
 # Deletion
-
-
-def _deletion_blocked(scope: Scope, current: MaybeCondition) -> MaybeCondition:
-    free = scope.dependents == () or (current is None and scope.kind == TERRAFORM_CLUSTER)
-    return _condition(FALSE, reasons.NOT_BLOCKED) if free else current
 
 
 def _deleting(scope: Scope, current: MaybeCondition) -> MaybeCondition:
@@ -626,13 +597,11 @@ _RULES: dict[str, Rule] = {
     types.PAUSED: _paused,
     types.DELETING: _deleting,
     types.DRIFT_DETECTED: _drift_detected,
-    types.DELETION_BLOCKED: _deletion_blocked,
     types.APPLY_JOB_SUCCEEDED: _apply_job_succeeded,
     types.DRIFT_JOB_SUCCEEDED: _drift_job_succeeded,
     types.RESTORE_JOB_SUCCEEDED: _restore_job_succeeded,
     types.STATE_READABLE: _state_readable,
     types.OUTPUTS_VALID: _outputs_valid,
-    types.ENDPOINT_AVAILABLE: _endpoint_available,
     types.INFRASTRUCTURE_HEALTHY: _infrastructure_healthy,
     types.OUTPUTS_PUBLISHED: _outputs_published,
     types.INPUTS_APPLIED: _inputs_applied,
