@@ -89,6 +89,8 @@ class Dependent:
     kind: str
     name: str
     deleting: bool = True
+    #: It has an owner reference to a Machine or MachinePool.
+    owned: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,6 +140,8 @@ class Facts:
     destroy_succeeded: bool = False
     cluster_name: str = ""
     dependents: Sequence[Dependent] = ()
+    #: The Cluster API owner exists and is not terminating, so it has not requested the deletion.
+    owner_is_live: bool = False
     policy: DeletionPolicy = "Destroy"
     adopt_retained: bool = False
     retained_by: str = ""
@@ -288,6 +292,7 @@ def gather_facts(evidence: Evidence, policy: DeletionPolicy, failed_limit: int) 
         destroy_succeeded=evidence.destroy_succeeded,
         cluster_name=evidence.cluster_name,
         dependents=evidence.dependents or (),
+        owner_is_live=evidence.owners.owner is not None and not is_deleting(evidence.owners.owner),
         policy="Retain" if pushed else policy,
         adopt_retained=bool(evidence.spec.adopt_retained_state),
         retained_by=evidence.retained_by,

@@ -66,14 +66,8 @@ def cannot_start(operation: str, why: str) -> str:
     return f"The {operation} Job cannot be started: {why}"
 
 
-def dependents(remaining: Sequence[Dependent], cluster_name: str, *, side_effect: bool = False) -> str:
-    """Return the `DeletionBlocked` message of a cluster that waits for the machines and pools in ``remaining``.
-
-    Their order does not affect the message.
-
-    If the deletion is a side effect of a move, a restore or an uninstall, the cluster is probably in use, and its
-    Machines must stay.
-    """
+def dependents(remaining: Sequence[Dependent]) -> str:
+    """Count and name machines and pools, as in `2 TerraformMachines (a, b)`. Their order does not affect the text."""
     groups: list[str] = []
     for kind in (TERRAFORM_MACHINE.kind, TERRAFORM_MACHINE_POOL.kind):
         names = sorted(dependent.name for dependent in remaining if dependent.kind == kind)
@@ -83,15 +77,7 @@ def dependents(remaining: Sequence[Dependent], cluster_name: str, *, side_effect
         if len(names) > NAMES_SHOWN:
             shown += f" and {len(names) - NAMES_SHOWN} more"
         groups.append(f"{len(names)} {kind}{'s' if len(names) > 1 else ''} ({shown})")
-    if side_effect:
-        return (
-            f"Cluster {cluster_name} still has {' and '.join(groups)}. Do not delete their Machines or "
-            "MachinePools if the cluster is in use: see the Deleting condition"
-        )
-    return (
-        f"Waiting for {' and '.join(groups)} of Cluster {cluster_name} to be deleted. Delete their Machines or "
-        "MachinePools"
-    )
+    return " and ".join(groups)
 
 
 def quoted(value: str, limit: int = 64) -> str:

@@ -15,6 +15,7 @@ from typing import cast
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import names
 from captf_controllers.api.kinds import (
+    OWNER_KINDS,
     TERRAFORM_CLUSTER,
     TERRAFORM_MACHINE,
     TERRAFORM_MACHINE_POOL,
@@ -30,6 +31,7 @@ from captf_controllers.ledger.status_copies import restore_has_run
 from captf_controllers.observe.deletion_cause import find_left_behind, find_side_effect
 from captf_controllers.observe.evidence import Dependent, Evidence, retained_by
 from captf_controllers.observe.holds import Hold, HoldReason, missing_state, present_state
+from captf_controllers.observe.owners import owner_reference
 from captf_controllers.state.backups import backup_chunks, list_backups
 from captf_controllers.state.parsing import State, StateReading, classify
 from captf_controllers.state.reader import StateCache, fetch_state, list_state, read_addresses, read_state
@@ -171,5 +173,13 @@ def find_dependents(client: Verbs, evidence: Evidence) -> tuple[Dependent, ...]:
     for kind in (TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL):
         with suppress(NotFound):  # An uninstall removes the CRD of a kind without objects at once.
             items = client.list(kind, evidence.namespace, label_selector=selector, metadata_only=True)
-            found += (Dependent(kind.kind, name_of(item), is_deleting(item)) for item in items)
+            found += (
+                Dependent(
+                    kind.kind,
+                    name_of(item),
+                    is_deleting(item),
+                    bool(owner_reference(item, OWNER_KINDS[kind.kind])),
+                )
+                for item in items
+            )
     return tuple(found)

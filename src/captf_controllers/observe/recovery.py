@@ -11,10 +11,11 @@ from msgspec.structs import replace
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons
+from captf_controllers.api.commands import kubectl
 from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.labels import MOVE_HIERARCHY, RETAINED_FROM_UID
 from captf_controllers.ledger.marks import ACCEPT_STATE
-from captf_controllers.observe.evidence import Evidence, Facts, Subject
+from captf_controllers.observe.evidence import Dependent, Evidence, Facts, Subject
 from captf_controllers.observe.holds import Hold
 from captf_controllers.observe.side_effects import SideEffect
 
@@ -112,6 +113,23 @@ def include_in_move(subject: Subject) -> RecoveryOption:
     )
     purpose = "include the object and its state in another clusterctl move, if its cluster was moved"
     return RecoveryOption(purpose, (command,), "move")
+
+
+def release(subject: Subject) -> RecoveryOption:
+    """Return the option that retains the state of a TerraformCluster whose machines keep running.
+
+    Retain waits for the machines. An externally managed object is retained without that wait.
+    """
+    command = subject.command("annotate", f"{keys.MANAGED_BY}=captf --overwrite")
+    return RecoveryOption("keep the cluster running, and retain the state for a new object", (command,))
+
+
+def delete_unowned(subject: Subject, dependents: Sequence[Dependent]) -> RecoveryOption:
+    """Return the option that deletes the machines and pools of a cluster that have no Machine or MachinePool."""
+    commands = (
+        kubectl("delete", one.kind.lower(), subject.namespace, one.name, "--wait=false") for one in dependents
+    )
+    return RecoveryOption("delete the objects that have no owner, with their infrastructure", tuple(commands))
 
 
 def destroy(subject: Subject) -> RecoveryOption:

@@ -71,6 +71,7 @@ _DESCRIPTIONS: Final = {
     ),
 }
 
+_blocked = partial(Observation, types.DELETION_BLOCKED, types.TRUE, reasons.DEPENDENTS_EXIST)
 _failure = partial(Observation, types.APPLY_JOB_SUCCEEDED, types.FALSE)
 
 
@@ -161,15 +162,41 @@ def for_retained_state(subject: Subject, retaining_uid: str) -> Wait:
 
 def for_dependents(facts: Facts, remaining: Sequence[Dependent]) -> Wait:
     """Return the wait of a TerraformCluster for its machines and pools."""
-    message = messages.dependents(remaining, facts.cluster_name, side_effect=facts.side_effect is not None)
-    blocked = Observation(types.DELETION_BLOCKED, types.TRUE, reasons.DEPENDENTS_EXIST, message)
     if facts.side_effect is None:
-        return wait(facts.subject, blocked.reason, delays.GATE, blocked, ())
+        return _for_remaining(facts, remaining)
+    blocked = _blocked(
+        f"Cluster {facts.cluster_name} still has {messages.dependents(remaining)}. Do not delete their Machines or "
+        "MachinePools if the cluster is in use: see the Deleting condition"
+    )
     # The state is not read yet, so assume that a terminating namespace would take one with it.
     held = for_side_effect(replace(facts, retain_loses_state=facts.namespace_terminating), facts.side_effect)
     return replace(
         held, reason=blocked.reason, requeue_after=delays.GATE, conditions=(*held.conditions, blocked)
     )
+
+
+def _for_remaining(facts: Facts, remaining: Sequence[Dependent]) -> Wait:
+    """Advise how to delete the machines and pools, or how to keep them if only the TerraformCluster was deleted."""
+    subject, cluster, listed = facts.subject, facts.cluster_name, messages.dependents(remaining)
+    waiting = _blocked(f"Waiting for {listed} of Cluster {cluster} to be deleted")
+    live = sorted((one for one in remaining if not one.deleting), key=lambda one: (one.kind, one.name))
+    unowned = [one for one in live if not one.owned]
+    in_use = facts.owner_is_live and len(live) > len(unowned)
+    advice = "Delete their Machines or MachinePools." if len(remaining) > len(unowned) else ""
+    options = [recovery.delete_unowned(subject, unowned)] if unowned else []
+    if in_use:
+        advice = (
+            "The Cluster is not being deleted. To keep it, replace this object with one that has "
+            "spec.adoptRetainedState: true. To destroy it, delete the Cluster."
+        )
+        options = [recovery.release(subject)]
+    elif unowned:
+        advice = (
+            f"{advice} Without an owner, {messages.dependents(unowned)} must be deleted directly.".strip()
+        )
+    found = wait(subject, waiting.reason, delays.GATE, waiting, options, advice)
+    procedure = messages.adoption_procedure(subject) if in_use else ""
+    return replace(found, cause=f"{found.cause} {advice} {procedure}".strip())
 
 
 def for_rescue(subject: Subject, *, can_abandon: bool = True) -> Wait:

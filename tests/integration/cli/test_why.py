@@ -601,3 +601,34 @@ def test_first_finding_describes_the_situation(
     assert not (code == "DestroyFailed" and "Recovery options" in str(answer)), "they are shown as commands"
     for part in words.split("|"):
         assert part in str([answer["findings"][0], answer["notes"]])
+
+
+def test_cluster_survives_the_deletion_of_only_its_terraform_cluster(
+    captf: CommandLine, cluster_case: Case
+) -> None:
+    """A GitOps tool has pruned or replaced the TerraformCluster, and the Cluster and its machines still run."""
+    dependents(case := cluster_case)
+    assert "The Cluster is not being deleted. To keep it" in case.message("DeletionBlocked")
+    assert "Delete their" not in case.message("DeletionBlocked") + first(captf, case)["message"]
+    (annotation,) = re.findall(
+        r"annotate terraformcluster .* c1 (\S+)=captf ", "\n".join(captf.commands(case))
+    )
+    state = [secret["data"] for secret in case.states()]
+    case.patch({"metadata": {"finalizers": [case.finalizer], "annotations": {annotation: "captf"}}})
+    case.settle()
+    assert case.harness.find(case.kind, case.name) is None
+    case.add(adoptRetainedState=True)
+    case.settle()
+    case.settle()
+    assert (case.status_and_reason("Ready"), case.jobs()) == ("True/Ready", case.jobs("apply"))
+    assert [secret["data"] for secret in case.states()] == state
+
+
+def test_machine_without_an_owner_is_to_be_deleted_directly(captf: CommandLine, cluster_case: Case) -> None:
+    run_steps(case := cluster_case, given.provisioned, do.add_machine)
+    case.harness.patch("TerraformMachine", "m9", {"metadata": {"ownerReferences": None}})
+    run_steps(case, do.delete, do.settle)
+    for message in (case.message("DeletionBlocked"), first(captf, case)["message"]):
+        assert "Without an owner, 1 TerraformMachine (m9) must be deleted directly" in message
+        assert "Delete their Machines" not in message
+    assert f"kubectl delete terraformmachine -n {TEAM} m9 --wait=false" in captf.commands(case)
