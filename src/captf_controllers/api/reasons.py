@@ -249,7 +249,7 @@ WAITING_FOR_JOB_SLOT: Final = _reason(
 )
 WAITING_FOR_DRAIN: Final = _reason(
     "WaitingForDrain",
-    "the destroy of a pool is waiting until the Nodes of its members are drained",
+    "the destroy is waiting until the Nodes are drained",
     ends="Cluster API has drained the Machines that the message names",
 )
 

@@ -8,7 +8,8 @@ The order of the checks is part of the product's contract:
 4. Retain takes precedence over abandon. In a terminating namespace it waits for `captf rescue`.
 5. Abandon takes precedence over a restore and a destroy, but only where a destroy cannot do the work.
 6. The deletion is held if the state is unreadable, or if it is a side effect of a move, a restore or an uninstall.
-7. A destroy starts.
+7. A machine waits until Cluster API has drained its Node.
+8. A destroy starts.
 
 :func:`decide` covers everything up to the start of a Job, and :func:`decide_blocked` a start that is blocked.
 """
@@ -105,6 +106,9 @@ def decide(facts: Facts) -> Step:
         return Cleanup("no-state")
     if facts.side_effect is not None:
         return waits.for_side_effect(facts, facts.side_effect)
+    if facts.drain:
+        draining = Blocker(reasons.WAITING_FOR_DRAIN, facts.drain)
+        return waits.for_blocker(facts, "destroy", draining, abandonable=bool(cause))
     if facts.destroy_backoff > 0:
         return waits.for_backoff(facts)
     return Start("destroy", options=recovery.without_destroy(facts, abandonable=bool(cause)))

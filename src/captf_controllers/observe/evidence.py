@@ -37,6 +37,11 @@ from captf_controllers.observe.holds import (
     Hold,
     may_list_resources,
 )
+from captf_controllers.observe.node_health import (
+    is_deleted_in_foreground,
+    is_machine_drained,
+    waiting_for_drain,
+)
 from captf_controllers.observe.owners import Owners
 from captf_controllers.observe.previous import FailedJob, read_previous
 from captf_controllers.observe.side_effects import SideEffect
@@ -155,6 +160,8 @@ class Facts:
     namespace_terminating: bool = False
     #: Retain would leave a state, a backup or the inputs of a held object in a terminating namespace.
     retain_loses_state: bool = False
+    #: Describes the drain of the Machine's Node, if the destroy must wait for it.
+    drain: str = ""
     failed_destroy: FailedJob | None = None
     #: The last destroy could not find resources, which may exist in another cloud account or region.
     resources_missing: bool = False
@@ -307,9 +314,23 @@ def gather_facts(evidence: Evidence, policy: DeletionPolicy, failed_limit: int) 
             evidence.jobs, evidence.previous.failed_destroy, evidence.ineffective_destroy
         ),
         resources_missing=newest is not None and newest.op == "destroy" and newest.unverified,
+        drain=_unfinished_drain(evidence),
         destroy_backoff=backoff_remaining(failures, failed_limit, evidence.now),
         next_attempt=format_time(due) if due else "",
     )
+
+
+def _unfinished_drain(evidence: Evidence) -> str:
+    """Describe the drain that a foreground deletion of the owning Machine has overtaken, or return "".
+
+    Cluster API does not drain a Machine without a Cluster, and no destroy starts in a terminating namespace.
+    """
+    machine = evidence.owners.owner
+    if machine is None or not is_deleted_in_foreground(machine) or is_machine_drained(machine):
+        return ""
+    if evidence.owners.cluster is None or evidence.namespace_terminating:
+        return ""
+    return waiting_for_drain(machine)
 
 
 def _failed_destroy(jobs: History, recorded: FailedJob | None, ineffective: str) -> FailedJob | None:

@@ -1,4 +1,4 @@
-"""Reads the health of a Node from its Machine. CAPTF never connects to a workload cluster."""
+"""Reads the health and the drain of a Node from its Machine. CAPTF never connects to a workload cluster."""
 
 from __future__ import annotations
 
@@ -6,9 +6,11 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 from captf_controllers.api.conditions import TRUE
+from captf_controllers.api.finalizers import FOREGROUND_DELETION
 from captf_controllers.api.labels import CONTROL_PLANE
 from captf_controllers.jobs.views import mapping_at
-from captf_runtime.objects import Object, is_deleting, labels_of, parse_time
+from captf_controllers.status.conditions import clamp
+from captf_runtime.objects import Object, has_finalizer, is_deleting, labels_of, name_of, parse_time
 
 #: The Machine conditions that describe its Node, the more important one first.
 _NODE_CONDITIONS: Final = ("NodeReady", "NodeHealthy")
@@ -18,6 +20,10 @@ CONNECTION_DOWN: Final = "ConnectionDown"
 _NOT_INSPECTED: Final = frozenset({CONNECTION_DOWN, "InspectionFailed", "InternalError"})
 #: With these reasons, the kubelet still reports. Every new Node is not ready until its network plugin has started.
 _KUBELET_REPORTS: Final = frozenset({"NodeNotReady", "NodeNotHealthy"})
+#: The reasons of a Machine's `Deleting` condition once Cluster API no longer needs the instance.
+_AFTER_DRAIN: Final = ("WaitingForInfrastructureDeletion", "DeletingNode", "DeletionCompleted")
+_MACHINE_FINALIZER: Final = "machine.cluster.x-k8s.io"
+_MAX_QUOTED_BYTES: Final = 400
 
 
 class UnhealthyNode(NamedTuple):
@@ -59,8 +65,30 @@ def unhealthy_node(machine: Object) -> UnhealthyNode | None:
     return None
 
 
+def is_machine_drained(machine: Object) -> bool:
+    """Return whether Cluster API has finished all steps of a Machine's deletion that need the instance."""
+    return is_deleting(machine) and owner_condition(machine, "Deleting").get("reason") in _AFTER_DRAIN
+
+
+def waiting_for_drain(machine: Object) -> str:
+    """Return a sentence that names a terminating Machine and quotes what Cluster API waits for."""
+    progress = " ".join(str(owner_condition(machine, "Deleting").get("message") or "").split())
+    quoted = f" ({clamp(progress, _MAX_QUOTED_BYTES)})" if progress else ""
+    return f"Waiting for Cluster API to drain Machine {name_of(machine)}{quoted}"
+
+
+def is_deleted_in_foreground(machine: Object) -> bool:
+    """Return whether the garbage collector deletes a Machine's infrastructure object while Cluster API drains it.
+
+    In any other deletion, Cluster API deletes that object itself, after the drain.
+    """
+    return has_finalizer(machine, FOREGROUND_DELETION) and has_finalizer(machine, _MACHINE_FINALIZER)
+
+
 def trim_machine(machine: Object) -> Object:
-    """Drop the parts of a Machine's status that `unhealthy_node` does not need. A healthy Machine keeps no status."""
+    """Drop the parts of a Machine's status that this module does not need. A healthy Machine keeps no status."""
+    if is_deleted_in_foreground(machine):
+        return machine | {"status": {"conditions": [owner_condition(machine, "Deleting")]}}
     node = unhealthy_node(machine)
     status = {"nodeRef": {"name": node_name(machine)}, "conditions": [node.condition]} if node else {}
     return machine | {"status": status}

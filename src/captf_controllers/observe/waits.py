@@ -15,6 +15,7 @@ from captf_controllers import delays
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
+from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.labels import RETAINED_FROM_UID
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.observe import messages, recovery
@@ -316,6 +317,8 @@ def recorded_blocker(subject: Subject, conditions: Observations, operation: str)
         return credentials_blocker(identity)
     if job.cause == NO_INPUTS:
         return missing_inputs_blocker(subject)
+    if job.reason == reasons.WAITING_FOR_DRAIN and subject.kind == TERRAFORM_MACHINE.kind:
+        return None  # Not the result of an attempt: the decision itself waits for the drain of a machine.
     blocked = job.reason in reasons.WAITS or job.reason in (reasons.DESTROY_FAILED, TOO_LARGE)
     return Blocker(job.reason, job.finding) if blocked and job.finding != _UNKNOWN_FAILURE else None
 

@@ -8,14 +8,9 @@ from captf_controllers.observe.owners import owner_reference
 from captf_runtime.objects import (
     Object,
     is_deleting,
-    name_of,
     uid_of,
 )
-from captf_runtime.resources.conditions import clamp
 
-#: The reasons of a Machine's `Deleting` condition after Cluster API has drained the Node and run all hooks.
-_AFTER_DRAIN = ("WaitingForInfrastructureDeletion", "DeletingNode", "DeletionCompleted")
-_MAX_QUOTED_BYTES = 400
 _DELETION_TIMEOUTS = (
     "nodeDrainTimeoutSeconds",
     "nodeVolumeDetachTimeoutSeconds",
@@ -31,18 +26,6 @@ def is_owned(machine: Object, pool: Object) -> bool:
     """Return whether the Machine's owner reference has the UID of the MachinePool."""
     reference = owner_reference(machine, MACHINE_POOL)
     return reference is not None and reference.uid == uid_of(pool)
-
-
-def is_machine_drained(machine: Object) -> bool:
-    """Return whether Cluster API has finished all steps of a Machine's deletion that need the instance."""
-    return is_deleting(machine) and machine_condition(machine, "Deleting").get("reason") in _AFTER_DRAIN
-
-
-def waiting_for_drain(machine: Object) -> str:
-    """Return a sentence that names a terminating Machine and quotes what Cluster API waits for."""
-    progress = " ".join(str(machine_condition(machine, "Deleting").get("message") or "").split())
-    quoted = f" ({clamp(progress, _MAX_QUOTED_BYTES)})" if progress else ""
-    return f"Waiting for Cluster API to drain Machine {name_of(machine)}{quoted}"
 
 
 def deletion_timeouts(machine: Object, machine_spec: Object) -> dict[str, int | None]:

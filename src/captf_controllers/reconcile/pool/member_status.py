@@ -12,10 +12,8 @@ from captf_controllers.api.pool_machine import (
     TerraformMachinePoolMachineStatus,
 )
 from captf_controllers.api.workspace import Initialization
-from captf_controllers.reconcile.pool.machines import (
-    machine_condition,
-    waiting_for_drain,
-)
+from captf_controllers.observe.node_health import waiting_for_drain
+from captf_controllers.reconcile.pool.machines import machine_condition
 from captf_controllers.reconcile.pool.member_facts import PoolFacts, has_instance, is_deferred, is_drained
 from captf_controllers.reconcile.pool.member_view import MemberView
 from captf_controllers.reconcile.pool.next_members import Member

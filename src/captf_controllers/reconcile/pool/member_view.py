@@ -20,12 +20,9 @@ from captf_controllers.api.pool_machine import (
     TerraformMachinePoolMachineStatus,
 )
 from captf_controllers.inputs.contract import at
+from captf_controllers.observe.node_health import is_machine_drained
 from captf_controllers.observe.side_effects import Crd, SideEffect, caused_by_crd
-from captf_controllers.reconcile.pool.machines import (
-    is_machine_drained,
-    is_owned,
-    machine_condition,
-)
+from captf_controllers.reconcile.pool.machines import is_owned, machine_condition
 from captf_controllers.reconcile.pool.member_facts import PoolFacts, has_instance, is_deferred, is_drained
 from captf_controllers.reconcile.pool.next_members import Stage
 from captf_runtime.objects import (

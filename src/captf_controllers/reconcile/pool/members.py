@@ -32,9 +32,10 @@ from captf_controllers.inputs.contract import at, desired_replicas, replicas_pro
 from captf_controllers.inputs.gate import Gate
 from captf_controllers.observe.crds import read_crd
 from captf_controllers.observe.evidence import Blocker
+from captf_controllers.observe.node_health import is_machine_drained, waiting_for_drain
 from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.pool import member_facts, next_members
-from captf_controllers.reconcile.pool.machines import is_machine_drained, is_owned, waiting_for_drain
+from captf_controllers.reconcile.pool.machines import is_owned
 from captf_controllers.reconcile.pool.member_client import MemberClient
 from captf_controllers.reconcile.pool.member_facts import PoolFacts
 from captf_controllers.reconcile.pool.member_status import due_retries, facts_of

@@ -1,0 +1,62 @@
+"""A foreground deletion of a Machine deletes its TerraformMachine at once. The destroy still waits for the drain."""
+
+from __future__ import annotations
+
+import pytest
+from tests.support.command_line import CommandLine
+from tests.support.deletion_case import Case
+from tests.support.environment import TEAM
+from tests.support.pool_machines import MemberPool
+from tests.support.steps import Step, check, delays, do, reconcile, run_steps
+
+from captf_controllers.api.kinds import MACHINE
+from captf_controllers.observe.node_health import is_machine_drained, trim_machine, waiting_for_drain
+
+
+def delete_machine(case: Case, policy: str) -> None:
+    case.provision()
+    case.harness.client.patch(MACHINE, "m1", {"metadata": {"finalizers": ["machine.cluster.x-k8s.io"]}}, TEAM)
+    case.harness.client.delete(MACHINE, "m1", TEAM, propagation_policy=policy)
+    case.delete()
+
+
+def report(case: Case, reason: str) -> None:
+    MemberPool(case.harness).set_conditions("m1", "a disruption budget", Deleting=f"True/{reason}")
+
+
+@pytest.mark.parametrize(
+    ("action", "result"),
+    [
+        (lambda case: report(case, "WaitingForInfrastructureDeletion"), reconcile.starts("destroy")),
+        (do.set_retain_policy, reconcile.retains),
+    ],
+    ids=["drained", "retained"],
+)
+def test_destroy_waits_for_the_drain(
+    captf: CommandLine, machine_case: Case, action: Step, result: Step
+) -> None:
+    delete_machine(case := machine_case, "Foreground")
+    case.abandon()
+    run_steps(
+        case, reconcile.requeues(delays.BLOCKED, "WaitingForDrain")
+    )  # Cluster API has not reported yet.
+    report(case, "DrainingNode")
+    run_steps(case, reconcile.requeues(delays.BLOCKED, "WaitingForDrain"), check.no_job("destroy"))
+    assert "drain Machine m1 (a disruption budget)" in case.message("ApplyJobSucceeded")
+    assert captf.why(case)["findings"][0]["code"] == "WaitingForDrain"
+    run_steps(case, action, result)
+
+
+def test_direct_deletion_does_not_wait_for_the_drain(machine_case: Case) -> None:
+    delete_machine(machine_case, "Background")
+    report(machine_case, "DrainingNode")
+    run_steps(machine_case, reconcile.starts("destroy"))
+
+
+@pytest.mark.parametrize("reason", ["DrainingNode", "WaitingForInfrastructureDeletion"])
+def test_cached_machine_keeps_the_progress_of_its_drain(machine_case: Case, reason: str) -> None:
+    delete_machine(machine_case, "Foreground")
+    report(machine_case, reason)
+    cached = trim_machine(machine_case.harness.client.get(MACHINE, "m1", TEAM))
+    assert is_machine_drained(cached) == (reason != "DrainingNode")
+    assert "a disruption budget" in waiting_for_drain(cached)
