@@ -18,6 +18,7 @@ from captf_controllers.api.cluster import (
 )
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.inputs.contract import at, valid_endpoint
+from captf_controllers.reconcile.results import Results
 from captf_controllers.reconcile.scope import Adapter, Scope
 from captf_controllers.state.outputs import ClusterOutputs, OutputsResult
 from captf_controllers.status.observation import Observation
@@ -32,19 +33,19 @@ class ClusterAdapter(Adapter):
     refresh_after_apply = False
     guards_every_apply = True
 
-    def conditions(self, scope: Scope) -> Mapping[str, Observation | None]:
+    def conditions(self, results: Results) -> Mapping[str, Observation | None]:
         """Return `DeletionBlocked` if no machine or pool blocks a deletion, and `EndpointAvailable`."""
         found = []
-        if not scope.deleting or scope.dependents == ():
+        if not results.deleting or results.dependents == ():
             found.append(Observation(types.DELETION_BLOCKED, types.FALSE, reasons.NOT_BLOCKED))
         if (
-            scope.provisioned
-            and scope.outputs.mapped is not None
-            and scope.outputs.mapped.cluster is not None
+            results.provisioned
+            and results.outputs.mapped is not None
+            and results.outputs.mapped.cluster is not None
         ):
-            spec, output = narrow(scope.spec, TerraformClusterSpec), scope.outputs.mapped.cluster.endpoint
-            source = scope.annotation(keys.ENDPOINT_SOURCE)
-            found.append(_endpoint_available(spec, scope.owners.cluster or {}, output, source))
+            spec, output = narrow(results.spec, TerraformClusterSpec), results.outputs.mapped.cluster.endpoint
+            source = results.annotation(keys.ENDPOINT_SOURCE)
+            found.append(_endpoint_available(spec, results.owners.cluster or {}, output, source))
         return {condition.type: condition for condition in found}
 
     def publish_outputs(self, scope: Scope, outputs: OutputsResult) -> None:
@@ -64,22 +65,22 @@ class ClusterAdapter(Adapter):
         if outputs.satisfies_contract and scope.state_hash:
             self._publish_endpoint(scope, cluster.endpoint)
 
-    def _publish_exports(self, scope: Scope, outputs: ClusterOutputs) -> None:
+    def _publish_exports(self, results: Results, outputs: ClusterOutputs) -> None:
         if not outputs.exports_valid:
             return
         if not outputs.exports_too_large:
-            scope.update_status(exports=outputs.exports)
+            results.update_status(exports=outputs.exports)
             return
-        published = narrow(scope.status, TerraformClusterStatus).exports is not None
-        first = scope.state_check.new_serial and not scope.provisioned
+        published = narrow(results.status, TerraformClusterStatus).exports is not None
+        first = results.state_check.new_serial and not results.provisioned
         if published or first:
-            scope.emit_after_patch(
+            results.emit_after_patch(
                 "Warning",
                 reasons.EVENT_EXPORTS_NOT_PUBLISHED,
                 f"status.exports is not set, because the exports are {outputs.exports_size} bytes and its limit is "
                 f"{MAX_EXPORTS_BYTES}. Machines and pools still receive the exports",
             )
-        scope.update_status(exports=None)
+        results.update_status(exports=None)
 
     def _publish_endpoint(self, scope: Scope, endpoint: Endpoint | None) -> None:
         """Copy the module's endpoint into the spec, and annotate that it came from the module.

@@ -16,6 +16,7 @@ from captf_controllers.reconcile.remediation import (
     annotate_machine,
     remediation_annotations,
 )
+from captf_controllers.reconcile.results import Results
 from captf_controllers.reconcile.scope import Adapter, Scope
 from captf_controllers.state.outputs import OutputFacts, OutputsResult, health_observation
 from captf_controllers.status.events import Events
@@ -33,14 +34,14 @@ class MachineAdapter(Adapter):
 
     kind = TERRAFORM_MACHINE
 
-    def output_facts(self, scope: Scope) -> OutputFacts:
-        machine = (scope.owners.owner or {}).get("spec") or {}
+    def output_facts(self, results: Results) -> OutputFacts:
+        machine = (results.owners.owner or {}).get("spec") or {}
         return OutputFacts(
-            provider_id=narrow(scope.spec, TerraformMachineSpec).provider_id or "",
+            provider_id=narrow(results.spec, TerraformMachineSpec).provider_id or "",
             failure_domain=str(machine.get("failureDomain") or ""),
-            applied=bool(scope.state_hash),
-            resources=scope.state.managed_resources if scope.state is not None else 0,
-            provisioned_resources=narrow(scope.status, TerraformMachineStatus).provisioned_resources or 0,
+            applied=bool(results.state_hash),
+            resources=results.state.managed_resources if results.state is not None else 0,
+            provisioned_resources=narrow(results.status, TerraformMachineStatus).provisioned_resources or 0,
         )
 
     def publish_outputs(self, scope: Scope, outputs: OutputsResult) -> None:
@@ -60,7 +61,7 @@ class MachineAdapter(Adapter):
             scope.obj["spec"]["providerID"] = machine.provider_id
             scope.spec = msgspec.structs.replace(scope.spec, provider_id=machine.provider_id)
 
-    def health(self, scope: Scope, outputs: OutputsResult) -> Observation:
+    def health(self, results: Results, outputs: OutputsResult) -> Observation:
         """Return the machine's health condition from the module's outputs.
 
         If two consecutive readings of the outputs have no provider ID, the instance is reported as terminated.
@@ -69,8 +70,8 @@ class MachineAdapter(Adapter):
         if machine is None or machine.provider_id != "":
             return health_observation(outputs.health)
         type_ = types.INFRASTRUCTURE_HEALTHY
-        before = scope.previous.health
-        sampled = scope.status.last_refresh not in (None, scope.stored_status.last_refresh)
+        before = results.previous.health
+        sampled = results.status.last_refresh not in (None, results.stored_status.last_refresh)
         if before == reasons.INSTANCE_TERMINATED or (before == reasons.PROVIDER_ID_MISSING and sampled):
             message = "The module no longer reports a provider ID, so the instance is considered terminated"
             return Observation(type_, types.FALSE, reasons.INSTANCE_TERMINATED, message)
@@ -80,17 +81,17 @@ class MachineAdapter(Adapter):
         )
         return Observation(type_, types.UNKNOWN, reasons.PROVIDER_ID_MISSING, message)
 
-    def on_health_sample(self, scope: Scope, health: Observation) -> None:
+    def on_health_sample(self, results: Results, health: Observation) -> None:
         if health.reason == reasons.HEALTHY:
-            scope.update_status(unhealthy_samples=None)
+            results.update_status(unhealthy_samples=None)
         elif health.reason in UNHEALTHY_REASONS:
-            scope.update_status(
-                unhealthy_samples=(narrow(scope.status, TerraformMachineStatus).unhealthy_samples or 0) + 1
+            results.update_status(
+                unhealthy_samples=(narrow(results.status, TerraformMachineStatus).unhealthy_samples or 0) + 1
             )
 
-    def node_unhealthy_since(self, scope: Scope) -> datetime | None:
-        node = unhealthy_node(scope.owners.owner or {}) if scope.provisioned else None
-        if node is None or scope.health == reasons.INSTANCE_TERMINATED:
+    def node_unhealthy_since(self, results: Results) -> datetime | None:
+        node = unhealthy_node(results.owners.owner or {}) if results.provisioned else None
+        if node is None or results.health == reasons.INSTANCE_TERMINATED:
             return None
         return node.since + _NOT_READY_GRACE if node.kubelet_reports else node.since
 

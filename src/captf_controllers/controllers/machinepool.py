@@ -15,7 +15,7 @@ from captf_controllers.inputs.build import InputsRequest
 from captf_controllers.inputs.contract import autoscaling_of, desired_replicas
 from captf_controllers.observe.evidence import Blocker
 from captf_controllers.reconcile.pool import members
-from captf_controllers.reconcile.results import Children
+from captf_controllers.reconcile.results import Children, Results
 from captf_controllers.reconcile.scope import Adapter, Scope
 from captf_controllers.state.outputs import OutputsResult
 from captf_controllers.status.observation import Observation
@@ -49,8 +49,8 @@ class MachinePoolAdapter(Adapter):
         if pool.instances is not None:
             scope.update_status(instances=pool.instances or None)
 
-    def on_provisioned(self, scope: Scope) -> None:
-        scope.update_status(ready=True)
+    def on_provisioned(self, results: Results) -> None:
+        results.update_status(ready=True)
 
     def reconcile_children(self, scope: Scope) -> Children:
         return members.reconcile_members(scope)
@@ -61,23 +61,23 @@ class MachinePoolAdapter(Adapter):
     def before_destroy(self, scope: Scope) -> Blocker | None:
         return members.drain_before_destroy(scope)
 
-    def conditions(self, scope: Scope) -> Mapping[str, Observation | None]:
+    def conditions(self, results: Results) -> Mapping[str, Observation | None]:
         """Return `MembersReady`. A terminating pool reports the drain of its members on `ApplyJobSucceeded` instead."""
-        if scope.deleting:
+        if results.deleting:
             return {types.MEMBERS_READY: None}
-        return {types.MEMBERS_READY: scope.children.condition} if scope.children.condition else {}
+        return {types.MEMBERS_READY: results.children.condition} if results.children.condition else {}
 
-    def is_converging(self, scope: Scope) -> bool:
+    def is_converging(self, results: Results) -> bool:
         """Return whether the observed replicas differ from the number of provider IDs or from the desired replicas.
 
         The desired replicas do not count if the module autoscales, or if the controller chooses the members.
         """
-        spec, pool = narrow(scope.spec, TerraformMachinePoolSpec), scope.owners.owner
-        replicas = narrow(scope.status, TerraformMachinePoolStatus).replicas
+        spec, pool = narrow(results.spec, TerraformMachinePoolSpec), results.owners.owner
+        replicas = narrow(results.status, TerraformMachinePoolStatus).replicas
         expected = {len(spec.provider_id_list or ())}
         if pool is not None and not spec.machine_pool_machines and not autoscaling_of(pool).enabled:
             expected.add(desired_replicas(pool))
-        return scope.provisioned and replicas is not None and expected != {replicas}
+        return results.provisioned and replicas is not None and expected != {replicas}
 
     def after_reconcile(self, scope: Scope) -> None:
         """Write the desired capacity that an autoscaling module reports to the MachinePool."""

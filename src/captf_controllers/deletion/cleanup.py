@@ -11,21 +11,24 @@ references wrong. Only their metadata is read.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
-from captf_controllers.api import names
+from captf_controllers.api import names, reasons
 from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.labels import MOVE, RETAINED_FROM_UID
 from captf_controllers.api.owner import Owner
-from captf_controllers.deletion.decision import CleanupMode
+from captf_controllers.deletion.decision import Cleanup, CleanupMode
 from captf_controllers.jobs.leases import Leases, LiveLease
-from captf_controllers.observe.evidence import record_names, retained_by
+from captf_controllers.observe import messages
+from captf_controllers.observe.evidence import Facts, record_names, retained_by
 from captf_controllers.state.backups import backup_chunks
 from captf_controllers.state.ownership import repair_owners
 from captf_controllers.state.protection import discard, unprotect
 from captf_controllers.state.reader import list_state
+from captf_controllers.status.transitions import EventSpec
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.patches import patch_object
 from captf_runtime.client.verbs import Verbs
@@ -165,3 +168,29 @@ def _patch_metadata(client: Verbs, secret: Object, **fields: object) -> None:
     patch_object(
         client, SECRET, secret, {**secret, "metadata": metadata(secret) | fields}, optimistic_lock=True
     )
+
+
+def release_events(facts: Facts, step: Cleanup, kept: KeptSecrets, *, by_policy: bool) -> Iterator[EventSpec]:
+    """Yield the events of a finished cleanup. `by_policy` is True if the deletion policy is Retain. Pure."""
+    removed, normal = f"Removed finalizer {facts.subject.finalizer}", partial(EventSpec, "Normal")
+    match step.mode:
+        case "destroyed":
+            yield normal(reasons.EVENT_DESTROYED, "Infrastructure destroyed; state and inputs removed")
+            yield normal(reasons.EVENT_FINALIZER_REMOVED, f"{removed} after the destroy")
+        case "no-state":
+            yield normal(reasons.EVENT_FINALIZER_REMOVED, f"{removed}: there was nothing to destroy")
+        case "abandoned":
+            note = messages.abandoned_note(facts.subject, step.cause)
+            yield EventSpec("Warning", reasons.EVENT_INFRASTRUCTURE_ABANDONED, note)
+        case "retained":
+            why = "deletionPolicy Retain" if by_policy else "its state was pushed and never applied"
+            note = (
+                f"{removed} ({why}) without a destroy: kept {kept}, labelled {RETAINED_FROM_UID}="
+                f"{facts.subject.uid}; a new object with this name can adopt them with spec.adoptRetainedState: true"
+            )
+            if facts.namespace_terminating:
+                note += "; the namespace is terminating, so these Secrets will be deleted"
+            yield normal(reasons.EVENT_INFRASTRUCTURE_RETAINED, note)
+        case "released":
+            whose = f"the state belongs to an earlier object ({RETAINED_FROM_UID}={step.retaining_uid})"
+            yield normal(reasons.EVENT_FINALIZER_REMOVED, f"{removed}: {whose} and was left unchanged")

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
 
 from captf_controllers import delays
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
-from captf_controllers.api.labels import RETAINED_FROM_UID
-from captf_controllers.deletion.cleanup import KeptSecrets, clean_up
+from captf_controllers.api.owner import Owner
+from captf_controllers.api.workspace import IdentityRef
+from captf_controllers.deletion.cleanup import KeptSecrets, clean_up, release_events
 from captf_controllers.deletion.decision import (
     AdoptRetained,
     Cleanup,
@@ -24,17 +25,23 @@ from captf_controllers.deletion.decision import (
 from captf_controllers.identity.credentials import leave_mirror
 from captf_controllers.identity.mirror import MirrorResult
 from captf_controllers.ledger import transitions
-from captf_controllers.observe import messages, observer
-from captf_controllers.observe.evidence import TERMINATING, Blocker, Facts, credentials_blocker, gather_facts
+from captf_controllers.observe import observer
+from captf_controllers.observe.evidence import (
+    TERMINATING,
+    Blocker,
+    Facts,
+    credentials_blocker,
+    gather_facts,
+)
 from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile import state
 from captf_controllers.reconcile.launch import job_inputs, start
-from captf_controllers.reconcile.results import StartRequest
+from captf_controllers.reconcile.results import Results, StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.backups import backup_chunks
 from captf_controllers.status.events import Events
 from captf_controllers.status.observation import Observation
-from captf_controllers.status.transitions import EventSpec
+from captf_runtime.client.verbs import Verbs
 
 #: The `reason` label of the decision metric for each step.
 _START_REASONS: Mapping[str, str] = {"destroy": "Deleting", "restore": "RestoreRequested"}
@@ -79,8 +86,8 @@ def reconcile_delete(scope: Scope) -> Outcome:
     return _execute(scope, facts, decide(facts))
 
 
-def _facts(scope: Scope) -> Facts:
-    return gather_facts(scope, scope.config.deletion_policy, scope.config.jobs.failed_limit)
+def _facts(results: Results) -> Facts:
+    return gather_facts(results, results.config.deletion_policy, results.config.jobs.failed_limit)
 
 
 def _execute(scope: Scope, facts: Facts, step: Step) -> Outcome:
@@ -95,7 +102,7 @@ def _execute(scope: Scope, facts: Facts, step: Step) -> Outcome:
             return state.adopt_retained(scope)
         case Cleanup(mode):
             record_decision("finalizer", _CLEANUP_REASONS[mode])
-            return _clean_up(scope, step)
+            return _clean_up(scope, facts, step)
         case Start(operation):
             scope.deletion.steps, reason = (step,), _START_REASONS[operation]
             if operation == "destroy":
@@ -132,7 +139,7 @@ def _prepare_credentials(scope: Scope) -> Blocker | None:
     return found
 
 
-def _clean_up(scope: Scope, step: Cleanup) -> Outcome:
+def _clean_up(scope: Scope, facts: Facts, step: Cleanup) -> Outcome:
     """Delete or retain the object's state and inputs Secrets, and delete its Leases.
 
     If this completes, the last patch of the reconcile removes the finalizer.
@@ -149,48 +156,21 @@ def _clean_up(scope: Scope, step: Cleanup) -> Outcome:
     if not isinstance(result, KeptSecrets):
         scope.deletion.lease_holder = result.holder
         return Outcome(delays.LAG)
-    if not _leave_mirror(scope):
+    if not _leave_mirror(scope.client, scope.owner, scope.identity, Events(scope.env.recorder, scope.obj)):
         return Outcome(delays.LAG)
-    events = tuple(_release_events(scope, step, result))
+    events = tuple(release_events(facts, step, result, by_policy=scope.retaining))
     emit_log = log.warning if step.mode in {"abandoned", "retained"} else log.info
     emit_log("cleanup finished; removing the finalizer", mode=step.mode, cause=step.cause)
     return Outcome(release_events=events)
 
 
-def _leave_mirror(scope: Scope) -> bool:
+def _leave_mirror(client: Verbs, owner: Owner, identity: IdentityRef | None, events: Events) -> bool:
     """Remove the object's owner reference from the namespace's copy of the credentials Secret (the mirror).
 
     Return False on a write conflict.
     """
-    identity = scope.identity
     if identity is None or identity.kind == "Secret":
         return True
-    result = leave_mirror(
-        scope.client, scope.namespace, scope.uid, identity.name, Events(scope.env.recorder, scope.obj)
+    return (
+        leave_mirror(client, owner.namespace, owner.uid, identity.name, events) is not MirrorResult.CONFLICT
     )
-    return result is not MirrorResult.CONFLICT
-
-
-def _release_events(scope: Scope, step: Cleanup, kept: KeptSecrets) -> Iterator[EventSpec]:
-    removed, normal = f"Removed finalizer {scope.owner.finalizer}", partial(EventSpec, "Normal")
-    match step.mode:
-        case "destroyed":
-            yield normal(reasons.EVENT_DESTROYED, "Infrastructure destroyed; state and inputs removed")
-            yield normal(reasons.EVENT_FINALIZER_REMOVED, f"{removed} after the destroy")
-        case "no-state":
-            yield normal(reasons.EVENT_FINALIZER_REMOVED, f"{removed}: there was nothing to destroy")
-        case "abandoned":
-            note = messages.abandoned_note(scope.owner, step.cause)
-            yield EventSpec("Warning", reasons.EVENT_INFRASTRUCTURE_ABANDONED, note)
-        case "retained":
-            why = "deletionPolicy Retain" if scope.retaining else "its state was pushed and never applied"
-            note = (
-                f"{removed} ({why}) without a destroy: kept {kept}, labelled {RETAINED_FROM_UID}="
-                f"{scope.uid}; a new object with this name can adopt them with spec.adoptRetainedState: true"
-            )
-            if scope.namespace_terminating:
-                note += "; the namespace is terminating, so these Secrets will be deleted"
-            yield normal(reasons.EVENT_INFRASTRUCTURE_RETAINED, note)
-        case "released":
-            whose = f"the state belongs to an earlier object ({RETAINED_FROM_UID}={step.retaining_uid})"
-            yield normal(reasons.EVENT_FINALIZER_REMOVED, f"{removed}: {whose} and was left unchanged")

@@ -33,7 +33,7 @@ from captf_controllers.reconcile.next_job import (
     apply_reason,
     decide,
 )
-from captf_controllers.reconcile.results import StartRequest
+from captf_controllers.reconcile.results import Results, StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.lock import LockKind
 
@@ -145,27 +145,27 @@ def _snapshot(scope: Scope) -> Snapshot:
     )
 
 
-def _approval(scope: Scope) -> Approval:
+def _approval(results: Results) -> Approval:
     """Collect the plans and blocked applies that determine whether the next apply needs approval."""
-    result, plan = scope.rendered, live_plan(scope.plans.items)
+    result, plan = results.rendered, live_plan(results.plans.items)
     wanted = None
     if result is not None:
         wanted = result.hash if result.held_exports else result.hash_for(plan.inputs_hash if plan else "")
-    elif not scope.mutable and (record := scope.ledger.to_reapply):
+    elif not results.mutable and (record := results.ledger.to_reapply):
         wanted = record.inputs_hash
-    newest = scope.jobs.newest("apply", "restore")
+    newest = results.jobs.newest("apply", "restore")
     blocked = newest if newest is not None and newest.blocked else None
     blocked_hash = None
     # A plan with missing resources is superseded when they are explained, and the apply then runs again at once.
     if blocked is not None and not (
-        blocked.unverified and is_superseded(blocked, scope.name, scope.plans.items)
+        blocked.unverified and is_superseded(blocked, results.name, results.plans.items)
     ):
         blocked_hash = blocked.job.annotations.get(keys.APPROVAL_HASH) or blocked.job.inputs_hash
     return Approval(
-        policy=scope.config.apply_policy,
+        policy=results.config.apply_policy,
         wanted_hash=wanted,
         plan=_live(plan) if plan else None,
-        empty_plan_hash=empty_plan_hash(scope.jobs.finished, result.hash) if result is not None else None,
+        empty_plan_hash=empty_plan_hash(results.jobs.finished, result.hash) if result is not None else None,
         blocked_hash=blocked_hash,
         blocked_at=blocked.finished_at if blocked is not None else None,
     )

@@ -12,7 +12,7 @@ from captf_controllers.api.workspace import Initialization
 from captf_controllers.identity.mirror import secret_bytes
 from captf_controllers.inputs.published import MAX_PUBLISHED_BYTES, published_data
 from captf_controllers.inputs.redaction import build_redactor
-from captf_controllers.reconcile.results import Published
+from captf_controllers.reconcile.results import Published, Results
 from captf_controllers.reconcile.scope import Scope
 from captf_controllers.runner.redaction import REPLACEMENT
 from captf_controllers.state.outputs import OutputsResult, map_outputs
@@ -88,13 +88,13 @@ def _redacted(scope: Scope, outputs: OutputsResult) -> OutputsResult:
     return replace(outputs, health=health, condition=condition._replace(message=redact(condition.message)))
 
 
-def _keep_redactions(scope: Scope, health: Observation) -> Observation:
+def _keep_redactions(results: Results, health: Observation) -> Observation:
     """Keep a condition's redacted message until the Terraform state changes.
 
     The module's text may quote a credential that has been rotated since, which a new redaction would not recognize.
     """
-    previous = scope.previous
-    if scope.state_check.new_serial or previous.health != health.reason:
+    previous = results.previous
+    if results.state_check.new_serial or previous.health != health.reason:
         return health
     return (
         health._replace(message=previous.health_message) if REPLACEMENT in previous.health_message else health
@@ -114,21 +114,21 @@ def _credentials(scope: Scope) -> dict[str, bytes]:
         return {}
 
 
-def _take_sample(scope: Scope, outputs: OutputsResult, health: Observation) -> bool:
+def _take_sample(results: Results, outputs: OutputsResult, health: Observation) -> bool:
     """Return whether this reconcile has a new reading of the module's `health` output (a health sample).
 
     A refresh produces one, and so does an apply that reports a conclusive health.
     """
-    stored = scope.stored_status.last_refresh
-    apply = scope.jobs.newest_success("apply")
+    stored = results.stored_status.last_refresh
+    apply = results.jobs.newest_success("apply")
     if (
         apply is not None
         and outputs.satisfies_contract
         and health.reason in _CONCLUSIVE_HEALTH
-        and _later(apply.finished_at, scope.status.last_refresh)
+        and _later(apply.finished_at, results.status.last_refresh)
     ):
-        scope.update_status(last_refresh=apply.finished_at)
-    refreshed = scope.status.last_refresh
+        results.update_status(last_refresh=apply.finished_at)
+    refreshed = results.status.last_refresh
     return refreshed is not None and _later(refreshed, stored)
 
 
@@ -136,16 +136,16 @@ def _later(time: datetime, than: datetime | None) -> bool:
     return than is None or time > than
 
 
-def _count_pending(scope: Scope, health: Observation, sample: bool) -> None:
+def _count_pending(results: Results, health: Observation, sample: bool) -> None:
     """Count consecutive pending health samples in `status.pendingRefreshes`, which sets the refresh backoff."""
-    apply = scope.jobs.newest_success("apply")
-    applied_since = apply is not None and _later(apply.finished_at, scope.stored_status.last_refresh)
+    apply = results.jobs.newest_success("apply")
+    applied_since = apply is not None and _later(apply.finished_at, results.stored_status.last_refresh)
     if sample and health.reason == reasons.INSTANCE_PENDING:
-        scope.update_status(
-            pending_refreshes=1 if applied_since else (scope.status.pending_refreshes or 0) + 1
+        results.update_status(
+            pending_refreshes=1 if applied_since else (results.status.pending_refreshes or 0) + 1
         )
     elif sample or (applied_since and apply is not None and apply.is_new):
-        scope.update_status(pending_refreshes=None)
+        results.update_status(pending_refreshes=None)
 
 
 def _write_published(scope: Scope, outputs: Mapping[str, Output]) -> None:

@@ -16,6 +16,7 @@ from captf_controllers.inputs.build import InputsResult
 from captf_controllers.jobs.attachments import read_plan_diff
 from captf_controllers.reconcile.finished_jobs import PERMANENT_ERRORS
 from captf_controllers.reconcile.launch import job_inputs
+from captf_controllers.reconcile.results import Results
 from captf_controllers.reconcile.scope import Scope
 
 
@@ -108,7 +109,7 @@ def _set_phase_in_memory(scope: Scope, changed: PlanView, phase: PlanPhase) -> N
     ]
 
 
-def update_pending_plan_ref(scope: Scope) -> None:
+def update_pending_plan_ref(results: Results) -> None:
     """Set `status.pendingPlanRef` to the Pending or Approved TerraformPlan, or clear it if there is none."""
-    plan = live_plan(scope.plans.items)
-    scope.update_status(pending_plan_ref=ObjectName(name=plan.name) if plan is not None else None)
+    plan = live_plan(results.plans.items)
+    results.update_status(pending_plan_ref=ObjectName(name=plan.name) if plan is not None else None)

@@ -162,7 +162,7 @@ class WorkloadReconciler:
         try:
             outcome = run_phases(scope)
         except (NotFound, ExceptionGroup) as error:
-            if _was_deleted_concurrently(scope, error):
+            if _was_deleted_concurrently(f"/{kind.plural}/{request.name}", error):
                 return None
             raise
         finally:
@@ -180,9 +180,8 @@ class WorkloadReconciler:
         return Result(outcome.requeue_after, priority=DEFAULT)
 
 
-def _was_deleted_concurrently(scope: Scope, error: Exception) -> bool:
-    """Return whether the only error is that the object was deleted mid-reconcile, as `clusterctl move` does."""
+def _was_deleted_concurrently(own: str, error: Exception) -> bool:
+    """Return whether the only error is that the object at the path `own` was deleted, as `clusterctl move` does."""
     if isinstance(error, ExceptionGroup):
-        return all(_was_deleted_concurrently(scope, part) for part in error.exceptions)
-    own = f"/{scope.kind.plural}/{scope.name}"
+        return all(_was_deleted_concurrently(own, part) for part in error.exceptions)
     return isinstance(error, NotFound) and error.path.endswith((own, f"{own}/status"))

@@ -1,6 +1,6 @@
 """The result of each phase of a reconcile.
 
-`Scope` has one instance of each class. Only the module that runs the phase writes to it, and later phases and the
+`Results` has one instance of each class. Only the module that runs the phase writes to it, and later phases and the
 condition rules read it. The default values mean that the phase has not run.
 """
 
@@ -10,19 +10,26 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
-from captf_controllers.api.workspace import Operation
+import msgspec
+
+from captf_controllers.api.workspace import IdentityRef, Operation
 from captf_controllers.approvals.plans import PlanView
 from captf_controllers.deletion.decision import Start
 from captf_controllers.identity.credentials import Credentials
-from captf_controllers.inputs.build import Inputs
+from captf_controllers.inputs.build import Inputs, InputsResult
 from captf_controllers.jobs.leases import LiveLease
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.views import JobView, Stop
-from captf_controllers.observe.evidence import Blocker
+from captf_controllers.observe.drift import Drift, find_drift
+from captf_controllers.observe.evidence import Blocker, Evidence
 from captf_controllers.observe.waits import Wait
+from captf_controllers.reconcile.config import EffectiveConfig, job_access
 from captf_controllers.reconcile.next_job import Decision
+from captf_controllers.state.lock import LockKind
 from captf_controllers.state.outputs import OutputsResult
-from captf_controllers.status.observation import Observation
+from captf_controllers.status.events import EventType
+from captf_controllers.status.observation import Observation, stored_observations
+from captf_controllers.status.transitions import EventSpec
 from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import Object
 
@@ -184,3 +191,104 @@ class Write:
     #: The object that the API server returned for the last patch.
     stored: Object | None = None
     finalizer_removed: bool = False
+
+
+@dataclass(kw_only=True)
+class Results(Evidence):
+    """The object being reconciled, what was read about it, its configuration, and the result of each phase.
+
+    It has no client, so a function that takes it cannot make a request. It can change the object only in memory.
+    """
+
+    config: EffectiveConfig = field(init=False)
+    #: The exception that a phase raised.
+    error: Exception | None = None
+
+    preflight: Preflight = field(default_factory=Preflight)
+    finished: FinishedJobs = field(default_factory=FinishedJobs)
+    plans: Plans = field(default_factory=Plans)
+    active: ActiveJobCheck = field(default_factory=ActiveJobCheck)
+    state_check: StateCheck = field(default_factory=StateCheck)
+    outputs: Outputs = field(default_factory=Outputs)
+    children: Children = field(default_factory=Children)
+    normal: Normal = field(default_factory=Normal)
+    deletion: Deletion = field(default_factory=Deletion)
+    start: JobStart = field(default_factory=JobStart)
+    write: Write = field(default_factory=Write)
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        #: The object and its status as stored on the API server. `obj` and `status` hold the desired values.
+        #: For JSON data, `to_builtins` is a deep copy that is much faster than `copy.deepcopy`.
+        self.before, self.stored_status = msgspec.to_builtins(self.obj), self.status
+        #: The conditions of `stored_status`. Only `report` reads them. Decisions use `previous`.
+        self.recorded_conditions = stored_observations(self.status)
+        #: The events to emit after the status patch has succeeded.
+        self.events: list[EventSpec] = []
+
+    @property
+    def identity(self) -> IdentityRef | None:
+        """The identity whose credentials the object's Jobs use."""
+        return job_access(self, self.config).identity
+
+    @property
+    def must_retry(self) -> bool:
+        """True if a one-shot annotation, such as a restore request, could not be removed after it was used.
+
+        The finished Jobs are then not annotated as recorded, and the object is requeued.
+        """
+        return self.finished.restore_consumed is False or self.confirms(self.hold)
+
+    @property
+    def jobs_to_mark(self) -> Sequence[FinishedJob]:
+        """The Jobs whose outcome this reconcile records for good, or none if the next one must read them again."""
+        return () if self.must_retry or self.plans.needs_job_results else self.finished.to_mark
+
+    @property
+    def retaining(self) -> bool:
+        return self.deleting and self.config.deletion_policy == "Retain"
+
+    @property
+    def health(self) -> str:
+        """The latest health of the infrastructure, such as `InstancePending`, or "" if there is none."""
+        return self.outputs.health.reason if self.outputs.health is not None else self.previous.health
+
+    @property
+    def drift(self) -> Drift | None:
+        """The drift according to the finished Jobs, or None if they add nothing to a status without drift."""
+        action, last_check = self.config.drift_action, self.status.last_drift_check
+        return find_drift(self.jobs, self.previous.drift, action, last_check)
+
+    @property
+    def state_locked(self) -> bool:
+        """True if a state exists and is locked by a process that is not a Job of the object."""
+        return self.state is not None and self.lock is not None and self.lock.kind is LockKind.FOREIGN
+
+    @property
+    def rendered(self) -> InputsResult | None:
+        """The current inputs of a non-terminating object, or None if they are not needed or cannot be built yet."""
+        return self.normal.inputs.result if self.normal.inputs is not None else None
+
+    @property
+    def apply_stays_due(self) -> bool:
+        """True if an earlier apply was incomplete, so that one is due even if the inputs match the state."""
+        has_job = self.jobs.newest("apply") is not None
+        return self.jobs.last_apply_failed or self.ledger.needs_another_apply(
+            self.state_hash, has_apply_job=has_job
+        )
+
+    def annotate(self, key: str, value: str | None) -> None:
+        """Set an annotation in memory, or remove it if `value` is None. The final patch stores the change."""
+        if value is None:
+            # Keep an empty map. Removing it would also remove annotations that were added concurrently.
+            (self.obj["metadata"].get("annotations") or {}).pop(key, None)
+        else:
+            self.obj["metadata"].setdefault("annotations", {})[key] = value
+
+    def update_status(self, **fields: object) -> None:
+        """Set status fields in memory. The final patch stores them."""
+        self.status = msgspec.structs.replace(self.status, **fields)
+
+    def emit_after_patch(self, type_: EventType, reason: str, note: str, job: str = "") -> None:
+        """Queue an event for an in-memory change. It is emitted only if the final patch succeeds."""
+        self.events.append(EventSpec(type_, reason, note, job))

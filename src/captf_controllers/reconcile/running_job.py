@@ -27,6 +27,7 @@ from captf_controllers.jobs.views import SOURCE_CONTAINER, JobView, PodFacts, St
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.exports import pool_apply_vanished
 from captf_controllers.reconcile.launch import job_inputs, start
+from captf_controllers.reconcile.results import Results
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.status.throttling import with_progress
 from captf_runtime.objects import annotations_of
@@ -68,15 +69,15 @@ def _wait_for(scope: Scope, job: JobView) -> Outcome:
     return Outcome() if scope.preflight.paused else Outcome(delays.ACTIVE)
 
 
-def _update_active_job_status(scope: Scope, active: JobView) -> None:
+def _update_active_job_status(results: Results, active: JobView) -> None:
     job = ActiveJob(
         name=active.name,
         operation=active.op,  # type: ignore[arg-type]
         attempt=active.attempt or 1,
         start_time=(active.started or active.created).replace(microsecond=0),
     )
-    step = scope.ledger.step_of(active.name)
-    scope.update_status(active_job=with_progress(job, scope.status.active_job, step, scope.now))
+    step = results.ledger.step_of(active.name)
+    results.update_status(active_job=with_progress(job, results.status.active_job, step, results.now))
 
 
 def _check_active_job(scope: Scope, job: JobView) -> bool:

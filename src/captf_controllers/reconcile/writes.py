@@ -17,12 +17,13 @@ from captf_controllers.api.annotations import BLOCK_MOVE, RESTORE_STATE
 from captf_controllers.api.definitions import to_object
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.cache.reads import CacheReader
-from captf_controllers.jobs.outcomes import annotate_outcome
+from captf_controllers.jobs.outcomes import FinishedJob, annotate_outcome
 from captf_controllers.ledger.encoding import Annotations, needed_before_job
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.status_copies import status_copied
 from captf_controllers.rbac.sweep import sweep_namespace
 from captf_controllers.reconcile.report import conditions, emission, kstatus, request_status
+from captf_controllers.reconcile.results import Results
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.status.conditions import prepare_for_write
 from captf_controllers.status.events import DELETE
@@ -31,6 +32,7 @@ from captf_controllers.status.transitions import EventSpec
 from captf_runtime.client.errors import ApiError, Conflict, NotFound
 from captf_runtime.client.patches import patch_object, remove_finalizer
 from captf_runtime.client.verbs import Verbs
+from captf_runtime.log import Logger
 from captf_runtime.objects import (
     Kind,
     Object,
@@ -79,11 +81,11 @@ def finish_reconcile(scope: Scope, outcome: Outcome) -> Outcome:
         scope.record(
             status_copied(scope.ledger, scope.spec, scope.status, scope.annotation(RESTORE_STATE) or "")
         )
-        emission.update_gauges(scope, written)
+        emission.update_gauges(scope.env.metrics, scope, written)
     after = {**scope.obj, "status": to_object(scope.status)}
     scope.write.stored = patch_object(scope.client, scope.kind, scope.before, after)
     emission.changes(scope, desired)
-    _mark_jobs(scope)
+    _mark_jobs(scope.client, scope.ctx.logger, scope.jobs_to_mark)
     return outcome
 
 
@@ -96,7 +98,7 @@ def _write_status_and_remove_finalizer(scope: Scope, desired: Observations, outc
     write = partial(patch_object, scope.client, scope.kind, scope.before, optimistic_lock=True)
     others = [name for name in finalizers_of(scope.obj) if name != scope.owner.finalizer]
     try:
-        _track_resource_version(scope, write({**scope.before, "status": to_object(scope.status)}))
+        _track_resource_version(scope.before, write({**scope.before, "status": to_object(scope.status)}))
         emission.changes(scope, desired)
         scope.write.stored = write({**scope.obj, "metadata": {**scope.obj["metadata"], "finalizers": others}})
     except Conflict:
@@ -125,12 +127,12 @@ def after_finalizer_removed(scope: Scope, events: Iterable[EventSpec]) -> None:
         scope.ctx.logger.warning("failed to sweep the namespace; the periodic sweep will retry", err=error)
 
 
-def _mark_jobs(scope: Scope) -> None:
-    for job in scope.jobs_to_mark:
+def _mark_jobs(client: Verbs, log: Logger, jobs: Iterable[FinishedJob]) -> None:
+    for job in jobs:
         try:
-            annotate_outcome(scope.client, job)
+            annotate_outcome(client, job)
         except ApiError as error:
-            scope.ctx.logger.warning(
+            log.warning(
                 "failed to mark the finished Job as recorded; the next reconcile will retry",
                 job=job.name,
                 err=error,
@@ -147,7 +149,7 @@ def drop_finalizer(scope: Scope, finalizer: str) -> bool:
     except Conflict:
         return False
     scope.obj["metadata"]["finalizers"] = scope.before["metadata"]["finalizers"] = finalizers_of(stored)
-    _track_resource_version(scope, stored)
+    _track_resource_version(scope.before, stored)
     return True
 
 
@@ -162,7 +164,9 @@ def consume_annotations(scope: Scope, *used: str, ledger: Ledger | None = None) 
 
     def patch(marks: Annotations) -> None:
         locked = resource_version_of(scope.before)
-        _track_resource_version(scope, _annotate(scope, dict.fromkeys(used) | marks, resourceVersion=locked))
+        _track_resource_version(
+            scope.before, _annotate(scope.client, scope, dict.fromkeys(used) | marks, resourceVersion=locked)
+        )
 
     try:
         scope.record(ledger or scope.ledger, patch)
@@ -186,27 +190,27 @@ def block_move(scope: Scope, ledger: Ledger, *, blocked: bool) -> None:
             for key, value in changes.items():
                 scope.annotate(key, value)
             return
-        stored = _annotate(scope, changes)
+        stored = _annotate(scope.client, scope, changes)
         # Use the new resourceVersion only without a concurrent change. Otherwise later locked writes must conflict.
         if _content(stored) == _content(scope.before):
-            _track_resource_version(scope, stored)
+            _track_resource_version(scope.before, stored)
 
     scope.record(ledger, patch)
 
 
-def _annotate(scope: Scope, changes: dict[str, str | None], **lock: str) -> Object:
+def _annotate(client: Verbs, results: Results, changes: dict[str, str | None], **lock: str) -> Object:
     """Patch annotations on the API server and in memory, so that the final patch does not include them."""
-    stored = scope.client.patch(
-        scope.kind, scope.name, {"metadata": {"annotations": changes, **lock}}, scope.namespace
+    stored = client.patch(
+        results.kind, results.name, {"metadata": {"annotations": changes, **lock}}, results.namespace
     )
-    for obj in (scope.before, scope.obj):
+    for obj in (results.before, results.obj):
         merged = annotations_of(obj) | changes
         obj["metadata"]["annotations"] = {key: value for key, value in merged.items() if value is not None}
     return stored
 
 
-def _track_resource_version(scope: Scope, stored: Object) -> None:
-    scope.before["metadata"]["resourceVersion"] = resource_version_of(stored)
+def _track_resource_version(before: Object, stored: Object) -> None:
+    before["metadata"]["resourceVersion"] = resource_version_of(stored)
 
 
 def _content(obj: Object) -> tuple[object, ...]:
@@ -255,10 +259,10 @@ class OwnWrites:
                 self._released.pop(uid_of(obj), None)
         return live
 
-    def wrote(self, scope: Scope) -> None:
+    def wrote(self, results: Results) -> None:
         """Remember the result of a reconcile's last write."""
         with self._lock:
-            if scope.write.finalizer_removed:
-                self._released[scope.uid] = None
-            elif scope.write.stored is not None and (version := resource_version_of(scope.write.stored)):
-                self._versions[key_of(scope.write.stored)] = version
+            if results.write.finalizer_removed:
+                self._released[results.uid] = None
+            elif results.write.stored is not None and (version := resource_version_of(results.write.stored)):
+                self._versions[key_of(results.write.stored)] = version

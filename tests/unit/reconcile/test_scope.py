@@ -35,10 +35,17 @@ def test_no_decision_reads_or_computes_a_condition() -> None:
         path.relative_to(PROVIDER).parent.as_posix()
         for package in ("reconcile", "controllers", "deletion")
         for path in (PROVIDER / package).rglob("*.py")
-        if path.name not in ("writes.py", "scope.py")
+        if path.name not in ("writes.py", "results.py")
         and re.search(
             r"recorded_conditions|stored_observations|last_transition_time|compute_conditions\(",
             path.read_text(),
         )
     }
     assert users == {"reconcile/report"}
+
+
+def test_conditions_and_events_are_computed_without_a_client() -> None:
+    takers = {
+        path.name for path in (PROVIDER / "reconcile/report").glob("*.py") if ": Scope" in path.read_text()
+    }
+    assert takers == {"emission.py"}

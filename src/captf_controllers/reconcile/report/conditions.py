@@ -27,7 +27,7 @@ from captf_controllers.observe.evidence import NO_INPUTS, retained_by
 from captf_controllers.observe.owners import GATE_REASONS
 from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile.next_job import STATE_HELD
-from captf_controllers.reconcile.scope import Scope
+from captf_controllers.reconcile.results import Results
 from captf_controllers.status.conditions import (
     Conditions,
     job_message,
@@ -42,13 +42,13 @@ from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import generation_of, name_of
 
 MaybeCondition = Observation | None
-Rule = Callable[[Scope, MaybeCondition], MaybeCondition]
+Rule = Callable[[Results, MaybeCondition], MaybeCondition]
 #: Builds the result of a rule. `compute_conditions` fills in the condition type.
 _condition = partial(Observation, "")
 _BEING_DELETED = "The object is being deleted"
 
 
-def compute_conditions(scope: Scope, of_kind: Mapping[str, MaybeCondition]) -> Observations:
+def compute_conditions(results: Results, of_kind: Mapping[str, MaybeCondition]) -> Observations:
     """Return the object's desired conditions.
 
     If a preflight check, such as the check for a pause, ended the reconcile early, only that check's condition changes.
@@ -56,69 +56,73 @@ def compute_conditions(scope: Scope, of_kind: Mapping[str, MaybeCondition]) -> O
     Args:
         of_kind: the result of `Adapter.conditions`.
     """
-    known = _TYPES_WHEN_SKIPPED[scope.preflight.skip_reason] if scope.preflight.skip_reason else _RULES
-    desired = {**scope.recorded_conditions, **{type_: _evaluate(scope, type_) for type_ in known}}
-    if not scope.preflight.skip_reason:
+    known = _TYPES_WHEN_SKIPPED[results.preflight.skip_reason] if results.preflight.skip_reason else _RULES
+    desired = {**results.recorded_conditions, **{type_: _evaluate(results, type_) for type_ in known}}
+    if not results.preflight.skip_reason:
         desired |= of_kind
-    desired |= {condition.type: condition for condition in _external_conditions(scope)}
+    desired |= {condition.type: condition for condition in _external_conditions(results)}
     return {
         type_: condition
-        if condition == scope.recorded_conditions.get(type_)
+        if condition == results.recorded_conditions.get(type_)
         else with_message(condition._replace(type=type_, message=legible(condition.message)))
         for type_, condition in desired.items()
         if condition is not None
     }
 
 
-def with_ready(scope: Scope, desired: Observations) -> Conditions:
+def with_ready(results: Results, desired: Observations) -> Conditions:
     """Add transition times to the desired conditions, and summarize them in the `Ready` condition."""
-    now, generation = scope.now, generation_of(scope.obj)
-    merged = Conditions.of(item for item in scope.stored_status.conditions or () if item.type in desired)
+    now, generation = results.now, generation_of(results.obj)
+    merged = Conditions.of(item for item in results.stored_status.conditions or () if item.type in desired)
     for type_, condition in desired.items():
-        if condition != scope.recorded_conditions.get(type_):
+        if condition != results.recorded_conditions.get(type_):
             merged = merged.set(type_, condition.status, condition.reason, condition.message, now=now)
-    if scope.preflight.skip_reason == "owner-gate" and (gate := scope.owners.gate) and not scope.provisioned:
+    if (
+        results.preflight.skip_reason == "owner-gate"
+        and (gate := results.owners.gate)
+        and not results.provisioned
+    ):
         reason = reasons.NOT_READY if gate.status == FALSE else reasons.READY_UNKNOWN
         return merged.set(types.READY, gate.status, reason, f"{gate.reason}: {gate.message}", now=now)
-    if scope.preflight.skip_reason:
+    if results.preflight.skip_reason:
         return merged
     causes = {type_: condition.detail for type_, condition in desired.items() if condition.detail}
     return set_ready(
         merged,
-        scope.kind.kind,
-        provisioned=scope.provisioned,
+        results.kind.kind,
+        provisioned=results.provisioned,
         now=now,
         generation=generation,
         causes=causes,
-        details=scope.owner.details,
+        details=results.owner.details,
     )
 
 
-def _evaluate(scope: Scope, type_: str) -> MaybeCondition:
-    return _RULES[type_](scope, scope.recorded_conditions.get(type_))
+def _evaluate(results: Results, type_: str) -> MaybeCondition:
+    return _RULES[type_](results, results.recorded_conditions.get(type_))
 
 
-def _external_conditions(scope: Scope) -> Iterator[Observation]:
+def _external_conditions(results: Results) -> Iterator[Observation]:
     """Yield the conditions that other packages compute: those of the credentials, inputs and deletion steps."""
-    if scope.start.credentials is not None:
-        yield from scope.start.credentials.observations
-    if scope.normal.inputs is not None and scope.normal.inputs.autoscaling is not None:
-        yield scope.normal.inputs.autoscaling
-    for step in scope.deletion.steps:
+    if results.start.credentials is not None:
+        yield from results.start.credentials.observations
+    if results.normal.inputs is not None and results.normal.inputs.autoscaling is not None:
+        yield results.normal.inputs.autoscaling
+    for step in results.deletion.steps:
         yield from step.conditions
 
 
-def _paused(scope: Scope, current: MaybeCondition) -> MaybeCondition:
+def _paused(results: Results, current: MaybeCondition) -> MaybeCondition:
     """Return the `Paused` condition.
 
     It stores two facts of `observe.previous`: that the Cluster was paused, and that the object's deletion is a side
     effect of a move, a restore or an uninstall.
     """
-    if side_effect := scope.side_effect:
+    if side_effect := results.side_effect:
         return _condition(TRUE, side_effect.reason, side_effect.message)
-    if not scope.preflight.paused:
+    if not results.preflight.paused:
         return _condition(FALSE, reasons.NOT_PAUSED)
-    if cluster := scope.owners.pausing_cluster:
+    if cluster := results.owners.pausing_cluster:
         text = f"Cluster {name_of(cluster)} has spec.paused: true. No Job starts until it is unpaused"
         return _condition(TRUE, reasons.PAUSED, text, cause=CLUSTER.kind)
     if current and current.cause == CLUSTER.kind:
@@ -135,70 +139,70 @@ def _job_condition(job: str, status: types.Status, reason: str, detail: str = ""
     return _condition(status, reason, job_message(job, detail) if job else detail, job)
 
 
-def _apply_job_succeeded(scope: Scope, current: MaybeCondition) -> MaybeCondition:
+def _apply_job_succeeded(results: Results, current: MaybeCondition) -> MaybeCondition:
     """Report the newest apply, plan or destroy Job. `jobs.summaries` provides the message for each outcome."""
     type_ = types.APPLY_JOB_SUCCEEDED
-    current = _job_status(scope, type_, current, _newest_apply_or_destroy)
-    if scope.ineffective_destroy:
-        current = summaries.ineffective_destroy_observation(scope.ineffective_destroy)
-    elif scope.deleting:
+    current = _job_status(results, type_, current, _newest_apply_or_destroy)
+    if results.ineffective_destroy:
+        current = summaries.ineffective_destroy_observation(results.ineffective_destroy)
+    elif results.deleting:
         current = _withdrawn(current, UNKNOWN)
-    elif scope.active.vanished_apply:
+    elif results.active.vanished_apply:
         why = "disappeared while it was running and may have changed resources; the apply is repeated"
-        if scope.active.deletions_need_approval:
+        if results.active.deletions_need_approval:
             why += ", and any deletion will need approval"
-        current = _job_condition(scope.active.vanished_apply, FALSE, reasons.APPLY_FAILED, why)
-    if scope.normal.spec_error:
-        return _condition(FALSE, scope.normal.spec_error.reason, scope.normal.spec_error.detail)
-    return _blocked_start(scope, type_) or _approval(scope, current) or current
+        current = _job_condition(results.active.vanished_apply, FALSE, reasons.APPLY_FAILED, why)
+    if results.normal.spec_error:
+        return _condition(FALSE, results.normal.spec_error.reason, results.normal.spec_error.detail)
+    return _blocked_start(results, type_) or _approval(results, current) or current
 
 
-def _drift_job_succeeded(scope: Scope, current: MaybeCondition) -> MaybeCondition:
+def _drift_job_succeeded(results: Results, current: MaybeCondition) -> MaybeCondition:
     type_ = types.DRIFT_JOB_SUCCEEDED
-    return _blocked_start(scope, type_) or _job_status(scope, type_, current, _newest_check)
+    return _blocked_start(results, type_) or _job_status(results, type_, current, _newest_check)
 
 
-def _restore_job_succeeded(scope: Scope, current: MaybeCondition) -> MaybeCondition:
+def _restore_job_succeeded(results: Results, current: MaybeCondition) -> MaybeCondition:
     """Report the newest restore Job, or why the requested restore does not start."""
-    type_, restore = types.RESTORE_JOB_SUCCEEDED, scope.restore
-    current = _job_status(scope, type_, current, _newest_restore)
+    type_, restore = types.RESTORE_JOB_SUCCEEDED, results.restore
+    current = _job_status(results, type_, current, _newest_restore)
     if restore.not_found:
         current = _condition(FALSE, reasons.RESTORE_BACKUP_NOT_FOUND, restore.not_found)
     elif restore.forget and current and current.reason == reasons.RESTORE_BACKUP_NOT_FOUND:
         current = None
     elif restore.consumed and current is None:  # A move or a restore dropped the condition and the Job.
         text = (
-            f"The restore of serial {scope.status.last_restored_serial} has already run and is not repeated. To "
-            f"withdraw the request, run: {scope.owner.command('annotate', f'{keys.RESTORE_STATE}-')}"
+            f"The restore of serial {results.status.last_restored_serial} has already run and is not repeated. To "
+            f"withdraw the request, run: {results.owner.command('annotate', f'{keys.RESTORE_STATE}-')}"
         )
         current = _condition(FALSE, reasons.RESTORE_FAILED, text)
-    return _blocked_start(scope, type_) or current
+    return _blocked_start(results, type_) or current
 
 
-def _job_status(scope: Scope, type_: str, current: MaybeCondition, newest: Rule) -> MaybeCondition:
+def _job_status(results: Results, type_: str, current: MaybeCondition, newest: Rule) -> MaybeCondition:
     """Return a condition that explains why the active Job's pod cannot start.
 
     If nothing blocks the pod, return the result of `newest`, a function that reports the newest finished Job.
     """
-    if not scope.finished.recorded:
+    if not results.finished.recorded:
         return current
-    job = scope.jobs.active
+    job = results.jobs.active
     if job is not None and job.op and condition_type(job.op) == type_:
-        if scope.active.pod_blocker is not None:
-            return summaries.cannot_start_observation(job.op, job.name, scope.active.pod_blocker)
+        if results.active.pod_blocker is not None:
+            return summaries.cannot_start_observation(job.op, job.name, results.active.pod_blocker)
         if (
             current
             and current.reason in (reasons.JOB_CANNOT_START, reasons.IMAGE_PULL_FAILED)
             and current.job == job.name
         ):
-            return newest(scope, None) if scope.active.pod_unblocked else current
-    return newest(scope, current)
+            return newest(results, None) if results.active.pod_unblocked else current
+    return newest(results, current)
 
 
-def _newest_apply_or_destroy(scope: Scope, current: MaybeCondition) -> MaybeCondition:
+def _newest_apply_or_destroy(results: Results, current: MaybeCondition) -> MaybeCondition:
     """Report the outcome of the newest apply or destroy Job, or of a plan Job that failed after it."""
-    jobs = [job for job in scope.jobs.finished if job.op in ("apply", "destroy")]
-    plan = scope.jobs.newest("plan")
+    jobs = [job for job in results.jobs.finished if job.op in ("apply", "destroy")]
+    plan = results.jobs.newest("plan")
     if plan is not None and not plan.succeeded and (not jobs or plan.order > jobs[0].order):
         jobs = [plan]
     for job in jobs:
@@ -206,26 +210,26 @@ def _newest_apply_or_destroy(scope: Scope, current: MaybeCondition) -> MaybeCond
             # An interrupted destroy is not a failure, so report the outcome before it.
             if _unless_start_blocked(current) and _job_of(current) != job.name:
                 return current
-        elif _reported(current, job) or _approval_is_obsolete(scope, current, job):
+        elif _reported(current, job) or _approval_is_obsolete(results, current, job):
             return current
         else:
             return summaries.apply_observation(job) or current
     return (
         current
         if current and _unless_start_blocked(current) and current.reason != reasons.NO_APPLY_YET
-        else _apply_from_ledger(scope)
+        else _apply_from_ledger(results)
     )
 
 
-def _apply_from_ledger(scope: Scope) -> MaybeCondition:
+def _apply_from_ledger(results: Results) -> MaybeCondition:
     """Return the condition for the last apply from the ledger, for an object whose Jobs are gone.
 
     No Job is left after a `clusterctl move` or after the object adopted a retained state.
     """
-    applied, attempt = scope.ledger.applied, scope.ledger.durable
-    foreign = retained_by(scope.ledger.secrets, other_than=scope.uid)
+    applied, attempt = results.ledger.applied, results.ledger.durable
+    foreign = retained_by(results.ledger.secrets, other_than=results.uid)
     just_started = (
-        attempt is not None and attempt.job == scope.start.created_job and not attempt.may_have_applied
+        attempt is not None and attempt.job == results.start.created_job and not attempt.may_have_applied
     )
     if (
         applied
@@ -237,10 +241,10 @@ def _apply_from_ledger(scope: Scope) -> MaybeCondition:
     return _condition(UNKNOWN, reasons.NO_APPLY_YET, "No apply Job has finished yet")
 
 
-def _newest_check(scope: Scope, current: MaybeCondition) -> MaybeCondition:
+def _newest_check(results: Results, current: MaybeCondition) -> MaybeCondition:
     """Report the newest refresh or drift check. A running refresh is omitted to keep the condition from flapping."""
-    active, job = scope.jobs.active, scope.jobs.newest("refresh", "drift")
-    if active is not None and active.op == "drift" and not (scope.preflight.paused and current):
+    active, job = results.jobs.active, results.jobs.newest("refresh", "drift")
+    if active is not None and active.op == "drift" and not (results.preflight.paused and current):
         return _job_condition(active.name, UNKNOWN, reasons.DRIFT_JOB_RUNNING)
     if job is None:
         return _unless_start_blocked(current) or _condition(
@@ -249,8 +253,8 @@ def _newest_check(scope: Scope, current: MaybeCondition) -> MaybeCondition:
     return current if _reported(current, job) else summaries.drift_observation(job)
 
 
-def _newest_restore(scope: Scope, current: MaybeCondition) -> MaybeCondition:
-    job = scope.jobs.newest("restore")
+def _newest_restore(results: Results, current: MaybeCondition) -> MaybeCondition:
+    job = results.jobs.newest("restore")
     if job is None:
         return _unless_start_blocked(current)
     return current if _reported(current, job) else summaries.restore_observation(job)
@@ -282,87 +286,85 @@ def _unless_start_blocked(current: MaybeCondition) -> MaybeCondition:
 # Jobs that could not be started
 
 
-def _blocked_start(scope: Scope, type_: str) -> MaybeCondition:
+def _blocked_start(results: Results, type_: str) -> MaybeCondition:
     """Report why a Job could not be started, on the condition of its operation.
 
     A rejected request is not reported as a failed Job, because nothing ran. Until the Job exists, a terminating object
     reports the blocker on `Deleting`, with the recovery options. Other API errors are not reported, because they are
     usually transient.
     """
-    request = scope.start.request
+    request = results.start.request
     if request is None or condition_type(request.operation) != type_:
         return None
-    operation, error = request.operation, scope.start.error
+    operation, error = request.operation, results.start.error
     rejection = safe_message(error) if error is not None and is_rejection(error) else None
-    if rejection is not None and scope.start.created_job and scope.start.blocker is None:
+    if rejection is not None and results.start.created_job and results.start.blocker is None:
         detail = f"its inputs could not be stored: {rejection}. The Job is created again every minute; to let it run, "
         return summaries.cannot_start_observation(
-            operation, scope.start.created_job, Stop("CannotStart", detail + REJECTION_ADVICE)
+            operation, results.start.created_job, Stop("CannotStart", detail + REJECTION_ADVICE)
         )
-    if scope.deleting:
+    if results.deleting:
         return None
     if rejection is not None:
         text = f"{messages.cannot_start(operation, rejection)}. The controller keeps retrying; to allow the request, "
         return _condition(FALSE, reasons.JOB_CANNOT_START, text + REJECTION_ADVICE)
-    if scope.start.blocker and scope.start.blocker.reason == NO_INPUTS:
-        text = (
-            f"The {operation} Job cannot start: its durable inputs are missing ({scope.start.blocker.detail})"
-        )
+    if results.start.blocker and results.start.blocker.reason == NO_INPUTS:
+        text = f"The {operation} Job cannot start: its durable inputs are missing ({results.start.blocker.detail})"
         return _condition(UNKNOWN, NO_INPUTS, text)
-    if scope.start.blocker and scope.start.blocker.reason in reasons.WAITS:
-        return _condition(UNKNOWN, scope.start.blocker.reason, scope.start.blocker.detail)
+    if results.start.blocker and results.start.blocker.reason in reasons.WAITS:
+        return _condition(UNKNOWN, results.start.blocker.reason, results.start.blocker.detail)
     return None
 
 
 # Approvals
 
 
-def _approval(scope: Scope, current: MaybeCondition) -> MaybeCondition:
+def _approval(results: Results, current: MaybeCondition) -> MaybeCondition:
     """Report that a plan is waiting for approval, or that the wait has ended. Return None otherwise."""
-    if scope.normal.decision is None and not scope.active.pod_blocker:
-        return _pending_exports(scope)
-    if scope.normal.decision is None or scope.normal.decision is STATE_HELD:
+    if results.normal.decision is None and not results.active.pod_blocker:
+        return _pending_exports(results)
+    if results.normal.decision is None or results.normal.decision is STATE_HELD:
         return None
-    plan, waiting = live_plan(scope.plans.items), scope.normal.decision.waiting_reason
+    plan, waiting = live_plan(results.plans.items), results.normal.decision.waiting_reason
     # While a change of the cluster's exports waits for approval, a pool keeps using the previous exports.
-    held = scope.rendered is not None and scope.rendered.held_exports
+    held = results.rendered is not None and results.rendered.held_exports
     if waiting == reasons.PLAN_AWAITING_APPROVAL and plan is not None:
-        return _condition(UNKNOWN, waiting, changes.awaiting_message(plan, scope.namespace))
+        return _condition(UNKNOWN, waiting, changes.awaiting_message(plan, results.namespace))
     if waiting or (held and plan is not None and not plan.approved):
-        return _plan_blocked(scope)
-    newest = scope.jobs.newest("apply", "destroy")
-    if scope.normal.apply_due or held or newest is None or not newest.waits_for_approval:
+        return _plan_blocked(results)
+    newest = results.jobs.newest("apply", "destroy")
+    if results.normal.apply_due or held or newest is None or not newest.waits_for_approval:
         return None
     # The change that needed approval was reverted. Report the apply before it, or a pool would never be Ready again.
     ended = next(
-        (job for job in scope.jobs.finished if job.op == "apply" and not job.waits_for_approval), None
+        (job for job in results.jobs.finished if job.op == "apply" and not job.waits_for_approval), None
     )
     return summaries.apply_observation(ended) if ended and _job_of(current) != ended.name else None
 
 
-def _plan_blocked(scope: Scope) -> Observation:
-    apply = scope.jobs.newest("apply")
+def _plan_blocked(results: Results) -> Observation:
+    apply = results.jobs.newest("apply")
     blocked = apply if apply and apply.blocked else None
-    message = changes.blocked_message(blocked, live_plan(scope.plans.items), scope.namespace)
+    message = changes.blocked_message(blocked, live_plan(results.plans.items), results.namespace)
     return _condition(FALSE, reasons.DESTRUCTIVE_PLAN_BLOCKED, message, blocked.name if blocked else "")
 
 
-def _pending_exports(scope: Scope) -> MaybeCondition:
+def _pending_exports(results: Results) -> MaybeCondition:
     """Report a change of the cluster's exports that waits for approval. Jobs with the old exports run meanwhile."""
-    plan = live_plan(scope.plans.items)
-    if scope.deleting or plan is None or plan.approved or plan.reason != "ExportsChange":
+    plan = live_plan(results.plans.items)
+    if results.deleting or plan is None or plan.approved or plan.reason != "ExportsChange":
         return None
-    return _plan_blocked(scope)
+    return _plan_blocked(results)
 
 
-def _approval_is_obsolete(scope: Scope, current: MaybeCondition, newest: FinishedJob) -> bool:
+def _approval_is_obsolete(results: Results, current: MaybeCondition, newest: FinishedJob) -> bool:
     """Return whether an earlier reconcile found that the newest Job's plan no longer needs approval.
 
     In that case the condition already reports the apply before that Job.
     """
     if newest.is_new or not newest.waits_for_approval:
         return False
-    return any(job.name == _job_of(current) and not job.waits_for_approval for job in scope.jobs.finished)
+    return any(job.name == _job_of(current) and not job.waits_for_approval for job in results.jobs.finished)
 
 
 def _withdrawn(current: MaybeCondition, status: types.Status) -> MaybeCondition:
@@ -379,82 +381,84 @@ def _withdrawn(current: MaybeCondition, status: types.Status) -> MaybeCondition:
 # Inputs and drift
 
 
-def _dependencies_ready(scope: Scope, current: MaybeCondition) -> MaybeCondition:
+def _dependencies_ready(results: Results, current: MaybeCondition) -> MaybeCondition:
     """Report the first dependency that is missing. A reconcile that builds no inputs checks only the owners."""
-    if scope.normal.inputs is not None:
-        return scope.normal.inputs.dependencies()
-    if scope.owners.gate is not None:
-        return scope.owners.gate.observation() if scope.preflight.skip_reason else current
-    if current is not None and scope.provisioned and not scope.mutable:
+    if results.normal.inputs is not None:
+        return results.normal.inputs.dependencies()
+    if results.owners.gate is not None:
+        return results.owners.gate.observation() if results.preflight.skip_reason else current
+    if current is not None and results.provisioned and not results.mutable:
         # A provisioned machine never builds its inputs again, so its owners are its only dependencies.
         return Inputs(None, None).dependencies()
     return None if current is not None and current.reason in GATE_REASONS else current
 
 
-def _inputs_applied(scope: Scope, current: MaybeCondition) -> MaybeCondition:
+def _inputs_applied(results: Results, current: MaybeCondition) -> MaybeCondition:
     """Report whether the current spec has been applied."""
-    if scope.deleting:
+    if results.deleting:
         return _withdrawn(current, FALSE)
-    if not scope.jobs.last_apply_failed and (pending := _pending_exports(scope)):
+    if not results.jobs.last_apply_failed and (pending := _pending_exports(results)):
         return _condition(FALSE, reasons.AWAITING_APPROVAL, pending.message, pending.job)
-    active, decision = scope.status.active_job, scope.normal.decision
-    if (scope.active.running or decision) and active is not None and active.operation == "apply":
+    active, decision = results.status.active_job, results.normal.decision
+    if (results.active.running or decision) and active is not None and active.operation == "apply":
         return _job_condition(active.name, FALSE, reasons.APPLY_RUNNING, active.progress or "")
     if decision is None:
         return current
-    if decision.waiting_reason is not None and (waiting := _evaluate(scope, types.APPLY_JOB_SUCCEEDED)):
+    if decision.waiting_reason is not None and (waiting := _evaluate(results, types.APPLY_JOB_SUCCEEDED)):
         return _condition(FALSE, reasons.AWAITING_APPROVAL, waiting.message, waiting.job)
-    matches = scope.rendered is not None and scope.rendered.hash == scope.state_hash
-    applied = scope.state_hash and (matches or not scope.mutable)
-    if not applied and scope.normal.inputs is not None and (gate := scope.normal.inputs.gate):
+    matches = results.rendered is not None and results.rendered.hash == results.state_hash
+    applied = results.state_hash and (matches or not results.mutable)
+    if not applied and results.normal.inputs is not None and (gate := results.normal.inputs.gate):
         return _condition(UNKNOWN, reasons.INPUTS_UNAVAILABLE, f"{gate.reason}: {gate.message}")
-    newest = scope.jobs.newest("apply")
+    newest = results.jobs.newest("apply")
     if newest is not None and not newest.succeeded and not newest.blocked:
         text = f"Job {newest.name} failed"
         if decision.reason.endswith("Backoff"):
-            text += f". You can {recovery.retry(scope.owner).phrase}"
+            text += f". You can {recovery.retry(results.owner).phrase}"
         return _condition(FALSE, reasons.INPUTS_APPLY_FAILED, text)
     return _condition(TRUE, reasons.INPUTS_APPLIED) if applied else _condition(FALSE, reasons.APPLY_PENDING)
 
 
-def _variables_valid(scope: Scope, current: MaybeCondition) -> MaybeCondition:
+def _variables_valid(results: Results, current: MaybeCondition) -> MaybeCondition:
     """Report whether the user's variables match the schema that the module image declares.
 
     The condition is absent if the last apply started without such a check.
     """
-    if scope.normal.spec_error and scope.normal.spec_error.reason == reasons.VARIABLES_REJECTED:
-        return _condition(FALSE, reasons.VARIABLES_REJECTED, scope.normal.spec_error.detail)
-    if scope.normal.variables_match_schema:
+    if results.normal.spec_error and results.normal.spec_error.reason == reasons.VARIABLES_REJECTED:
+        return _condition(FALSE, reasons.VARIABLES_REJECTED, results.normal.spec_error.detail)
+    if results.normal.variables_match_schema:
         return _condition(TRUE, reasons.VARIABLES_VALID)
     if current and current.status == FALSE:
         # A rejection is repeated by every reconcile to which it still applies.
-        return None if scope.deleting or scope.normal.decision is not None else current
+        return None if results.deleting or results.normal.decision is not None else current
     unchecked = (
-        scope.start.created_job and scope.start.request and scope.start.request.operation in ("apply", "plan")
+        results.start.created_job
+        and results.start.request
+        and results.start.request.operation in ("apply", "plan")
     )
     return None if unchecked else current
 
 
-def _drift_detected(scope: Scope, current: MaybeCondition) -> MaybeCondition:
-    drift = scope.drift if scope.finished.recorded else None
+def _drift_detected(results: Results, current: MaybeCondition) -> MaybeCondition:
+    drift = results.drift if results.finished.recorded else None
     if drift is None:
         return current or _condition(UNKNOWN, reasons.DRIFT_NOT_CHECKED, "No drift check has completed yet")
     if not drift.detected:
         return _condition(FALSE, reasons.NO_DRIFT, drift.finding)
-    if scope.config.drift_action == "Remediate":
-        return _remediation(scope, drift.finding)
+    if results.config.drift_action == "Remediate":
+        return _remediation(results, drift.finding)
     return _condition(TRUE, reasons.DRIFT_REPORTED, drift.finding)
 
 
-def _remediation(scope: Scope, finding: str) -> MaybeCondition:
-    if running := _running_apply(scope):
+def _remediation(results: Results, finding: str) -> MaybeCondition:
+    if running := _running_apply(results):
         return _condition(
             TRUE,
             reasons.DRIFT_REMEDIATING,
             f"{finding}; remediation Job {running} is running",
             detail=finding,
         )
-    newest = scope.jobs.newest("apply")
+    newest = results.jobs.newest("apply")
     if newest is None or newest.succeeded or not newest.job.marked(keys.DRIFT_REMEDIATION):
         return _condition(TRUE, reasons.DRIFT_PENDING, finding)
     if newest.blocked:
@@ -468,62 +472,62 @@ def _remediation(scope: Scope, finding: str) -> MaybeCondition:
     )
 
 
-def _running_apply(scope: Scope) -> str:
-    job = scope.status.active_job if scope.active.running or scope.start.created_job else None
-    return job.name if job is not None and job.operation == "apply" and not scope.deleting else ""
+def _running_apply(results: Results) -> str:
+    job = results.status.active_job if results.active.running or results.start.created_job else None
+    return job.name if job is not None and job.operation == "apply" and not results.deleting else ""
 
 
 # State and outputs
 
 
-def _state_readable(scope: Scope, current: MaybeCondition) -> MaybeCondition:
-    foreign = scope.retained_by
-    if foreign and not scope.deleting and not scope.spec.adopt_retained_state:
-        return waits.for_retained_state(scope.owner, foreign).conditions[0]
-    if not scope.state_check.done:
+def _state_readable(results: Results, current: MaybeCondition) -> MaybeCondition:
+    foreign = results.retained_by
+    if foreign and not results.deleting and not results.spec.adopt_retained_state:
+        return waits.for_retained_state(results.owner, foreign).conditions[0]
+    if not results.state_check.done:
         return current
-    if scope.normal.inputs_lost:
+    if results.normal.inputs_lost:
         text = (
             "The state records no successful apply, and the Secrets with the object's inputs are missing. No Job "
             f"runs until you restore a backup from status.stateBackups with the annotation {keys.RESTORE_STATE}"
         )
         return _condition(FALSE, reasons.STATE_LOST, text)
-    if scope.state_locked and scope.lock is not None:
+    if results.state_locked and results.lock is not None:
         # The lock does not block new Jobs. They wait for it and then fail.
-        return _condition(FALSE, reasons.STATE_LOCKED, scope.lock.message)
-    if scope.hold is not None:
-        return waits.for_state(scope.owner, scope.hold, recovery.for_live_hold(scope, scope.hold)).conditions[
-            0
-        ]
-    if scope.state is None:
+        return _condition(FALSE, reasons.STATE_LOCKED, results.lock.message)
+    if results.hold is not None:
+        return waits.for_state(
+            results.owner, results.hold, recovery.for_live_hold(results, results.hold)
+        ).conditions[0]
+    if results.state is None:
         return _condition(UNKNOWN, reasons.STATE_NOT_FOUND, "No Terraform state exists yet")
-    return _condition(TRUE, reasons.STATE_READ, scope.state.size_warning)
+    return _condition(TRUE, reasons.STATE_READ, results.state.size_warning)
 
 
-def _no_state_yet(scope: Scope) -> bool:
-    return scope.state_check.done and scope.state is None and scope.hold is None
+def _no_state_yet(results: Results) -> bool:
+    return results.state_check.done and results.state is None and results.hold is None
 
 
-def _outputs_valid(scope: Scope, current: MaybeCondition) -> MaybeCondition:
-    if current is None and _no_state_yet(scope):
+def _outputs_valid(results: Results, current: MaybeCondition) -> MaybeCondition:
+    if current is None and _no_state_yet(results):
         return _condition(UNKNOWN, reasons.OUTPUTS_PENDING, "No apply has written outputs yet")
-    return scope.outputs.mapped.condition if scope.outputs.mapped is not None else current
+    return results.outputs.mapped.condition if results.outputs.mapped is not None else current
 
 
-def _infrastructure_healthy(scope: Scope, current: MaybeCondition) -> MaybeCondition:
-    if not scope.provisioned and (scope.outputs.mapped is not None or _running_apply(scope)):
+def _infrastructure_healthy(results: Results, current: MaybeCondition) -> MaybeCondition:
+    if not results.provisioned and (results.outputs.mapped is not None or _running_apply(results)):
         current = _condition(FALSE, reasons.PROVISIONING, "The infrastructure is being provisioned")
-    if scope.deleting and current is not None and current.reason == reasons.PROVISIONING:
+    if results.deleting and current is not None and current.reason == reasons.PROVISIONING:
         current = current._replace(message="The object was deleted before its infrastructure was provisioned")
-    if current is None and _no_state_yet(scope):
+    if current is None and _no_state_yet(results):
         return _condition(UNKNOWN, reasons.WAITING_FOR_PROVISIONING, "No apply has started yet")
-    return scope.outputs.health or current
+    return results.outputs.health or current
 
 
-def _outputs_published(scope: Scope, current: MaybeCondition) -> MaybeCondition:
-    if scope.outputs.published is None:
+def _outputs_published(results: Results, current: MaybeCondition) -> MaybeCondition:
+    if results.outputs.published is None:
         return current
-    targets, problems = scope.outputs.published.targets, scope.outputs.published.problems
+    targets, problems = results.outputs.published.targets, results.outputs.published.problems
     if problems:
         return _condition(FALSE, reasons.OUTPUTS_NOT_PUBLISHED, "; ".join(problems))
     return _condition(TRUE, reasons.OUTPUTS_PUBLISHED, " and ".join(targets)) if targets else None
@@ -532,24 +536,24 @@ def _outputs_published(scope: Scope, current: MaybeCondition) -> MaybeCondition:
 # Deletion
 
 
-def _deleting(scope: Scope, current: MaybeCondition) -> MaybeCondition:
-    if not scope.deleting:
+def _deleting(results: Results, current: MaybeCondition) -> MaybeCondition:
+    if not results.deleting:
         return current or _condition(FALSE, reasons.NOT_DELETING)
     # If the reconcile failed before it determined what the deletion waits for, keep the previous condition.
-    kept = current if scope.error is not None and current and current.status == TRUE else None
-    current = _deletion_waits(scope) or kept or messages.deleting(_BEING_DELETED)
+    kept = current if results.error is not None and current and current.status == TRUE else None
+    current = _deletion_waits(results) or kept or messages.deleting(_BEING_DELETED)
     # Report a rejected request, unless that would hide the recovery options or a Job that may still be running.
     keep_current = current.cause not in ("", messages.STEP_REJECTED) or (
-        current.job and scope.status.active_job
+        current.job and results.status.active_job
     )
-    if isinstance(scope.error, ApiError) and is_rejection(scope.error) and not keep_current:
-        return messages.step_failed(safe_message(scope.error))
+    if isinstance(results.error, ApiError) and is_rejection(results.error) and not keep_current:
+        return messages.step_failed(safe_message(results.error))
     return current
 
 
-def _deletion_waits(scope: Scope) -> MaybeCondition:
+def _deletion_waits(results: Results) -> MaybeCondition:
     """Return the `Deleting` condition that explains what the deletion is waiting for, or None if that is unknown."""
-    awaited = scope.preflight.waiting_for
+    awaited = results.preflight.waiting_for
     if isinstance(awaited, Wait):
         return awaited.conditions[0]
     if isinstance(awaited, JobView):
@@ -560,31 +564,33 @@ def _deletion_waits(scope: Scope) -> MaybeCondition:
         return messages.deleting(
             f"Waiting for Job {awaited.holder}, which holds the run lease, before removing the finalizer"
         )
-    if scope.preflight.paused:
+    if results.preflight.paused:
         return messages.paused()
-    if job := scope.active.running or scope.active.uncached:
+    if job := results.active.running or results.active.uncached:
         return messages.waiting_for_job(job.op, job.name)
-    if scope.deletion.lease_holder is not None:
-        return messages.waiting_for_run_lease(scope.deletion.lease_holder)
-    if scope.deletion.steps and isinstance(wait := scope.deletion.steps[-1], Wait):
+    if results.deletion.lease_holder is not None:
+        return messages.waiting_for_run_lease(results.deletion.lease_holder)
+    if results.deletion.steps and isinstance(wait := results.deletion.steps[-1], Wait):
         # `Ready` uses the detail if it has no room to repeat the cause.
         detail = _BEING_DELETED if wait.conditions[0].type == types.STATE_READABLE else ""
         return messages.deleting(
             f"{sentence(wait.title)}. See the condition {wait.conditions[0].type}", detail=detail
         )
-    request = scope.start.request
-    if request is None or scope.start.blocker is not None:
+    request = results.start.request
+    if request is None or results.start.blocker is not None:
         return None
-    if started := scope.status.active_job:
+    if started := results.status.active_job:
         return messages.waiting_for_job(started.operation, started.name)
     why = (
-        safe_message(scope.start.error)
-        if scope.start.error and scope.start.error.code
-        else scope.start.deferred_reason
+        safe_message(results.start.error)
+        if results.start.error and results.start.error.code
+        else results.start.deferred_reason
     )
-    options = scope.deletion.steps[0].options
+    options = results.deletion.steps[0].options
     return (
-        waits.for_rejected_start(scope.owner, request.operation, why, options).conditions[0] if why else None
+        waits.for_rejected_start(results.owner, request.operation, why, options).conditions[0]
+        if why
+        else None
     )
 
 

@@ -8,8 +8,9 @@ from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.workspace import Condition
 from captf_controllers.jobs.summaries import last_successes
-from captf_controllers.metrics import ObjectGauges
+from captf_controllers.metrics import Metrics, ObjectGauges
 from captf_controllers.reconcile.report.job_events import job_events
+from captf_controllers.reconcile.results import Results
 from captf_controllers.reconcile.scope import Scope
 from captf_controllers.status.conditions import Conditions, changed
 from captf_controllers.status.observation import Observations
@@ -21,7 +22,7 @@ def changes(scope: Scope, desired: Observations) -> None:
     for condition in scope.status.conditions or ():
         before = scope.recorded_conditions.get(condition.type)
         if changed(before, condition):
-            _count_transition(scope, condition)
+            _count_transition(scope.env.metrics, scope.kind.kind, condition)
             log = scope.ctx.logger.debug if _is_routine(before is None, condition) else scope.ctx.logger.info
             log("condition changed", type=condition.type, status=condition.status, reason=condition.reason)
     restored = types.RESTORE_JOB_SUCCEEDED
@@ -38,11 +39,13 @@ def changes(scope: Scope, desired: Observations) -> None:
         scope.emit(event.type, event.reason, event.note, job)
 
 
-def _job_events(scope: Scope) -> Iterable[EventSpec]:
-    if not scope.jobs_to_mark:
+def _job_events(results: Results) -> Iterable[EventSpec]:
+    if not results.jobs_to_mark:
         return ()
-    limit, ineffective = scope.config.jobs.failed_limit, scope.ineffective_destroy
-    return job_events(scope.jobs, scope.stored_status, failed_limit=limit, ineffective_destroy=ineffective)
+    limit, ineffective = results.config.jobs.failed_limit, results.ineffective_destroy
+    return job_events(
+        results.jobs, results.stored_status, failed_limit=limit, ineffective_destroy=ineffective
+    )
 
 
 def _is_routine(first: bool, condition: Condition) -> bool:
@@ -57,9 +60,8 @@ def _is_routine(first: bool, condition: Condition) -> bool:
     return expected and not is_abnormal(condition)
 
 
-def _count_transition(scope: Scope, condition: Condition) -> None:
+def _count_transition(metrics: Metrics, kind: str, condition: Condition) -> None:
     """Increment the metric for a changed condition, if it reports a new wait or a new failure reason."""
-    metrics, kind = scope.env.metrics, scope.kind.kind
     if condition.reason in reasons.WAITS:
         metrics.wait_began(kind, condition.reason)
     elif condition.status == types.FALSE and condition.type == types.STATE_READABLE:
@@ -70,38 +72,40 @@ def _count_transition(scope: Scope, condition: Condition) -> None:
         metrics.identity_denied(condition.reason)
 
 
-def update_gauges(scope: Scope, conditions: Conditions) -> None:
+def update_gauges(metrics: Metrics, results: Results, conditions: Conditions) -> None:
     """Update the object's gauge metrics."""
-    state = scope.state if scope.state_check.done and scope.hold is None else None
+    state = results.state if results.state_check.done and results.hold is None else None
     successes = (
-        last_successes(scope.jobs.finished, scope.status.last_drift_check) if scope.finished.recorded else {}
+        last_successes(results.jobs.finished, results.status.last_drift_check)
+        if results.finished.recorded
+        else {}
     )
-    samples = getattr(scope.status, "unhealthy_samples", None)
-    scope.env.metrics.record_object(
-        scope.kind.kind,
-        scope.namespace,
-        scope.name,
+    samples = getattr(results.status, "unhealthy_samples", None)
+    metrics.record_object(
+        results.kind.kind,
+        results.namespace,
+        results.name,
         ObjectGauges(
             ready=conditions.status(types.READY) or "",
             healthy=conditions.status(types.INFRASTRUCTURE_HEALTHY) or "",
             drift_detected=conditions.is_true(types.DRIFT_DETECTED),
-            deletion_waiting=scope.deleting and scope.status.active_job is None,
+            deletion_waiting=results.deleting and results.status.active_job is None,
             state_resources=state.managed_resources if state is not None else None,
             state_bytes=state.bytes if state is not None else None,
-            inputs_bytes=scope.start.inputs_bytes,
+            inputs_bytes=results.start.inputs_bytes,
             last_success=successes,
-            unscheduled=_unscheduled(scope),
+            unscheduled=_unscheduled(results),
             unhealthy_samples=samples,
         ),
     )
 
 
-def _unscheduled(scope: Scope) -> frozenset[str]:
+def _unscheduled(results: Results) -> frozenset[str]:
     """Return the periodic checks that will not run, so that alerts do not expect them to succeed."""
-    if scope.deleting or scope.preflight.paused:
+    if results.deleting or results.preflight.paused:
         return frozenset({"drift", "refresh"})
-    if not scope.finished.recorded:
+    if not results.finished.recorded:
         return frozenset()
-    health = scope.config.health_check_interval if scope.provisioned else 0
-    intervals = {"drift": scope.config.drift_interval, "refresh": health}
+    health = results.config.health_check_interval if results.provisioned else 0
+    intervals = {"drift": results.config.drift_interval, "refresh": health}
     return frozenset(op for op, seconds in intervals.items() if seconds <= 0)

@@ -10,7 +10,7 @@ from typing import Final
 
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
-from captf_controllers.reconcile.scope import Scope
+from captf_controllers.reconcile.results import Results
 from captf_controllers.status.conditions import Conditions
 from captf_controllers.status.observation import Observation, Observations
 from captf_runtime.objects import generation_of
@@ -28,30 +28,30 @@ _BLOCKERS: Final = (
 )
 
 
-def with_progress(scope: Scope, desired: Observations, conditions: Conditions) -> Conditions:
+def with_progress(results: Results, desired: Observations, conditions: Conditions) -> Conditions:
     """Return the conditions with `Reconciling` or `Stalled` set, or with neither if the spec is applied.
 
     A terminating object has neither, because kstatus reads its deletion timestamp.
     """
-    wanted = None if scope.deleting else _progress(scope, desired)
+    wanted = None if results.deleting else _progress(results, desired)
     for type_ in _TYPES:
         if wanted is not None and wanted.type == type_:
-            conditions = conditions.set(type_, types.TRUE, wanted.reason, wanted.message, now=scope.now)
+            conditions = conditions.set(type_, types.TRUE, wanted.reason, wanted.message, now=results.now)
         elif conditions.get(type_):
             conditions = conditions.without(type_)
     return conditions
 
 
-def _progress(scope: Scope, desired: Observations) -> Observation | None:
-    state, job = desired.get(types.STATE_READABLE), scope.status.active_job
+def _progress(results: Results, desired: Observations) -> Observation | None:
+    state, job = desired.get(types.STATE_READABLE), results.status.active_job
     if state is not None and state.reason in _UNUSABLE_STATE and job is None:
         return _stalled(reasons.STATE_UNUSABLE, state)
-    if scope.normal.decision is None:
+    if results.normal.decision is None:
         # The reconcile ended before it compared the spec with the state, so InputsApplied may be outdated.
-        previous = next(filter(None, map(scope.recorded_conditions.get, _TYPES)), None)
-        unobserved = generation_of(scope.obj) != scope.stored_status.observed_generation
+        previous = next(filter(None, map(results.recorded_conditions.get, _TYPES)), None)
+        unobserved = generation_of(results.obj) != results.stored_status.observed_generation
         if unobserved or (previous is not None and previous.reason == reasons.SPEC_NOT_CHECKED):
-            return _reconciling(reasons.SPEC_NOT_CHECKED, _why_not_checked(scope))
+            return _reconciling(reasons.SPEC_NOT_CHECKED, _why_not_checked(results))
         if job is None or job.operation not in _CHANGING_OPERATIONS:
             return previous
     inputs = desired.get(types.INPUTS_APPLIED)
@@ -67,13 +67,13 @@ def _progress(scope: Scope, desired: Observations) -> Observation | None:
         return None
     if inputs is not None and inputs.reason == reasons.AWAITING_APPROVAL:
         return _reconciling(reasons.AWAITING_APPROVAL, inputs.message)
-    if failure := _failure(scope, desired):
+    if failure := _failure(results, desired):
         return _stalled(reasons.CHANGE_FAILED, failure)
     blocker = next((one for one in map(desired.get, _BLOCKERS) if one and one.status != types.TRUE), None)
     return _reconciling(reasons.PROGRESSING, _summary(blocker) if blocker else "")
 
 
-def _failure(scope: Scope, desired: Observations) -> Observation | None:
+def _failure(results: Results, desired: Observations) -> Observation | None:
     """Return the condition that reports why the pending change has failed.
 
     The failure of an earlier Job does not count once the next attempt is starting or running. Otherwise a GitOps tool
@@ -84,21 +84,21 @@ def _failure(scope: Scope, desired: Observations) -> Observation | None:
         return dependencies
     if apply is None or apply.status != types.FALSE or apply.reason in reasons.APPROVAL_WAITS:
         return None
-    job, decision = scope.status.active_job, scope.normal.decision
+    job, decision = results.status.active_job, results.normal.decision
     if job is not None and job.operation in _CHANGING_OPERATIONS:
         return apply if apply.job == job.name else None
     if decision is not None and decision.operation in _CHANGING_OPERATIONS:
-        return apply if scope.normal.spec_error or scope.start.error else None
+        return apply if results.normal.spec_error or results.start.error else None
     return apply
 
 
-def _why_not_checked(scope: Scope) -> str:
+def _why_not_checked(results: Results) -> str:
     text = "The current spec has not been compared with the infrastructure yet"
-    if scope.preflight.paused:
+    if results.preflight.paused:
         return f"{text}, because the object is paused"
-    if scope.owners.gate is not None:
-        return f"{text}. {scope.owners.gate.message}"
-    return f"{text}, because Job {job.name} is running" if (job := scope.status.active_job) else text
+    if results.owners.gate is not None:
+        return f"{text}. {results.owners.gate.message}"
+    return f"{text}, because Job {job.name} is running" if (job := results.status.active_job) else text
 
 
 def _summary(condition: Observation) -> str:

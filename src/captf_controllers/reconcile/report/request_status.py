@@ -15,41 +15,41 @@ from captf_controllers.observe import recovery
 from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile import run_requests
 from captf_controllers.reconcile.next_job import STATE_HELD
-from captf_controllers.reconcile.scope import Scope
+from captf_controllers.reconcile.results import Results
 from captf_controllers.status.conditions import job_message, legible
 from captf_controllers.status.observation import Observation, Observations
 from captf_controllers.status.rejections import is_rejection
 from captf_controllers.status.transitions import is_abnormal
 
 
-def update_requests(scope: Scope, conditions: Observations) -> None:
+def update_requests(results: Results, conditions: Observations) -> None:
     """Update the requests in the status, remember the handled ones in an annotation, and queue their events.
 
     `conditions` are the conditions that this reconcile is about to write. This function makes no API request.
     """
-    if scope.preflight.skip_reason not in (None, "owner-gate"):
+    if results.preflight.skip_reason not in (None, "owner-gate"):
         return
-    stored = scope.stored_status.run_requests or ()
-    requests = [_advance(scope, request, conditions) for request in run_requests.current(scope)]
-    scope.update_status(run_requests=tuple(requests) or None)
+    stored = results.stored_status.run_requests or ()
+    requests = [_advance(results, request, conditions) for request in run_requests.current(results)]
+    results.update_status(run_requests=tuple(requests) or None)
     known = {(request.type, request.requested_at, request.phase) for request in stored}
     changed = [one for one in requests if (one.type, one.requested_at, one.phase) not in known]
     for request in changed:
-        _queue_event(scope, request)
+        _queue_event(results, request)
     # The annotation is patched before the status. If only the first patch succeeded, the request would count as
     # handled and never be reported. A start or a rejection is therefore remembered by the following reconcile.
     reported = (one for one in requests if one not in changed or one.phase not in ("Running", "Rejected"))
-    scope.annotate(keys.HANDLED_REQUESTS, run_requests.handled_annotation(scope, reported))
+    results.annotate(keys.HANDLED_REQUESTS, run_requests.handled_annotation(results, reported))
 
 
-def _queue_event(scope: Scope, request: RunRequest) -> None:
+def _queue_event(results: Results, request: RunRequest) -> None:
     subject = f"The {request.type} request in {run_requests.ANNOTATIONS[request.type]}"
     if request.phase == "Running":
         note = f"{subject} is served by Job {request.job}"
-        scope.emit_after_patch("Normal", reasons.EVENT_RUN_REQUEST_STARTED, note, request.job or "")
+        results.emit_after_patch("Normal", reasons.EVENT_RUN_REQUEST_STARTED, note, request.job or "")
     elif request.phase in ("Blocked", "Rejected"):
         note = f"{subject} is {request.phase.lower()}. {request.message}"
-        scope.emit_after_patch("Warning", reasons.EVENT_RUN_REQUEST_NOT_STARTED, note)
+        results.emit_after_patch("Warning", reasons.EVENT_RUN_REQUEST_NOT_STARTED, note)
 
 
 def _in_phase(request: RunRequest, phase: RequestPhase, message: str = "", job: str = "") -> RunRequest:
@@ -58,30 +58,30 @@ def _in_phase(request: RunRequest, phase: RequestPhase, message: str = "", job: 
     )
 
 
-def _advance(scope: Scope, request: RunRequest, conditions: Observations) -> RunRequest:
+def _advance(results: Results, request: RunRequest, conditions: Observations) -> RunRequest:
     """Return the request with the phase that it has at the end of this reconcile."""
-    if request.phase == "Running" and scope.finished.recorded:
-        request = _follow_job(scope, request, conditions)
+    if request.phase == "Running" and results.finished.recorded:
+        request = _follow_job(results, request, conditions)
     if not request.is_open:
         return request
-    if job := _started_job(scope, request):
+    if job := _started_job(results, request):
         return _in_phase(request, "Running", job=job)
-    if reason := _why_not_started(scope, request, conditions):
+    if reason := _why_not_started(results, request, conditions):
         return _in_phase(request, *reason)
-    return request if scope.error is not None else _in_phase(request, "Pending")
+    return request if results.error is not None else _in_phase(request, "Pending")
 
 
-def _follow_job(scope: Scope, request: RunRequest, conditions: Observations) -> RunRequest:
+def _follow_job(results: Results, request: RunRequest, conditions: Observations) -> RunRequest:
     """Return a running request with its Job's result. It is open again if the controller discarded the Job."""
-    finished = next((job for job in scope.jobs.finished if job.name == request.job), None)
-    if request.job == scope.active.deleted_job or (finished is not None and finished.replaced):
+    finished = next((job for job in results.jobs.finished if job.name == request.job), None)
+    if request.job == results.active.deleted_job or (finished is not None and finished.replaced):
         return _in_phase(request, "Pending")
     if finished is not None:
         return _with_result(request, finished, conditions)
-    exists = any(view.name == request.job for view in scope.jobs.views)
+    exists = any(view.name == request.job for view in results.jobs.views)
     # The status stops naming the Job once the API server has confirmed that the cache is not just behind.
-    active = scope.status.active_job
-    if exists or scope.active.uncached or (active is not None and active.name == request.job):
+    active = results.status.active_job
+    if exists or results.active.uncached or (active is not None and active.name == request.job):
         return request
     text = f"Job {request.job} was deleted before its result was read"
     return _in_phase(request, "Failed", text, request.job or "")
@@ -103,13 +103,13 @@ def _with_result(request: RunRequest, job: FinishedJob, conditions: Observations
     return _in_phase(request, "Succeeded", f"Job {job.name} succeeded", job.name)
 
 
-def _started_job(scope: Scope, request: RunRequest) -> str:
+def _started_job(results: Results, request: RunRequest) -> str:
     """Return the name of the Job that serves an open request from now on, or "".
 
     A retry that is already running serves a retry request. A running check does not serve a request for a check,
     because it may have read the infrastructure before the request was made.
     """
-    wanted, start, active = run_requests.operations(scope, request), scope.start, scope.active.running
+    wanted, start, active = run_requests.operations(results, request), results.start, results.active.running
     if start.created_job and start.request is not None and start.request.operation in wanted:
         return start.created_job
     if request.type == "retry" and active is not None and active.op in wanted:
@@ -118,36 +118,36 @@ def _started_job(scope: Scope, request: RunRequest) -> str:
 
 
 def _why_not_started(
-    scope: Scope, request: RunRequest, conditions: Observations
+    results: Results, request: RunRequest, conditions: Observations
 ) -> tuple[RequestPhase, str] | None:
     """Return the phase and the message of an open request, or None if this reconcile did not find a reason."""
-    if scope.deleting and request.type != "retry":
+    if results.deleting and request.type != "retry":
         return "Rejected", "The object is being deleted, so it runs no refresh or drift check"
-    if scope.preflight.paused:
+    if results.preflight.paused:
         return "Blocked", "The object is paused. No Job starts until it is unpaused"
-    if scope.preflight.skip_reason:
+    if results.preflight.skip_reason:
         return _waits_for("The object has no valid owner", conditions[types.DEPENDENCIES_READY])
-    if not scope.finished.recorded:
+    if not results.finished.recorded:
         return None
-    decision = scope.normal.decision
-    if scope.hold is not None or scope.retained_by or decision is STATE_HELD:
-        if scope.status.active_job is None:
-            cause = types.RESTORE_JOB_SUCCEEDED if scope.push_pending else types.STATE_READABLE
+    decision = results.normal.decision
+    if results.hold is not None or results.retained_by or decision is STATE_HELD:
+        if results.status.active_job is None:
+            cause = types.RESTORE_JOB_SUCCEEDED if results.push_pending else types.STATE_READABLE
             return "Blocked", _quote("No Job runs while the object is held", conditions.get(cause))
-    elif request.type == "retry" and (nothing := _nothing_to_retry(scope, conditions)):
+    elif request.type == "retry" and (nothing := _nothing_to_retry(results, conditions)):
         return "Rejected", nothing
-    if active := scope.status.active_job:
+    if active := results.status.active_job:
         return "Pending", f"Waiting for {active.operation} Job {active.name} to finish"
-    return _why_no_job(scope, request, conditions)
+    return _why_no_job(results, request, conditions)
 
 
-def _nothing_to_retry(scope: Scope, conditions: Observations) -> str:
+def _nothing_to_retry(results: Results, conditions: Observations) -> str:
     """Return why a retry has no effect, or "" if it applies to a failed operation."""
-    failed, decision = run_requests.failed_operations(scope), scope.normal.decision
+    failed, decision = run_requests.failed_operations(results), results.normal.decision
     if failed:
-        obsolete = decision is not None and not scope.normal.apply_due and BACKGROUND.isdisjoint(failed)
+        obsolete = decision is not None and not results.normal.apply_due and BACKGROUND.isdisjoint(failed)
         return f"Nothing to retry: the {failed[0]} that failed is no longer needed" if obsolete else ""
-    if active := scope.status.active_job:
+    if active := results.status.active_job:
         return f"Nothing to retry: {active.operation} Job {active.name} is running"
     if (restore := conditions.get(types.RESTORE_JOB_SUCCEEDED)) and restore.reason == reasons.RESTORE_FAILED:
         return (
@@ -157,31 +157,31 @@ def _nothing_to_retry(scope: Scope, conditions: Observations) -> str:
 
 
 def _why_no_job(
-    scope: Scope, request: RunRequest, conditions: Observations
+    results: Results, request: RunRequest, conditions: Observations
 ) -> tuple[RequestPhase, str] | None:
     """Return what kept an object that is neither paused, held nor busy from starting a Job."""
-    start, decision = scope.start, scope.normal.decision
+    start, decision = results.start, results.normal.decision
     if start.blocker is not None and start.blocker.reason in reasons.WAITS:
         return "Pending", start.blocker.detail
     if start.credentials is not None and (missing := start.credentials.first_not_true):
         return _waits_for("The credentials are not ready", missing)
-    if blocker := start.blocker or scope.normal.spec_error:
+    if blocker := start.blocker or results.normal.spec_error:
         return "Blocked", f"The Job cannot start ({blocker.reason})"
     if start.request is not None and start.error is not None and is_rejection(start.error):
         rejected = conditions.get(
-            types.DELETING if scope.deleting else condition_type(start.request.operation)
+            types.DELETING if results.deleting else condition_type(start.request.operation)
         )
         return "Blocked", _quote("The API server rejected the Job", rejected)
-    for step in scope.deletion.steps:
+    for step in results.deletion.steps:
         if isinstance(step, Wait):
             return "Blocked", f"The deletion is waiting ({step.reason})"
     if decision is None:
         return None
     if decision.operation is None and decision.waiting_reason:
         return "Blocked", _quote("A plan must be approved first", conditions.get(types.APPLY_JOB_SUCCEEDED))
-    if decision.operation is None and scope.normal.apply_due and request.type != "retry":
-        return "Blocked", f"A failed apply must succeed first. You can {recovery.retry(scope.owner).phrase}"
-    if scope.normal.inputs is not None and scope.normal.inputs.gate is not None:
+    if decision.operation is None and results.normal.apply_due and request.type != "retry":
+        return "Blocked", f"A failed apply must succeed first. You can {recovery.retry(results.owner).phrase}"
+    if results.normal.inputs is not None and results.normal.inputs.gate is not None:
         return _waits_for("The inputs are not available", conditions[types.DEPENDENCIES_READY])
     return None
 
