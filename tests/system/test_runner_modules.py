@@ -14,6 +14,7 @@ from tests.system.module_image import BOOTSTRAP, KINDS, ModuleImage, contract_in
 from captf_controllers.api.workspace import PublishedOutputs
 from captf_controllers.inputs.published import root_outputs
 from captf_controllers.runner.plan.summary import EMPTY_PLAN_HASH
+from captf_controllers.runner.plan.verification import REQUEST_FILE
 from captf_controllers.state.outputs import OutputFacts, map_outputs
 from captf_controllers.state.parsing import classify
 
@@ -171,3 +172,39 @@ def test_forgotten_resources_are_reported(tmp_path: Path) -> None:
     )
     assert image.run("apply").result["forgotten"] == "terraform_data.disk"
     assert image.run("destroy").exit == 0, "a saved plan without changes is applied like any other"
+
+
+def write_lookup(image: ModuleImage, value: str) -> Path:
+    """Add the data source `lookup` to the module, or change its result. Return the file that it reads."""
+    record = image.directory / "lookup.json"
+    outputs = {"id": {"value": value, "type": "string"}}
+    record.write_text(json.dumps({"version": 4, "serial": 1, "lineage": "x", "outputs": outputs}))
+    lookup = {"terraform_remote_state": {"lookup": {"backend": "local", "config": {"path": str(record)}}}}
+    (image.module / "lookup.tf.json").write_text(json.dumps({"data": lookup}))
+    return record
+
+
+def test_drift_check_is_one_plan_and_stores_a_change_of_the_health(tmp_path: Path) -> None:
+    image = ModuleImage(tmp_path, "machine")
+    write_lookup(image, "running")
+    health = "{ state = data.terraform_remote_state.lookup.outputs.id, healthy = true }"
+    (image.module / "override.tf").write_text(f'output "health" {{ value = {health} }}')
+    image.run("apply")
+    assert image.run("drift").steps == [("init", 0), ("plan", 0)]
+    write_lookup(image, "stopped")
+    assert not image.run("drift").result["drift"]["detected"]
+    assert image.outputs()["health"]["state"] == "stopped"
+
+
+def test_destroy_passes_a_failing_data_source_only_with_the_verified_values(tmp_path: Path) -> None:
+    image = ModuleImage(tmp_path, "machine")
+    record = write_lookup(image, "os-1")
+    server = 'resource "terraform_data" "server" { input = data.terraform_remote_state.lookup.outputs.id }'
+    (image.module / "server.tf").write_text(server)
+    image.run("apply")
+    record.unlink()
+    (image.config / REQUEST_FILE).write_text(json.dumps({"changed": ["variables.region"]}))
+    held = image.run("destroy")
+    assert (held.steps[-1], "captf.io/destroy-infrastructure" in held.error["tail"]) == (("plan", 1), True)
+    (image.config / REQUEST_FILE).unlink()
+    assert image.run("destroy").result["changes"]["destroy"] == 2

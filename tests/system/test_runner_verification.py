@@ -101,3 +101,12 @@ def test_moved_resource_is_not_missing(module: AppliedModule) -> None:
     (module.module / "servers.tf").write_text(SERVERS.replace('"server" {', '"node" {') + moved)
     destroyed = module.verify("destroy", changed=["source.image"])
     assert (destroyed.exit, destroyed.result["verification"]["missing"], module.cloud.servers()) == (0, 0, [])
+
+
+def test_deleted_server_is_drift_and_a_local_file_is_not(module: AppliedModule) -> None:
+    state = module.state_file.read_bytes()
+    quiet = module.verify("drift")
+    assert (quiet.result["drift"]["detected"], module.state_file.read_bytes()) == (False, state)
+    module.cloud.delete("prod.east/a")
+    assert module.verify("drift").result["drift"]["resources"] == [A]
+    assert "here/a" not in module.state_file.read_text()

@@ -25,6 +25,7 @@ from captf_controllers.runner.log import Log
 from captf_controllers.runner.plan.module_imports import may_import, reject_module_imports
 from captf_controllers.runner.plan.resource_types import SideEffects
 from captf_controllers.runner.plan.summary import NO_CHANGES, Plan, PlanError, parse_plan
+from captf_controllers.runner.plan.varying import PlanDigests
 from captf_controllers.runner.plan.verification import observe, read_verification
 from captf_controllers.runner.redaction import (
     MountedSecrets,
@@ -35,7 +36,7 @@ from captf_controllers.runner.redaction import (
     credentials_directory,
 )
 from captf_controllers.runner.report.apply_progress import DestroyProgress, Progress, RecordMismatchError
-from captf_controllers.runner.report.attachments import save_debug_log, save_report
+from captf_controllers.runner.report.attachments import read_plan_report, save_debug_log, save_report
 from captf_controllers.runner.report.document import Failure, Result, Step, round_seconds, write_result
 from captf_controllers.runner.report.events import post
 from captf_controllers.runner.service_account import ApiError, ServiceAccount, service_account_directory
@@ -58,8 +59,14 @@ MAX_PLAN_BYTES = 128 << 20
 
 _MIN_KEY_BYTES = 32
 _FORGOTTEN_BYTES = 320
+_STATE_LOCKED = "Error acquiring the state lock"
 _CHANGED_BYTES = 256
-_VARIABLES = "-var-file=terraform.tfvars.json"
+_VARIABLES_FILE = "terraform.tfvars.json"
+_VARIABLES = f"-var-file={_VARIABLES_FILE}"
+_DESTROY_WITHOUT_REFRESH = (
+    "if a data source finds nothing and the cloud account and region are unchanged, "
+    "captf.io/destroy-infrastructure allows a destroy without a refresh"
+)
 _ALLOW_FORGET = "annotate the object with captf.io/allow-forget=true"
 
 
@@ -150,8 +157,7 @@ class Run:
                 case "refresh":
                     self._refresh()
                 case "drift":
-                    self._refresh()
-                    self.result.drift = self._plan("-refresh=false").drift()
+                    self._check_drift()
                 case "plan":
                     self._submit_for_approval(self._plan())
                 case "restore":
@@ -209,12 +215,12 @@ class Run:
         if self.guarded:
             plan = self._plan()
             self._require_approval(plan)
-            if plan is NO_CHANGES:
-                self.result.changes = {"add": 0, "change": 0, "destroy": 0}
-                return
         else:
             plan = self._plan("-json", ui=UiReader(self.redact))
             self._reject_missing(plan)
+        if plan is NO_CHANGES:
+            self.result.changes = {"add": 0, "change": 0, "destroy": 0}
+            return
         abandoned = [self.redact(change.name) for change in plan.resources if change.abandons_old_object]
         if abandoned and not (self.settings.expect_plan or self.settings.allow_forget):
             raise Failure(
@@ -228,13 +234,18 @@ class Run:
     def _require_approval(self, plan: Plan) -> None:
         """Raise `Failure` if the plan differs from the approved plan, or needs an approval that it does not have."""
         expected, allowed = self.settings.expect_plan, self.settings.allow_deletes_hash
-        if expected and (actual := plan.summarise(self.key)["hash"]) != expected:
-            self._submit_for_approval(plan)
+        if expected and not self._is_approved_plan(plan):
+            submitted = self._submit_for_approval(plan)
+            difference = f"the approved hash is {expected}, now it is {submitted.summarise(self.key)['hash']}"
+            if varying := submitted.varying_attributes():
+                difference = (
+                    f"the values of {join_limited(list(map(self.redact, varying)), _FORGOTTEN_BYTES)} differ"
+                )
             raise Failure(
                 "plan-changed",
                 None,
-                f"The plan changed after it was approved: the approved hash is {expected}, now it is "
-                f"{actual}. Nothing was applied; review and approve the new plan.",
+                f"The plan changed after it was approved: {difference}. Nothing was applied; review and approve the "
+                "new plan.",
             )
         if not expected:  # Only the approval of this exact plan covers its missing resources.
             self._reject_missing(plan)
@@ -245,6 +256,21 @@ class Run:
             text = f"The plan {verb} {len(changes)} resource{'s' if changes[1:] else ''} and needs approval: "
             entries = [self.redact(str(change)) for change in changes]
             raise Failure("blocked", None, text + join_limited(entries, TAIL_LIMIT - len(text)))
+
+    def _is_approved_plan(self, plan: Plan) -> bool:
+        """Return whether the plan is the approved one, apart from the attributes that the approval lets vary."""
+        if plan.summarise(self.key)["hash"] == self.settings.expect_plan:
+            return True
+        digests = self._digests(plan)
+        marked = digests.marked(digests.varying(self._previous_plan.get("digests", ""), compare=False))
+        return bool(marked.summarise(self.key)["hash"] == self.settings.expect_plan)
+
+    @cached_property
+    def _previous_plan(self) -> dict[str, str]:
+        return read_plan_report(self.environ, self.log)
+
+    def _digests(self, plan: Plan) -> PlanDigests:
+        return PlanDigests.of(plan, (self.root / _VARIABLES_FILE).read_bytes(), self.key)
 
     def _reject_missing(self, plan: Plan) -> None:
         """Raise `Failure` and submit the plan for approval if it treats missing resources as deleted."""
@@ -269,11 +295,18 @@ class Run:
         if missing := self._find_missing():
             raise Failure("blocked", None, self.verification.explain(list(map(self.redact, missing))))
 
-    def _submit_for_approval(self, plan: Plan) -> None:
-        """Put the plan's summary into the result, and save its diff. The manager builds a TerraformPlan from both."""
+    def _submit_for_approval(self, plan: Plan) -> Plan:
+        """Put the plan's summary into the result, and save its diff. The manager builds a TerraformPlan from both.
+
+        Return the plan with its varying attributes marked.
+        """
         # This import is deferred because most runs need no diff.
         from captf_controllers.runner.plan.plan_diff import render_diff
 
+        digests, previous = self._digests(plan), {} if plan is NO_CHANGES else self._previous_plan
+        was_approved = previous.get("hash") == self.settings.expect_plan
+        varying = digests.varying(previous.get("digests", ""), compare=was_approved)
+        plan = digests.marked(varying)
         self.result.plan = summary = plan.summarise(self.key)
         if changed := self.verification.changed:
             summary["changedSettings"] = join_limited(changed, _CHANGED_BYTES)
@@ -281,19 +314,19 @@ class Run:
             diff = render_diff(plan, self.redact)
         except RecursionError:
             self.log.warning("the plan of this run could not be saved", reason="a value is nested too deeply")
-            return
+            return plan
         if diff:
-            save_report("plan", {"hash": summary["hash"], "diff": diff}, self.environ, self.log)
+            report = {"hash": summary["hash"], "diff": diff, "digests": digests.encode(varying)}
+            save_report("plan", report, self.environ, self.log)
+        return plan
 
     def _destroy(self) -> None:
         """Destroy all resources. Variables that the module does not declare are dropped, and the destroy is repeated.
 
         Any other rejected argument is reported as a failure of `validate`, which the manager does not retry unchanged.
         """
-        ui = UiReader(self.redact)
         try:
-            self._save_plan("-destroy", "-json", ui=ui)
-            self._require_visible()
+            ui = self._plan_destroy()
             if ui.forgotten and not self.settings.allow_forget:
                 raise Failure(
                     "blocked",
@@ -316,13 +349,55 @@ class Run:
             self.log.warning("dropping variables that the module does not declare", names=dropped)
             self._destroy()
 
+    def _plan_destroy(self) -> UiReader:
+        """Save the plan of a destroy. If a data source fails, for example for a retired image, plan without a refresh.
+
+        Such a plan cannot observe whether the resources are visible, so it needs the verified values or a confirmation.
+        """
+        ui = UiReader(self.redact)
+        try:
+            self._save_plan("-destroy", "-json", ui=ui)
+        except Failure as failure:
+            errors = [found for found in ui.diagnostics if found.severity == "error"]
+            by_lookup = ui.reading and errors and all(found.may_come_from_data_source for found in errors)
+            if not by_lookup or failure.kind != "step" or rejects_arguments(errors):
+                raise
+            if self.verification.changed and not self.verification.allow_missing:
+                failure.tail = f"{_DESTROY_WITHOUT_REFRESH}\n{failure.tail}"
+                raise
+            self.log.warning(
+                "a data source may have failed, so the destroy is planned again without a refresh"
+            )
+            ui = UiReader(self.redact)
+            self._save_plan("-destroy", "-refresh=false", "-json", ui=ui)
+        else:
+            self._require_visible()
+        return ui
+
     def _version_at_least(self, major: int, minor: int) -> bool:
         numbers = [int(part) for part in self.result.runtime_version.split(".")[:2] if part.isdecimal()]
         return numbers >= [major, minor]
 
-    def _refresh(self) -> None:
+    def _check_drift(self) -> None:
+        """Plan once. Refresh the stored state only if the plan has changes, which include those of the outputs."""
+        try:
+            plan = self._plan()
+        except Failure as failure:
+            # A module may be unable to plan the replacement of a deleted server, but it must still report its health.
+            if failure.kind == "step" and _STATE_LOCKED not in failure.tail:
+                self._refresh()
+            raise
+        self._require_visible()
+        if any(change.effective and not change.is_local_file for change in (*plan.resources, *plan.outputs)):
+            self._refresh(observed=True)
+        else:
+            self.backend.verify_lineage()
+        self.result.drift = plan.drift()
+
+    def _refresh(self, *, observed: bool = False) -> None:
+        """Update the stored state and its outputs. `observed` means that a plan of this Job has seen the resources."""
         arguments: tuple[str, ...] = ("-refresh-only", "-auto-approve", _VARIABLES)
-        if self.verification.wanted:
+        if self.verification.wanted and not observed:
             differs = self._save_plan("-refresh-only", "-json", ui=UiReader(self.redact))
             self._require_visible()
             if not differs:

@@ -42,6 +42,8 @@ def start(pod: Pod, script: str, op: str = "apply") -> subprocess.Popen[str]:
     record(pod)
     pod.put(BASE, state())
     pod.image.environ["HOSTNAME"] = POD_NAME
+    if not (pod.image.directory / "fake" / "plan.sh").exists():
+        pod.image.plan()  # An apply ends early if its plan has no changes.
     step = "apply-refresh-only" if op == "refresh" else op
     pod.image.script(step, f'touch "$FAKE/began"\n{WAIT}{script}')
     process = pod.image.start(op, *ON_STATE)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from tests.integration.runner.test_state import TEAM, Pod, pod
-from tests.support.fake_runtime import change
+from tests.support.fake_runtime import RunnerResult, change
 
 from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.attachments import (
@@ -90,3 +90,37 @@ def test_large_debug_log_keeps_its_redacted_end(pod: Pod, owner: Owner) -> None:
     pod.image.run("apply")
     saved = read_debug_log(pod.client, owner, "apply")
     assert (saved.truncated, saved.text.endswith("\n800000\nsent (sensitive)\n")) == (True, True)
+
+
+def test_second_approval_holds_if_a_value_differs_in_every_real_plan(pod: Pod, owner: Owner) -> None:
+    write_runtime(pod.image.runtime, find_runtime())
+    pod.image.environ["CHECKPOINT_DISABLE"] = "1"
+    clock = pod.image.directory / "clock"  # Unlike plantimestamp(), it advances without a wait.
+    server = {"input": {"size": "large", "created_at": f'${{file("{clock}")}}'}}
+    pod.image.write_root({"resource": {"terraform_data": {"a": server}}}, {})
+    clock.write_text("1")
+    first = pod.image.run("plan").result["plan"]
+    clock.write_text("2")
+    changed = pod.image.run("apply", f"--expect-plan={first['hash']}")
+    assert "the values of terraform_data.a.input.created_at differ" in changed.error["tail"]
+    second = changed.result["plan"]
+    assert second["resources"] == [
+        "terraform_data.a.input.created_at (may differ)",
+        "terraform_data.a (create)",
+    ]
+    diff = read_plan_diff(pod.client, owner, "job-1", second["hash"])
+    assert "accepts ANY value for them:\n  #   terraform_data.a.input.created_at\n" in diff
+    clock.write_text("3")
+    assert pod.image.run("apply", f"--expect-plan={second['hash']}").result["changes"]["add"] == 1
+
+
+def test_varying_attribute_reaches_the_plan_of_the_next_blocked_apply(pod: Pod, owner: Owner) -> None:
+    def apply(time: int, *flags: str) -> RunnerResult:
+        pod.image.plan(change("vm.a", "delete", "create", before={"at": 0}, after={"at": time}))
+        return pod.image.run("apply", "--guard-deletes", *flags)
+
+    apply(1)
+    exact = apply(2).result["plan"]
+    assert exact["resources"] == ["vm.a (replace)"], "only a difference after an approval counts"
+    apply(3, f"--expect-plan={exact['hash']}")
+    assert apply(5, f"--expect-plan={apply(4).result['plan']['hash']}").exit == 0

@@ -249,7 +249,7 @@ def test_run_does_not_start_if_the_state_cannot_be_checked(pod: Pod, op: str) ->
 AFTERWARDS = {
     "apply": ("apply", "the apply may have created existing resources a second time"),
     "refresh": ("apply-refresh-only", "the result of the refresh is not valid"),
-    "drift": ("apply-refresh-only", "the result of the drift check is not valid"),
+    "drift": ("plan", "the result of the drift check is not valid"),
     "destroy": ("destroy", "the destroy may have missed resources"),
 }
 
@@ -281,6 +281,8 @@ def test_only_destroy_fails_if_the_final_state_check_fails(pod: Pod, op: str) ->
 
 def _started(pod: Pod, op: str, command: str) -> subprocess.Popen[str]:
     """Start a run and wait until it is blocked in the given step."""
+    if op == "apply":
+        pod.image.plan()
     pod.image.script(command, 'touch "$FAKE/began"; until [ -e "$FAKE/go" ]; do sleep 0.02; done')
     process = pod.image.start(op, *CONFIG, f"--state-lineage={LINEAGE}")
     eventually((pod.image.directory / "fake" / "began").exists)

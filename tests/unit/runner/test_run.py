@@ -75,14 +75,36 @@ class TestSequences:
         ran = image.run("drift")
         plan = f"{image.directory}/work/drift.tfplan"
         assert ran.calls[2:] == [
-            ["apply", *COMMON, "-refresh-only", "-auto-approve", FILE],
-            ["plan", *COMMON, "-detailed-exitcode", "-refresh=false", FILE, f"-out={plan}"],
+            ["plan", *COMMON, "-detailed-exitcode", FILE, f"-out={plan}"],
             ["show", "-json", "-no-color", plan],
+            ["apply", *COMMON, "-refresh-only", "-auto-approve", FILE],
         ]
         assert ran.result["drift"] == {
             "detected": True, "create": 0, "update": 1, "replace": 0, "delete": 1, "resources": ["a", "b"],
         }  # fmt: skip
         assert "plan" not in ran.result
+
+    @pytest.mark.parametrize(
+        ("error", "steps"),
+        [("Invalid index", ["plan", "apply-refresh-only"]), ("Error acquiring the state lock", ["plan"])],
+    )
+    def test_drift_check_whose_plan_fails_still_refreshes_the_health(
+        self, image: FakeImage, error: str, steps: list[str]
+    ) -> None:
+        image.script("plan", f"echo 'Error: {error}' >&2; exit 1")
+        ran = image.run("drift")
+        assert (ran.error["step"], [name for name, _ in ran.steps[1:]]) == ("plan", steps)
+
+    def test_destroy_does_not_skip_the_refresh_after_an_error_of_a_managed_resource(
+        self, image: FakeImage
+    ) -> None:
+        read = {"type": "apply_start", "hook": {"action": "read", "resource": {"addr": "data.a.b"}}}
+        image.script("plan", prints(read, failure("Forbidden", address="module.data.vm.a")) + "exit 1")
+        assert image.run("destroy").steps == [("init", 0), ("plan", 1)]
+
+    def test_apply_on_an_existing_state_ends_after_a_plan_without_changes(self, image: FakeImage) -> None:
+        ran = image.run("apply", "--state-lineage=a")
+        assert (ran.exit, ran.steps) == (0, [("init", 0), ("plan", 0)])
 
     def test_plan_and_drift_report_no_changes(self, image: FakeImage) -> None:
         none = {"create": 0, "update": 0, "replace": 0, "delete": 0}
@@ -181,7 +203,7 @@ class TestDecisions:
         image.script("show-json", "echo 'its content'")
         ran = image.run(op)
         assert (ran.exit, ran.error["kind"], ran.error["step"]) == (1, "step", "show-json")
-        assert ran.steps[-1] == ("show-json", 1)
+        assert ran.steps[2] == ("show-json", 1)
         assert ran.result["drift"] is None
         assert "plan" not in ran.result
         assert "its content" not in ran.log

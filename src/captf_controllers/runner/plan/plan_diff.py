@@ -64,7 +64,8 @@ def render_diff(plan: Plan, redact: Callable[[str], str]) -> str:
         range(len(changes)), key=lambda at: {"delete", "forget"}.isdisjoint(changes[at][0].actions)
     )
     outputs = _within(_outputs(plan, redact), MAX_RESOURCE_BYTES)
-    room = MAX_DIFF_BYTES - _size(outputs) - _NOTICE_BYTES
+    varying = _within(_varying(plan, redact), MAX_RESOURCE_BYTES)
+    room = MAX_DIFF_BYTES - _size(outputs) - _size(varying) - _NOTICE_BYTES
     blocks: dict[int, list[str]] = {}
     for at in by_priority:
         heading = [printable(redact(line).replace("\n", " ")) for line in _heading(*changes[at])]
@@ -81,7 +82,13 @@ def render_diff(plan: Plan, redact: Callable[[str], str]) -> str:
         sections.append(
             [f"  # (truncated: {omitted} more resources are not shown; read the Job's log with captf logs)"]
         )
-    return "\n\n".join("\n".join(lines) for lines in (*sections, outputs) if lines)
+    return "\n\n".join("\n".join(lines) for lines in (varying, *sections, outputs) if lines)
+
+
+def _varying(plan: Plan, redact: Callable[[str], str]) -> Iterator[str]:
+    if names := plan.varying_attributes():
+        yield "  # These attributes changed after the last approval. This approval accepts ANY value for them:"
+        yield from (printable(f"  #   {redact(name)}".replace("\n", " ")) for name in names)
 
 
 def _heading(change: Change, entry: object) -> Iterator[str]:

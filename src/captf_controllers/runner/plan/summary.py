@@ -10,10 +10,10 @@ import hashlib
 import hmac
 import json
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, NamedTuple, NoReturn
 
-from captf_controllers.runner.text import at, encoded, quoted, text_at
+from captf_controllers.runner.text import at, encoded, join_limited, quoted, text_at
 
 EMPTY_PLAN_HASH = "p2:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
 
@@ -22,6 +22,7 @@ MAX_DRIFT_RESOURCES = 20
 # A parsed value takes up to 120 bytes, and an object twice as much. The default memory limit of a Job is 2 GiB.
 MAX_PLAN_VALUES = 10_000_000
 
+_VARYING_BYTES = 500
 _DRIFT_KINDS = ("create", "update", "replace", "delete")
 
 
@@ -37,6 +38,11 @@ class Number(NamedTuple):
 
 # Stands for a member that is missing on one side of a change, which differs from null.
 _ABSENT = object()
+# Stands for the value of a varying attribute in the hash. No JSON value is written like this.
+_VARYING = Number("varying")
+
+#: The keys and list indexes that lead to an attribute.
+AttributePath = tuple[str | int, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +50,7 @@ class Change:
     """A change to a resource, a change to an output (named `output.<name>`), or the invocation of an action.
 
     `deposed` is the key of an old object that an earlier replacement left at the resource's address.
+    `varying` has the attributes whose values the plan hash does not cover. See `plan.varying`.
     """
 
     name: str
@@ -51,6 +58,13 @@ class Change:
     previous_address: str
     details: dict[str, Any]
     deposed: str = ""
+    provider: str = ""
+    varying: tuple[AttributePath, ...] = ()
+
+    @property
+    def is_local_file(self) -> bool:
+        """Whether the resource is a file on the Job's disk, which every Job finds missing."""
+        return self.provider.endswith("/hashicorp/local")
 
     @property
     def noop(self) -> bool:
@@ -116,11 +130,20 @@ class Plan:
             or ((pushed or change.imported) and {"update", "forget"} & set(change.actions))
         ]
 
+    def varying_attributes(self) -> list[str]:
+        """Return the address of each attribute whose value the plan hash does not cover."""
+        changes = (*self.resources, *self.outputs)
+        return list(
+            dict.fromkeys(_attribute_name(change, path) for change in changes for path in change.varying)
+        )
+
     def summarise(self, key: bytes) -> dict[str, Any]:
         """Return the summary of the plan for the Job's JSON result. `key` is the HMAC key for the plan hash."""
         shown = (*self.resources, *filter(_moves_endpoint, self.outputs))
         missing = [Change(address, ("missing",), "", {}) for address in self.missing]
         entries = [(b"", str(change)) for change in missing]
+        if varying := self.varying_attributes():
+            entries.insert(0, (b"", f"{join_limited(varying, _VARYING_BYTES)} (may differ)"))
         entries += sorted((encoded(change.name), str(change)) for change in shown if change.effective)
         if_any = {
             "import": sum(change.imported for change in self.resources),
@@ -140,12 +163,13 @@ class Plan:
     def drift(self) -> dict[str, Any]:
         """Return the summary of drifted resources for the Job's JSON result.
 
-        Data source reads, imports, moves, removals from the state and output changes are not drift.
+        Data source reads, imports, moves, removals from the state, output changes and local files are not drift.
         """
-        names = [change.name for change in self.resources if set(change.kinds) & set(_DRIFT_KINDS)]
+        plan = replace(self, resources=tuple(change for change in self.resources if not change.is_local_file))
+        names = [change.name for change in plan.resources if set(change.kinds) & set(_DRIFT_KINDS)]
         return {
             "detected": bool(names),
-            **self._counts(*_DRIFT_KINDS),
+            **plan._counts(*_DRIFT_KINDS),
             "resources": names[:MAX_DRIFT_RESOURCES],
         }
 
@@ -220,12 +244,60 @@ def effect(change: Change) -> bytes:
         "deposed": change.deposed or None,
     }
     if change.actions in (("create",), ("read",)):
-        bound["after"] = get("after")
+        bound["after"] = _masked(get("after"), (), change.varying) if change.varying else get("after")
         bound |= {name: normalise_marker(get(name)) for name in ("after_unknown", "after_sensitive")}
     elif change.actions not in (("delete",), ("forget",)):
-        markers = [get("after_unknown"), get("before_sensitive"), get("after_sensitive")]
-        bound["paths"] = list(_differences([], get("before"), get("after"), markers)) or None
+        bound["paths"] = [
+            _Ordered(leaf, before=_VARYING, after=_VARYING) if tuple(leaf["path"]) in change.varying else leaf
+            for leaf in _changed_attributes(change)
+        ] or None
     return encoded(canonical(_Ordered((name, value) for name, value in bound.items() if value is not None)))
+
+
+def planned_values(change: Change) -> Iterator[tuple[AttributePath, object]]:
+    """Yield each attribute whose value is part of the plan hash, with that value. For an update, it has both sides."""
+    if change.actions in (("create",), ("read",)):
+        yield from _leaves(change.details.get("after"), ())
+    elif change.actions not in (("delete",), ("forget",)):
+        yield from (
+            (tuple(leaf["path"]), [leaf["before"], leaf["after"]]) for leaf in _changed_attributes(change)
+        )
+
+
+def _changed_attributes(change: Change) -> Iterator[_Ordered]:
+    get = change.details.get
+    markers = [get("after_unknown"), get("before_sensitive"), get("after_sensitive")]
+    return _differences([], get("before"), get("after"), markers)
+
+
+def _leaves(value: object, path: AttributePath) -> Iterator[tuple[AttributePath, object]]:
+    if isinstance(value, dict | list):
+        for part, member in _members(value, like=value).items():
+            yield from _leaves(member, (*path, part))
+    else:
+        yield path, value
+
+
+def _masked(value: object, path: AttributePath, varying: tuple[AttributePath, ...]) -> object:
+    if isinstance(value, dict):
+        return {name: _masked(member, (*path, name), varying) for name, member in value.items()}
+    if isinstance(value, list):
+        return [_masked(member, (*path, index), varying) for index, member in enumerate(value)]
+    return _VARYING if path in varying else value
+
+
+def _attribute_name(change: Change, path: AttributePath) -> str:
+    """Return the address of an attribute. It ends at a sensitive value, because the keys in that may be secret too."""
+    name, markers = (
+        change.name,
+        [change.details.get(side) for side in ("before_sensitive", "after_sensitive")],
+    )
+    for part in path:
+        if any(marker is True for marker in markers):
+            break
+        name += f"[{part}]" if isinstance(part, int) else f".{part}"
+        markers = [_members(marker, like=[] if isinstance(part, int) else {}).get(part) for marker in markers]
+    return name
 
 
 def normalise_marker(marker: object) -> Any:
@@ -300,7 +372,12 @@ def _change(item: object) -> Change:
     if not isinstance(details, dict) or not all(isinstance(text, str) for text in (address, *actions)):
         raise PlanError("the plan document has a change without an address, details or a list of actions")
     return Change(
-        address, tuple(actions), text_at(item, "previous_address"), details, text_at(item, "deposed")
+        address,
+        tuple(actions),
+        text_at(item, "previous_address"),
+        details,
+        text_at(item, "deposed"),
+        text_at(item, "provider_name"),
     )
 
 

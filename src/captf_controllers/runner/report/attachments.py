@@ -46,6 +46,31 @@ def save_debug_log(path: Path, redact: Callable[[str], str], environ: Mapping[st
     save_report("debug", {"log.zlib": packed, **({"truncated": "true"} if skipped else {})}, environ, log)
 
 
+def read_plan_report(environ: Mapping[str, str], log: Log) -> dict[str, str]:
+    """Return the data of the report of the object's previous plan. It is empty if no such report can be read."""
+    if not (name := text_at(json_object(environ.get(VARIABLE, "")), "plan")):
+        return {}
+    path = path_of("/api/v1", environ.get("KUBE_NAMESPACE", ""), "secrets", name)
+    try:
+        account = ServiceAccount.of(environ)
+        secret = retry(
+            lambda: account.request("GET", path, about=f"Secret {name}", timeout=_TIMEOUT), _while_transient()
+        )
+    except ApiError as error:
+        if error.status != HTTPStatus.NOT_FOUND:
+            log.warning("the previous plan could not be read", reason=str(error))
+        return {}
+    return {
+        key: base64.b64decode(value).decode(errors="replace")
+        for key, value in (secret.get("data") or {}).items()
+    }
+
+
+def _while_transient() -> Callable[[ApiError], bool]:
+    in_time = for_seconds(_RETRY_SECONDS)
+    return lambda error: error.status not in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND) and in_time(error)
+
+
 def save_report(
     report: Literal["plan", "log", "debug"],
     data: Mapping[str, str | bytes],
@@ -82,7 +107,7 @@ def save_report(
             account.request("PUT", path, secret, about=about, timeout=_TIMEOUT)
 
     try:
-        account, in_time = ServiceAccount.of(environ), for_seconds(_RETRY_SECONDS)
-        retry(lambda: write(account), lambda error: error.status != HTTPStatus.FORBIDDEN and in_time(error))
+        account = ServiceAccount.of(environ)
+        retry(lambda: write(account), _while_transient())
     except ApiError as error:
         log.warning(f"the {report} of this run could not be saved", reason=str(error))

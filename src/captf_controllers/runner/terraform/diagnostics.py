@@ -36,6 +36,7 @@ _ANSI = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
 # This also matches errors that are not diagnostics, such as `Error loading state: …`.
 _HEADLINE = re.compile(r"(Error|Warning)(?: [a-z][a-z ]*)?: ")
 _BLOCK = re.compile(r'^(resource|data) "([^"]+)" "([^"]+)"')
+_DATA_SOURCE = re.compile(r'(module\.[\w-]+(\[\d+]|\["([^"\\]|\\.)*"])?\.)*data\.')
 # Request and resource IDs, which are ignored when errors are compared.
 _IDENTIFIER = re.compile(r"[0-9a-f]{8}[0-9a-f-]*")
 _STEPS = {"create": 1, "update": 1, "delete": 1, "replace": 2}
@@ -58,6 +59,11 @@ class Diagnostic:
     address: str
     block: str
     in_root: bool = False
+
+    @property
+    def may_come_from_data_source(self) -> bool:
+        """Whether this belongs to a data source or to an expression, and not to a managed resource or a provider."""
+        return not self.address or bool(_DATA_SOURCE.match(self.address))
 
     @property
     def headline(self) -> str:
@@ -108,6 +114,7 @@ class UiReader:
         started: the addresses of resources whose change has started.
         changes: the final summary, or None until the runtime prints it.
         began: whether the runtime got past the validation of the configuration.
+        reading: whether the runtime started to read a data source.
         refreshed: whether the runtime started to refresh a resource.
         planned: the number of remaining steps of each planned change, by address.
         done: the number of planned changes that are complete.
@@ -124,6 +131,7 @@ class UiReader:
     started: set[str] = field(default_factory=set)
     changes: dict[str, int] | None = None
     began: bool = False
+    reading: bool = False
     refreshed: bool = False
     planned: dict[str, int] = field(default_factory=dict)
     done: int = 0
@@ -147,6 +155,7 @@ class UiReader:
             return [("stdout", self.redact(line))]
         kind = message.get("type")
         self.began |= kind not in ("version", "diagnostic", "log")
+        self.reading |= kind == "apply_start" and at(message, "hook", "action") == "read"
         self.refreshed |= kind == "refresh_start"
         if kind == "diagnostic":
             self.diagnostics.append(parse_diagnostic(message.get("diagnostic"), self.redact))
