@@ -18,8 +18,17 @@ from msgspec.structs import replace
 from tests.support.notes import NOTE, Note, NoteStatus, StartOperator, create_note, ready, wait_for_ready
 
 from captf_runtime import Client, Operator, ReconcileError, Run
-from captf_runtime.client import AlreadyExists, NotFound
-from captf_runtime.objects import CONFIG_MAP, LEASE, finalizers_of, is_deleting, labels_of, name_of, uid_of
+from captf_runtime.client import AlreadyExists, Conflict, NotFound
+from captf_runtime.objects import (
+    CONFIG_MAP,
+    LEASE,
+    finalizers_of,
+    is_deleting,
+    labels_of,
+    name_of,
+    resource_version_of,
+    uid_of,
+)
 from captf_runtime.testing.apiserver import ApiServer
 from captf_runtime.testing.clock import VirtualClock
 from captf_runtime.testing.running_operator import running_operator
@@ -29,7 +38,7 @@ pytestmark = pytest.mark.api_server(controllers=False)
 
 
 def test_daemon_updates_neither_wait_for_a_reconcile_nor_make_it_conflict(
-    client: Client, start_operator: StartOperator
+    api_server: ApiServer, client: Client, start_operator: StartOperator
 ) -> None:
     operator = Operator("notes")
     reconciling, updated = asyncio.Event(), asyncio.Event()
@@ -63,6 +72,7 @@ def test_daemon_updates_neither_wait_for_a_reconcile_nor_make_it_conflict(
     client.patch(NOTE, "a", {"metadata": {"labels": {"color": "red"}}}, "default")
     statuses = eventually(lambda: [note.status for note in NOTE.list(client) if note.status.text])
     assert (statuses, len(client.list(CONFIG_MAP, "default"))) == ([NoteStatus("red", 2)], 0)
+    assert api_server.requests.select(resource="notes", code=409) == []
 
 
 def test_async_daemons_need_no_thread_while_they_run_or_wait_for_a_restart(
@@ -306,7 +316,7 @@ def test_random_interleavings_follow_the_model_and_converge(
 
     def act() -> None:
         name, text = choices.choice("abc"), str(choices.random())
-        with suppress(AlreadyExists, NotFound):
+        with suppress(AlreadyExists, Conflict, NotFound):
             match choices.choice(["create", "create", "edit", "edit", "label", "delete"]):
                 case "create":
                     create_note(client, name, text)
@@ -315,7 +325,10 @@ def test_random_interleavings_follow_the_model_and_converge(
                 case "label":
                     client.patch(NOTE, name, {"metadata": {"labels": {"a": text}}}, "default")
                 case "delete":
-                    NOTE.delete(client, name, "default")
+                    # Without a precondition, the API server can ignore a finalizer that is added during the request:
+                    # https://github.com/kubernetes/kubernetes/issues/77988
+                    version = resource_version_of(client.get(NOTE, name, "default"))
+                    NOTE.delete(client, name, "default", resource_version=version)
         time.sleep(choices.uniform(0, 0.04))  # This varies the interleaving. No assertion depends on it.
 
     def has_converged() -> bool:
