@@ -13,6 +13,9 @@ from captf_controllers.api.kinds import MACHINE_POOL, TERRAFORM_MACHINE_POOL
 from captf_controllers.api.machinepool import TerraformMachinePoolSpec, TerraformMachinePoolStatus
 from captf_controllers.inputs.build import InputsRequest
 from captf_controllers.inputs.contract import autoscaling_of, desired_replicas
+from captf_controllers.jobs.outcomes import FinishedJob, may_have_applied_now
+from captf_controllers.ledger.exports import PoolApply, pool_apply_finished, pool_apply_vanished
+from captf_controllers.ledger.model import Ledger
 from captf_controllers.observe.evidence import Blocker
 from captf_controllers.reconcile.pool import members
 from captf_controllers.reconcile.results import Children, Results
@@ -20,6 +23,7 @@ from captf_controllers.reconcile.scope import Adapter, Scope
 from captf_controllers.state.outputs import OutputsResult
 from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import Conflict
+from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import Object, annotations_of, name_of, resource_version_of
 from captf_runtime.resources import narrow
 
@@ -32,6 +36,7 @@ class MachinePoolAdapter(Adapter):
     """The TerraformMachinePool hooks of the shared reconcile loop."""
 
     kind = TERRAFORM_MACHINE_POOL
+    guards_exports = True
 
     def publish_outputs(self, scope: Scope, outputs: OutputsResult) -> None:
         pool, spec = outputs.pool, narrow(scope.spec, TerraformMachinePoolSpec)
@@ -51,6 +56,26 @@ class MachinePoolAdapter(Adapter):
 
     def on_provisioned(self, results: Results) -> None:
         results.update_status(ready=True)
+
+    def apply_finished(self, client: Verbs, ledger: Ledger, apply: FinishedJob) -> Ledger:
+        """Record how much of the cluster module's `exports` output the apply applied: all, part or none."""
+        plan = apply.result.plan if apply.result is not None else None
+        applied = PoolApply(
+            job=apply.name,
+            succeeded=apply.succeeded,
+            blocked=apply.blocked,
+            may_have_applied=may_have_applied_now(
+                client, apply, ledger.owner.suffix, ledger.progress_of(apply.name)
+            ),
+            held=apply.job.marked(keys.HELD_CLUSTER_OUTPUTS),
+            exports_hash=apply.job.annotations.get(keys.CLUSTER_OUTPUTS_HASH, ""),
+            approval_hash=apply.job.annotations.get(keys.APPROVAL_HASH, ""),
+            summary=", ".join(plan.resources) if plan is not None else "",
+        )
+        return pool_apply_finished(ledger, applied)
+
+    def apply_vanished(self, ledger: Ledger, job: str) -> Ledger:
+        return pool_apply_vanished(ledger, job)
 
     def reconcile_children(self, scope: Scope) -> Children:
         return members.reconcile_members(scope)

@@ -15,7 +15,6 @@ import msgspec
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons
-from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL
 from captf_controllers.api.workspace import SourceStatus
 from captf_controllers.jobs import history, summaries
 from captf_controllers.jobs.operations import BACKGROUND
@@ -30,7 +29,6 @@ from captf_controllers.jobs.summaries import last_run, sample_of
 from captf_controllers.jobs.views import delete_job
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.access_changes import applied_access
-from captf_controllers.ledger.exports import PoolApply, pool_apply_finished
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.per_run import inputs_of_apply, read_verification
 from captf_controllers.ledger.verified import values_verified
@@ -55,8 +53,7 @@ def record_finished_jobs(scope: Scope) -> Outcome | None:
     if (apply := scope.jobs.newest("apply")) and apply.is_new:
         if not apply.succeeded and not apply.waits_for_approval:
             _record_failed_apply(scope, apply)
-        if scope.kind == TERRAFORM_MACHINE_POOL:
-            _record_pool_exports(scope, apply)
+        scope.record(scope.adapter.apply_finished(scope.client, scope.ledger, apply))
     _record_verification(scope)
     _delete_run_secrets(scope)
     scope.finished.recorded = True
@@ -154,24 +151,6 @@ def _with_values_of(scope: Scope, job: FinishedJob) -> Ledger:
         apply_job=job.name if job.op == "apply" else "",
         relocated=job.finished_at if reported.blocked else None,
     )
-
-
-def _record_pool_exports(scope: Scope, apply: FinishedJob) -> None:
-    """Record how much of the cluster module's `exports` output a pool's finished apply applied: all, part or none."""
-    plan = apply.result.plan if apply.result is not None else None
-    applied = PoolApply(
-        job=apply.name,
-        succeeded=apply.succeeded,
-        blocked=apply.blocked,
-        may_have_applied=may_have_applied_now(
-            scope.client, apply, scope.owner.suffix, scope.ledger.progress_of(apply.name)
-        ),
-        held=apply.job.marked(keys.HELD_CLUSTER_OUTPUTS),
-        exports_hash=apply.job.annotations.get(keys.CLUSTER_OUTPUTS_HASH, ""),
-        approval_hash=apply.job.annotations.get(keys.APPROVAL_HASH, ""),
-        summary=", ".join(plan.resources) if plan is not None else "",
-    )
-    scope.record(pool_apply_finished(scope.ledger, applied))
 
 
 def _delete_run_secrets(scope: Scope) -> None:

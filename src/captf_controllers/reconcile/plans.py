@@ -6,7 +6,6 @@ A machine has plans only if it imports existing resources, or if the retry of it
 from __future__ import annotations
 
 from captf_controllers.api import reasons
-from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL
 from captf_controllers.api.plan import PlanPhase
 from captf_controllers.api.workspace import ObjectName
 from captf_controllers.approvals import changes, store
@@ -48,7 +47,7 @@ def _update_plans(scope: Scope) -> None:
         if plan.shown != plan.phase:  # A move or an interrupted reconcile leaves a plan without a status.
             store.write_phase_status(scope.client, scope.namespace, plan, scope.now)
             _set_phase_in_memory(scope, plan, plan.phase)
-    pool = scope.kind == TERRAFORM_MACHINE_POOL and not scope.ledger.takes_over
+    pool = scope.adapter.guards_exports and not scope.ledger.takes_over
     for new_plan in changes.plans_from_jobs(
         scope.jobs.finished, target=scope.name, pool=pool, policy=scope.config.apply_policy
     ):
@@ -76,7 +75,7 @@ def supersede_obsolete_plans(scope: Scope, inputs: InputsResult) -> None:
     A pool's plan for a change of the cluster module's `exports` output is identified by its approval hash. It stays
     pending while the pool keeps using the previous exports, although no apply is due during that time.
     """
-    pool = scope.kind == TERRAFORM_MACHINE_POOL
+    pool = scope.adapter.guards_exports
     live = live_plan(scope.plans.items)
     wanted = inputs.hash_for(live.inputs_hash if live else "")
     due, policy = scope.normal.apply_due or pool, scope.config.apply_policy

@@ -12,7 +12,6 @@ from dataclasses import replace
 from captf_controllers import delays
 from captf_controllers.api import names, reasons
 from captf_controllers.api.annotations import BLOCK_MOVE
-from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL
 from captf_controllers.api.workspace import ActiveJob
 from captf_controllers.jobs import stuck
 from captf_controllers.jobs.operations import FALLBACK_OPS, next_image
@@ -25,7 +24,6 @@ from captf_controllers.jobs.uncached import (
 )
 from captf_controllers.jobs.views import SOURCE_CONTAINER, JobView, PodFacts, Stop, list_pods
 from captf_controllers.ledger import transitions
-from captf_controllers.ledger.exports import pool_apply_vanished
 from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.results import Results
 from captf_controllers.reconcile.scope import Outcome, Scope
@@ -177,8 +175,7 @@ def _record_vanished(scope: Scope) -> None:
     if progress is not None and not progress.since:
         return
     scope.record(transitions.resources_changed(scope.ledger, vanished))
-    if scope.kind == TERRAFORM_MACHINE_POOL:
-        scope.record(pool_apply_vanished(scope.ledger, vanished))
+    scope.record(scope.adapter.apply_vanished(scope.ledger, vanished))
     scope.record(transitions.outcome_unknown(scope.ledger, vanished))
     scope.active.vanished_apply = vanished
     scope.active.deletions_need_approval = (

@@ -15,6 +15,7 @@ from captf_controllers.cache.revalidation import RevalidatingClient
 from captf_controllers.inputs.build import InputsRequest
 from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.operations import BACKGROUND
+from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.ledger import storage
 from captf_controllers.ledger.encoding import Annotations
 from captf_controllers.ledger.model import Ledger
@@ -25,6 +26,7 @@ from captf_controllers.state.outputs import OutputFacts, OutputsResult, health_o
 from captf_controllers.status.events import RECONCILE, Action, Events, EventType
 from captf_controllers.status.observation import Observation
 from captf_controllers.status.transitions import EventSpec
+from captf_runtime.client.verbs import Verbs
 from captf_runtime.controller import Context
 from captf_runtime.objects import Kind, Object
 
@@ -89,6 +91,16 @@ class Adapter:
     refresh_after_apply = True
     #: If True, every plan that deletes resources in use needs approval.
     guards_every_apply = False
+    #: If True, such a plan needs approval only if a change of the cluster's exports caused it.
+    guards_exports = False
+
+    def apply_finished(self, client: Verbs, ledger: Ledger, apply: FinishedJob) -> Ledger:
+        """Return the ledger with what only this kind records about a newly finished apply."""
+        return ledger
+
+    def apply_vanished(self, ledger: Ledger, job: str) -> Ledger:
+        """Return the ledger with what only this kind records about an apply Job that disappeared while it ran."""
+        return ledger
 
     def output_facts(self, results: Results) -> OutputFacts:
         """Return the facts about the object, such as its provider ID, that module outputs are validated against.

@@ -22,7 +22,7 @@ from captf_controllers.api.annotations import (
     PAUSED,
     USE_CURRENT,
 )
-from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER, TERRAFORM_MACHINE_POOL
+from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER
 from captf_controllers.api.names import applied_inputs_secret
 from captf_controllers.api.workspace import ActiveJob
 from captf_controllers.identity.credentials import (
@@ -325,10 +325,10 @@ def _guard(scope: Scope, values: JobValues) -> Guard | None:
     if values.files.takes_over or (scope.state is not None and scope.state.pushed):
         wanted = inputs.approval_hash if inputs is not None else values.inputs_hash
         return Guard(wanted, wanted)
-    if scope.kind == TERRAFORM_CLUSTER:
+    if scope.adapter.guards_every_apply:
         free = scope.ledger.never_worked  # The resources of a failed first apply are not in use.
         return Guard(values.inputs_hash, allow_deletes_hash=values.inputs_hash if free else "")
-    if scope.kind == TERRAFORM_MACHINE_POOL and inputs is not None and inputs.guarded:
+    if scope.adapter.guards_exports and inputs is not None and inputs.guarded:
         if scope.normal.decision is None or not scope.normal.decision.allow_deletes:
             return Guard(inputs.approval_hash, inputs.approval_hash)
         plan = scope.normal.decision.plan or ""
