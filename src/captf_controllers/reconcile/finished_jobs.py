@@ -7,41 +7,35 @@ before the Job's per-run Secret is deleted, and the Job is marked as recorded on
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
-from functools import partial
-
-import msgspec
 
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons
-from captf_controllers.api.workspace import SourceStatus
 from captf_controllers.jobs import history, summaries
-from captf_controllers.jobs.operations import BACKGROUND
+from captf_controllers.jobs.history import History
 from captf_controllers.jobs.outcomes import (
     FinishedJob,
-    crashed,
     delete_run_secret,
-    may_have_applied_now,
-    pinned_digest,
 )
-from captf_controllers.jobs.summaries import last_run, sample_of
+from captf_controllers.jobs.policy import EffectivePolicy
+from captf_controllers.jobs.summaries import sample_of
 from captf_controllers.jobs.views import delete_job
 from captf_controllers.ledger import transitions
-from captf_controllers.ledger.access_changes import applied_access
-from captf_controllers.ledger.model import Ledger
-from captf_controllers.ledger.per_run import inputs_of_apply, read_verification
-from captf_controllers.ledger.verified import values_verified
+from captf_controllers.ledger.per_run import read_verification
+from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.observe import observer
 from captf_controllers.observe.evidence import retained_by
 from captf_controllers.reconcile import writes
 from captf_controllers.reconcile.launch.verification import request_witnesses
+from captf_controllers.reconcile.outcome_recorder import OutcomeRecorder
+from captf_controllers.reconcile.report.job_status import status_after_jobs
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.restore import requested_serial
-from captf_runtime.client.errors import BadRequest, Forbidden, Invalid, RequestTooLarge
-
-#: API errors that a retry of the same write cannot fix.
-PERMANENT_ERRORS = (Invalid, Forbidden, BadRequest, RequestTooLarge)
+from captf_controllers.status.events import Events
+from captf_controllers.status.transitions import EventSpec
+from captf_runtime.client.verbs import Verbs
 
 
 def record_finished_jobs(scope: Scope) -> Outcome | None:
@@ -49,108 +43,23 @@ def record_finished_jobs(scope: Scope) -> Outcome | None:
     observer.observe_jobs(scope.client, scope.env.cache, scope)
     observer.observe_ledger(scope.client, scope)
     scope.update_status(failures=scope.jobs.to_record() or None)
-    _promote(scope)
+    recorder = OutcomeRecorder(
+        scope.client, scope.ledger, scope.record, Events(scope.env.recorder, scope.obj), scope.ctx.logger
+    )
+    recorder.record_outcomes(scope.jobs, scope.spec.source.image)
     if (apply := scope.jobs.newest("apply")) and apply.is_new:
-        if not apply.succeeded and not apply.waits_for_approval:
-            _record_failed_apply(scope, apply)
         scope.record(scope.adapter.apply_finished(scope.client, scope.ledger, apply))
-    _record_verification(scope)
+    if not scope.preflight.paused and (inputs := _blocked_by_credentials(scope.client, scope.jobs)):
+        request_witnesses(scope, inputs)
     _delete_run_secrets(scope)
     scope.finished.recorded = True
-    _update_check_times(scope)
-    _copy_last_run(scope)
     # Do not publish values from the inputs that an earlier object retained.
-    foreign = retained_by(scope.ledger.secrets, other_than=scope.uid)
-    _update_source_status(scope, image_digest=None if foreign else scope.ledger.pinned_digest or None)
-    _prune(scope)
+    digest = "" if retained_by(scope.ledger.secrets, other_than=scope.uid) else scope.ledger.pinned_digest
+    scope.update_status(**status_after_jobs(scope.status, scope.jobs, scope.config.jobs.failed_limit, digest))
+    scope.jobs = _prune(scope.client, scope.jobs, scope.config.jobs)
     _consume_restore(scope)
     scope.finished.to_mark = [job for job in scope.jobs.finished if job.is_new]
     return Outcome(delays.LAG) if scope.must_retry else None
-
-
-def _promote(scope: Scope) -> None:
-    """Record the success of an apply Job that just finished, even if its inputs cannot be stored."""
-    apply = scope.jobs.newest_success("apply")
-    if apply is None or not apply.is_new:
-        return
-    if scope.ledger.applied is None or scope.ledger.applied.job != apply.name:
-        _record_applied_inputs(scope, apply)
-    # A paused object does not reach the state phase, and must not keep the fingerprints of an earlier apply.
-    access = applied_access(scope.ledger, scope.state_hash) if scope.ledger.applied is not None else None
-    scope.record(transitions.access_applied(transitions.annotated_as_applied(scope.ledger), access))
-    followed = apply.job.annotations.get(keys.AFTER_INTERRUPTED_APPLY, "")
-    try:
-        scope.record(
-            transitions.apply_succeeded(_with_values_of(scope, apply), apply.name, followed=followed)
-        )
-    except PERMANENT_ERRORS as error:
-        scope.ctx.logger.warning("failed to mark the durable inputs as applied", job=apply.name, err=error)
-
-
-def _record_applied_inputs(scope: Scope, apply: FinishedJob) -> None:
-    warn = partial(scope.emit, "Warning", job=apply.job.reference)
-    unknown = reasons.EVENT_APPLIED_INPUTS_UNKNOWN
-    lost = f"The inputs that Job {apply.name} applied could not be recorded"
-    digest = pinned_digest(apply.job.image or scope.spec.source.image, apply.image_id)
-    try:
-        inputs = inputs_of_apply(scope.client, scope.ledger, apply.name)
-        if inputs is None:
-            warn(unknown, f"{lost}: they are no longer in the Job's Secret or in the durable inputs Secret")
-            return
-        scope.record(transitions.inputs_applied(scope.ledger, apply.name, inputs, digest))
-    except PERMANENT_ERRORS as error:
-        warn(unknown, f"{lost}: the API server rejected the write: {error.reason}")
-        return
-    if not scope.ledger.pinned_digest:
-        note = (
-            f"The pod of Job {apply.name} reported no image digest, so later Jobs use the image reference "
-            "without pinning it"
-        )
-        warn(reasons.EVENT_DIGEST_UNKNOWN, note)
-
-
-def _record_failed_apply(scope: Scope, apply: FinishedJob) -> None:
-    """Record that a newly failed apply may have changed resources, and whether the state lacks those changes."""
-    suffix, progress = scope.owner.suffix, scope.ledger.progress_of(apply.name)
-    may_have_applied = may_have_applied_now(scope.client, apply, suffix, progress)
-    if may_have_applied:
-        scope.record(transitions.resources_changed(_with_values_of(scope, apply), apply.name))
-    if apply.result is not None and (cause := apply.result.unsaved_state):
-        scope.record(transitions.state_unsaved(scope.ledger, apply.name, cause))
-    # If the durable inputs are missing, the state that the apply wrote may be missing too.
-    if crashed(scope.client, apply, suffix, progress) or (may_have_applied and not scope.ledger.has_inputs):
-        scope.record(transitions.outcome_unknown(scope.ledger, apply.name))
-
-
-def _record_verification(scope: Scope) -> None:
-    """Record the values of a new refresh, drift check or destroy, or request witnesses for a Job that was blocked."""
-    job = scope.jobs.finished[0] if scope.jobs.finished else None
-    if job is None or not job.is_new or job.result is None:
-        return
-    if job.unverified:
-        only_credentials = keys.ACCESS_CHANGE not in job.job.annotations and not scope.preflight.paused
-        if only_credentials and (found := read_verification(scope.client, job.job.reference)):
-            request_witnesses(scope, found[0])
-    elif job.succeeded if job.op in BACKGROUND else job.result.reached("destroy"):
-        try:
-            scope.record(_with_values_of(scope, job))
-        except PERMANENT_ERRORS as error:
-            scope.ctx.logger.warning("failed to record the verified values", job=job.name, err=error)
-
-
-def _with_values_of(scope: Scope, job: FinishedJob) -> Ledger:
-    """Return the ledger with the values of a Job that has acted on the resources as the verified values."""
-    reported = job.verification
-    if reported is None or (found := read_verification(scope.client, job.job.reference)) is None:
-        return scope.ledger
-    return values_verified(
-        scope.ledger,
-        found[1],
-        reported.credentials,
-        reported.seen,
-        apply_job=job.name if job.op == "apply" else "",
-        relocated=job.finished_at if reported.blocked else None,
-    )
 
 
 def _delete_run_secrets(scope: Scope) -> None:
@@ -165,78 +74,49 @@ def _delete_run_secrets(scope: Scope) -> None:
         if scope.leases.release(job):
             scope.finished.released_lease = job.name
         scope.env.metrics.job_finished(scope.kind.kind, sample_of(job, scope.jobs.finished))
-        if job.result is not None and job.result.forgotten:
-            note = (
-                f"Job {job.name} removes resources from the state without destroying them, so they keep running "
-                f"untracked: {job.result.forgotten}"
-            )
-            scope.emit("Warning", reasons.EVENT_RESOURCES_FORGOTTEN, note, job.job.reference)
+        for event in _events_of(job):
+            scope.emit(event.type, event.reason, event.note, job.job.reference)
         if job.op == "restore":
-            _report_restore(scope, job)
+            scope.env.metrics.restore(scope.kind.kind, "succeeded" if job.succeeded else "failed")
 
 
-def _report_restore(scope: Scope, job: FinishedJob) -> None:
-    if job.succeeded:
+def _events_of(job: FinishedJob) -> Iterator[EventSpec]:
+    if job.result is not None and job.result.forgotten:
+        note = (
+            f"Job {job.name} removes resources from the state without destroying them, so they keep running "
+            f"untracked: {job.result.forgotten}"
+        )
+        yield EventSpec("Warning", reasons.EVENT_RESOURCES_FORGOTTEN, note)
+    if job.op == "restore" and job.succeeded:
         serial = job.job.annotations.get(keys.RESTORE_SERIAL, "?")
-        note = f"Job {job.name} restored the backup of serial {serial}"
-        scope.emit("Normal", reasons.STATE_RESTORED, note, job.job.reference)
-    else:
-        note = summaries.restore_observation(job).message
-        scope.emit("Warning", reasons.EVENT_STATE_RESTORE_FAILED, note, job.job.reference)
-    scope.env.metrics.restore(scope.kind.kind, "succeeded" if job.succeeded else "failed")
-
-
-def _update_check_times(scope: Scope) -> None:
-    refreshes = [job for job in scope.jobs.finished if job.op in {"refresh", "drift"} and job.succeeded]
-    if refreshes:
-        scope.update_status(
-            last_refresh=max(filter(None, (scope.status.last_refresh, refreshes[0].finished_at)))
+        yield EventSpec(
+            "Normal", reasons.STATE_RESTORED, f"Job {job.name} restored the backup of serial {serial}"
         )
-    drifts = [job for job in refreshes if job.op == "drift"]
-    if drifts:
-        scope.update_status(
-            last_drift_check=max(filter(None, (scope.status.last_drift_check, drifts[0].finished_at)))
+    elif job.op == "restore":
+        yield EventSpec(
+            "Warning", reasons.EVENT_STATE_RESTORE_FAILED, summaries.restore_observation(job).message
         )
 
 
-def _copy_last_run(scope: Scope) -> None:
-    """Set `status.lastRun` and `status.source` from the newest finished Job.
-
-    A Job that is already recorded does not replace `status.lastRun`, which may describe a later Job that was deleted.
-    """
-    if not scope.jobs.finished:
-        return
-    newest = scope.jobs.finished[0]
-    known = scope.status.last_run
-    if known is not None and (not newest.is_new or (known.job == newest.name and newest.result is None)):
-        return
-    run = last_run(newest)
-    retry = history.retry_time(scope.jobs.failures(newest.op), scope.config.jobs.failed_limit)
-    retry = retry.replace(microsecond=0) if retry and newest.op != "restore" else None
-    scope.update_status(last_run=run and msgspec.structs.replace(run, retry_time=retry))
-    if newest.job.image:
-        _update_source_status(scope, image=newest.job.image)
-    if newest.result is not None and newest.result.runtime_version:
-        _update_source_status(scope, runtime_version=newest.result.runtime_version)
-
-
-def _update_source_status(scope: Scope, **fields: str | None) -> None:
-    source = msgspec.structs.replace(scope.status.source or SourceStatus(), **fields)
-    scope.update_status(source=source if source != SourceStatus() else None)
-
-
-def _prune(scope: Scope) -> None:
-    pruned = history.jobs_to_prune(
-        [job.job for job in scope.jobs.finished if not job.is_new],
-        scope.config.jobs.successful_limit,
-        scope.config.jobs.failed_limit,
+def _blocked_by_credentials(client: Verbs, jobs: History) -> RunInputs | None:
+    """Return the inputs of a Job that just failed to find its resources, if only its credentials had changed."""
+    job = jobs.finished[0] if jobs.finished else None
+    if job is None or not (job.is_new and job.result is not None and job.unverified):
+        return None
+    found = (
+        None if keys.ACCESS_CHANGE in job.job.annotations else read_verification(client, job.job.reference)
     )
-    if not pruned:
-        return
+    return found[0] if found else None
+
+
+def _prune(client: Verbs, jobs: History, policy: EffectivePolicy) -> History:
+    """Delete the recorded Jobs that exceed the history limits, and return the remaining ones."""
+    recorded = [job.job for job in jobs.finished if not job.is_new]
+    pruned = history.jobs_to_prune(recorded, policy.successful_limit, policy.failed_limit)
     for view in pruned:
-        delete_job(scope.client, view)
+        delete_job(client, view)
     names = {view.name for view in pruned}
-    scope.jobs = replace(scope.jobs, views=[view for view in scope.jobs.views if view.name not in names])
+    return replace(jobs, views=[view for view in jobs.views if view.name not in names]) if pruned else jobs
 
 
 def _consume_restore(scope: Scope) -> None:

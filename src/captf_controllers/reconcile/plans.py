@@ -13,8 +13,8 @@ from captf_controllers.approvals.changes import PhaseTransition
 from captf_controllers.approvals.plans import PlanView, live_plan
 from captf_controllers.inputs.build import InputsResult
 from captf_controllers.jobs.attachments import read_plan_diff
-from captf_controllers.reconcile.finished_jobs import PERMANENT_ERRORS
 from captf_controllers.reconcile.launch import job_inputs
+from captf_controllers.reconcile.outcome_recorder import PERMANENT_ERRORS
 from captf_controllers.reconcile.results import Results
 from captf_controllers.reconcile.scope import Scope
 

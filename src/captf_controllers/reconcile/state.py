@@ -12,14 +12,15 @@ from itertools import takewhile
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons
-from captf_controllers.api.workspace import StateBackup
 from captf_controllers.deletion.cleanup import adopt_secrets
+from captf_controllers.jobs.history import History
+from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.access_changes import applied_access
 from captf_controllers.ledger.marks import generated_spec_fields
 from captf_controllers.observe import observer
-from captf_controllers.observe.evidence import retained_by
+from captf_controllers.observe.evidence import Evidence, retained_by
 from captf_controllers.observe.holds import Hold
 from captf_controllers.observe.observer import find_hold, find_restore
 from captf_controllers.reconcile import writes
@@ -30,8 +31,11 @@ from captf_controllers.state.lock import read_lock
 from captf_controllers.state.ownership import chunk_repairs, metadata_changes, relabel, repair_owners
 from captf_controllers.state.parsing import MAX_SECRETS, State, StateProblem, StateReading
 from captf_controllers.state.protection import is_held, unprotect
+from captf_controllers.state.reader import StateCache
 from captf_controllers.state.restore import requested_serial
 from captf_runtime.client.errors import ApiError
+from captf_runtime.client.verbs import Verbs
+from captf_runtime.log import Logger
 from captf_runtime.resources import spec_of
 
 
@@ -41,14 +45,14 @@ def reconcile_state(scope: Scope) -> None:
     If not, set the object as the owner of the state Secrets and back the state up.
     """
     scope.lock = read_lock(scope.client, scope.owner)
-    reading = _fetch(scope)
+    reading = _fetch(scope.client, scope, scope.env.states)
     if scope.retained_by:
         return
     if retained_by(scope.secrets) and not scope.retaining:
         # A Retain was interrupted and then reverted. Remove the object's own retained label and read again.
         adopt_secrets(scope.client, scope.owner)
         observer.observe_ledger(scope.client, scope)
-        reading = _fetch(scope)
+        reading = _fetch(scope.client, scope, scope.env.states)
     check_hold = partial(find_hold, scope.client, scope, reading)
     hold = check_hold()
     scope.hold = hold = check_hold() if hold and hold.job and _consume_confirmation(scope, hold) else hold
@@ -56,33 +60,38 @@ def reconcile_state(scope: Scope) -> None:
         scope.record(transitions.state_held(scope.ledger, hold.job))
     if hold and not scope.status.state_backups and (scope.backup_secrets or scope.state):
         # The hold message refers to status.stateBackups, which is empty after a move or an adoption.
-        _update_backups_status(
-            scope, status_backups(list_backups(scope.client, scope.namespace, scope.owner.suffix))
-        )
+        listed = status_backups(list_backups(scope.client, scope.namespace, scope.owner.suffix))
+        scope.update_status(state_backups=listed or None)
     scope.state_check.done = True
     if hold is None:
         _accept_state(scope)
         _clear_stale_outputs(scope)
 
 
-def _clear_stale_outputs(scope: Scope) -> None:
+def _clear_stale_outputs(evidence: Evidence) -> None:
     """Remove the provider IDs and endpoint that an exported manifest brought along, before a first apply.
 
     These fields cannot be changed once they are set, so the object would keep pointing at the old infrastructure.
     """
-    if scope.deleting or scope.provisioned or (scope.state is not None and not scope.state.is_empty):
+    if (
+        evidence.deleting
+        or evidence.provisioned
+        or (evidence.state is not None and not evidence.state.is_empty)
+    ):
         return
-    if fields := generated_spec_fields(scope.obj):
-        scope.obj["spec"] = {name: value for name, value in scope.obj["spec"].items() if name not in fields}
-        scope.spec = spec_of(scope.obj, type(scope.spec))
+    if fields := generated_spec_fields(evidence.obj):
+        evidence.obj["spec"] = {
+            name: value for name, value in evidence.obj["spec"].items() if name not in fields
+        }
+        evidence.spec = spec_of(evidence.obj, type(evidence.spec))
 
 
-def _fetch(scope: Scope) -> StateReading:
+def _fetch(client: Verbs, evidence: Evidence, cache: StateCache) -> StateReading:
     """Read the Terraform state. If it is incomplete because a Secret has lost its labels, restore them first."""
-    reading = observer.observe_state(scope.client, scope, scope.env.states)
+    reading = observer.observe_state(client, evidence, cache)
     incomplete = reading.no_state or reading.problem is StateProblem.INCONSISTENT
-    if incomplete and relabel(scope.client, scope.namespace, scope.owner.suffix):
-        return observer.observe_state(scope.client, scope, scope.env.states)
+    if incomplete and relabel(client, evidence.namespace, evidence.owner.suffix):
+        return observer.observe_state(client, evidence, cache)
     return reading
 
 
@@ -122,7 +131,9 @@ def _accept_state(scope: Scope) -> None:
         serial = max(scope.state.serial, 0)
         scope.state_check.new_serial = serial != previous
         scope.update_status(observed_state_serial=serial or None)
-        _adopt(scope, scope.state)
+        if (wanted := _inputs_hash_of(scope.state, scope.jobs)) != scope.state.inputs_hash:
+            adopt(scope.client, scope.owner, scope.state.secrets, wanted)
+            scope.state_check.adopted, scope.state = True, replace(scope.state, inputs_hash=wanted)
     refreshed = bool(scope.jobs.finished) and scope.jobs.finished[0].op in BACKGROUND
     scope.record(transitions.state_accepted(scope.ledger, scope.state, refreshed=refreshed))
     access = applied_access(scope.ledger, scope.state_hash) if scope.ledger.is_annotated else None
@@ -131,17 +142,15 @@ def _accept_state(scope: Scope) -> None:
         _back_up(scope, previous)
 
 
-def _adopt(scope: Scope, state: State) -> None:
+def _inputs_hash_of(state: State, jobs: History) -> str:
+    """Return the inputs hash that the state should carry, according to the Job that wrote it."""
     writers = (
         Writer(job.order, job.op == "apply", job.job.annotations.get(keys.INPUTS_HASH))
-        for job in (scope.jobs.newest("apply"), scope.jobs.newest("restore"))
+        for job in (jobs.newest("apply"), jobs.newest("restore"))
         if job is not None and job.succeeded
     )
     # A pushed state was not produced by an apply, even if its restore Job failed after writing it.
-    wanted = "" if state.pushed else hash_to_record(writers, state.inputs_hash)
-    if wanted != state.inputs_hash:
-        adopt(scope.client, scope.owner, state.secrets, wanted)
-        scope.state_check.adopted, scope.state = True, replace(state, inputs_hash=wanted)
+    return "" if state.pushed else hash_to_record(writers, state.inputs_hash)
 
 
 def _back_up(scope: Scope, previous: int) -> None:
@@ -163,20 +172,17 @@ def _back_up(scope: Scope, previous: int) -> None:
         scope.ctx.logger.warning("state backup skipped", why=outcome.skipped)
     if outcome.pruned:
         metrics.backups(kind, "pruned", outcome.pruned)
-    _update_backups_status(scope, outcome.backups)
+    if outcome.backups is not None:
+        scope.update_status(state_backups=outcome.backups or None)
     if outcome.taken is not None:
         metrics.backups(kind, "taken")
-
-
-def _update_backups_status(scope: Scope, listed: tuple[StateBackup, ...] | None) -> None:
-    if listed is not None:
-        scope.update_status(state_backups=listed or None)
 
 
 def evaluate_restore_request(scope: Scope) -> None:
     """Evaluate the restore annotation. Clear `status.lastRestoredSerial` once the request has been removed."""
     scope.restore = find_restore(scope.client, scope, scope.config.deletion_policy)
-    _update_backups_status(scope, scope.restore.backups)
+    if scope.restore.backups is not None:
+        scope.update_status(state_backups=scope.restore.backups or None)
     if scope.restore.forget and not scope.finished.restore_consumed:
         scope.update_status(last_restored_serial=None)
 
@@ -201,7 +207,7 @@ def repair_secrets(scope: Scope) -> None:
     # These are the chunks that the backend deleted when the state shrank.
     surplus = chunks[len(chunks) - scope.state.surplus :] if scope.state else ()
     dropped = list(takewhile(is_held, reversed(surplus)))
-    if (dropped or chunk_repairs(chunks, owner, cluster)) and _run_lease_held(scope):
+    if (dropped or chunk_repairs(chunks, owner, cluster)) and _run_lease_held(scope.leases, scope.ctx.logger):
         scope.state_check.repair_deferred = True
         chunks, dropped = (), []
     try:
@@ -224,11 +230,9 @@ def repair_secrets(scope: Scope) -> None:
         scope.emit_after_patch("Normal", reasons.EVENT_OWNER_REFERENCES_REPAIRED, note)
 
 
-def _run_lease_held(scope: Scope) -> bool:
+def _run_lease_held(leases: Leases, logger: Logger) -> bool:
     try:
-        return scope.leases.live() is not None
+        return leases.live() is not None
     except ApiError as error:
-        scope.ctx.logger.warning(
-            "failed to read the run lease; skipping the repair of state chunks", err=error
-        )
+        logger.warning("failed to read the run lease; skipping the repair of state chunks", err=error)
         return True

@@ -12,7 +12,9 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names
 from captf_controllers.api.canonical import canonical
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
-from captf_controllers.api.workspace import Operation
+from captf_controllers.api.owner import Owner
+from captf_controllers.api.workspace import IdentityRef, Operation
+from captf_controllers.cache.reads import CacheReader
 from captf_controllers.identity.mirror import secret_bytes, source_hash
 from captf_controllers.identity.sources import source_of
 from captf_controllers.inputs.build import Inputs, InputsRequest, gather
@@ -137,7 +139,9 @@ def uses(
         ),
         module=fingerprint(*module),
         inputs=read and fingerprint(scope.uid, read),
-        key=_credentials_fingerprint(scope, at_source=waiting and scope.deleting),
+        key=_credentials_fingerprint(
+            scope.client, scope.env.cache, scope.owner, scope.identity, at_source=waiting and scope.deleting
+        ),
         corrected=upgrade_image,
     )
 
@@ -238,25 +242,26 @@ def read_variable_sources(client: Verbs, evidence: Evidence) -> VariableSources:
     return [(name, None if isinstance(variables, Gate) else variables) for name, variables in merged]
 
 
-def _credentials_fingerprint(scope: Scope, *, at_source: bool) -> str:
+def _credentials_fingerprint(
+    client: Verbs, cache: CacheReader, owner: Owner, identity: IdentityRef | None, *, at_source: bool
+) -> str:
     """Return a fingerprint of the current cloud credentials, or "" if there are none.
 
     With `at_source`, the identity's own Secret is read instead of its copy in the object's namespace. A terminating
     object in backoff needs that, because it does not update the copy.
     """
-    identity, cache = scope.identity, scope.env.cache
     if identity is None or not names.is_valid_object_name(identity.name):
         return ""
-    read = partial(scope.client.get, SECRET, namespace=scope.namespace, metadata_only=True)
+    read = partial(client.get, SECRET, namespace=owner.namespace, metadata_only=True)
     version = ""
     with suppress(NotFound):
         if identity.kind == "Secret":
             version = resource_version_of(read(identity.name))
         elif not at_source:
             name = names.credential_mirror(identity.name)
-            mirrors = cache.list(SECRET, scope.namespace, label_selector=MIRRORS)
+            mirrors = cache.list(SECRET, owner.namespace, label_selector=MIRRORS)
             mirror = next((item for item in mirrors if name_of(item) == name), None) or read(name)
             version = annotations_of(mirror).get(keys.SOURCE_HASH, "")
         elif source := source_of(cache.get(TERRAFORM_CLUSTER_IDENTITY, identity.name)):
-            version = source_hash(secret_bytes(scope.client.get(SECRET, source.name, source.namespace)))
-    return version and fingerprint(scope.uid, version)
+            version = source_hash(secret_bytes(client.get(SECRET, source.name, source.namespace)))
+    return version and fingerprint(owner.uid, version)

@@ -6,7 +6,7 @@ decides how to handle the blocker. For example, a terminating object may be aban
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -24,12 +24,15 @@ from captf_controllers.api.annotations import (
 )
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER
 from captf_controllers.api.names import applied_inputs_secret
-from captf_controllers.api.workspace import ActiveJob
+from captf_controllers.api.owner import Owner
+from captf_controllers.api.workspace import ActiveJob, Operation
+from captf_controllers.cache.reads import CacheReader
 from captf_controllers.identity.credentials import (
     Credentials,
     CredentialsRequest,
     prepare_credentials,
 )
+from captf_controllers.inputs.build import InputsResult
 from captf_controllers.inputs.plan_key import ensure_plan_key
 from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES, too_large
 from captf_controllers.jobs.launch import Deferred, launch
@@ -55,16 +58,18 @@ from captf_controllers.observe.evidence import (
 from captf_controllers.observe.observer import is_namespace_terminating
 from captf_controllers.observe.owners import is_cluster_paused
 from captf_controllers.reconcile import run_requests, writes
-from captf_controllers.reconcile.config import job_access
+from captf_controllers.reconcile.config import EffectiveConfig, job_access
+from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.launch import job_inputs
 from captf_controllers.reconcile.launch.verification import prepare_verification
 from captf_controllers.reconcile.next_job import Decision
 from captf_controllers.reconcile.results import StartRequest
-from captf_controllers.reconcile.scope import Outcome, Scope
+from captf_controllers.reconcile.scope import Adapter, Outcome, Scope
 from captf_controllers.state.lock import lock_version
 from captf_controllers.status.events import Events
 from captf_controllers.status.rejections import safe_message
 from captf_runtime.client.errors import ApiError, Forbidden, NamespaceTerminating, NotFound
+from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (
     JOB,
     SECRET,
@@ -156,16 +161,15 @@ def start_job(scope: Scope, start_request: StartRequest) -> Outcome | Blocker:
     scope.start.request = start_request
     values = job_inputs.values_for(scope, start_request.operation)
     try:
-        result = _request_slot(scope, start_request) or _start(scope, start_request, values)
+        no_slot = _request_slot(scope.env, scope, scope.config, start_request.operation)
+        result = no_slot or _start(scope, start_request, values)
     except ApiError as error:
         scope.start.error = error
         raise
     if not isinstance(result, Outcome):
         scope.start.blocker = result
-        if result.reason in (
-            reasons.DESTROY_FAILED,
-            TOO_LARGE,
-        ):  # Only an edit ends these, unlike a wait for a slot.
+        # Only an edit ends these blockers, unlike a wait for a slot or a lease.
+        if result.reason in (reasons.DESTROY_FAILED, TOO_LARGE):
             scope.record(job_inputs.with_baseline(scope.client, scope))
     return result
 
@@ -199,7 +203,7 @@ def _start(scope: Scope, start_request: StartRequest, values: JobValues | Values
     except Forbidden as error:
         return _blocker_if_terminating(scope, error)
     if wait:
-        return Blocker(wait.reason, wait.message, _clear_gate(scope, wait))
+        return Blocker(wait.reason, wait.message, _clear_gate(scope.client, scope.env.cache, scope, wait))
     before = announced = scope.ledger
     if start_request.operation == "apply":
         announced = transitions.apply_announced(before, job_request.name)
@@ -225,7 +229,7 @@ def _unapplied_values_blocker(evidence: Evidence, paths: Sequence[str]) -> Block
     )
 
 
-def _clear_gate(scope: Scope, wait: Wait) -> float:
+def _clear_gate(client: Verbs, cache: CacheReader, evidence: Evidence, wait: Wait) -> float:
     """Stop the Jobs of other objects that this object waits for, if their pods cannot start.
 
     A cluster's apply or destroy never overlaps with one of its machines or pools (the operation gate), so such a Job
@@ -234,17 +238,17 @@ def _clear_gate(scope: Scope, wait: Wait) -> float:
     soon = False
     for name in wait.blocking_jobs:
         with suppress(NotFound):
-            soon |= stop_if_blocking(
-                scope.client, view_job(scope.env.cache.get(JOB, name, scope.namespace)), scope.now
-            )
+            soon |= stop_if_blocking(client, view_job(cache.get(JOB, name, evidence.namespace)), evidence.now)
     return delays.LAG if soon else delays.GATE
 
 
-def _request_slot(scope: Scope, start_request: StartRequest) -> Blocker | None:
-    options = scope.env.options
-    limits = options.max_active_jobs, scope.config.max_active_jobs or options.cluster_max_active_jobs
-    wait = scope.env.slots.request(
-        scope.owner, start_request.operation, scope.cluster_name, *limits, provisioned=scope.provisioned
+def _request_slot(
+    env: Environment, evidence: Evidence, config: EffectiveConfig, op: Operation
+) -> Blocker | None:
+    options = env.options
+    limits = options.max_active_jobs, config.max_active_jobs or options.cluster_max_active_jobs
+    wait = env.slots.request(
+        evidence.owner, op, evidence.cluster_name, *limits, provisioned=evidence.provisioned
     )
     return Blocker(reasons.WAITING_FOR_JOB_SLOT, wait.message, wait.seconds) if wait else None
 
@@ -277,7 +281,7 @@ def _job_request(
         credentials_secret=credentials.secret_name,
         service_account=credentials.service_account,
         force_unlock=scope.lock.id if scope.lock is not None and scope.lock.kind == "stale" else "",
-        guard=_guard(scope, values) if apply else None,
+        guard=_guard(scope.adapter, scope, values, inputs, decision) if apply else None,
         approval=_approval(decision) if apply else None,
         access_change=",".join(verification.changed) if verification else "",
         has_resources=apply and scope.state is not None and scope.state.managed_resources > 0,
@@ -297,41 +301,46 @@ def _job_request(
         held_cluster_outputs=apply and inputs is not None and inputs.held_exports,
         state_lock_version=(lock_version(scope.client, scope.namespace, scope.owner.suffix) if apply else ""),
     )
-    while _name_is_taken(scope, job_request.name):
+    while _name_is_taken(scope.env.cache, scope.owner, job_request.name):
         job_request = replace(job_request, attempt=job_request.attempt + 1)
     if job_request.needs_plan_key:
         ensure_plan_key(scope.client, scope.owner)
     return job_request
 
 
-def _name_is_taken(scope: Scope, job: str) -> bool:
+def _name_is_taken(cache: CacheReader, owner: Owner, job: str) -> bool:
     """Return whether a Job with this name belongs to another object.
 
     Job names contain a hash of a long object name, and another object may use that hash as its name.
     """
     try:
-        found = view_job(scope.env.cache.get(JOB, job, scope.namespace))
+        found = view_job(cache.get(JOB, job, owner.namespace))
     except NotFound:
         return False
-    return found.of_workload and not found.is_of(scope.kind.kind, scope.name)
+    return found.of_workload and not found.is_of(owner.kind, owner.name)
 
 
-def _guard(scope: Scope, values: JobValues) -> Guard | None:
+def _guard(
+    adapter: Adapter,
+    evidence: Evidence,
+    values: JobValues,
+    inputs: InputsResult | None,
+    decision: Decision | None,
+) -> Guard | None:
     """Return the settings that make an apply Job stop before unapproved destructive changes.
 
     Return None if the apply may run any plan.
     """
-    inputs = scope.rendered
-    if values.files.takes_over or (scope.state is not None and scope.state.pushed):
+    if values.files.takes_over or (evidence.state is not None and evidence.state.pushed):
         wanted = inputs.approval_hash if inputs is not None else values.inputs_hash
         return Guard(wanted, wanted)
-    if scope.adapter.guards_every_apply:
-        free = scope.ledger.never_worked  # The resources of a failed first apply are not in use.
+    if adapter.guards_every_apply:
+        free = evidence.ledger.never_worked  # The resources of a failed first apply are not in use.
         return Guard(values.inputs_hash, allow_deletes_hash=values.inputs_hash if free else "")
-    if scope.adapter.guards_exports and inputs is not None and inputs.guarded:
-        if scope.normal.decision is None or not scope.normal.decision.allow_deletes:
+    if adapter.guards_exports and inputs is not None and inputs.guarded:
+        if decision is None or not decision.allow_deletes:
             return Guard(inputs.approval_hash, inputs.approval_hash)
-        plan = scope.normal.decision.plan or ""
+        plan = decision.plan or ""
         return Guard(inputs.approval_hash, inputs.approval_hash, inputs.approval_hash, plan)
     return None
 
@@ -380,7 +389,11 @@ def _create(
         if op not in BACKGROUND:
             note = f"Created {op} Job {name} (attempt {number}, image {values.image}): {start_request.reason}"
             scope.emit("Normal", reasons.EVENT_JOB_CREATED, note, launched.job.reference)
-        _emit_warnings(scope, values, job_request, launched.job.reference)
+        for reason, detail in _warnings(scope.client, scope, scope.config, values, job_request):
+            scope.emit("Warning", reason, f"Job {name} {detail}", launched.job.reference)
+        if job_request.force_unlock:
+            scope.env.metrics.force_unlock(scope.kind.kind)
+            scope.ctx.logger.warning("the Job removes a stale state lock", job=name)
     return Outcome(delays.ACTIVE)
 
 
@@ -394,33 +407,29 @@ def _blocker_if_terminating(scope: Scope, error: Forbidden) -> Blocker:
     raise error
 
 
-def _emit_warnings(scope: Scope, values: JobValues, request: JobRequest, job: Object) -> None:
-    """Emit warning events for everything unusual about a Job that was just created."""
-
-    def warn(reason: str, detail: str) -> None:
-        scope.emit("Warning", reason, f"Job {request.name} {detail}", job)
-
+def _warnings(
+    client: Verbs, evidence: Evidence, config: EffectiveConfig, values: JobValues, request: JobRequest
+) -> Iterator[tuple[str, str]]:
+    """Yield an event reason and the end of the sentence "Job <name> ..." for everything unusual about a new Job."""
     mismatch = reasons.EVENT_DESTROY_INPUTS_MISMATCH
     if values.warning:
-        warn(mismatch, values.warning)
-    accepts_current = request.op == "destroy" or (request.op in BACKGROUND and not scope.mutable)
-    retry = accepts_current and scope.jobs.failures(request.op).n > 0
-    if retry and (ignored := job_inputs.ignored_fields(scope.client, scope, values, scope.config.access)):
-        warn(
+        yield mismatch, values.warning
+    accepts_current = request.op == "destroy" or (request.op in BACKGROUND and not evidence.mutable)
+    retry = accepts_current and evidence.jobs.failures(request.op).n > 0
+    if retry and (ignored := job_inputs.ignored_fields(client, evidence, values, config.access)):
+        yield (
             mismatch if request.op == "destroy" else reasons.EVENT_CLOUD_ACCESS_CHANGED,
-            _explain_ignored_fields(scope, ignored),
+            _explain_ignored_fields(evidence, ignored),
         )
     if values.unpinned and request.op in {"destroy", "restore"}:
         detail = f"runs {values.image} unpinned, because no image digest of a successful apply is recorded"
-        warn(reasons.EVENT_DIGEST_UNKNOWN, detail)
-    if request.force_unlock and scope.lock is not None:
-        scope.env.metrics.force_unlock(scope.kind.kind)
-        scope.ctx.logger.warning("the Job removes a stale state lock", job=request.name)
-        detail = f"removes the stale state lock held by {scope.lock.info.who}, whose pod has terminated"
-        warn(reasons.EVENT_FORCE_UNLOCKED, detail)
-    if (dropped := scope.config.jobs.dropped_env) and request.op not in BACKGROUND:
+        yield reasons.EVENT_DIGEST_UNKNOWN, detail
+    if request.force_unlock and evidence.lock is not None:
+        detail = f"removes the stale state lock held by {evidence.lock.info.who}, whose pod has terminated"
+        yield reasons.EVENT_FORCE_UNLOCKED, detail
+    if (dropped := config.jobs.dropped_env) and request.op not in BACKGROUND:
         detail = f"ignores the jobs.env entries {', '.join(dropped)}, whose names are reserved. Remove them"
-        warn(reasons.EVENT_RESERVED_ENV_DROPPED, detail)
+        yield reasons.EVENT_RESERVED_ENV_DROPPED, detail
 
 
 def is_decision_stale(scope: Scope) -> bool:

@@ -1,0 +1,133 @@
+"""Turns the outcomes of newly finished Jobs into transitions of the ledger."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+from captf_controllers.api import annotations as keys
+from captf_controllers.api import reasons
+from captf_controllers.jobs.history import History
+from captf_controllers.jobs.operations import BACKGROUND
+from captf_controllers.jobs.outcomes import (
+    FinishedJob,
+    crashed,
+    may_have_applied_now,
+    pinned_digest,
+)
+from captf_controllers.ledger import transitions
+from captf_controllers.ledger.access_changes import applied_access
+from captf_controllers.ledger.model import Ledger
+from captf_controllers.ledger.per_run import inputs_of_apply, read_verification
+from captf_controllers.ledger.verified import values_verified
+from captf_controllers.status.events import Events
+from captf_runtime.client.errors import BadRequest, Forbidden, Invalid, RequestTooLarge
+from captf_runtime.client.verbs import Verbs
+from captf_runtime.log import Logger
+
+#: API errors that a retry of the same write cannot fix.
+PERMANENT_ERRORS = (Invalid, Forbidden, BadRequest, RequestTooLarge)
+
+
+@dataclass
+class OutcomeRecorder:
+    """Records outcomes in the ledger of one object.
+
+    Attributes:
+        ledger: the ledger as it is stored now.
+        store: stores a transition of `ledger`, and returns the stored ledger.
+    """
+
+    client: Verbs
+    ledger: Ledger
+    store: Callable[[Ledger], Ledger]
+    events: Events
+    logger: Logger
+
+    def record_outcomes(self, jobs: History, spec_image: str) -> None:
+        """Record the Jobs that no earlier reconcile has recorded. Their per-run Secrets must still exist."""
+        if (apply := jobs.newest_success("apply")) and apply.is_new:
+            self._record_successful_apply(apply, spec_image)
+        apply = jobs.newest("apply")
+        if apply and apply.is_new and not (apply.succeeded or apply.waits_for_approval):
+            self._record_failed_apply(apply)
+        if jobs.finished and jobs.finished[0].is_new:
+            self._record_verified_values(jobs.finished[0])
+
+    def _store(self, ledger: Ledger) -> None:
+        self.ledger = self.store(ledger)
+
+    def _record_verified_values(self, job: FinishedJob) -> None:
+        """Record the values of a refresh, drift check or destroy that has acted on the resources."""
+        if job.result is None or job.unverified:
+            return
+        if job.succeeded if job.op in BACKGROUND else job.result.reached("destroy"):
+            try:
+                self._store(self._with_values_of(job))
+            except PERMANENT_ERRORS as error:
+                self.logger.warning("failed to record the verified values", job=job.name, err=error)
+
+    def _record_successful_apply(self, apply: FinishedJob, spec_image: str) -> None:
+        """Record the success of an apply Job that just finished, even if its inputs cannot be stored."""
+        if self.ledger.applied is None or self.ledger.applied.job != apply.name:
+            self._record_applied_inputs(apply, spec_image)
+        # A paused object does not reach the state phase, and must not keep the fingerprints of an earlier apply.
+        access = applied_access(self.ledger, "") if self.ledger.applied is not None else None
+        self._store(transitions.access_applied(transitions.annotated_as_applied(self.ledger), access))
+        followed = apply.job.annotations.get(keys.AFTER_INTERRUPTED_APPLY, "")
+        try:
+            self._store(
+                transitions.apply_succeeded(self._with_values_of(apply), apply.name, followed=followed)
+            )
+        except PERMANENT_ERRORS as error:
+            self.logger.warning("failed to mark the durable inputs as applied", job=apply.name, err=error)
+
+    def _record_applied_inputs(self, apply: FinishedJob, spec_image: str) -> None:
+        warn = partial(self.events.emit, "Warning", job=apply.job.reference)
+        unknown = reasons.EVENT_APPLIED_INPUTS_UNKNOWN
+        lost = f"The inputs that Job {apply.name} applied could not be recorded"
+        digest = pinned_digest(apply.job.image or spec_image, apply.image_id)
+        try:
+            inputs = inputs_of_apply(self.client, self.ledger, apply.name)
+            if inputs is None:
+                warn(
+                    unknown, f"{lost}: they are no longer in the Job's Secret or in the durable inputs Secret"
+                )
+                return
+            self._store(transitions.inputs_applied(self.ledger, apply.name, inputs, digest))
+        except PERMANENT_ERRORS as error:
+            warn(unknown, f"{lost}: the API server rejected the write: {error.reason}")
+            return
+        if not self.ledger.pinned_digest:
+            note = (
+                f"The pod of Job {apply.name} reported no image digest, so later Jobs use the image reference "
+                "without pinning it"
+            )
+            warn(reasons.EVENT_DIGEST_UNKNOWN, note)
+
+    def _record_failed_apply(self, apply: FinishedJob) -> None:
+        """Record that a newly failed apply may have changed resources, and whether the state lacks those changes."""
+        suffix, progress = self.ledger.owner.suffix, self.ledger.progress_of(apply.name)
+        may_have_applied = may_have_applied_now(self.client, apply, suffix, progress)
+        if may_have_applied:
+            self._store(transitions.resources_changed(self._with_values_of(apply), apply.name))
+        if apply.result is not None and (cause := apply.result.unsaved_state):
+            self._store(transitions.state_unsaved(self.ledger, apply.name, cause))
+        # If the durable inputs are missing, the state that the apply wrote may be missing too.
+        if crashed(self.client, apply, suffix, progress) or (may_have_applied and not self.ledger.has_inputs):
+            self._store(transitions.outcome_unknown(self.ledger, apply.name))
+
+    def _with_values_of(self, job: FinishedJob) -> Ledger:
+        """Return the ledger with the values of a Job that has acted on the resources as the verified values."""
+        reported = job.verification
+        if reported is None or (found := read_verification(self.client, job.job.reference)) is None:
+            return self.ledger
+        return values_verified(
+            self.ledger,
+            found[1],
+            reported.credentials,
+            reported.seen,
+            apply_job=job.name if job.op == "apply" else "",
+            relocated=job.finished_at if reported.blocked else None,
+        )
