@@ -3,7 +3,8 @@
 * An apply or plan uses the spec. A provisioned machine is immutable, so it applies its applied inputs again.
 * Every other Job uses the applied values, overlaid with those that a user gave for it: `captf.io/use-current`,
   `captf.io/destroy-image` or a correction.
-* An object without resources and without an unfinished apply has no identity or Job environment to keep.
+* The destroy of an object without resources and without an unfinished apply uses the current identity and Job
+  environment.
 * If the applied values of a cluster or pool are lost, it uses the spec, unless the spec is known to differ from them.
 """
 
@@ -155,7 +156,8 @@ def applied_values(ledger: Ledger, situation: Situation) -> AppliedValues | None
 def choose_access(operation: Operation, ledger: Ledger, current: Access, situation: Situation) -> Access:
     """Return the part of `choose_values` that the credentials depend on. It needs no rendered spec."""
     applies_spec = ledger.mutable and not ledger.terminating
-    if applies_spec and operation not in ("refresh", "drift"):
+    first_apply = operation == "apply" and not ledger.has_succeeded
+    if first_apply or (applies_spec and operation not in ("refresh", "drift")):
         return current
     inputs = _applied_access(ledger, situation)
     if inputs is None or (current.identity is not None and _has_no_resources(ledger, situation)):
@@ -165,21 +167,16 @@ def choose_access(operation: Operation, ledger: Ledger, current: Access, situati
     identity, environment = identity_of(inputs), JobEnvironment.of(inputs)
     if identity is None or (current.identity is not None and corrections.IDENTITY in given):
         identity = current.identity
-    if environment is None or (operation == "apply" and not ledger.has_succeeded):
+    if environment is None:
         return Access(identity, current.environment)
     return Access(identity, environment.overlaid(current.environment, given.__contains__))
 
 
 def _has_no_resources(ledger: Ledger, situation: Situation) -> bool:
-    """Return whether the object has no resources that a Job in another account or region could lose.
-
-    The state of a non-terminating object is not read while a Job runs, so only the ledger decides for such an object.
-    A state with resources sets `ever_applied`.
-    """
+    """Return whether a terminating object has no resources that a Job in another account or region could miss."""
     unfinished = ledger.unfinished
-    if unfinished.unknown_job or unfinished.restored_job:
-        return False
-    return not ledger.ever_applied or (ledger.terminating and situation.state_is_empty)
+    uncertain = unfinished.unknown_job or unfinished.restored_job
+    return ledger.terminating and not uncertain and (situation.state_is_empty or not ledger.ever_applied)
 
 
 def _applied_access(ledger: Ledger, situation: Situation) -> RunInputs | None:

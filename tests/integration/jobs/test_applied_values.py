@@ -733,12 +733,9 @@ class TestInheritance:
         case.settle()
         assert self.access_of(case) == ((NEW_MIRROR, "south") if accepted else (APPLIED_MIRROR, None))
 
-    @pytest.mark.parametrize(
-        ("step", "resources", "mirror"),
-        [("plan", 0, NEW_MIRROR), ("apply", 0, NEW_MIRROR), ("apply", 1, APPLIED_MIRROR)],
-    )
-    def test_machine_keeps_the_identity_of_a_failed_apply_only_if_it_has_resources(
-        self, machine_case: Case, step: str, resources: int, mirror: str
+    @pytest.mark.parametrize(("step", "resources"), [("plan", 0), ("apply", 0), ("apply", 1)])
+    def test_retry_of_a_machine_uses_the_accepted_identity_and_verifies_its_resources(
+        self, machine_case: Case, step: str, resources: int
     ) -> None:
         case = machine_case
         case.add()
@@ -748,7 +745,15 @@ class TestInheritance:
         case.settle()
         self.accept_change(case.harness)
         case.settle()
-        assert credentials_of(case.job("apply")) == mirror
+        job = case.job("apply")
+        assert credentials_of(job) == NEW_MIRROR
+        verified = job["metadata"]["annotations"].get(keys.ACCESS_CHANGE, "")
+        assert ("identityRef" in verified) == bool(resources)
+        if resources:
+            case.advance(1)
+            case.end("failed", steps=("init", "plan"))
+            start_destroy(case)
+            assert credentials_of(case.job()) == APPLIED_MIRROR
 
     def test_destroy_of_a_state_without_resources_uses_the_current_identity(self, machine_case: Case) -> None:
         case = machine_case
