@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import groupby
+from itertools import chain, groupby
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +20,7 @@ from captf_controllers.api.catalog import Catalog, Entry
 from captf_controllers.api.kinds import WORKLOAD_KINDS
 from captf_controllers.api.labels import LABELS
 from captf_controllers.api.ledger_keys import LEDGER_KEYS
+from captf_controllers.api.storage_keys import STORAGE_KEYS
 from captf_controllers.manager.main import SECTIONS, SectionedOption
 from captf_controllers.manager.main import main as manager_command
 from captf_runtime import metrics as runtime_metrics
@@ -140,7 +141,10 @@ def annotation_page() -> str:
     parts.append(
         "## Storage keys\n\nCAPTF stores its own data here. Change a key only if a condition asks you to.\n"
     )
-    parts += [f"### {title}\n\n{keys(entries)}" for title, entries in _sections(LEDGER_KEYS)]
+    parts += [
+        f"### {title}\n\n{keys(entries)}"
+        for title, entries in chain(_sections(LEDGER_KEYS), _sections(STORAGE_KEYS))
+    ]
     parts.append(f"## Labels\n\n{keys(LABELS.items())}")
     rows = ([kind.kind, code(finalizers.finalizer_of(kind.kind))] for kind in WORKLOAD_KINDS)
     secrets = ["Secrets of state, backups and inputs", code(finalizers.STATE_PROTECTION)]

@@ -24,7 +24,7 @@ from tests.support.fake_server import definitions
 from tests.support.situations import disallow_namespace
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, ledger_keys, names
+from captf_controllers.api import labels, ledger_keys, names, storage_keys
 from captf_controllers.api.kinds import CLUSTER, OWNER_KINDS, TERRAFORM_CLUSTER_IDENTITY, TERRAFORM_PLAN
 from captf_controllers.api.workspace import RequestType
 from captf_runtime.client.errors import AlreadyExists, Forbidden, Invalid, NotFound
@@ -277,7 +277,9 @@ def abandon(env: CheckedEnvironment, ref: ObjectRef, value: AbandonValue) -> Non
 
 
 def request_state_restore(env: CheckedEnvironment, ref: ObjectRef, value: RestoreValue) -> None:
-    serials = sorted(int(annotations_of(backup)[keys.STATE_BACKUP_SERIAL]) for backup in env.backups(*ref))
+    serials = sorted(
+        int(annotations_of(backup)[storage_keys.STATE_BACKUP_SERIAL]) for backup in env.backups(*ref)
+    )
     chosen = {"oldest": str(serials[0]), "newest": str(serials[-1])} if serials else {}
     annotate(env, ref, keys.RESTORE_STATE, chosen.get(value or "", value))
     env.cloud.requested_restores.add(ref)

@@ -15,7 +15,7 @@ from tests.chaos.simulated_runner import SimulatedRunner
 from tests.support.environment import KINDS, TEAM, Harness
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import ledger_keys, names
+from captf_controllers.api import ledger_keys, names, storage_keys
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.kinds import CLUSTER, OWNER_KINDS
 from captf_controllers.api.labels import CLUSTER_NAME, OP, OWNER_KIND, OWNER_NAME
@@ -204,7 +204,7 @@ class CloudEnvironment(Harness):
         for job in self.stored(JOB):
             if uid_of(job) in self.cloud.runs or OP not in labels_of(job):
                 continue
-            ref, lineage = ref_of(job), annotations_of(job).get(keys.STATE_LINEAGE, "")
+            ref, lineage = ref_of(job), annotations_of(job).get(storage_keys.STATE_LINEAGE, "")
             run = Run(name_of(job), labels_of(job)[OP], ref, self.state_of(ref), lineage, restored)
             # An apply has just written its own durable record, so only the applied one can show a loss.
             durable = run.op != "apply" and self.peek(SECRET, names.durable_inputs_secret(*ref))

@@ -22,8 +22,7 @@ from tests.support.environment import KINDS, TEAM, Crash, Harness
 from tests.support.owned_objects import mirror_owners
 from tests.support.steps import Step, do, given, inject, run_steps, scenario_id
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, ledger_keys, names
+from captf_controllers.api import labels, ledger_keys, names, storage_keys
 from captf_controllers.api.kinds import TERRAFORM_PLAN
 from captf_runtime.objects import (
     ROLE_BINDING,
@@ -220,7 +219,7 @@ def finish_job(case: Case, job: Object, module: Module) -> None:
     ):
         case.end("failed")
     else:
-        remediated = any(keys.DRIFT_REMEDIATION in annotations_of(each) for each in applies)
+        remediated = any(storage_keys.DRIFT_REMEDIATION in annotations_of(each) for each in applies)
         case.end(drift=DRIFT if (module, op) == (Module.DRIFTS, "drift") and not remediated else None)
 
 
@@ -341,7 +340,11 @@ def _describe_secret(case: Case, secret: Object) -> Object:
     return {"labels": labels_of(secret), "annotations": kept, "owners": owners, "data": _content(secret)}
 
 
-_VOLATILE_ANNOTATIONS = {keys.STATE_BACKUP_TAKEN_AT, keys.STATE_BACKUP_SOURCE_JOB, ledger_keys.JOB}
+_VOLATILE_ANNOTATIONS = {
+    storage_keys.STATE_BACKUP_TAKEN_AT,
+    storage_keys.STATE_BACKUP_SOURCE_JOB,
+    ledger_keys.JOB,
+}
 
 
 def _content(secret: Object) -> str:

@@ -27,7 +27,7 @@ from tests.support.deletion_case import NAMES
 from tests.support.environment import DIGEST, IDENTITY, IMAGE, KINDS, OPERATOR, OUTPUTS, TEAM, Harness, secret
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, ledger_keys, names
+from captf_controllers.api import labels, ledger_keys, names, storage_keys
 from captf_controllers.api.kinds import CLUSTER, GROUP, MACHINE, MACHINE_POOL, OWNER_KINDS
 from captf_controllers.state.parsing import MAX_STATE_BYTES
 from captf_controllers.state.protection import discard
@@ -65,8 +65,8 @@ OBJECT_KEYS = (
     keys.DELETE_FOR_MOVE,
 )
 #: Every annotation key that CAPTF defines, which includes those of Jobs and Secrets.
-OTHER_KEYS = tuple(key for name, key in vars(keys).items() if name.isupper() and isinstance(key, str))
-LEASE_KEYS = (keys.LEASE_OP, keys.LEASE_ACQUIRED_AT, keys.LOCK_INFO)
+OTHER_KEYS = (*keys.ANNOTATIONS, *ledger_keys.LEDGER_KEYS, *storage_keys.STORAGE_KEYS)
+LEASE_KEYS = (storage_keys.LEASE_OP, storage_keys.LEASE_ACQUIRED_AT, storage_keys.LOCK_INFO)
 
 
 def annotations_from(names_: tuple[str, ...]) -> st.SearchStrategy[dict[str, str]]:

@@ -26,7 +26,7 @@ from tests.e2e.slow_apply import kill_module, until_creating
 from tests.support.runbooks import RUNBOOKS
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
+from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.kinds import API_VERSION, CAPI_GROUP, CAPI_VERSION, GROUP
 from captf_controllers.state.protection import discard
 from captf_runtime.objects import Object, controller_of, labels_of, name_of, uid_of
@@ -278,7 +278,7 @@ def running(case: UpgradeCase) -> None:
 def lock(case: UpgradeCase) -> None:
     """Lock the state as a manual Terraform run would."""
     info = {"ID": "by-hand", "Operation": "OperationTypeApply", "Who": "user@laptop", "Version": "1.11.4"}
-    annotations = {keys.LOCK_INFO: json.dumps(info)}
+    annotations = {storage_keys.LOCK_INFO: json.dumps(info)}
     held = {"metadata": {"annotations": annotations}, "spec": {"holderIdentity": info["ID"]}}
     case.patch(held, "lease", names.state_lock_lease(case.suffix))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from datetime import UTC, datetime, timedelta
 
-from captf_controllers.api import annotations, labels
+from captf_controllers.api import labels, storage_keys
 from captf_controllers.jobs.outcomes import FinishedJob, classify
 from captf_controllers.jobs.views import JobView, PodFacts, pod_facts, view_job
 from captf_runtime.objects import Object, format_time
@@ -178,4 +178,4 @@ def finished(
     return classify(view, [pod(name, phase="Succeeded" if outcome == "ok" else "Failed", message=message)])
 
 
-RECORDED = {annotations.BOOKKEPT: "true"}
+RECORDED = {storage_keys.BOOKKEPT: "true"}

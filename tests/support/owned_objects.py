@@ -10,8 +10,7 @@ from tests.support import state_secrets
 from tests.support.deletion_case import Case
 from tests.support.environment import IDENTITY, TEAM, Harness
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
+from captf_controllers.api import labels, names, storage_keys
 from captf_runtime.client.errors import AlreadyExists, NotFound
 from captf_runtime.objects import (
     JOB,
@@ -114,9 +113,9 @@ def hold_lease(case: Case, name: str, holder: str, *, which: str = "run", **owne
             "name": name,
             "labels": {labels.LEASE: which, labels.MANAGED: "true", **names.owner_labels(kind, named)},
             "annotations": {
-                keys.LEASE_OP: "destroy",
-                keys.LEASE_OWNER: named,
-                keys.LEASE_ACQUIRED_AT: format_time(case.harness.clock.now()),
+                storage_keys.LEASE_OP: "destroy",
+                storage_keys.LEASE_OWNER: named,
+                storage_keys.LEASE_ACQUIRED_AT: format_time(case.harness.clock.now()),
             },
         },
         "spec": {"holderIdentity": holder, "leaseDurationSeconds": 4500},

@@ -21,7 +21,7 @@ from click.testing import CliRunner
 from tests.system.cloud import Cloud
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
+from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.kinds import (
     CLUSTER,
     MACHINE,
@@ -371,7 +371,7 @@ class Workload:
         selector = f"{labels.STATE_BACKUP_SUFFIX}={self.suffix}"
         found: dict[int, list[Object]] = {}
         for secret in self.tenant.client.list(SECRET, self.tenant.namespace, label_selector=selector).items:
-            found.setdefault(int(annotations_of(secret)[keys.STATE_BACKUP_SERIAL]), []).append(secret)
+            found.setdefault(int(annotations_of(secret)[storage_keys.STATE_BACKUP_SERIAL]), []).append(secret)
         return found
 
     def retainable_secrets(self) -> list[Object]:

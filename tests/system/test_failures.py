@@ -12,7 +12,7 @@ from tests.system.conftest import LEAKING_MACHINE
 from tests.system.tenant import Tenant
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
+from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY, WORKLOAD_KINDS
 from captf_controllers.localenv import manifests
 from captf_runtime.objects import (
@@ -133,7 +133,7 @@ def test_interrupted_destroy_is_retried_at_once_and_a_stale_lock_is_released(
     cluster.wait_condition("ApplyJobSucceeded", "False/DestroyFailed")
     lock = tenant.client.get(LEASE, names.state_lock_lease(cluster.suffix), tenant.namespace)
     assert lock["spec"]["holderIdentity"]
-    assert job.name in annotations_of(lock)[keys.LOCK_INFO]
+    assert job.name in annotations_of(lock)[storage_keys.LOCK_INFO]
     tenant.cloud.release("destroy")
     cluster.backdate_jobs(60)
     cluster.wait_deleted()
@@ -165,7 +165,7 @@ def test_foreign_lock_is_reported_and_not_released(tenant: Tenant) -> None:
     lock = names.state_lock_lease(cluster.suffix)
     info = {"ID": "8f1f", "Operation": "OperationTypeApply", "Who": "alice@laptop", "Version": "1.11.4"}
     patch = {
-        "metadata": {"annotations": {keys.LOCK_INFO: json.dumps(info)}},
+        "metadata": {"annotations": {storage_keys.LOCK_INFO: json.dumps(info)}},
         "spec": {"holderIdentity": "8f1f"},
     }
     tenant.client.patch(LEASE, lock, patch, tenant.namespace)
@@ -179,7 +179,7 @@ def test_foreign_lock_is_reported_and_not_released(tenant: Tenant) -> None:
     (job,) = cluster.jobs("destroy")
     assert "--force-unlock" not in str(tenant.client.get(JOB, job.name, tenant.namespace)["spec"])
 
-    released = {"metadata": {"annotations": {keys.LOCK_INFO: None}}, "spec": {"holderIdentity": None}}
+    released = {"metadata": {"annotations": {storage_keys.LOCK_INFO: None}}, "spec": {"holderIdentity": None}}
     tenant.client.patch(LEASE, lock, released, tenant.namespace)
     cluster.backdate_jobs(60)
     cluster.wait_deleted()

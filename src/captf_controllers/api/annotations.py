@@ -1,4 +1,4 @@
-"""The annotations that CAPTF sets or reads, each with its description."""
+"""The annotations that users and Cluster API set or read. CAPTF's own data is in `storage_keys` and `ledger_keys`."""
 
 from __future__ import annotations
 
@@ -64,10 +64,6 @@ AUTOSCALER_MAX_SIZE: Final = _annotation(
 )
 
 _annotation = ANNOTATIONS.section("Set by CAPTF on API objects")
-HANDLED_REQUESTS: Final = _annotation(
-    "captf.io/handled-requests",
-    "Hashes of the recent refresh, drift and retry requests that were handled, so that none runs twice.",
-)
 RESCUED_FROM: Final = _annotation(
     "captf.io/rescued-from", "The namespace from which `captf rescue` copied the object or Secret."
 )
@@ -88,119 +84,6 @@ REMEDIATION_REQUESTED: Final = _annotation(
 )
 REPLICAS_MANAGED_BY: Final = _annotation(
     "cluster.x-k8s.io/replicas-managed-by", "On a MachinePool: the module determines the number of replicas."
-)
-
-_annotation = ANNOTATIONS.section("On Secrets")
-INPUTS_HASH: Final = _annotation("captf.io/inputs-hash", "The hash of the module's inputs.")
-PROTECTED_UID: Final = _annotation(
-    "captf.io/protected-uid",
-    "The UID of the state Secret itself. A different value marks a copy restored from a backup.",
-)
-STATE_BACKUP_SERIAL: Final = _annotation(
-    "captf.io/state-backup-serial", "The serial of the state in the backup."
-)
-STATE_BACKUP_LINEAGE: Final = _annotation(
-    "captf.io/state-backup-lineage", "The lineage of the state in the backup."
-)
-STATE_BACKUP_TAKEN_AT: Final = _annotation(
-    "captf.io/state-backup-taken-at", "The time when the backup was taken."
-)
-STATE_BACKUP_SOURCE_JOB: Final = _annotation(
-    "captf.io/state-backup-source-job", "The Job that wrote the state in the backup."
-)
-STATE_BACKUP_DIGEST: Final = _annotation("captf.io/state-backup-digest", "The hash of the complete backup.")
-STATE_BACKUP_RESOURCES: Final = _annotation(
-    "captf.io/state-backup-resources", "The number of resources in the backup."
-)
-STATE_BACKUP_SET: Final = _annotation(
-    "captf.io/state-backup-set", "An identifier that all chunks of one backup share."
-)
-STATE_BACKUP_CHUNK: Final = _annotation(
-    "captf.io/state-backup-chunk", "The index of this chunk in the backup."
-)
-STATE_BACKUP_CHUNKS: Final = _annotation(
-    "captf.io/state-backup-chunks", "The number of chunks in the backup."
-)
-IDENTITY: Final = _annotation(
-    "captf.io/identity", "The identity that a mirror was copied from, or that the recorded inputs ran with."
-)
-SOURCE_HASH: Final = _annotation(
-    "captf.io/source-hash", "The hash of the credentials that were copied into the mirror."
-)
-
-_annotation = ANNOTATIONS.section("On Leases")
-LEASE_OP: Final = _annotation("captf.io/lease-op", "The operation of the Job that holds the Lease.")
-LEASE_OWNER: Final = _annotation(
-    "captf.io/lease-owner",
-    "The full name of the object that the Lease belongs to. The label may contain only a hash.",
-)
-LEASE_ACQUIRED_AT: Final = _annotation(
-    "captf.io/lease-acquired-at", "The time when the Job acquired the Lease."
-)
-LOCK_INFO: Final = _annotation("app.terraform.io/lock-info", "Terraform's description of the state lock.")
-
-_annotation = ANNOTATIONS.section("On Jobs")
-BOOKKEPT: Final = _annotation("captf.io/bookkept", "The controller has recorded the outcome of the Job.")
-USES: Final = _annotation(
-    "captf.io/uses",
-    "Fingerprints of the Job's image, inputs, policy and credentials, used to detect a settings change.",
-)
-SERVES_REQUESTS: Final = _annotation(
-    "captf.io/serves-requests",
-    "Hashes of the refresh, drift or retry requests for which the Job was created.",
-)
-STOPPED: Final = _annotation(
-    "captf.io/stopped", "The reason why the controller stopped the Job before its deadline."
-)
-SUCCEEDED_AT: Final = _annotation(
-    "captf.io/succeeded-at",
-    "The time at which the controller saw that the Job's containers had exited successfully. The controller uses the "
-    "result from then on, without waiting for Kubernetes to complete the Job.",
-)
-INTERRUPTED: Final = _annotation(
-    "captf.io/interrupted", "The Job was interrupted, for example by an eviction."
-)
-DRIFT_REMEDIATION: Final = _annotation("captf.io/drift-remediation", "The apply corrects drift.")
-DESTRUCTIVE_PLAN_BLOCKED: Final = _annotation(
-    "captf.io/destructive-plan-blocked", "The apply stopped before deleting or replacing resources."
-)
-PLAN_CHANGED: Final = _annotation("captf.io/plan-changed", "The Job's plan differs from the approved plan.")
-PLAN_UNREADABLE: Final = _annotation("captf.io/plan-unreadable", "The Job's plan could not be read.")
-PLAN: Final = _annotation("captf.io/plan", "The TerraformPlan that the Job applies.")
-PLAN_HASH: Final = _annotation("captf.io/plan-hash", "The hash of the changes that the Job planned.")
-ACCESS_CHANGE: Final = _annotation(
-    "captf.io/access-change",
-    "The settings, other than the credentials, in which the Job differs from the verified values.",
-)
-RESOURCES_MISSING: Final = _annotation(
-    "captf.io/resources-missing", "The Job stopped because it could not find resources of the state."
-)
-APPROVED_PLAN: Final = _annotation(
-    "captf.io/approved-plan", "The approved plan for which the Job was created."
-)
-AFTER_FAILED_APPLY: Final = _annotation("captf.io/after-failed-apply", "The previous apply failed.")
-AFTER_INTERRUPTED_APPLY: Final = _annotation(
-    "captf.io/after-interrupted-apply", "The name of the preceding apply Job, whose outcome is unknown."
-)
-RESTORE_SERIAL: Final = _annotation(
-    "captf.io/restore-serial", "The serial of the backup that the Job restores."
-)
-IMAGE_FALLBACKS: Final = _annotation(
-    "captf.io/image-fallbacks", "The images to try next if the Job's image cannot be pulled."
-)
-APPROVAL_HASH: Final = _annotation("captf.io/approval-hash", "The hash that an approval must match.")
-CLUSTER_OUTPUTS_HASH: Final = _annotation(
-    "captf.io/cluster-outputs-hash", "The hash of the cluster exports that the Job runs with."
-)
-HELD_CLUSTER_OUTPUTS: Final = _annotation(
-    "captf.io/held-cluster-outputs", "For a pool: the Job runs with the previously applied cluster exports."
-)
-STATE_LOCK_VERSION: Final = _annotation(
-    "captf.io/state-lock-version", "The version of the state lock when the Job was created."
-)
-STATE_LINEAGE: Final = _annotation(
-    "captf.io/state-lineage",
-    "The lineage of the state for which the Job was started. Not set on restore Jobs.",
 )
 
 _annotation = ANNOTATIONS.section("Set by Cluster API")

@@ -16,8 +16,7 @@ from typing import Literal
 
 import msgspec
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import names
+from captf_controllers.api import names, storage_keys
 from captf_controllers.api.cluster import ApplyPolicy
 from captf_controllers.api.plan import PlanPhase, PlanReason, PlanSummary, plan_counts
 from captf_controllers.approvals.plans import PlanView, approve_command
@@ -75,7 +74,7 @@ def transitions_from_jobs(
         if job.is_new and job.succeeded and job.op in BACKGROUND:
             explained = (plan for plan in by_name.values() if _explains_missing(job, plan))
             transitions += [_supersede(plan, f"Job {job.name} has verified the state") for plan in explained]
-        plan = by_name.get(job.job.annotations.get(keys.PLAN, ""))
+        plan = by_name.get(job.job.annotations.get(storage_keys.PLAN, ""))
         if plan is None or job.op != "apply" or not job.is_new:
             continue
         if job.succeeded:
@@ -134,7 +133,7 @@ def plans_from_jobs(
         reason = _reason(job, pool=pool, policy=policy)
         if reason is None:
             continue
-        hashed = job.job.annotations.get(keys.APPROVAL_HASH) or job.job.inputs_hash
+        hashed = job.job.annotations.get(storage_keys.APPROVAL_HASH) or job.job.inputs_hash
         name = names.plan_name(target, job.name, plan.hash)
         new_plans.append(NewPlan(name, reason, plan.hash, hashed, summarise(plan), job.name))
     return new_plans

@@ -15,7 +15,7 @@ import msgspec
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
-from captf_controllers.api import labels, names, reasons
+from captf_controllers.api import labels, names, reasons, storage_keys
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import Condition
 from captf_controllers.cli import inventory
@@ -399,7 +399,7 @@ def _outcome(now: Inspection, serial: int, earlier: frozenset[str], before: Cond
     for view in now.jobs.views:
         if view.op != "restore" or view.name in earlier or not view.is_finished:
             continue
-        if view.annotations.get(keys.RESTORE_SERIAL) != str(serial):
+        if view.annotations.get(storage_keys.RESTORE_SERIAL) != str(serial):
             continue
         if view.phase is JobPhase.SUCCEEDED:
             return ""

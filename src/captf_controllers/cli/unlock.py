@@ -11,8 +11,7 @@ from collections.abc import Iterator
 
 import click
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import names
+from captf_controllers.api import names, storage_keys
 from captf_controllers.api.owner import Owner
 from captf_controllers.cli.connection import Connection
 from captf_controllers.cli.target import Target
@@ -62,7 +61,7 @@ def unlock(connection: Connection, target: Target, *, lock_id: str, yes: bool) -
     click.echo("\n" + "\n".join(_consequences(lock, own_job, active)))
     ask(yes, "Release this lock?")
     # Locking and unlocking both update the Lease, so its resourceVersion identifies the lock that was shown.
-    metadata = {"resourceVersion": resource_version_of(lease), "annotations": {keys.LOCK_INFO: None}}
+    metadata = {"resourceVersion": resource_version_of(lease), "annotations": {storage_keys.LOCK_INFO: None}}
     try:
         client.patch(LEASE, name, {"metadata": metadata, "spec": {"holderIdentity": None}}, owner.namespace)
     except (Conflict, NotFound):

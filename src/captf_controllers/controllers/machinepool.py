@@ -8,7 +8,7 @@ import msgspec
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
-from captf_controllers.api import reasons
+from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.kinds import MACHINE_POOL, TERRAFORM_MACHINE_POOL
 from captf_controllers.api.machinepool import TerraformMachinePoolSpec, TerraformMachinePoolStatus
 from captf_controllers.inputs.build import InputsRequest
@@ -67,9 +67,9 @@ class MachinePoolAdapter(Adapter):
             may_have_applied=may_have_applied_now(
                 client, apply, ledger.owner.suffix, ledger.progress_of(apply.name)
             ),
-            held=apply.job.marked(keys.HELD_CLUSTER_OUTPUTS),
-            exports_hash=apply.job.annotations.get(keys.CLUSTER_OUTPUTS_HASH, ""),
-            approval_hash=apply.job.annotations.get(keys.APPROVAL_HASH, ""),
+            held=apply.job.marked(storage_keys.HELD_CLUSTER_OUTPUTS),
+            exports_hash=apply.job.annotations.get(storage_keys.CLUSTER_OUTPUTS_HASH, ""),
+            approval_hash=apply.job.annotations.get(storage_keys.APPROVAL_HASH, ""),
             summary=", ".join(plan.resources) if plan is not None else "",
         )
         return pool_apply_finished(ledger, applied)

@@ -16,8 +16,7 @@ from enum import Enum
 from hashlib import sha256
 from typing import Any
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
+from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.owner import Owner
 from captf_runtime.client import AlreadyExists, Conflict, NotFound, retry_on_conflict
 from captf_runtime.client.deletes import delete_as_read
@@ -71,7 +70,7 @@ def mirrored_identity(secret: Mapping[str, Any]) -> str:
     """Return the name of the identity whose credentials a Secret copies, or "" if it is not labelled as a copy."""
     if labels_of(secret).get(labels.MIRRORED) != labels.TRUE:
         return ""
-    return annotations_of(secret).get(keys.IDENTITY, "")
+    return annotations_of(secret).get(storage_keys.IDENTITY, "")
 
 
 def is_mirror_of(secret: Mapping[str, Any], identity: str) -> bool:
@@ -86,7 +85,7 @@ def _desired_mirror(mirror: Object, source: Object, owner: Owner) -> Object:
     """
     metadata = mirror["metadata"] | {
         "labels": labels_of(mirror) | {labels.MANAGED: labels.TRUE},
-        "annotations": annotations_of(mirror) | {keys.SOURCE_HASH: source_hash(secret_bytes(source))},
+        "annotations": annotations_of(mirror) | {storage_keys.SOURCE_HASH: source_hash(secret_bytes(source))},
     }
     if all(reference.get("uid") != owner.uid for reference in metadata.get("ownerReferences") or ()):
         metadata["ownerReferences"] = references_with(mirror, owner.reference())
@@ -131,7 +130,7 @@ def ensure_mirror(
         if not is_mirror_of(mirror, identity):
             raise MirrorConflict(
                 f"Secret {owner.namespace}/{name} exists but is not the mirror of this identity (it needs the label "
-                f"{labels.MIRRORED}=true and the annotation {keys.IDENTITY}={identity}); it is "
+                f"{labels.MIRRORED}=true and the annotation {storage_keys.IDENTITY}={identity}); it is "
                 "never overwritten: remove or rename it"
             )
         if (wanted := _desired_mirror(mirror, source, owner)) != mirror:
@@ -206,7 +205,7 @@ def _drop_owner(client: Verbs, mirror: Object, uid: str) -> MirrorResult:
 
 
 def _new_mirror(name: str, identity: str, source: Object, owner: Owner) -> Object:
-    marks = {"labels": {labels.MIRRORED: labels.TRUE}, "annotations": {keys.IDENTITY: identity}}
+    marks = {"labels": {labels.MIRRORED: labels.TRUE}, "annotations": {storage_keys.IDENTITY: identity}}
     # The mirror is always Opaque, because the API server requires certain keys in Secrets of other types.
     empty = {"metadata": {"name": name, "namespace": owner.namespace, **marks}, "type": "Opaque"}
     return _desired_mirror(empty, source, owner)

@@ -14,8 +14,7 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any, Final
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels
+from captf_controllers.api import labels, storage_keys
 from captf_controllers.api.kinds import WORKLOAD_KINDS
 from captf_controllers.jobs.views import JobView, mapping_at, view_job
 from captf_runtime.client import NotFound, Reader
@@ -56,7 +55,7 @@ def mark_if_succeeded(
         if own and all(map(exited_successfully, own)):
             mark = {
                 "resourceVersion": job.resource_version,
-                "annotations": {keys.SUCCEEDED_AT: format_time(now)},
+                "annotations": {storage_keys.SUCCEEDED_AT: format_time(now)},
             }
             client.patch(JOB, name, {"metadata": mark}, namespace)
 

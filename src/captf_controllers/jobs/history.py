@@ -15,7 +15,7 @@ from datetime import datetime, timedelta
 import msgspec
 from cachetools import LRUCache
 
-from captf_controllers.api import annotations as keys
+from captf_controllers.api import storage_keys
 from captf_controllers.api.workspace import OPERATIONS, Operation, OperationFailures
 from captf_controllers.delays import RETRY, jitter_ns
 from captf_controllers.jobs.outcomes import FinishedJob, newest_finished
@@ -81,7 +81,7 @@ class History:
             count=min(failures.n, _MAX_COUNT),
             last_failure_time=newest.finished_at.replace(microsecond=0),
             last_attempt=newest.job.attempt or 0,
-            drift_remediation=newest.job.marked(keys.DRIFT_REMEDIATION) or None,
+            drift_remediation=newest.job.marked(storage_keys.DRIFT_REMEDIATION) or None,
             fingerprints=tuple(text if len(text) <= _MAX_FINGERPRINT else "{}" for text in fingerprints),
         )
 
@@ -124,10 +124,10 @@ class History:
         if newest is None:
             recorded = self._recorded("apply")
             return recorded is not None and not recorded.drift_remediation
-        if newest.succeeded or newest.job.marked(keys.DRIFT_REMEDIATION):
+        if newest.succeeded or newest.job.marked(storage_keys.DRIFT_REMEDIATION):
             return False
         if newest.waits_for_approval:
-            return newest.job.marked(keys.AFTER_FAILED_APPLY)
+            return newest.job.marked(storage_keys.AFTER_FAILED_APPLY)
         return True
 
 

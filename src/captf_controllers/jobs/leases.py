@@ -29,8 +29,7 @@ from typing import Final
 
 from cachetools import LRUCache
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names, reasons
+from captf_controllers.api import labels, names, reasons, storage_keys
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.operations import MUTATING
@@ -176,7 +175,7 @@ class Leases:
             _holder(lease)
             for lease in self.client.list(LEASE, self.owner.namespace, label_selector=selector)
             if labels_of(lease).get(labels.OWNER_KIND) != TERRAFORM_CLUSTER.kind
-            and annotations_of(lease).get(keys.LEASE_OP) in MUTATING
+            and annotations_of(lease).get(storage_keys.LEASE_OP) in MUTATING
             and not self.is_free(lease, now)
         )
 
@@ -197,7 +196,7 @@ class Leases:
         for lease in self.client.list(LEASE, owner.namespace, label_selector=selector):
             name, uid = name_of(lease), uid_of(lease)
             # The label holds a hash of a long name, and that hash could be the name of another object.
-            if name in self.own or annotations_of(lease).get(keys.LEASE_OWNER) == owner.name:
+            if name in self.own or annotations_of(lease).get(storage_keys.LEASE_OWNER) == owner.name:
                 with suppress(NotFound, Conflict):
                     self.client.delete(LEASE, name, owner.namespace, propagation_policy="Background", uid=uid)
 
@@ -364,9 +363,9 @@ class Claim:
                     **({labels.CLUSTER_NAME: names.label_value(cluster)} if cluster else {}),
                 },
                 "annotations": {
-                    keys.LEASE_OP: self._op,
-                    keys.LEASE_OWNER: owner.name,
-                    keys.LEASE_ACQUIRED_AT: now,
+                    storage_keys.LEASE_OP: self._op,
+                    storage_keys.LEASE_OWNER: owner.name,
+                    storage_keys.LEASE_ACQUIRED_AT: now,
                 },
             },
             "spec": {
@@ -397,5 +396,5 @@ def _holder(lease: Object) -> str:
 
 
 def _acquired_at(lease: Object) -> datetime:
-    annotated = time_of(annotations_of(lease).get(keys.LEASE_ACQUIRED_AT))
+    annotated = time_of(annotations_of(lease).get(storage_keys.LEASE_ACQUIRED_AT))
     return annotated or time_of(mapping_at(lease, "spec").get("acquireTime")) or created_at(lease)

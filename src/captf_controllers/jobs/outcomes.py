@@ -13,7 +13,7 @@ from datetime import datetime
 from typing import Final
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import names
+from captf_controllers.api import names, storage_keys
 from captf_controllers.jobs.result import RunResult, Verification, parse_result
 from captf_controllers.jobs.views import JobPhase, JobView, PodFacts, list_pods, newest_pod
 from captf_controllers.ledger.unfinished import Progress
@@ -126,7 +126,7 @@ class FinishedJob:
         """The hash of the plan that the Job produced, or "" if it produced none."""
         if self.result is not None and self.result.plan is not None:
             return self.result.plan.hash
-        return self.job.annotations.get(keys.PLAN_HASH, "")
+        return self.job.annotations.get(storage_keys.PLAN_HASH, "")
 
     @property
     def verification(self) -> Verification | None:
@@ -183,17 +183,17 @@ def classify(job: JobView, pods: Sequence[PodFacts], *, earlier_interruptions: i
 
 def outcome_from_annotations(job: JobView) -> FinishedJob:
     """Return the outcome of a Job that an earlier reconcile recorded, using only the Job and its annotations."""
-    unreadable = job.marked(keys.PLAN_UNREADABLE) and job.op == "plan"
+    unreadable = job.marked(storage_keys.PLAN_UNREADABLE) and job.op == "plan"
     succeeded = job.phase is JobPhase.SUCCEEDED and not unreadable
     failed = job.phase is JobPhase.FAILED
     return FinishedJob(
         job=job,
         succeeded=succeeded,
-        interrupted=failed and job.marked(keys.INTERRUPTED) and not job.deadline_exceeded,
-        blocked=failed and job.marked(keys.DESTRUCTIVE_PLAN_BLOCKED),
-        plan_changed=failed and job.marked(keys.PLAN_CHANGED),
+        interrupted=failed and job.marked(storage_keys.INTERRUPTED) and not job.deadline_exceeded,
+        blocked=failed and job.marked(storage_keys.DESTRUCTIVE_PLAN_BLOCKED),
+        plan_changed=failed and job.marked(storage_keys.PLAN_CHANGED),
         plan_unreadable=unreadable,
-        unverified=failed and job.marked(keys.RESOURCES_MISSING),
+        unverified=failed and job.marked(storage_keys.RESOURCES_MISSING),
     )
 
 
@@ -225,16 +225,16 @@ def annotate_outcome(client: Verbs, finished: FinishedJob) -> bool:
     Return False if the Job was deleted or replaced by another Job with the same name.
     """
     flags = {
-        keys.BOOKKEPT: True,
-        keys.INTERRUPTED: finished.interrupted,
-        keys.DESTRUCTIVE_PLAN_BLOCKED: finished.blocked,
-        keys.PLAN_CHANGED: finished.plan_changed,
-        keys.PLAN_UNREADABLE: finished.plan_unreadable,
-        keys.RESOURCES_MISSING: finished.unverified,
+        storage_keys.BOOKKEPT: True,
+        storage_keys.INTERRUPTED: finished.interrupted,
+        storage_keys.DESTRUCTIVE_PLAN_BLOCKED: finished.blocked,
+        storage_keys.PLAN_CHANGED: finished.plan_changed,
+        storage_keys.PLAN_UNREADABLE: finished.plan_unreadable,
+        storage_keys.RESOURCES_MISSING: finished.unverified,
     }
     annotations = {key: keys.TRUE for key, flag in flags.items() if flag}
     if finished.plan_hash:
-        annotations[keys.PLAN_HASH] = finished.plan_hash
+        annotations[storage_keys.PLAN_HASH] = finished.plan_hash
     patch = {"metadata": {"uid": finished.job.uid, "annotations": annotations}}
     try:
         client.patch(JOB, finished.name, patch, finished.job.namespace)
@@ -300,7 +300,7 @@ def may_have_applied_now(
         return bool(progress.since)
     if job.pod is not None:
         return job.pod.source_ever_started
-    recorded = job.job.annotations.get(keys.STATE_LOCK_VERSION, "")
+    recorded = job.job.annotations.get(storage_keys.STATE_LOCK_VERSION, "")
     try:
         return not lock_unchanged(recorded, lock_version(client, job.job.namespace, suffix))
     except ApiError as error:

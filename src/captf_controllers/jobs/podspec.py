@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
+from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.kinds import API_VERSION
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import DEFAULT_IMAGE_PULL_POLICY, ImagePullPolicy, Operation
@@ -210,28 +210,28 @@ def controller_reference(owner: Owner) -> Object:
 
 
 def _annotations(request: JobRequest) -> Object:
-    found = {keys.USES: msgspec.json.encode(request.uses).decode()} if request.uses else {}
+    found = {storage_keys.USES: msgspec.json.encode(request.uses).decode()} if request.uses else {}
     if request.op in ("apply", "plan", "restore"):
-        found[keys.INPUTS_HASH] = request.inputs_hash
+        found[storage_keys.INPUTS_HASH] = request.inputs_hash
     guard, approval = request.guard or Guard(""), request.approval or Approval("")
     fallbacks = request.op in FALLBACK_OPS and request.image_fallbacks
     common = {
-        keys.RESTORE_SERIAL: request.restore and str(request.restore.serial),
-        keys.IMAGE_FALLBACKS: fallbacks and msgspec.json.encode(fallbacks).decode(),
-        keys.STATE_LINEAGE: request.lineage,
-        keys.SERVES_REQUESTS: request.serves_requests,
-        keys.ACCESS_CHANGE: request.access_change,
+        storage_keys.RESTORE_SERIAL: request.restore and str(request.restore.serial),
+        storage_keys.IMAGE_FALLBACKS: fallbacks and msgspec.json.encode(fallbacks).decode(),
+        storage_keys.STATE_LINEAGE: request.lineage,
+        storage_keys.SERVES_REQUESTS: request.serves_requests,
+        storage_keys.ACCESS_CHANGE: request.access_change,
     }
     apply_only = {
-        keys.DRIFT_REMEDIATION: request.drift_remediation and keys.TRUE,
-        keys.APPROVED_PLAN: approval.plan_hash,
-        keys.APPROVAL_HASH: guard.approval_hash,
-        keys.PLAN: guard.plan or approval.plan,
-        keys.CLUSTER_OUTPUTS_HASH: request.cluster_outputs_hash,
-        keys.HELD_CLUSTER_OUTPUTS: request.held_cluster_outputs and keys.TRUE,
-        keys.AFTER_FAILED_APPLY: request.after_failed_apply and keys.TRUE,
-        keys.AFTER_INTERRUPTED_APPLY: request.after_interrupted_apply,
-        keys.STATE_LOCK_VERSION: request.state_lock_version,
+        storage_keys.DRIFT_REMEDIATION: request.drift_remediation and keys.TRUE,
+        storage_keys.APPROVED_PLAN: approval.plan_hash,
+        storage_keys.APPROVAL_HASH: guard.approval_hash,
+        storage_keys.PLAN: guard.plan or approval.plan,
+        storage_keys.CLUSTER_OUTPUTS_HASH: request.cluster_outputs_hash,
+        storage_keys.HELD_CLUSTER_OUTPUTS: request.held_cluster_outputs and keys.TRUE,
+        storage_keys.AFTER_FAILED_APPLY: request.after_failed_apply and keys.TRUE,
+        storage_keys.AFTER_INTERRUPTED_APPLY: request.after_interrupted_apply,
+        storage_keys.STATE_LOCK_VERSION: request.state_lock_version,
     }
     return found | _without_empty(common) | _without_empty(apply_only if request.op == "apply" else {})
 

@@ -14,8 +14,7 @@ from typing import Final
 
 import msgspec
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import names
+from captf_controllers.api import names, storage_keys
 from captf_controllers.jobs.views import CREATION_FAILURES, JobView, PodFacts, Stop, list_pods, newest_pod
 from captf_controllers.status.conditions import MAX_NOTE_BYTES, legible
 from captf_runtime.client.errors import Conflict, NotFound
@@ -121,7 +120,7 @@ def stop(client: Verbs, job: JobView, reason: Stop) -> bool:
     patch = {
         "metadata": {
             "resourceVersion": job.resource_version,
-            "annotations": {keys.STOPPED: msgspec.json.encode(reason).decode()},
+            "annotations": {storage_keys.STOPPED: msgspec.json.encode(reason).decode()},
         },
         "spec": {"activeDeadlineSeconds": 1},
     }

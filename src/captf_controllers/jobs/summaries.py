@@ -7,7 +7,7 @@ from datetime import datetime
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
-from captf_controllers.api import reasons
+from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.conditions import FALSE, TRUE, UNKNOWN
 from captf_controllers.api.plan import plan_counts
 from captf_controllers.api.workspace import DriftCounts, LastRun, Operation, RunError, RunStep
@@ -84,7 +84,7 @@ def drift_observation(job: FinishedJob) -> Observation:
 
 def restore_observation(job: FinishedJob) -> Observation:
     """Return the `RestoreJobSucceeded` condition after a restore."""
-    serial = job.job.annotations.get(keys.RESTORE_SERIAL, "?")
+    serial = job.job.annotations.get(storage_keys.RESTORE_SERIAL, "?")
     if job.succeeded:
         return _job_observation(job, TRUE, reasons.STATE_RESTORED, f"restored serial {serial}")
     detail = _DEADLINE_EXCEEDED if job.deadline else _failure_detail(job)

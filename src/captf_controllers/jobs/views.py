@@ -12,8 +12,7 @@ from typing import Annotated, Any, Final, Literal, TypeVar
 
 import msgspec
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
+from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.kinds import WORKLOAD_KINDS
 from captf_controllers.api.workspace import OPERATIONS, Operation
 from captf_runtime.client import Conflict, NotFound, Reader
@@ -139,7 +138,7 @@ class JobView:
     @property
     def uses(self) -> JobFingerprints:
         """The fingerprints of the settings that the Job was started with."""
-        return try_decode(self.annotations.get(keys.USES), JobFingerprints) or JobFingerprints()
+        return try_decode(self.annotations.get(storage_keys.USES), JobFingerprints) or JobFingerprints()
 
     @property
     def owner_uid(self) -> str:
@@ -172,7 +171,7 @@ class JobView:
     @property
     def is_recorded(self) -> bool:
         """Whether an earlier reconcile recorded the Job's outcome in its annotations."""
-        return self.marked(keys.BOOKKEPT)
+        return self.marked(storage_keys.BOOKKEPT)
 
     def marked(self, annotation: str) -> bool:
         """Return whether the Job has the annotation with the value "true"."""
@@ -181,7 +180,7 @@ class JobView:
     @property
     def inputs_hash(self) -> str:
         """The inputs hash that the Job was created for. It is "" for destroy, refresh and drift Jobs."""
-        return self.annotations.get(keys.INPUTS_HASH, "")
+        return self.annotations.get(storage_keys.INPUTS_HASH, "")
 
     @property
     def reference(self) -> Object:
@@ -204,10 +203,10 @@ def view_job(job: Mapping[str, Any]) -> JobView:
             end.get("reason", ""),
         )
         finished = time_of(end.get("lastTransitionTime")) or time_of(status.get("completionTime")) or created
-    stop = try_decode(annotations_of(job).get(keys.STOPPED), Stop)
+    stop = try_decode(annotations_of(job).get(storage_keys.STOPPED), Stop)
     if stop and stop.at:
         phase, finished = JobPhase.SUCCEEDED if stop.cause == "RunSucceeded" else JobPhase.FAILED, stop.at
-    elif marked := time_of(annotations_of(job).get(keys.SUCCEEDED_AT)):
+    elif marked := time_of(annotations_of(job).get(storage_keys.SUCCEEDED_AT)):
         # The manager's clock wrote this time. The bounds keep the Jobs in order if it differs from the cluster's.
         phase, finished = JobPhase.SUCCEEDED, max(created, min(marked, finished or marked))
     failed_by_itself = phase is JobPhase.FAILED and stop is None

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import ledger_keys
+from captf_controllers.api import ledger_keys, storage_keys
 from captf_controllers.inputs.rendering import MAIN_FILE, TFVARS_FILE, Files
 from captf_controllers.ledger.marks import START_FRESH, Marks
 from captf_controllers.ledger.stored_inputs import (
@@ -108,9 +108,9 @@ def _stored_fields(secret: Mapping[str, Any]) -> dict[str, Any]:
     found = annotations_of(secret)
     return {
         "files": Files(data_of(secret, MAIN_FILE), data_of(secret, TFVARS_FILE)),
-        "inputs_hash": found.get(keys.INPUTS_HASH, ""),
+        "inputs_hash": found.get(storage_keys.INPUTS_HASH, ""),
         "image": found.get(ledger_keys.IMAGE, ""),
-        "identity": found.get(keys.IDENTITY, ""),
+        "identity": found.get(storage_keys.IDENTITY, ""),
         "identity_kind": found.get(ledger_keys.IDENTITY_KIND, ""),
         "job": found.get(ledger_keys.JOB, ""),
         "environment": found.get(ledger_keys.JOB_ENVIRONMENT, ""),
@@ -124,9 +124,9 @@ def encode_annotations(inputs: RunInputs) -> Annotations:
     """Return all annotations of the Secret that stores the inputs, with None for those that are absent."""
     encoded: Annotations = {
         ledger_keys.IMAGE: inputs.image,
-        keys.IDENTITY: inputs.identity,
+        storage_keys.IDENTITY: inputs.identity,
         ledger_keys.IDENTITY_KIND: inputs.identity_kind or None,
-        keys.INPUTS_HASH: inputs.inputs_hash,
+        storage_keys.INPUTS_HASH: inputs.inputs_hash,
         ledger_keys.JOB_ENVIRONMENT: inputs.environment or None,
     }
     if isinstance(inputs, StoredInputs):

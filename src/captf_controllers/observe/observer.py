@@ -13,7 +13,7 @@ from functools import cache, partial
 from typing import cast
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import names
+from captf_controllers.api import names, storage_keys
 from captf_controllers.api.kinds import (
     OWNER_KINDS,
     TERRAFORM_CLUSTER,
@@ -115,7 +115,9 @@ def find_hold(client: Verbs, evidence: Evidence, reading: StateReading) -> Hold 
         return [StateVersion(item.serial, item.resources, item.lineage) for item in found]
 
     def lineages() -> set[str]:
-        started_for = {job.job.annotations.get(keys.STATE_LINEAGE, "") for job in evidence.jobs.finished}
+        started_for = {
+            job.job.annotations.get(storage_keys.STATE_LINEAGE, "") for job in evidence.jobs.finished
+        }
         return (started_for | {item.lineage for item in backups()}) - {""}
 
     listed = partial(read_addresses, client, evidence.namespace, suffix)
@@ -154,7 +156,7 @@ def find_ineffective_destroy(jobs: History, read: Callable[[], State | None]) ->
     destroy = jobs.newest("apply", "destroy")
     if destroy is None or not (destroy.op == "destroy" and destroy.succeeded):
         return ""
-    recorded = destroy.job.annotations.get(keys.STATE_LINEAGE, "")
+    recorded = destroy.job.annotations.get(storage_keys.STATE_LINEAGE, "")
     state = read() if recorded else None
     if state is None or (state.lineage == recorded and not state.managed_resources):
         return ""

@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import reasons
+from captf_controllers.api import reasons, storage_keys
 from captf_controllers.jobs import history, summaries
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.outcomes import (
@@ -88,7 +88,7 @@ def _events_of(job: FinishedJob) -> Iterator[EventSpec]:
         )
         yield EventSpec("Warning", reasons.EVENT_RESOURCES_FORGOTTEN, note)
     if job.op == "restore" and job.succeeded:
-        serial = job.job.annotations.get(keys.RESTORE_SERIAL, "?")
+        serial = job.job.annotations.get(storage_keys.RESTORE_SERIAL, "?")
         yield EventSpec(
             "Normal", reasons.STATE_RESTORED, f"Job {job.name} restored the backup of serial {serial}"
         )
@@ -104,7 +104,9 @@ def _blocked_by_credentials(client: Verbs, jobs: History) -> RunInputs | None:
     if job is None or not (job.is_new and job.result is not None and job.unverified):
         return None
     found = (
-        None if keys.ACCESS_CHANGE in job.job.annotations else read_verification(client, job.job.reference)
+        None
+        if storage_keys.ACCESS_CHANGE in job.job.annotations
+        else read_verification(client, job.job.reference)
     )
     return found[0] if found else None
 
@@ -129,7 +131,7 @@ def _consume_restore(scope: Scope) -> None:
     restore = scope.jobs.newest("restore")
     if restore is None or not restore.is_new or restore.replaced:
         return
-    serial = requested_serial(restore.job.annotations.get(keys.RESTORE_SERIAL, ""))
+    serial = requested_serial(restore.job.annotations.get(storage_keys.RESTORE_SERIAL, ""))
     scope.update_status(last_restored_serial=serial)
     if not restore.succeeded:
         return

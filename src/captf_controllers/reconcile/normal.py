@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import reasons
+from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.images import SCHEMA_LABEL, is_image_reference, label_problem, split_reference
 from captf_controllers.api.kinds import role_of
 from captf_controllers.api.workspace import Operation
@@ -160,7 +160,7 @@ def _approval(results: Results) -> Approval:
     if blocked is not None and not (
         blocked.unverified and is_superseded(blocked, results.name, results.plans.items)
     ):
-        blocked_hash = blocked.job.annotations.get(keys.APPROVAL_HASH) or blocked.job.inputs_hash
+        blocked_hash = blocked.job.annotations.get(storage_keys.APPROVAL_HASH) or blocked.job.inputs_hash
     return Approval(
         policy=results.config.apply_policy,
         wanted_hash=wanted,

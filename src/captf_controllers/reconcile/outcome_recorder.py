@@ -6,8 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import reasons
+from captf_controllers.api import reasons, storage_keys
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.outcomes import (
@@ -75,7 +74,7 @@ class OutcomeRecorder:
         # A paused object does not reach the state phase, and must not keep the fingerprints of an earlier apply.
         access = applied_access(self.ledger, "") if self.ledger.applied is not None else None
         self._store(transitions.access_applied(transitions.annotated_as_applied(self.ledger), access))
-        followed = apply.job.annotations.get(keys.AFTER_INTERRUPTED_APPLY, "")
+        followed = apply.job.annotations.get(storage_keys.AFTER_INTERRUPTED_APPLY, "")
         try:
             self._store(
                 transitions.apply_succeeded(self._with_values_of(apply), apply.name, followed=followed)

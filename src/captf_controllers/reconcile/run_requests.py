@@ -21,6 +21,7 @@ import msgspec
 from msgspec.structs import replace
 
 from captf_controllers.api import annotations as keys
+from captf_controllers.api import storage_keys
 from captf_controllers.api.workspace import MAX_REQUEST_VALUE, Operation, RequestType, RunRequest
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.views import JobView, fingerprint, try_decode
@@ -66,14 +67,17 @@ def _digest(request: RunRequest) -> str:
 
 
 def _handled(evidence: Evidence) -> dict[str, list[str]]:
-    return try_decode(evidence.annotation(keys.HANDLED_REQUESTS), dict[str, list[str]]) or {}
+    return try_decode(evidence.annotation(storage_keys.HANDLED_REQUESTS), dict[str, list[str]]) or {}
 
 
 def serving_job(evidence: Evidence, request: RunRequest) -> JobView | None:
     """Return the Job that was created for a request, unless the controller stopped it in order to replace it."""
     digest, replaced = _digest(request), {job.name for job in evidence.jobs.finished if job.replaced}
     for view in evidence.jobs.views:
-        if digest in view.annotations.get(keys.SERVES_REQUESTS, "").split(",") and view.name not in replaced:
+        if (
+            digest in view.annotations.get(storage_keys.SERVES_REQUESTS, "").split(",")
+            and view.name not in replaced
+        ):
             return view
     return None
 

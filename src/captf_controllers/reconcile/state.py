@@ -11,7 +11,7 @@ from itertools import takewhile
 
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import reasons
+from captf_controllers.api import reasons, storage_keys
 from captf_controllers.deletion.cleanup import adopt_secrets
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.leases import Leases
@@ -145,7 +145,7 @@ def _accept_state(scope: Scope) -> None:
 def _inputs_hash_of(state: State, jobs: History) -> str:
     """Return the inputs hash that the state should carry, according to the Job that wrote it."""
     writers = (
-        Writer(job.order, job.op == "apply", job.job.annotations.get(keys.INPUTS_HASH))
+        Writer(job.order, job.op == "apply", job.job.annotations.get(storage_keys.INPUTS_HASH))
         for job in (jobs.newest("apply"), jobs.newest("restore"))
         if job is not None and job.succeeded
     )

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
-from captf_controllers.api import annotations as keys
+from captf_controllers.api import storage_keys
 from captf_controllers.api.owner import Owner
 from captf_controllers.state.ownership import metadata_changes, patch_metadata
 from captf_runtime.client.verbs import Verbs
@@ -41,6 +41,8 @@ def adopt(client: Verbs, owner: Owner, chunks: Sequence[Object], inputs_hash: st
     for chunk in reversed(chunks):
         changes = metadata_changes(chunk, owner)
         if chunk is chunks[0]:
-            changes["annotations"] = changes.get("annotations", {}) | {keys.INPUTS_HASH: inputs_hash or None}
+            changes["annotations"] = changes.get("annotations", {}) | {
+                storage_keys.INPUTS_HASH: inputs_hash or None
+            }
         if changes:
             patch_metadata(client, chunk, changes)

@@ -13,8 +13,7 @@ from datetime import datetime
 from hashlib import sha256
 from typing import Any, Final
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
+from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import StateBackup
@@ -140,8 +139,8 @@ def payload_size(secret: Mapping[str, Any]) -> int:
 def _group(members: Sequence[tuple[Object, int]]) -> tuple[BackupSet, ...]:
     groups: dict[str, list[_Member]] = {}
     for secret, size in members:
-        set_name = annotations_of(secret).get(keys.STATE_BACKUP_SET) or name_of(secret)
-        index = _decimal(annotations_of(secret).get(keys.STATE_BACKUP_CHUNK, ""))
+        set_name = annotations_of(secret).get(storage_keys.STATE_BACKUP_SET) or name_of(secret)
+        index = _decimal(annotations_of(secret).get(storage_keys.STATE_BACKUP_CHUNK, ""))
         if index is not None and (
             index >= MAX_SECRETS or name_of(secret) != names.chunk_name(set_name, index)
         ):
@@ -155,17 +154,17 @@ def _set(name: str, members: Sequence[_Member]) -> BackupSet:
     chunks = {member.index: member for member in members if member.index is not None}
     described = chunks.get(0, members[0])
     annotated = annotations_of(described.secret)
-    count = _decimal(annotated.get(keys.STATE_BACKUP_CHUNKS, "")) or 0
-    serial = _decimal(annotated.get(keys.STATE_BACKUP_SERIAL, "")) or 0
+    count = _decimal(annotated.get(storage_keys.STATE_BACKUP_CHUNKS, "")) or 0
+    serial = _decimal(annotated.get(storage_keys.STATE_BACKUP_SERIAL, "")) or 0
     return BackupSet(
         name=name,
         serial=serial,
-        lineage=annotated.get(keys.STATE_BACKUP_LINEAGE, ""),
+        lineage=annotated.get(storage_keys.STATE_BACKUP_LINEAGE, ""),
         taken_at=_taken_at(described.secret),
-        digest=annotated.get(keys.STATE_BACKUP_DIGEST, ""),
-        resources=_decimal(annotated.get(keys.STATE_BACKUP_RESOURCES, ""), _MAX_RESOURCES) or 0,
-        inputs_hash=annotated.get(keys.INPUTS_HASH, ""),
-        source_job=annotated.get(keys.STATE_BACKUP_SOURCE_JOB, ""),
+        digest=annotated.get(storage_keys.STATE_BACKUP_DIGEST, ""),
+        resources=_decimal(annotated.get(storage_keys.STATE_BACKUP_RESOURCES, ""), _MAX_RESOURCES) or 0,
+        inputs_hash=annotated.get(storage_keys.INPUTS_HASH, ""),
+        source_job=annotated.get(storage_keys.STATE_BACKUP_SOURCE_JOB, ""),
         chunks=tuple(name_of(chunks[index].secret) for index in sorted(chunks)),
         bytes=sum(member.size for member in chunks.values()),
         complete=(
@@ -183,7 +182,7 @@ _EPOCH = parse_time("1970-01-01T00:00:00Z")
 
 def _taken_at(secret: Object) -> datetime:
     try:
-        return parse_time(annotations_of(secret).get(keys.STATE_BACKUP_TAKEN_AT, ""))
+        return parse_time(annotations_of(secret).get(storage_keys.STATE_BACKUP_TAKEN_AT, ""))
     except ValueError:
         return creation_timestamp_of(secret) or _EPOCH
 
@@ -370,19 +369,19 @@ class BackupWriter:
     def _chunk(self, base: str, digest: str, index: int) -> Object:
         owner, state = self.owner, self.state
         annotated = {
-            keys.STATE_BACKUP_SERIAL: str(state.serial),
-            keys.STATE_BACKUP_LINEAGE: state.lineage,
-            keys.STATE_BACKUP_TAKEN_AT: format_time(self.now),
-            keys.STATE_BACKUP_DIGEST: digest,
-            keys.STATE_BACKUP_RESOURCES: str(state.managed_resources),
-            keys.STATE_BACKUP_SET: base,
-            keys.STATE_BACKUP_CHUNK: str(index),
-            keys.STATE_BACKUP_CHUNKS: str(len(self.payload.chunks)),
+            storage_keys.STATE_BACKUP_SERIAL: str(state.serial),
+            storage_keys.STATE_BACKUP_LINEAGE: state.lineage,
+            storage_keys.STATE_BACKUP_TAKEN_AT: format_time(self.now),
+            storage_keys.STATE_BACKUP_DIGEST: digest,
+            storage_keys.STATE_BACKUP_RESOURCES: str(state.managed_resources),
+            storage_keys.STATE_BACKUP_SET: base,
+            storage_keys.STATE_BACKUP_CHUNK: str(index),
+            storage_keys.STATE_BACKUP_CHUNKS: str(len(self.payload.chunks)),
         }
         if self.source_job:
-            annotated[keys.STATE_BACKUP_SOURCE_JOB] = self.source_job
+            annotated[storage_keys.STATE_BACKUP_SOURCE_JOB] = self.source_job
         if index == 0 and state.inputs_hash:
-            annotated[keys.INPUTS_HASH] = state.inputs_hash
+            annotated[storage_keys.INPUTS_HASH] = state.inputs_hash
         metadata = {
             "name": names.chunk_name(base, index),
             "namespace": owner.namespace,
@@ -405,7 +404,7 @@ def _create_chunk(client: Verbs, secret: Object, digest: str) -> None:
         client.create(SECRET, secret, namespace)
     except AlreadyExists:
         found = client.get(SECRET, name_of(secret), namespace, metadata_only=True)
-        if annotations_of(found).get(keys.STATE_BACKUP_DIGEST) != digest:
+        if annotations_of(found).get(storage_keys.STATE_BACKUP_DIGEST) != digest:
             raise BackupNameConflictError(
                 f"Secret {name_of(secret)} already exists and is not a backup of this state. Delete or rename it"
             ) from None

@@ -9,8 +9,7 @@ from typing import Final
 
 import msgspec
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import names
+from captf_controllers.api import names, storage_keys
 from captf_controllers.api.owner import Owner
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
@@ -112,7 +111,7 @@ def holder_pod(lease: Object, owner: Owner) -> tuple[Lock, str]:
     identity = spec.get("holderIdentity") if isinstance(spec, dict) else None
     if not isinstance(identity, str) or not identity:
         return FREE, ""
-    info = parse_lock_info(annotations_of(lease).get(keys.LOCK_INFO))
+    info = parse_lock_info(annotations_of(lease).get(storage_keys.LOCK_INFO))
     lock_id = info.id or _shown(identity)
     if not _LOCK_ID.fullmatch(lock_id):
         lock_id, info = "", msgspec.structs.replace(info, id="")

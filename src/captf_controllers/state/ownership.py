@@ -13,8 +13,8 @@ from itertools import takewhile
 from typing import Any
 
 from captf_controllers.api import labels, names
-from captf_controllers.api.annotations import PROTECTED_UID
 from captf_controllers.api.owner import Owner
+from captf_controllers.api.storage_keys import PROTECTED_UID
 from captf_controllers.state.backups import backup_chunks
 from captf_controllers.state.parsing import MAX_SECRETS
 from captf_controllers.state.protection import protection

@@ -23,8 +23,7 @@ from typing import Annotated, Any, ClassVar, Final, TypeVar
 
 import msgspec
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import names, reasons
+from captf_controllers.api import names, reasons, storage_keys
 from captf_runtime.objects import Object, annotations_of, name_of
 
 DATA_KEY: Final = "tfstate"
@@ -442,7 +441,7 @@ def parse_payload(payload: Payload) -> State:
         managed_resources=sum(1 for resource in document.resources or () if resource.mode == "managed"),
         secrets=tuple(metadata_of(secret) for secret in payload.secrets),
         bytes=payload.size,
-        inputs_hash=annotations_of(base).get(keys.INPUTS_HASH, ""),
+        inputs_hash=annotations_of(base).get(storage_keys.INPUTS_HASH, ""),
         surplus=surplus,
         decompressed_bytes=len(content),
     )

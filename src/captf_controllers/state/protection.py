@@ -13,9 +13,9 @@ from itertools import product
 from typing import Final
 
 from captf_controllers.api import labels, names
-from captf_controllers.api.annotations import PROTECTED_UID
 from captf_controllers.api.finalizers import STATE_PROTECTION, finalizer_of
 from captf_controllers.api.kinds import WORKLOAD_KINDS
+from captf_controllers.api.storage_keys import PROTECTED_UID
 from captf_runtime.client import NotFound, Reader
 from captf_runtime.client.patches import remove_finalizer
 from captf_runtime.client.verbs import Verbs

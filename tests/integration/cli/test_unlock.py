@@ -12,8 +12,7 @@ from tests.support.environment import TEAM
 from tests.support.kubectl import Shell
 from tests.support.situations import LOCK_HOLDER, LOCK_ID
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import names
+from captf_controllers.api import names, storage_keys
 from captf_controllers.cli import unlock
 from captf_runtime.objects import JOB, LEASE, POD, annotations_of, name_of
 
@@ -45,7 +44,7 @@ def test_suggested_command_shows_the_holder_and_releases_the_lock(
     assert LOCK_HOLDER in ran.text
     assert "may have created resources that are not in the state" in ran.text
     lease = case.harness.client.get(LEASE, names.state_lock_lease(case.suffix), TEAM)
-    assert (holder(case), keys.LOCK_INFO in annotations_of(lease)) == ("", False)
+    assert (holder(case), storage_keys.LOCK_INFO in annotations_of(lease)) == ("", False)
     case.advance(60)
     case.settle()
     assert case.status_and_reason("StateReadable") == "True/StateRead"

@@ -29,7 +29,7 @@ from tests.support.steps import (
 )
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import ledger_keys, names
+from captf_controllers.api import ledger_keys, names, storage_keys
 from captf_runtime.objects import SECRET, annotations_of, name_of
 from captf_runtime.testing.faults import Match, internal_error
 
@@ -514,7 +514,11 @@ def test_setting_the_serial_again_or_changing_it_starts_a_new_restore(
         reconcile.starts("restore"),
     )
     run_steps(case, scenario, reconcile.starts("restore"))
-    assert annotations_of(case.job())[keys.RESTORE_SERIAL] == case.annotations[keys.RESTORE_STATE] == serial
+    assert (
+        annotations_of(case.job())[storage_keys.RESTORE_SERIAL]
+        == case.annotations[keys.RESTORE_STATE]
+        == serial
+    )
     assert case.status.get("lastRestoredSerial") == (
         None if do.remove_restore_annotation in scenario.steps else 5
     )

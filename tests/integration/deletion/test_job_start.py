@@ -19,8 +19,7 @@ from tests.support.steps import (
     scenarios,
 )
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import ledger_keys, names
+from captf_controllers.api import ledger_keys, names, storage_keys
 from captf_controllers.api.annotations import BLOCK_MOVE
 from captf_controllers.api.labels import OP
 from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES
@@ -386,7 +385,10 @@ def test_old_lease_is_renewed_before_the_job_is_created(case: Case) -> None:
         reconcile.starts("destroy"),
     )
     lease = case.harness.client.get(LEASE, names.run_lease(case.suffix), TEAM)
-    assert annotations_of(lease)[keys.LEASE_ACQUIRED_AT][:19] == format_time(case.harness.clock.now())[:19]
+    assert (
+        annotations_of(lease)[storage_keys.LEASE_ACQUIRED_AT][:19]
+        == format_time(case.harness.clock.now())[:19]
+    )
 
 
 def test_stale_lock_is_released_by_the_destroy(case: Case) -> None:

@@ -21,7 +21,7 @@ from tests.support.environment import (
 from tests.support.pool_machines import NAME, POOL, MemberPool
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, ledger_keys, names
+from captf_controllers.api import labels, ledger_keys, names, storage_keys
 from captf_controllers.api.kinds import (
     TERRAFORM_CLUSTER,
     TERRAFORM_CLUSTER_IDENTITY,
@@ -747,7 +747,7 @@ class TestInheritance:
         case.settle()
         job = case.job("apply")
         assert credentials_of(job) == NEW_MIRROR
-        verified = job["metadata"]["annotations"].get(keys.ACCESS_CHANGE, "")
+        verified = job["metadata"]["annotations"].get(storage_keys.ACCESS_CHANGE, "")
         assert ("identityRef" in verified) == bool(resources)
         if resources:
             case.advance(1)

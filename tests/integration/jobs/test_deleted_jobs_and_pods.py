@@ -8,7 +8,7 @@ from tests.support.deletion_case import Case
 from tests.support.environment import OUTPUTS, TEAM, Harness
 from tests.support.steps import Step, check, delays, do, given, reconcile, run_steps
 
-from captf_controllers.api.annotations import BOOKKEPT
+from captf_controllers.api.storage_keys import BOOKKEPT
 from captf_runtime.objects import JOB, POD, name_of
 
 

@@ -11,8 +11,7 @@ import pytest
 from tests.support.deletion_case import Case
 from tests.support.environment import DIGEST, TEAM, Harness, Outcome
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels
+from captf_controllers.api import labels, storage_keys
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.controllers.job_exit import job_exit_controller
 from captf_controllers.controllers.setup import Caches
@@ -151,7 +150,7 @@ def test_pod_of_an_earlier_job_with_the_same_name_is_ignored(applying: Case) -> 
 def test_stopped_job_is_not_marked_even_from_a_stale_cache(applying: Case) -> None:
     exited, client = exit_container(applying), applying.harness.client
     before = client.get(JOB, exited.job, TEAM)
-    stop = {keys.STOPPED: json.dumps({"cause": "Unwanted"})}
+    stop = {storage_keys.STOPPED: json.dumps({"cause": "Unwanted"})}
     client.patch(JOB, exited.job, {"metadata": {"annotations": stop}}, TEAM)
 
     class StaleCache:
@@ -179,7 +178,7 @@ def test_only_the_manager_of_the_object_marks_its_job(applying: Case) -> None:
 def test_finish_time_lies_between_creation_and_completion(applying: Case, skew: int, expected: int) -> None:
     exited, harness = exit_container(applying), applying.harness
     created = exited.view.created
-    mark = {keys.SUCCEEDED_AT: format_time(created + timedelta(seconds=skew))}
+    mark = {storage_keys.SUCCEEDED_AT: format_time(created + timedelta(seconds=skew))}
     harness.end_job(
         harness.client.patch(JOB, exited.job, {"metadata": {"annotations": mark}}, TEAM), succeeded=True
     )

@@ -12,7 +12,7 @@ from tests.support.deletion_case import Case
 from tests.support.environment import TEAM, Crash
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import names
+from captf_controllers.api import names, storage_keys
 from captf_controllers.api.kinds import role_of
 from captf_controllers.webhooks.workload import check_workload
 from captf_runtime.objects import JOB, POD, Object, name_of
@@ -68,7 +68,7 @@ def test_webhook_accepts_the_annotations(case: Case) -> None:
     old = case.object
     for type_ in ("refresh", "drift", "retry"):
         request(case, type_)
-    assert keys.HANDLED_REQUESTS in case.annotations
+    assert storage_keys.HANDLED_REQUESTS in case.annotations
     assert check_workload(role_of(case.kind), case.object, old, by_manager=False) == []
 
 

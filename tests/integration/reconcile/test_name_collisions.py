@@ -10,8 +10,7 @@ from collections.abc import Sequence
 import pytest
 from tests.support.environment import TEAM, Harness
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import names
+from captf_controllers.api import names, storage_keys
 from captf_runtime.objects import JOB, LEASE, SECRET, Object, controller_of, name_of
 
 KIND = "TerraformMachine"
@@ -59,7 +58,7 @@ def same_hash(harness: Harness) -> None:
         harness.client.delete(JOB, name_of(job), TEAM, propagation_policy="Background")
     for name in (LONG, SHORT):
         base = names.state_secret(names.state_suffix(TEAM, KIND, name))
-        patch: Object = {"metadata": {"annotations": {keys.INPUTS_HASH: "h1:same"}}}
+        patch: Object = {"metadata": {"annotations": {storage_keys.INPUTS_HASH: "h1:same"}}}
         harness.client.patch(SECRET, base, patch, TEAM)
 
 

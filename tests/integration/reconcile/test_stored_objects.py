@@ -16,7 +16,7 @@ import pytest
 from tests.support.environment import Harness
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, ledger_keys
+from captf_controllers.api import labels, ledger_keys, storage_keys
 from captf_controllers.api.kinds import (
     ALL_KINDS,
     CLUSTER,
@@ -147,4 +147,4 @@ def test_objects_stored_by_a_release_stay_unchanged_and_can_be_recovered(
         (started,) = harness.jobs(name, namespace=namespace)[ran:]
         assert labels_of(started)[labels.OP] == operation, name
         if name in plans:
-            assert annotations_of(started)[keys.APPROVED_PLAN] == plans[name]["spec"]["planHash"]
+            assert annotations_of(started)[storage_keys.APPROVED_PLAN] == plans[name]["spec"]["planHash"]

@@ -28,8 +28,7 @@ from tests.support.environment import (
     secret,
 )
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, ledger_keys, names
+from captf_controllers.api import labels, ledger_keys, names, storage_keys
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER_IDENTITY, WORKLOAD_KINDS
 from captf_controllers.identity.usage import users_of
 from captf_runtime.client.errors import Invalid
@@ -189,7 +188,7 @@ def forge_mirror(harness: Harness, identity: str, **metadata: Any) -> Object:
     made = secret(names.credential_mirror(identity), {"TOKEN": "forged"})
     made["metadata"] |= {
         "labels": {labels.MIRRORED: "true", labels.MANAGED: "true"},
-        "annotations": {keys.IDENTITY: identity, keys.SOURCE_HASH: "f" * 64},
+        "annotations": {storage_keys.IDENTITY: identity, storage_keys.SOURCE_HASH: "f" * 64},
     } | metadata
     return harness.create(SECRET, made, TEAM)
 
@@ -223,10 +222,13 @@ def test_identity_that_excludes_the_namespace_provides_no_credentials(
         ({"labels": {}}, "False/MirrorFailed"),
         ({"labels": {labels.MIRRORED: "yes"}}, "False/MirrorFailed"),
         ({"annotations": {}}, "False/MirrorFailed"),
-        ({"annotations": {keys.IDENTITY: FORBIDDEN}}, "False/MirrorFailed"),
-        ({"annotations": {keys.IDENTITY: f"{IDENTITY}\n"}}, "False/MirrorFailed"),
-        ({"annotations": {keys.IDENTITY: IDENTITY}}, "True/Mirrored"),
-        ({"annotations": {keys.IDENTITY: IDENTITY, keys.SOURCE_HASH: "x" * 9000}}, "True/Mirrored"),
+        ({"annotations": {storage_keys.IDENTITY: FORBIDDEN}}, "False/MirrorFailed"),
+        ({"annotations": {storage_keys.IDENTITY: f"{IDENTITY}\n"}}, "False/MirrorFailed"),
+        ({"annotations": {storage_keys.IDENTITY: IDENTITY}}, "True/Mirrored"),
+        (
+            {"annotations": {storage_keys.IDENTITY: IDENTITY, storage_keys.SOURCE_HASH: "x" * 9000}},
+            "True/Mirrored",
+        ),
     ],
 )
 def test_existing_secret_with_the_mirror_name_is_used_only_if_it_is_that_mirror(
@@ -256,7 +258,9 @@ def test_forged_mirror_with_an_invalid_identity_name_is_ignored(
     harness: Harness, case: Case, identity: str
 ) -> None:
     obj = harness.add(KIND, "m1")
-    forge_mirror(harness, "odd", annotations={keys.IDENTITY: identity}, ownerReferences=[reference(obj)])
+    forge_mirror(
+        harness, "odd", annotations={storage_keys.IDENTITY: identity}, ownerReferences=[reference(obj)]
+    )
     run(case)
     assert len(case.jobs("apply")) == 1
     assert harness.exists(SECRET, names.credential_mirror("odd"))
@@ -340,7 +344,7 @@ ODD_TIMES = ["0001-01-01T00:00:00+23:59", "9999-12-31T23:59:59-23:59", "9" * 500
 @pytest.mark.parametrize("acquired", [*ODD_TIMES, "yesterday", "2026-02-31T00:00:00Z"])
 def test_forged_lease_time_does_not_block_the_apply(harness: Harness, case: Case, acquired: str) -> None:
     harness.hold_run_lease(KIND, "m1", "captf-tfm-m1-apply-a1-000000", op="apply")
-    patch = {"metadata": {"annotations": {keys.LEASE_ACQUIRED_AT: acquired}}}
+    patch = {"metadata": {"annotations": {storage_keys.LEASE_ACQUIRED_AT: acquired}}}
     harness.client.patch(LEASE, names.run_lease(SUFFIX), patch, TEAM)
     harness.add(KIND, "m1")
     case.settle()
@@ -400,7 +404,7 @@ def test_malformed_job_result_is_recorded_safely(
     harness.client.patch(POD, name_of(pod), {"status": ended}, TEAM, subresource="status")
     harness.end_job(job, succeeded=succeeded)
     assert "evil.example.com" not in run(case, rounds=1)
-    assert annotations_of(harness.client.get(JOB, name_of(job), TEAM))[keys.BOOKKEPT] == "true"
+    assert annotations_of(harness.client.get(JOB, name_of(job), TEAM))[storage_keys.BOOKKEPT] == "true"
     case.delete()
     run(case)
 
@@ -408,7 +412,7 @@ def test_malformed_job_result_is_recorded_safely(
 def forge_job(harness: Harness, name: str, op: str, controller: Object) -> None:
     given = {labels.OP: op, labels.ATTEMPT: "9" * 40, labels.MANAGED: "true"}
     job = harness.add_job(name, **names.owner_labels(KIND, "m1"), **given)
-    owners, notes = [reference(controller, controller=True)], {keys.RESTORE_SERIAL: "9" * 6000}
+    owners, notes = [reference(controller, controller=True)], {storage_keys.RESTORE_SERIAL: "9" * 6000}
     harness.client.patch(JOB, name, {"metadata": {"ownerReferences": owners, "annotations": notes}}, TEAM)
     harness.end_job(job, succeeded=True)
 
@@ -461,7 +465,10 @@ def test_forged_status_does_not_fail_the_reconcile(applied: Case, status: str) -
     assert len(applied.jobs("destroy")) == 1
 
 
-RECORDED = {keys.IDENTITY: "../../team-b/secrets/x", ledger_keys.UNCONFIRMED_APPLY: "../../team-b/jobs/x"}
+RECORDED = {
+    storage_keys.IDENTITY: "../../team-b/secrets/x",
+    ledger_keys.UNCONFIRMED_APPLY: "../../team-b/jobs/x",
+}
 
 
 @pytest.mark.parametrize("note", RECORDED)
@@ -547,9 +554,9 @@ def test_forged_backup_with_a_huge_serial_does_not_fail_the_reconcile(
     name = f"forged-{serial}"
     notes = {
         **annotations_of(made),
-        keys.STATE_BACKUP_SERIAL: serial,
-        keys.STATE_BACKUP_SET: name,
-        keys.STATE_BACKUP_RESOURCES: "9" * 15,
+        storage_keys.STATE_BACKUP_SERIAL: serial,
+        storage_keys.STATE_BACKUP_SET: name,
+        storage_keys.STATE_BACKUP_RESOURCES: "9" * 15,
     }
     forge_state_secret(harness, name, labels_of(made), notes, made["data"]["tfstate"])
     applied.annotate(restore_state=serial)
@@ -571,11 +578,11 @@ def test_forged_backups_neither_block_backups_nor_prune_other_secrets(
     target = names.state_secret(names.state_suffix(TEAM, "TerraformCluster", "prod"))
     for index in range(8):
         notes = {
-            keys.STATE_BACKUP_SET: target,
-            keys.STATE_BACKUP_CHUNK: str(index) * 12,
-            keys.STATE_BACKUP_CHUNKS: "9" * 5000,
-            keys.STATE_BACKUP_SERIAL: "9" * 5000,
-            keys.STATE_BACKUP_TAKEN_AT: taken,
+            storage_keys.STATE_BACKUP_SET: target,
+            storage_keys.STATE_BACKUP_CHUNK: str(index) * 12,
+            storage_keys.STATE_BACKUP_CHUNKS: "9" * 5000,
+            storage_keys.STATE_BACKUP_SERIAL: "9" * 5000,
+            storage_keys.STATE_BACKUP_TAKEN_AT: taken,
         }
         forge_state_secret(harness, f"forged-{index}", given, notes)
     harness.write_state(KIND, "m1", serial=50)
@@ -662,7 +669,7 @@ def test_existing_secrets_with_the_record_names_do_not_fail_the_reconcile(
     made["metadata"] |= {
         "labels": {labels.MANAGED: "true", labels.OWNER_KIND: KIND, labels.OWNER_NAME: "other"},
         "annotations": {
-            keys.INPUTS_HASH: ESCAPE,
+            storage_keys.INPUTS_HASH: ESCAPE,
             ledger_keys.PENDING_CLUSTER_OUTPUTS: "[" * 9000,
             ledger_keys.PARTIAL_CLUSTER_OUTPUTS: "{" * 9000,
         },

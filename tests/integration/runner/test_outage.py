@@ -23,8 +23,7 @@ from tests.integration.runner.test_progress import (
 from tests.integration.runner.test_state import BASE, CONFIG, LINEAGE, STATE, TEAM, Pod, pod, state
 from tests.support.fake_runtime import change
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import ledger_keys
+from captf_controllers.api import ledger_keys, storage_keys
 from captf_runtime.objects import LEASE, SECRET, uid_of
 from captf_runtime.testing.faults import Match, forbidden, unavailable
 from captf_runtime.testing.waiting import eventually
@@ -62,7 +61,7 @@ def finish(pod: Pod, process: subprocess.Popen[str]) -> Any:
 
 def lock_as(pod: Pod, host: str) -> None:
     info = {"ID": "lock-1", "Who": f"user@{host}", "Created": datetime.now(UTC).isoformat()}
-    metadata = {"name": f"lock-{BASE}", "annotations": {keys.LOCK_INFO: json.dumps(info)}}
+    metadata = {"name": f"lock-{BASE}", "annotations": {storage_keys.LOCK_INFO: json.dumps(info)}}
     pod.client.create(LEASE, {"metadata": metadata, "spec": {"holderIdentity": "lock-1"}}, TEAM)
 
 

@@ -16,8 +16,7 @@ from tests.support.environment.defaults import (
 from tests.support.environment.states import StateActions
 from tests.support.fake_server import ValidatingApiServer
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import ledger_keys, names
+from captf_controllers.api import ledger_keys, names, storage_keys
 from captf_runtime.objects import (
     JOB,
     POD,
@@ -295,7 +294,7 @@ class JobActions(StateActions):
             self._push_backup(job, kind, name, namespace)
 
     def _push_backup(self, job: Object, kind: str, name: str, namespace: str) -> None:
-        serial = annotations_of(job)[keys.RESTORE_SERIAL]
+        serial = annotations_of(job)[storage_keys.RESTORE_SERIAL]
         suffix = names.state_suffix(namespace, kind, name)
         backup = self.client.get(SECRET, names.state_backup(suffix, int(serial)), namespace)
         self.write_state(kind, name, payload=base64.b64decode(backup["data"]["tfstate"]), namespace=namespace)

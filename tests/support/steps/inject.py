@@ -19,8 +19,7 @@ from tests.support.owned_objects import (
     remove,
 )
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
+from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_runtime.objects import (
     JOB,
@@ -143,7 +142,7 @@ def lost_per_run_secret(case: Case) -> None:
 
 
 def incomplete_backup(case: Case) -> None:
-    patch_metadata(case, case.backups(), annotations={keys.STATE_BACKUP_CHUNKS: "2"})
+    patch_metadata(case, case.backups(), annotations={storage_keys.STATE_BACKUP_CHUNKS: "2"})
 
 
 def no_usable_inputs(case: Case) -> None:

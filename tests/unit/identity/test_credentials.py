@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from tests.support.memory_api import MemoryApi, stale_write_conflict
 
-from captf_controllers.api import annotations, labels
+from captf_controllers.api import labels, storage_keys
 from captf_controllers.api.cluster import TerraformClusterSpec
 from captf_controllers.api.identity import TerraformClusterIdentitySpec
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
@@ -294,8 +294,8 @@ class TestMirror:
         assert mirror["data"] == {"AWS_ACCESS_KEY_ID": b64("AKIA")}
         assert mirror["metadata"]["labels"] == {labels.MIRRORED: "true", labels.MANAGED: "true"}
         assert mirror["metadata"]["annotations"] == {
-            annotations.IDENTITY: "aws",
-            annotations.SOURCE_HASH: source_hash({"AWS_ACCESS_KEY_ID": b"AKIA"}),
+            storage_keys.IDENTITY: "aws",
+            storage_keys.SOURCE_HASH: source_hash({"AWS_ACCESS_KEY_ID": b"AKIA"}),
         }
         assert mirror["metadata"]["ownerReferences"] == [
             {
@@ -344,8 +344,8 @@ class TestMirror:
         "metadata",
         [
             {},
-            {"labels": {labels.MIRRORED: "true"}, "annotations": {annotations.IDENTITY: "other"}},
-            {"annotations": {annotations.IDENTITY: "aws"}},
+            {"labels": {labels.MIRRORED: "true"}, "annotations": {storage_keys.IDENTITY: "other"}},
+            {"annotations": {storage_keys.IDENTITY: "aws"}},
         ],
     )
     def test_foreign_secret_with_the_same_name_is_not_modified(self, ready_api, metadata):
@@ -356,7 +356,7 @@ class TestMirror:
         assert credentials.error is None
         message = credentials.observations[1].message
         assert all(
-            part in message for part in (MIRROR, labels.MIRRORED, annotations.IDENTITY, "never overwritten")
+            part in message for part in (MIRROR, labels.MIRRORED, storage_keys.IDENTITY, "never overwritten")
         )
         assert self.mirror(ready_api) == stored
 

@@ -9,7 +9,7 @@ from tests.support.job_objects import at, job_object
 from tests.support.memory_api import MemoryApi
 from tests.unit.identity.test_credentials import Sink
 
-from captf_controllers.api import annotations, labels
+from captf_controllers.api import labels, storage_keys
 from captf_controllers.api.kinds import (
     CLUSTER,
     TERRAFORM_CLUSTER,
@@ -130,7 +130,7 @@ def mirror(api, namespace="ns", identity="aws", name="captf-creds-aws", mirrored
                 "name": name,
                 "namespace": namespace,
                 "labels": {labels.MIRRORED: mirrored},
-                "annotations": {annotations.IDENTITY: identity},
+                "annotations": {storage_keys.IDENTITY: identity},
                 **meta,
             }
         },

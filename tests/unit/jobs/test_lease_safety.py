@@ -20,7 +20,7 @@ from tests.support.examples import examples
 from tests.support.job_objects import NOON, job_object, pod_object
 from tests.support.memory_api import MemoryApi
 
-from captf_controllers.api import annotations as keys
+from captf_controllers.api import storage_keys
 from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.launch import CREATE_TIMEOUT_SECONDS, launch
 from captf_controllers.jobs.leases import Claim, LeaseMemory, Leases
@@ -203,7 +203,7 @@ class Simulation:
 
     def move_into_the_future(self, lease: Object) -> None:
         """Set the lease's acquire time to next year, as if the holder's clock were ahead."""
-        lease["metadata"]["annotations"][keys.LEASE_ACQUIRED_AT] = "2027-09-25T12:00:00Z"
+        lease["metadata"]["annotations"][storage_keys.LEASE_ACQUIRED_AT] = "2027-09-25T12:00:00Z"
         lease["spec"]["acquireTime"] = "2027-09-25T12:00:00Z"
         self.api.put(LEASE, lease)
 

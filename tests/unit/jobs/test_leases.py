@@ -6,7 +6,7 @@ import pytest
 from tests.support.job_objects import NAME, NOON, at, job, job_object, pod, pod_object
 from tests.support.memory_api import MemoryApi
 
-from captf_controllers.api import annotations, labels, names
+from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.launch import Deferred, launch
 from captf_controllers.jobs.leases import Claim, Leases
@@ -71,9 +71,9 @@ def test_lease_records_holder_operation_time_and_duration(api):
         labels.CLUSTER_NAME: "prod",
     }
     assert lease["metadata"]["annotations"] == {
-        annotations.LEASE_OP: "apply",
-        annotations.LEASE_OWNER: "web",
-        annotations.LEASE_ACQUIRED_AT: "2026-09-25T12:00:00.000000Z",
+        storage_keys.LEASE_OP: "apply",
+        storage_keys.LEASE_OWNER: "web",
+        storage_keys.LEASE_ACQUIRED_AT: "2026-09-25T12:00:00.000000Z",
     }
     assert lease["spec"] == {
         "holderIdentity": "job-1",
@@ -102,7 +102,7 @@ def test_lease_is_held_until_job_and_pod_end_or_it_expires(api, dated, outcome, 
     if dated == "by its creation":
         lease["metadata"]["annotations"], lease["spec"] = {}, {"holderIdentity": NAME}
     elif dated == "in the future":  # The age is measured from when this version was first seen.
-        lease["metadata"]["annotations"][annotations.LEASE_ACQUIRED_AT] = "2027-09-25T12:00:00Z"
+        lease["metadata"]["annotations"][storage_keys.LEASE_ACQUIRED_AT] = "2027-09-25T12:00:00Z"
         api.put(LEASE, lease)
         assert leases.live()
         api.time.advance(9000)

@@ -6,7 +6,7 @@ import pytest
 from tests.support.job_objects import at, job, job_object, pod, result
 from tests.support.memory_api import MemoryApi
 
-from captf_controllers.api import annotations
+from captf_controllers.api import storage_keys
 from captf_controllers.jobs.outcomes import (
     annotate_outcome,
     classify,
@@ -57,10 +57,10 @@ def test_finish_time_falls_back_to_completion_and_then_to_creation():
 
 
 OUTCOME_ANNOTATIONS = {
-    "interrupted": annotations.INTERRUPTED,
-    "blocked": annotations.DESTRUCTIVE_PLAN_BLOCKED,
-    "plan_changed": annotations.PLAN_CHANGED,
-    "plan_unreadable": annotations.PLAN_UNREADABLE,
+    "interrupted": storage_keys.INTERRUPTED,
+    "blocked": storage_keys.DESTRUCTIVE_PLAN_BLOCKED,
+    "plan_changed": storage_keys.PLAN_CHANGED,
+    "plan_unreadable": storage_keys.PLAN_UNREADABLE,
 }
 OK, FAILED, LATE = (
     {"outcome": "Complete"},

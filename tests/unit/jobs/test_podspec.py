@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from captf_controllers.api import annotations
+from captf_controllers.api import storage_keys
 from captf_controllers.api.workspace import OPERATIONS, JobPolicy
 from captf_controllers.jobs.podspec import (
     Approval,
@@ -126,7 +126,7 @@ def source_of(job):
 @pytest.mark.parametrize("op", OPERATIONS)
 def test_inputs_hash_is_annotated_on_apply_plan_and_restore_jobs(op):
     found = build_job(request(op=op, inputs_hash=""))["metadata"].get("annotations", {})
-    assert (annotations.INPUTS_HASH in found) is (op in ("apply", "plan", "restore"))
+    assert (storage_keys.INPUTS_HASH in found) is (op in ("apply", "plan", "restore"))
 
 
 def test_a_lock_id_is_not_expanded_by_the_kubelet():
@@ -208,7 +208,7 @@ def test_well_formed_lineage_is_checked_except_by_a_restore(lineage):
             lineage == "6e1f-0c5a" and op != "restore",
         )
         assert (f"--state-lineage={lineage}" in source_of(job)["args"]) is held
-        assert (job["metadata"].get("annotations", {}).get(annotations.STATE_LINEAGE) == lineage) is held
+        assert (job["metadata"].get("annotations", {}).get(storage_keys.STATE_LINEAGE) == lineage) is held
 
 
 @pytest.mark.parametrize("empty", [{"service_account": ""}, {"guard": Guard("")}])

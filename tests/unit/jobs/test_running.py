@@ -6,7 +6,7 @@ import pytest
 from tests.support.job_objects import RECORDED, at, job, job_object, pod, pod_object, result
 from tests.support.memory_api import MemoryApi
 
-from captf_controllers.api import annotations, names
+from captf_controllers.api import names, storage_keys
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.operations import next_image
@@ -100,7 +100,7 @@ def test_failed_apply_may_have_applied_unless_its_pod_shows_otherwise(api, its_p
 
 def test_without_a_pod_only_an_untouched_lock_proves_that_nothing_was_applied(api):
     def crashed_since(version):
-        job_annotations = {annotations.STATE_LOCK_VERSION: version}
+        job_annotations = {storage_keys.STATE_LOCK_VERSION: version}
         return crashed(api, classify(job(outcome="Failed", job_annotations=job_annotations), []), SUFFIX)
 
     def fail(*_):
@@ -137,11 +137,11 @@ class TestImages:
         assert choose_image("", "", "") is None
 
     def test_next_image_skips_unpullable_images(self):
-        view = job(image="p", job_annotations={annotations.IMAGE_FALLBACKS: '["r","s"]'})
+        view = job(image="p", job_annotations={storage_keys.IMAGE_FALLBACKS: '["r","s"]'})
         assert next_image(view, "s", ()) == "r"
         assert next_image(view, "t", ("r", "s")) == "t"
         assert next_image(view, "", ("r", "s")) == ""
 
     @pytest.mark.parametrize("text", ["", "{", "[1]", '"x"', "null"])
     def test_malformed_fallback_annotation_is_ignored(self, text):
-        assert next_image(job(job_annotations={annotations.IMAGE_FALLBACKS: text}), "", ()) == ""
+        assert next_image(job(job_annotations={storage_keys.IMAGE_FALLBACKS: text}), "", ()) == ""

@@ -13,7 +13,7 @@ from hack import api_reference, reference
 
 import captf_controllers
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import conditions, labels, ledger_keys, reasons
+from captf_controllers.api import conditions, labels, ledger_keys, reasons, storage_keys
 from captf_controllers.api.catalog import Catalog
 
 SOURCE = Path(captf_controllers.__file__).parent
@@ -74,9 +74,10 @@ def test_a_reason_that_is_only_compared_does_not_count_as_set() -> None:
         (reasons, reasons.REASONS | reasons.EVENTS, {"_STATE_READABLE_AGAIN"}),
         (keys, keys.ANNOTATIONS, {"TRUE", "REPLICAS_MANAGED_BY_CAPTF"}),
         (ledger_keys, ledger_keys.LEDGER_KEYS, set()),
+        (storage_keys, storage_keys.STORAGE_KEYS, set()),
         (labels, labels.LABELS, {"TRUE"}),
     ],
-    ids=["conditions", "reasons", "annotations", "ledger keys", "labels"],
+    ids=["conditions", "reasons", "annotations", "ledger keys", "storage keys", "labels"],
 )
 def test_every_name_is_a_plain_string_with_a_description(
     module: ModuleType, documented: Catalog, values: set[str]

@@ -16,8 +16,7 @@ from typing import Any, Final, Literal, NamedTuple
 import click
 import msgspec
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import reasons
+from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.kinds import TERRAFORM_PLAN
 from captf_controllers.approvals.plans import PlanView, owned_plans
 from captf_controllers.cli.connection import Connection, permission
@@ -215,7 +214,7 @@ class _History:
             for event in self.events
             if event.reason in _DECIDED and plan.created < event.time <= latest
         ]
-        ends += [job.created for job in self.jobs if job.annotations.get(keys.PLAN) == plan.name]
+        ends += [job.created for job in self.jobs if job.annotations.get(storage_keys.PLAN) == plan.name]
         verdict = f"by {plan.approved_by}" if plan.approved else "not approved"
         return Bar("approval", "approval", plan.created, min(ends, default=None), f"{verdict}: {plan.name}")
 

@@ -9,7 +9,7 @@ from functools import partial
 import msgspec
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
+from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.canonical import canonical
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.api.owner import Owner
@@ -261,7 +261,7 @@ def _credentials_fingerprint(
             name = names.credential_mirror(identity.name)
             mirrors = cache.list(SECRET, owner.namespace, label_selector=MIRRORS)
             mirror = next((item for item in mirrors if name_of(item) == name), None) or read(name)
-            version = annotations_of(mirror).get(keys.SOURCE_HASH, "")
+            version = annotations_of(mirror).get(storage_keys.SOURCE_HASH, "")
         elif source := source_of(cache.get(TERRAFORM_CLUSTER_IDENTITY, identity.name)):
             version = source_hash(secret_bytes(client.get(SECRET, source.name, source.namespace)))
     return version and fingerprint(owner.uid, version)

@@ -12,7 +12,7 @@ from functools import partial
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
-from captf_controllers.api import reasons
+from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.conditions import FALSE, TRUE, UNKNOWN
 from captf_controllers.api.kinds import CLUSTER
 from captf_controllers.approvals import changes
@@ -459,7 +459,7 @@ def _remediation(results: Results, finding: str) -> MaybeCondition:
             detail=finding,
         )
     newest = results.jobs.newest("apply")
-    if newest is None or newest.succeeded or not newest.job.marked(keys.DRIFT_REMEDIATION):
+    if newest is None or newest.succeeded or not newest.job.marked(storage_keys.DRIFT_REMEDIATION):
         return _condition(TRUE, reasons.DRIFT_PENDING, finding)
     if newest.blocked:
         outcome = "was blocked (see ApplyJobSucceeded)"

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import reasons
+from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.workspace import WorkspaceStatus
 from captf_controllers.jobs import summaries
 from captf_controllers.jobs.history import History, retry_note
@@ -50,7 +49,7 @@ def _outcome(job: FinishedJob, retry: str) -> EventSpec | None:
         return _succeeded(job) if job.op in ("apply", "destroy") else None
     if job.blocked:
         note = f"Job {job.name} stopped before a plan that needs approval; nothing was applied"
-        if job.job.annotations.get(keys.APPROVAL_HASH):
+        if job.job.annotations.get(storage_keys.APPROVAL_HASH):
             note += "; the plan was checked because the cluster's exports changed"
         return EventSpec("Warning", reasons.DESTRUCTIVE_PLAN_BLOCKED, note, job.name)
     if job.interrupted:

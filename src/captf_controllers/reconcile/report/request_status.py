@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
-from captf_controllers.api import reasons
+from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.workspace import MAX_REQUEST_MESSAGE, RequestPhase, RunRequest
 from captf_controllers.jobs import summaries
 from captf_controllers.jobs.operations import BACKGROUND, condition_type
@@ -39,7 +38,7 @@ def update_requests(results: Results, conditions: Observations) -> None:
     # The annotation is patched before the status. If only the first patch succeeded, the request would count as
     # handled and never be reported. A start or a rejection is therefore remembered by the following reconcile.
     reported = (one for one in requests if one not in changed or one.phase not in ("Running", "Rejected"))
-    results.annotate(keys.HANDLED_REQUESTS, run_requests.handled_annotation(results, reported))
+    results.annotate(storage_keys.HANDLED_REQUESTS, run_requests.handled_annotation(results, reported))
 
 
 def _queue_event(results: Results, request: RunRequest) -> None:
