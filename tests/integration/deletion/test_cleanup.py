@@ -554,6 +554,8 @@ def test_sweep_removes_only_unused_subjects_from_a_namespace_in_use(harness: Har
     harness.add("TerraformCluster", "prod", jobs={"serviceAccountName": "sa-old"})
     harness.settle("TerraformCluster", "prod")
     job = harness.running_job("prod")
+    # The durable inputs would keep sa-old bound for a destroy. Without them, only the Job and its pod use it.
+    Case(harness, "TerraformCluster").remove_secret("captf-inputs-c-prod")
     harness.patch("TerraformCluster", "prod", {"spec": {"jobs": {"serviceAccountName": "sa-new"}}})
     binding = harness.client.get(ROLE_BINDING, RUNNER, TEAM)
     subjects = [
