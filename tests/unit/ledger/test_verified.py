@@ -1,0 +1,94 @@
+"""A Job is compared with the values that last saw the resources."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import msgspec
+import pytest
+
+from captf_controllers.api.owner import Owner
+from captf_controllers.inputs.rendering import Files
+from captf_controllers.ledger import transitions
+from captf_controllers.ledger.model import Ledger
+from captf_controllers.ledger.stored_inputs import RunInputs
+from captf_controllers.ledger.verified import request_verification, values_verified, witness_for
+
+NOW = datetime(2026, 1, 1, tzinfo=UTC)
+
+
+def inputs(job: str = "first", **values: Any) -> RunInputs:
+    tfvars = {"replicas": 1, "bootstrap_data": "", "captf_cluster_outputs": {}, "region": "east"} | values
+    return RunInputs(
+        Files(b"{}", json.dumps(tfvars).encode()), "h", "image:1", "cloud", "", job, environment="{}"
+    )
+
+
+def applied(run: RunInputs, ledger: Ledger | None = None, kind: str = "TerraformMachinePool") -> Ledger:
+    """Return the ledger after a successful apply that reported no verified values, as in earlier releases."""
+    ledger = transitions.apply_started(ledger or Ledger(Owner(kind, "team", "one", "uid")), run)
+    return transitions.apply_succeeded(transitions.inputs_applied(ledger, run.job, run, ""), run.job)
+
+
+def verified(ledger: Ledger, key: str, *seen: str, **more: Any) -> Ledger:
+    return values_verified(ledger, request_verification(ledger, inputs(), "salt"), key, seen, **more)
+
+
+@pytest.mark.parametrize(
+    ("run", "changed"),
+    [
+        (inputs(replicas=3, bootstrap_data="eA=="), ()),
+        (inputs(region="west", size=1), ("variables.region", "variables.size")),
+        (inputs(captf_cluster_outputs={"region": "west"}), ("exports",)),
+        (replace(inputs(), image="image:2"), ("source.image",)),
+        (replace(inputs(), identity_kind="Secret"), ("identityRef",)),
+        (replace(inputs(), environment='{"env":[]}'), ("jobs",)),
+    ],
+)
+def test_changed_settings_are_named(run: RunInputs, changed: tuple[str, ...]) -> None:
+    request = request_verification(verified(applied(inputs()), "key"), run, "unused")
+    assert (request.changed, request.credentials, request.salt) == (changed, "key", "salt")
+
+
+def test_applied_inputs_of_an_earlier_release_are_verified_except_for_their_credentials() -> None:
+    request = request_verification(applied(inputs()), inputs(), "salt")
+    assert (request.changed, request.credentials) == ((), "")
+    without_environment = applied(replace(inputs(), environment=""))
+    assert request_verification(without_environment, inputs(), "salt").changed == ("jobs",)
+
+
+def test_inputs_of_an_apply_that_never_ran_are_not_verified() -> None:
+    ledger = transitions.apply_started(Ledger(Owner("TerraformCluster", "team", "one", "uid")), inputs())
+    assert request_verification(ledger, inputs(), "salt").changed == ("unknown",)
+
+
+def test_apply_without_a_result_replaces_the_verified_values() -> None:
+    ledger = transitions.apply_started(verified(applied(inputs()), "key"), inputs("second", region="west"))
+    assert request_verification(ledger, inputs(), "new").changed == ()
+    request = request_verification(transitions.resources_changed(ledger, "second"), inputs(), "new")
+    assert (request.changed, request.credentials) == (("variables.region",), "")
+
+
+def test_fingerprints_of_many_variables_fit_in_an_annotation() -> None:
+    many = inputs(**{f"variable_{number}": number for number in range(20_000)})
+    request = request_verification(applied(inputs()), many, "salt")
+    assert "variables" in request.changed
+    assert len(msgspec.json.encode(request)) < 1000
+
+
+@pytest.mark.parametrize("kind", ["TerraformCluster", "TerraformMachinePool"])
+def test_only_a_cluster_is_a_witness_for_the_key_that_created_it(kind: str) -> None:
+    ledger = verified(verified(applied(inputs(), kind=kind), "key"), "key", "aws")
+    assert (witness_for(ledger.verified, NOW) is not None) == (kind == "TerraformCluster")
+    witness = witness_for(verified(ledger, "rotated", "aws").verified, NOW)
+    assert (witness.credentials, witness.providers) == ("rotated", ("aws",))
+
+
+def test_cluster_that_was_moved_to_another_account_is_no_witness_for_older_machines() -> None:
+    ledger = verified(applied(inputs(), kind="TerraformCluster"), "key", "aws")
+    ledger = verified(verified(ledger, "other account", relocated=NOW), "rotated", "aws")
+    assert witness_for(ledger.verified, NOW - timedelta(days=1)) is None
+    assert witness_for(ledger.verified, NOW + timedelta(days=1)) is not None
