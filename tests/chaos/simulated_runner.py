@@ -283,15 +283,9 @@ class SimulatedRunner:
         env, run = self.env, self.env.run_of(job)
         tail = run.verification.explain([ADDRESS]) if outcome == "blocked" else "Error: boom"
         verification = run.verification.report(run.observation)
-        env.finish_job(job, outcome, steps=steps, plan=plan, tail=tail, verification=verification)
+        env.finish_job(job, outcome, steps=steps, plan=plan, tail=tail, verification=verification, **fields)
         if outcome == "failed":
             run.failed_at = env.clock.now()
-        if fields:
-            statuses = env.client.get(POD, pod_name(job), TEAM)["status"]["containerStatuses"]
-            terminated = statuses[0]["state"]["terminated"]
-            terminated["message"] = json.dumps(json.loads(terminated["message"]) | fields)
-            change = {"status": {"containerStatuses": statuses}}
-            env.client.patch(POD, pod_name(job), change, TEAM, subresource="status")
 
     def _outputs(self, run: Run) -> dict[str, Any]:
         """Return the module's outputs, which are all sensitive. The health message quotes a secret variable."""

@@ -209,7 +209,7 @@ JOB_CANNOT_START: Final = _reason(
 )
 DESTRUCTIVE_PLAN_BLOCKED: Final = _reason(
     "DestructivePlanBlocked",
-    "the apply would delete or replace resources, or change imported ones, and needs approval",
+    "the apply would delete or replace resources, change imported ones or forget missing ones, and needs approval",
     ends="the plan is approved, or the inputs change",
 )
 PLAN_AWAITING_APPROVAL: Final = _reason(
@@ -610,7 +610,7 @@ EVENT_DESTROY_INPUTS_MISMATCH: Final = _event(
 )
 EVENT_CLOUD_ACCESS_CHANGED: Final = _event(
     "CloudAccessChanged",
-    "The identity or the Job environment has changed since the last apply.",
+    "A machine's Job is retried with the applied identity or Job environment, which differs from the current one.",
     type="Warning",
 )
 EVENT_JOB_CREATED: Final = _event(

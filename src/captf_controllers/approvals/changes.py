@@ -63,17 +63,15 @@ def transitions_from_jobs(
     """Return the changes of TerraformPlan phases that newly finished Jobs cause.
 
     A successful apply makes its plan Applied. An apply whose plan differed from the approved one makes it Failed. A
-    successful restore Job supersedes all Pending and Approved plans. A refresh that explains the missing resources of
-    a plan supersedes that plan.
+    successful Job that changes the state in another way may supersede a plan.
     """
     by_name = {plan.name: plan for plan in plans if plan.live}
     transitions = []
     for job in finished:
-        if job.op == "restore" and job.is_new and job.succeeded:
-            transitions += [_supersede(plan, "the state was replaced") for plan in by_name.values()]
-        if job.is_new and job.succeeded and job.op in BACKGROUND:
-            explained = (plan for plan in by_name.values() if _explains_missing(job, plan))
-            transitions += [_supersede(plan, f"Job {job.name} has verified the state") for plan in explained]
+        if job.is_new and job.succeeded:
+            transitions += [
+                _supersede(plan, why) for plan in by_name.values() if (why := _outdated_by(job, plan))
+            ]
         plan = by_name.get(job.job.annotations.get(storage_keys.PLAN, ""))
         if plan is None or job.op != "apply" or not job.is_new:
             continue
@@ -87,16 +85,20 @@ def transitions_from_jobs(
     return transitions
 
 
-def _explains_missing(refresh: FinishedJob, plan: PlanView) -> bool:
-    """Return whether a refresh with the applied values shows that the plan's missing resources are no problem.
-
-    Either the refresh has removed resources that were really deleted, or it has verified the credentials and nothing
-    else had changed.
-    """
-    found = refresh.verification
-    if not plan.summary.missing or found is None:
-        return False
-    return found.missing > 0 or plan.summary.changed_settings == CREDENTIALS
+def _outdated_by(job: FinishedJob, plan: PlanView) -> str:
+    """Return why a successful Job has made a plan outdated, or ""."""
+    if job.op == "restore":
+        return "the state was replaced"
+    # A refresh with the applied values has either removed resources that were really deleted, or verified the
+    # credentials when nothing else had changed.
+    found = job.verification if job.op in BACKGROUND and plan.summary.missing else None
+    if found is not None and (found.missing or plan.summary.changed_settings == CREDENTIALS):
+        return f"Job {job.name} has verified the state"
+    # A pool has scaled in with its held exports. Those deletions may have been the only reason for the approval.
+    changes = job.result.changes if job.result is not None and not plan.approved else None
+    if changes is not None and changes.destroy and job.job.marked(storage_keys.HELD_CLUSTER_OUTPUTS):
+        return f"Job {job.name} has made some of its changes"
+    return ""
 
 
 def plans_with_replaced_credentials(plans: Sequence[PlanView]) -> list[PhaseTransition]:

@@ -10,7 +10,7 @@ from tests.support.deletion_case import arguments_of
 from tests.support.environment import OUTPUTS, TEAM, Harness, Outcome
 
 from captf_controllers.api.hashes import exports_hash
-from captf_controllers.api.kinds import TERRAFORM_PLAN
+from captf_controllers.api.kinds import MACHINE_POOL, TERRAFORM_PLAN
 from captf_runtime.objects import JOB, SECRET, Object, annotations_of, labels_of, name_of
 
 KIND, NAME = "TerraformMachinePool", "workers"
@@ -107,6 +107,26 @@ def test_reverted_change_needs_no_approval(harness: Harness) -> None:
     harness.reconcile(KIND, NAME)
     assert harness.status_and_reason(KIND, NAME, "ApplyJobSucceeded") == "True/ApplySucceeded"
     assert len(harness.events.of("DestructivePlanBlocked", NAME)) == 1
+
+
+@pytest.mark.parametrize("harmless", [True, False])
+def test_scale_in_during_a_change_of_exports_needs_no_approval(harness: Harness, harmless: bool) -> None:
+    harness.client.patch(MACHINE_POOL, NAME, {"spec": {"replicas": 0}}, TEAM)
+    harness.finish_job(guarded(harness), "blocked", plan=PLAN, steps=("init", "plan"))
+    harness.advance(1)
+    harness.settle(KIND, NAME)
+    scale_in = harness.running_job(NAME, op="apply")
+    assert "--guard-deletes" not in arguments_of(scale_in)
+    harness.finish_job(scale_in, changes={"destroy": 1})
+    harness.advance(1)
+    harness.settle(KIND, NAME)
+    retry = harness.running_job(NAME, op="apply")
+    assert "--guard-deletes" in arguments_of(retry)
+    harness.finish_job(retry, "succeeded" if harmless else "blocked", plan=None if harmless else PLAN)
+    harness.settle(KIND, NAME)
+    assert sorted(map(phase, plans(harness))) == ["Pending"] * (not harmless) + ["Superseded"]
+    applied = exports_hash({"network_id": "net-2" if harmless else "net-1"})
+    assert record(harness)["captf.io/applied-cluster-outputs-hash"] == applied
 
 
 def test_repeating_a_reverted_change_creates_a_new_plan(harness: Harness) -> None:

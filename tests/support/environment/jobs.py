@@ -152,13 +152,13 @@ class JobActions(StateActions):
         serial: int | None = None,
         plan: Mapping[str, Any] | None = None,
         drift: Mapping[str, Any] | None = None,
-        verification: Mapping[str, Any] | None = None,
         errors: tuple[str, ...] = (),
+        **fields: Any,
     ) -> None:
         """End a Job as the runner and the Job controller would.
 
         A successful apply writes a state with the outputs in ``state`` and with ``resources`` resources. A successful
-        destroy empties the state.
+        destroy empties the state. ``fields`` are added to the result document.
         """
         namespace, name = namespace_of(job), name_of(job)
         op = labels_of(job)["captf.infrastructure.cluster.x-k8s.io/op"]
@@ -168,8 +168,8 @@ class JobActions(StateActions):
         if outcome == "succeeded":
             self._write_state(job, op, state, resources, serial)
         message = self._result(op, outcome, tail, steps, plan, drift, errors)
-        if message and verification:
-            message = json.dumps(json.loads(message) | {"verification": verification})
+        if message and any(fields.values()):
+            message = json.dumps(json.loads(message) | fields)
         now = format_time(self.clock.now())
         if "apply" not in steps:
             self.record_progress(job)
