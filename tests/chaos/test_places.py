@@ -188,6 +188,7 @@ def resize(env: CheckedEnvironment, ref: ObjectRef) -> None:
 
 
 def replace_machine(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    actions.collect_garbage(env, ref)
     (actions.delete if env.object_of(MACHINE_REF) else actions.create)(env, MACHINE_REF)
 
 
@@ -240,6 +241,7 @@ def sequences(events: list[Event]) -> st.SearchStrategy[list[tuple[Event, Object
 def play(env: CheckedEnvironment, events: list[tuple[Event, ObjectRef, bool]]) -> None:
     starting_points.reset(env, starting_points.all_ready)
     for event, ref, reconcile in events:
+        env.advance(1)
         event(env, ref)
         for target in ALL_REFS if reconcile else ():
             env.checked_reconcile(target)
@@ -254,25 +256,29 @@ def test_no_mistake_loses_infrastructure(
     run_normally(module_env, 4, seconds=661)
 
 
+def assert_no_person_is_needed(env: CheckedEnvironment, events: list[tuple[Event, ObjectRef, bool]]) -> None:
+    """Check that the objects settle after the events, and that they can be deleted in the order of Cluster API."""
+    play(env, events)
+    run_normally(env, 8, seconds=661)
+    assert not pending_plans(env)
+    for ref in reversed(ALL_REFS):
+        conditions = conditions_of(env.object_of(ref) or {})
+        for type_ in ("StateReadable", "ApplyJobSucceeded"):
+            assert conditions.get(type_, {}).get("status") != "False", conditions[type_]
+        actions.delete(env, ref)
+        for _ in range(8):
+            if env.has_finalizer(ref):
+                run_normally(env, 1, seconds=661)
+        assert not env.has_finalizer(ref), conditions_of(env.object_of(ref) or {})
+    assert not env.cloud.existing
+
+
 # The two changes are not mixed: no object can verify a new key of an identity that its cluster has stopped using.
 @pytest.mark.parametrize("change", [change_key, switch_identity])
 def test_ordinary_work_never_needs_a_person(module_env: CheckedEnvironment, change: Event) -> None:
     @chaos_profile(6)
     @given(sequences([change, *ORDINARY, change]))
     def check(events: list[tuple[Event, ObjectRef, bool]]) -> None:
-        env = module_env
-        play(env, events)
-        run_normally(env, 10, seconds=661)
-        assert not pending_plans(env)
-        for ref in reversed(ALL_REFS):
-            conditions = conditions_of(env.object_of(ref) or {})
-            for type_ in ("StateReadable", "ApplyJobSucceeded"):
-                assert conditions.get(type_, {}).get("status") != "False", conditions[type_]
-            actions.delete(env, ref)
-        for _ in range(12):
-            if any(map(env.has_finalizer, ALL_REFS)):
-                run_normally(env, 1, seconds=661)
-        assert not env.cloud.existing
-        assert not [conditions_of(obj) for obj in map(env.object_of, ALL_REFS) if obj]
+        assert_no_person_is_needed(module_env, events)
 
     check()
