@@ -20,7 +20,7 @@ QUICK_TESTS := tests/unit --ignore=tests/unit/project tests/integration/reconcil
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run quickstart quickstart-clean runner test test-quick test-lowest e2e aws docs lint bench bench-fleet bench-job manifests release wheel publish-image publish-files lock image clean
+.PHONY: help setup run quickstart quickstart-clean runner test test-quick test-lowest e2e aws docs lint bench bench-aws bench-fleet bench-job manifests release wheel publish-image publish-files lock image clean
 
 help: ## List the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 18
@@ -93,6 +93,9 @@ lint: $(STAMP) ## Check style, types, layers, generated files and compatibility 
 bench: $(STAMP) ## Benchmark the library (ARGS=...) and a small fleet
 	@$(BIN)/python -m hack.bench $(ARGS); library=$$?; \
 	$(if $(findstring --help,$(ARGS)),,$(BIN)/python -m hack.bench.fleet --clusters 3 --machines 40 --idle 60 --burst 300 &&) exit $$library
+
+bench-aws: $(VENV)/.aws ## Benchmark the CPU time of Jobs with the real AWS provider against a mock
+	@$(BIN)/python -m hack.bench.job_cpu $(ARGS)
 
 bench-fleet: $(STAMP) ## Benchmark one manager with 10,000 machines (ARGS="--clusters 10" for a tenth of it)
 	@$(BIN)/python -m hack.bench.fleet $(ARGS)

@@ -1,8 +1,11 @@
 """Benchmarks one `captf-manager` with a fleet on a real API server. Jobs are simulated. Linux only.
 
 The fleet grows in equal steps. A new manager then takes over while Jobs run, the fleet is idle for one sync period,
-and a fifth of it is deleted. Finally, other work competes with a burst of machines. The exit status is 1 if a target
-is missed, except the CPU time per machine, which is only reported.
+and a fifth of it is deleted. Finally, other work competes with a burst of machines. Drift checks and webhooks are off.
+
+With --defaults, both are on. After the growth, the manager is measured while the fleet's drift checks come due.
+
+The exit status is 1 if a target is missed.
 """
 
 from __future__ import annotations
@@ -32,10 +35,10 @@ from hack.bench.fleet.control_plane import SERVER_ENVIRONMENT, SERVER_FLAGS, Con
 from hack.bench.fleet.copies import copy_machine
 from hack.bench.fleet.meter import HEAD, Meter
 from hack.bench.fleet.simulation import Fleet, create, machines_of
+from hack.bench.fleet.webhooks import install_webhooks
 
-#: Drift checks are off so that the fleet is idle. A stalled API server must show in the results, not stop the manager.
+#: A stalled API server must show in the results, not stop the manager.
 MANAGER_FLAGS = (
-    "--drift-default-interval=24h",
     "--leader-elect",
     "--leader-elect-lease-duration=90s",
     "--leader-elect-renew-deadline=60s",
@@ -59,6 +62,7 @@ JOB_SLOTS = 200
     "--idle", type=click.IntRange(0), default=600, help="Idle seconds, or 0. The sync period is 600."
 )
 @click.option("--burst", type=click.IntRange(0), default=5000, help="Machines in the burst, or 0.")
+@click.option("--defaults", is_flag=True, help="Measure with drift checks and webhooks, for --idle seconds.")
 @click.option("--log", type=Path, help="Keep the managers' log in this file.")
 def main(
     *,
@@ -69,10 +73,15 @@ def main(
     minutes: float,
     idle: int,
     burst: int,
+    defaults: bool,
     log: Path | None,
 ) -> None:
     if 0 < burst < phases.SMALLEST_BURST:
         raise click.BadParameter(f"must be 0 or at least {phases.SMALLEST_BURST}", param_hint="--burst")
+    if defaults and not (copies and idle):
+        raise click.UsageError(
+            "--defaults measures the drift checks of copies: set --copies and --idle above 0"
+        )
     if not Path("/proc/self/stat").exists():
         raise click.ClickException(
             "The fleet benchmark needs Linux, because it reads CPU and memory use from /proc."
@@ -84,6 +93,7 @@ def main(
         LocalEnvironment(runtime=find_runtime(), kubeconfig=plane.kubeconfig) as local_env,
         RunningManager(local_env.client) as node,
         reserved_port() as port,
+        reserved_port() as webhook_port,
         ThreadPoolExecutor(4) as pool,
     ):
         local_env.kubelet.stop()
@@ -96,7 +106,12 @@ def main(
             manifests.secret("cloud-credentials", manifests.SYSTEM_NAMESPACE, {"KEY": "none"}),
         )
         create(local_env.client, TERRAFORM_CLUSTER_IDENTITY, manifests.identity())
-        flags = (*MANAGER_FLAGS, f"--diagnostics-address=127.0.0.1:{port}")
+        settings = (
+            install_webhooks(local_env.client, webhook_port, local_env.folder)
+            if defaults
+            else ("--drift-default-interval=24h",)
+        )
+        flags = (*MANAGER_FLAGS, *settings, f"--diagnostics-address=127.0.0.1:{port}")
         etcd = subprocess.check_output([require("etcd"), "--version"], text=True).split()[2]
         click.echo(f"etcd {etcd} (a large fleet needs 3.5.13 or later), {os.cpu_count()} cores\n\n{HEAD}")
         try:
@@ -111,25 +126,34 @@ def main(
             copied = [f"copy{number}" for number in range(copies)]
             fleet.provision_clusters(copied)
 
+            (original,), added = machines_of(namespaces[:1], [0]), machines_of(copied, range(machines))
+
             def add_copies() -> None:
-                (original,), added = machines_of(namespaces[:1], [0]), machines_of(copied, range(machines))
-                copy_machine(plane, local_env.client, original, added)
+                spread = phases.DRIFT_PERIOD_SECONDS if defaults else 0
+                copy_machine(plane, local_env.client, original, added, spread=spread)
                 meter.wait("copies not visible", lambda: len(set(added) - fleet.job_created.keys()))
 
-            deleted = machines_of(namespaces, (machines - 2, machines - 1))[-JOB_SLOTS:]
-            phases.take_over(fleet, deleted, flags, add_copies)
-            plane.start_controllers()
-            if idle:
-                phases.idle(meter, idle)
-            phases.shrink(fleet, machines_of(namespaces, range(machines // 5)))
-            if burst:
-                plane.stop_controllers()
-                phases.burst(fleet, burst)
+            if defaults:
+                phases.fill_job_history(fleet, original)
+                local_env.stop_manager()
+                add_copies()
+                plane.start_controllers()
+                phases.steady_state(fleet, flags, idle, len(added))
+            else:
+                deleted = machines_of(namespaces, (machines - 2, machines - 1))[-JOB_SLOTS:]
+                phases.take_over(fleet, deleted, flags, add_copies)
+                plane.start_controllers()
+                if idle:
+                    phases.idle(meter, idle)
+                phases.shrink(fleet, machines_of(namespaces, range(machines // 5)))
+                if burst:
+                    plane.stop_controllers()
+                    phases.burst(fleet, burst)
             meter.check("MiB at the peak of either manager", meter.peak, 512)
         finally:
             for met, result in meter.verdicts:
                 click.echo(f"{'met' if met else 'MISSED'}: {result}")
-            for result in meter.known_misses:
+            for result in meter.results:
                 click.echo(result)
             click.echo(f"Load average of the last 5 minutes: {os.getloadavg()[1]:.1f}")
             if log:

@@ -7,9 +7,11 @@ each copy would need a dozen requests in sequence.
 from __future__ import annotations
 
 import json
+import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta
 from uuid import uuid4
 
 from captf_controllers.api import labels, names
@@ -26,6 +28,7 @@ from captf_runtime.objects import (
     SECRET,
     Kind,
     ObjectKey,
+    format_time,
     labels_of,
     name_of,
     uid_of,
@@ -37,14 +40,23 @@ _PREFIXES = {
     **{kind: f"/registry/{kind.plural}" for kind in (SECRET, LEASE, JOB)},
     **{kind: f"/registry/{kind.group}/{kind.plural}" for kind in (MACHINE, TERRAFORM_MACHINE)},
 }
+_TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ")
 
 
 def copy_machine(
-    plane: ControlPlane, client: Client, original: ObjectKey, copies: Sequence[ObjectKey]
+    plane: ControlPlane,
+    client: Client,
+    original: ObjectKey,
+    copies: Sequence[ObjectKey],
+    *,
+    spread: float = 0,
 ) -> None:
     """Copy a Ready machine with its Machine, Job, Secrets and state lock into namespaces that have a Ready cluster.
 
     No manager may be running, because it would see a machine before its other objects.
+
+    Args:
+        spread: The copies are older than the original by up to this many seconds, in equal steps.
     """
     template = {
         f"{_PREFIXES[kind]}/{original.namespace}/{name_of(obj)}": obj
@@ -52,22 +64,26 @@ def copy_machine(
     }
     uids = [uid_of(obj) for obj in template.values()]
     encoded = {key: json.dumps(obj) for key, obj in template.items()}
+    # The oldest come first, so that no replaced time is replaced again.
+    times = sorted({found for text in encoded.values() for found in _TIME.findall(text)})
     (machine_uid,) = (uid_of(obj) for obj in template.values() if obj["kind"] == TERRAFORM_MACHINE.kind)
 
-    def write(copy: ObjectKey) -> Owner:
+    def write(number: int, copy: ObjectKey) -> Owner:
+        age = timedelta(seconds=spread * number / len(copies))
         changes = {uid: str(uuid4()) for uid in uids} | {
             original.name: copy.name,
             _suffix(original): _suffix(copy),
             f'"{original.namespace}"': f'"{copy.namespace}"',
             f"/{original.namespace}/": f"/{copy.namespace}/",
         }
+        changes |= {text: format_time(datetime.fromisoformat(text) - age) for text in times if age}
         # One transaction per machine: a watch that resumes would miss the other objects with the same revision.
         plane.put({_replace(key, changes): _replace(text, changes) for key, text in encoded.items()})
         return Owner(TERRAFORM_MACHINE.kind, *copy, changes[machine_uid])
 
     users: defaultdict[str, list[Object]] = defaultdict(list)
     with ThreadPoolExecutor(4) as pool:
-        for owner in pool.map(write, copies):
+        for owner in pool.map(write, range(len(copies)), copies):
             users[owner.namespace].append(owner.reference().to_dict())
     for namespace, references in users.items():
         mirror = client.get(SECRET, names.credential_mirror(manifests.IDENTITY), namespace)

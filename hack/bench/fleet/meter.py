@@ -38,10 +38,6 @@ def mib(pid: int, field: str) -> float:
     return int(Path(f"/proc/{pid}/status").read_text().partition(f"{field}:")[2].split()[0]) / 1024
 
 
-def _describe(what: str, value: float, limit: float) -> str:
-    return f"{value:,.2f} {what}, target: at most {limit:g}"
-
-
 class Meter:
     """Measures the manager's resource use, prints the result rows, and checks the targets."""
 
@@ -49,7 +45,7 @@ class Meter:
         self.local_env, self.port, self.servers = local_env, port, servers
         self.peak = 0.0
         self.verdicts: list[tuple[bool, str]] = []
-        self.known_misses: list[str] = []
+        self.results: list[str] = []
 
     @retry(
         retry=retry_if_exception_type(OSError), stop=stop_after_attempt(5), wait=wait_fixed(2), reraise=True
@@ -84,12 +80,11 @@ class Meter:
 
     def check(self, what: str, value: float, limit: float) -> None:
         """Record whether a measured value meets its target. `what` is the unit and the name of the value."""
-        self.verdicts.append((value <= limit, _describe(what, value, limit)))
+        self.verdicts.append((value <= limit, f"{value:,.2f} {what}, target: at most {limit:g}"))
 
-    def report(self, what: str, value: float, limit: float) -> None:
-        """Record the result for a target that CAPTF is known to miss. It does not affect the exit status."""
-        verdict = "met" if value <= limit else "MISSED (known, not enforced)"
-        self.known_misses.append(f"{verdict}: {_describe(what, value, limit)}")
+    def report(self, what: str, value: float) -> None:
+        """Record a measured value that has no target."""
+        self.results.append(f"{value:,.2f} {what}")
 
     def wait(self, what: str, left: Callable[[], float], pause: float = 0.2) -> None:
         """Wait until no object is pending. A wait without progress counts as a missed target, and the run continues."""

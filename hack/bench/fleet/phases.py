@@ -6,8 +6,12 @@ import math
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from captf_controllers.api import names
+from captf_controllers.api.annotations import DRIFT_REQUESTED_AT
+from captf_controllers.api.kinds import TERRAFORM_MACHINE
+from captf_controllers.api.workspace import DEFAULT_JOBS_HISTORY_LIMIT
 from captf_controllers.localenv import manifests
 from captf_runtime.objects import (
     LEASE,
@@ -17,6 +21,8 @@ from hack.bench.fleet.meter import Meter, Usage
 from hack.bench.fleet.simulation import Fleet, machines_of, with_retries
 
 SCRAPE_SECONDS = 30
+#: The default drift interval, plus the mean of its jitter of up to a tenth.
+DRIFT_PERIOD_SECONDS = 1890
 #: The manager's default for --cluster-max-active-jobs.
 CLUSTER_JOB_SLOTS = 20
 #: The smallest burst whose queue for Job slots is still long after two rounds of Jobs have started.
@@ -42,8 +48,8 @@ def grow(fleet: Fleet, clusters: int, machines: int, steps: int, minutes: float)
         return sum(used[what] for _, used in some) / sum(count for count, _ in some)
 
     meter.check("clusters skipped after a timeout", clusters - len(namespaces), 0)
-    meter.report("ms of CPU per machine from creation to Ready", 1000 * per_machine("CPU", rows), 40)
-    # This ratio detects a regression. Unlike the time, it hardly depends on the speed of the host.
+    meter.report("ms of CPU per machine from creation to Ready", 1000 * per_machine("CPU", rows))
+    # Unlike the time, this ratio hardly depends on the speed of the host.
     share = per_machine("CPU", rows) / per_machine("servers", rows)
     meter.check("times the CPU time of the API server and etcd per machine", share, 0.5)
     meter.check("requests per machine from creation to Ready", per_machine("requests", rows), 55)
@@ -90,12 +96,51 @@ def take_over(
 def idle(meter: Meter, seconds: int) -> None:
     """Measure the manager while only its metrics are scraped."""
     with meter.row(f"Idle for {seconds} s, scraped every {SCRAPE_SECONDS} s") as used:
-        time.sleep(min(seconds, SCRAPE_SECONDS))
-        for left in range(seconds - SCRAPE_SECONDS, 0, -SCRAPE_SECONDS):
-            meter.read()
-            time.sleep(min(left, SCRAPE_SECONDS))
+        _scrape_for(meter, seconds)
     meter.check("% of a core while idle", 100 * used["CPU"] / used["seconds"], 1)
     meter.check("MiB while idle", used["mib"], 300)
+
+
+def _scrape_for(meter: Meter, seconds: int) -> None:
+    time.sleep(min(seconds, SCRAPE_SECONDS))
+    for left in range(seconds - SCRAPE_SECONDS, 0, -SCRAPE_SECONDS):
+        meter.read()
+        time.sleep(min(left, SCRAPE_SECONDS))
+
+
+def _jobs_missing(fleet: Fleet, expected: int) -> int:
+    return expected - len(fleet.jobs)
+
+
+def fill_job_history(fleet: Fleet, machine: ObjectKey) -> None:
+    """Run drift checks of a machine until it has as many finished Jobs as the manager keeps."""
+    for number in range(DEFAULT_JOBS_HISTORY_LIMIT):
+        started = len(fleet.jobs) + 1
+        patch = {"metadata": {"annotations": {DRIFT_REQUESTED_AT: str(number)}}}
+        fleet.client.patch(TERRAFORM_MACHINE, machine.name, patch, machine.namespace)
+        fleet.meter.wait("drift checks not started", partial(_jobs_missing, fleet, started))
+        fleet.meter.drain()
+
+
+def steady_state(fleet: Fleet, flags: Sequence[str], seconds: int, machines: int) -> None:
+    """Start a manager, and measure it while it checks `machines` whose drift checks are spread over their interval."""
+    meter = fleet.meter
+    with meter.row("A new manager, until it has reconciled every object"):
+        meter.local_env.start_manager(*flags)
+        started = len(fleet.jobs) + 1
+        meter.wait("drift checks not started", partial(_jobs_missing, fleet, started))
+        meter.drain()
+    before = len(fleet.jobs)
+    with meter.row(f"{len(fleet.present):,} objects with drift checks for {seconds} s") as used:
+        _scrape_for(meter, seconds)
+    checks = len(fleet.jobs) - before
+    expected = machines * seconds / DRIFT_PERIOD_SECONDS
+    meter.check(f"times as many drift checks due as the {checks} that ran", expected / max(checks, 1), 1.25)
+    meter.report("% of a core with drift checks", 100 * used["CPU"] / used["seconds"])
+    meter.report("MiB with drift checks", used["mib"])
+    meter.report("ms of the manager's CPU per drift check", 1000 * used["CPU"] / max(checks, 1))
+    meter.report("ms of the servers' CPU per drift check", 1000 * used["servers"] / max(checks, 1))
+    meter.report("requests per drift check", used["requests"] / max(checks, 1))
 
 
 def shrink(fleet: Fleet, machines: Sequence[ObjectKey]) -> None:

@@ -101,6 +101,7 @@ def end_job(client: Client, job: Object) -> None:
         "op": op,
         "image": {"ref": image},
         "steps": [{"name": op, "seconds": 1, "exit": 0}],
+        "drift": {"detected": False} if op == "drift" else None,
     }
     ended = {"exitCode": 0, "message": json.dumps(result), "startedAt": now, "finishedAt": now}
     container |= {"imageID": f"{re.split('[:@]', image)[0]}@{DIGEST}", "state": {"terminated": ended}}

@@ -40,6 +40,7 @@ ELSEWHERE = {
     r"curl .*/debug/log-level": "tests/integration/runtime/manager/test_diagnostics.py",
     r"cd \S+/kubernetes && rm": "Dockerfile",
     r"export ": "not run: sets what the next commands read",
+    r"git clone https://github.com/captf-io/": "not run: needs another project's repository",
     r"docker |kind ": "not run: CI has no container engine; its scenarios build with buildah",
     r"kubectl .*port-forward": "not run: needs a pod of the manager",
     r"terraform state pull": "not run: needs the reader's own backend",

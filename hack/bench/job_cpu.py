@@ -1,0 +1,136 @@
+"""Compares the CPU time of a Job with that of the bare Terraform commands, with the real AWS provider and a mock.
+
+The module is `examples/modules/aws/cluster`, and the state is a local file. The CPU time includes the runner, the
+runtime and the provider, but not the mock. The exit status is 1 if a drift check misses its target.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import resource
+import shutil
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
+
+import click
+
+from captf_controllers.inputs.rendering import MAIN_FILE, TFVARS_FILE, render
+from captf_controllers.localenv.environment import MODULES, find_runtime
+from hack.aws_provider import providers
+from hack.mock_aws import mock_aws
+
+#: The most CPU time for a drift check that finds nothing, relative to `init` and `plan`.
+DRIFT_TARGET = 1.15
+
+_INPUTS = {
+    "captf_contract": "v1alpha1",
+    "captf_cluster": {"name": "bench", "namespace": "bench"},
+    "captf_object": {"kind": "TerraformCluster", "name": "bench", "namespace": "bench"},
+    "captf_tags": {f"captf.io/{key}": "bench" for key in ("cluster", "namespace", "kind", "name")},
+    "control_plane_endpoint": None,
+    "kubernetes_version": None,
+    "control_plane_initialized": False,
+    "cluster_network": None,
+}
+_VARIABLES = {"region": "eu-west-1", "account": "123456789012"}
+#: The command that a user of plain Terraform runs after `init`, for each operation of a Job.
+_BARE = {"apply": ("apply", "-auto-approve"), "drift": ("plan",), "destroy": ("destroy", "-auto-approve")}
+
+
+class Module:
+    """The module in the file layout of a Job's pod. Each run starts with an empty working directory, as a pod does."""
+
+    def __init__(self, folder: Path, mirror: Path, credentials: Mapping[str, str]) -> None:
+        self._folder, self._mirror, self._runtime = folder, mirror, find_runtime()
+        self._config, self._work = folder / "config", folder / "work"
+        self._environment = {
+            "PATH": os.environ["PATH"],
+            "HOME": str(folder),
+            "CHECKPOINT_DISABLE": "1",
+            **credentials,
+        }
+        shutil.copytree(MODULES / "aws" / "cluster", folder / "module")
+        files = render("cluster", _INPUTS, _VARIABLES)
+        backend = {"terraform": {"backend": {"local": {"path": str(folder / "state")}}}}
+        self._config.mkdir()
+        (self._config / MAIN_FILE).write_text(json.dumps(json.loads(files.main) | backend))
+        (self._config / TFVARS_FILE).write_bytes(files.tfvars)
+        (folder / "key").write_bytes(os.urandom(32))
+
+    def run_job(self, operation: str) -> tuple[float, list[str]]:
+        """Run the runner as a TerraformCluster's Job does. Return its CPU seconds and its steps."""
+        shutil.rmtree(self._work, ignore_errors=True)
+        result = self._folder / "result"
+        flags = {
+            "op": operation,
+            "bin": self._runtime,
+            "module": self._folder / "module",
+            "providers": self._mirror,
+            "workdir": self._work,
+            "config": self._config,
+            "result": result,
+            "plan-key-file": self._folder / "key",
+            "guard-deletes": "true",
+        }
+        runner = [sys.executable, "-m", "captf_controllers.runner", "run"]
+        seconds = self._cpu_seconds(
+            [*runner, *(f"--{name}={value}" for name, value in flags.items())], self._folder
+        )
+        return seconds, [step["name"] for step in json.loads(result.read_bytes())["steps"]]
+
+    def run_bare(self, operation: str) -> float:
+        """Run `init` and the one command that corresponds to a Job's operation. Return their CPU seconds."""
+        shutil.rmtree(self._work, ignore_errors=True)
+        root = shutil.copytree(self._config, self._work / "root")
+        commands = (("init", f"-plugin-dir={self._mirror}"), _BARE[operation])
+        return sum(
+            self._cpu_seconds([str(self._runtime), *words, "-input=false"], root) for words in commands
+        )
+
+    def _cpu_seconds(self, command: Sequence[str], directory: Path) -> float:
+        before = resource.getrusage(resource.RUSAGE_CHILDREN)
+        done = subprocess.run(command, cwd=directory, env=self._environment, capture_output=True, text=True)
+        after = resource.getrusage(resource.RUSAGE_CHILDREN)
+        if done.returncode:
+            raise click.ClickException(f"{' '.join(command)} failed:\n{done.stderr}")
+        return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+
+
+def _print_row(operation: str, job: float, steps: Sequence[str], bare: float) -> None:
+    click.echo(f"| {operation} | {', '.join(steps)} | {job:.1f} | {bare:.1f} | {job / bare:.2f} |")
+
+
+@click.command(help=__doc__, context_settings={"show_default": True})
+@click.option("--repeat", type=click.IntRange(1), default=5, help="Pairs of drift checks. The medians count.")
+def main(repeat: int) -> None:
+    mirror = providers()
+    if mirror is None:
+        raise click.ClickException(
+            "The benchmark needs Linux on x86-64, for which the AWS provider is pinned."
+        )
+    click.echo(
+        "| Operation | Steps of the Job | Job (CPU s) | Bare (CPU s) | Ratio |\n| --- | --- | ---: | ---: | ---: |"
+    )
+    with TemporaryDirectory() as folder, mock_aws() as credentials:
+        module = Module(Path(folder), mirror, credentials)
+        applied = module.run_job("apply")
+        pairs = [(*module.run_job("drift"), module.run_bare("drift")) for _ in range(repeat)]
+        job, bare = median(pair[0] for pair in pairs), median(pair[2] for pair in pairs)
+        _print_row("drift", job, max((pair[1] for pair in pairs), key=len), bare)
+        destroyed = module.run_job("destroy")
+        _print_row("apply", *applied, module.run_bare("apply"))
+        _print_row("destroy", *destroyed, module.run_bare("destroy"))
+    met = job <= DRIFT_TARGET * bare
+    click.echo(
+        f"{'met' if met else 'MISSED'}: drift check ratio {job / bare:.2f}, target: at most {DRIFT_TARGET}"
+    )
+    sys.exit(not met)
+
+
+if __name__ == "__main__":
+    main()
