@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 
 from captf_controllers.api import labels
+from captf_controllers.api.commands import kubectl
 from captf_controllers.api.kinds import WORKLOAD_KINDS
 from captf_controllers.ledger.storage import inputs_in_secret
 from captf_runtime.client import ApiError, Conflict, NotFound, retry_on_conflict
@@ -87,10 +88,12 @@ def release_local(client: Verbs, namespace: str) -> None:
 def deleted_message(secret: Object) -> str:
     """Return the condition message for a credential Secret that is terminating."""
     namespace, name = namespace_of(secret), name_of(secret)
+    command = kubectl(
+        "patch", "secret", namespace, name, """--type merge -p '{"metadata":{"finalizers":null}}'"""
+    )
     return (
         f"Secret {namespace}/{name} is terminating and serves only deletions; to create it again, first "
-        "remove its finalizers: "
-        f"""kubectl patch secret -n {namespace} {name} --type merge -p '{{"metadata":{{"finalizers":null}}}}'"""
+        f"remove its finalizers: {command}"
     )
 
 

@@ -14,6 +14,7 @@ from functools import partial
 from captf_controllers import delays
 from captf_controllers.api import reasons
 from captf_controllers.api.annotations import RESCUED_FROM
+from captf_controllers.api.commands import kubectl
 from captf_controllers.api.kinds import CLUSTER, GROUP, OWNER_KINDS, TERRAFORM_CLUSTER
 from captf_controllers.api.labels import CLUSTER_NAME
 from captf_controllers.api.references import infrastructure_reference, reference_group
@@ -125,10 +126,11 @@ def find_owners(reader: Reader, kind: Kind, obj: Object) -> Owners:
         replaced = owner is not None and not is_deleting(owner) and _refers_to(owner, expected, kind, obj)
         message = f"The owning {expected.kind} {reference.name} no longer exists"
         if replaced:
+            change = """--type merge -p '{"metadata":{"ownerReferences":null}}'"""
+            command = kubectl("patch", kind.kind.lower(), namespace_of(obj), name_of(obj), change)
             message = (
                 f"The owner reference names an earlier UID of {expected.kind} {reference.name}, as after a restore "
-                f"from a backup. Remove it, and Cluster API sets it again: kubectl patch {kind.kind.lower()} "
-                f"""-n {namespace_of(obj)} {name_of(obj)} --type merge -p '{{"metadata":{{"ownerReferences":null}}}}'"""
+                f"from a backup. Remove it, and Cluster API sets it again: {command}"
             )
         gate = Gate("False", "OwnerNotFound", message)
         return found(owner_gone=True, owner_replaced=replaced, gate=gate, cluster_name=name)

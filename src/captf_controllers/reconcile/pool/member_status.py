@@ -7,6 +7,7 @@ from collections.abc import Collection
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
+from captf_controllers.api.commands import kubectl
 from captf_controllers.api.definitions import to_object
 from captf_controllers.api.pool_machine import (
     TerraformMachinePoolMachineStatus,
@@ -72,12 +73,13 @@ def facts_of(view: MemberView) -> Member:
 def _waiting_for(view: MemberView) -> str:
     name = view.name
     if hold := view.hold:
-        target = f"terraformmachinepoolmachine -n {namespace_of(view.obj)} {name}"
+        target = "terraformmachinepoolmachine", namespace_of(view.obj), name
+        destroy = kubectl("annotate", *target, f"{keys.DESTROY_INFRASTRUCTURE}={uid_of(view.obj)}")
+        keep = kubectl("patch", *target, """--type merge -p '{"metadata":{"finalizers":null}}'""")
         return (
             f"The deletion of member {name} is held: {hold.message}. To destroy and replace its instance, run: "
-            f"kubectl annotate {target} {keys.DESTROY_INFRASTRUCTURE}={uid_of(view.obj)}. To keep the instance, run "
-            f"""kubectl patch {target} --type merge -p '{{"metadata":{{"finalizers":null}}}}' and then restart """
-            "its kubelet, because Cluster API deletes the Node"
+            f"{destroy}. To keep the instance, run {keep} and then restart its kubelet, because Cluster API deletes "
+            "the Node"
         )
     if view.stage == "drained":
         return f"Waiting for an apply to destroy the instance of member {name}; see the pool's InputsApplied"
