@@ -303,6 +303,15 @@ def test_cluster_waits_for_its_machines_and_pools(harness: Harness) -> None:
     run_steps(case, reconcile.retains, check.condition("DeletionBlocked", "False", "NotBlocked"))
 
 
+def test_retain_leaves_a_backup_that_another_object_retained(case: Case) -> None:
+    """The backups are not listed while the state is readable, so only the cleanup notices the label."""
+    case.provision()
+    patch_metadata(case, case.backups(), labels={labels.RETAINED_FROM_UID: "another"}, ownerReferences=None)
+    uid = retain(case)
+    assert [labels_of(item)[labels.RETAINED_FROM_UID] for item in case.backups()] == ["another"]
+    assert [labels_of(item)[labels.RETAINED_FROM_UID] for item in case.states()] == [uid]
+
+
 # A new object with the same name
 
 

@@ -93,7 +93,10 @@ def test_apply_is_recorded_in_the_durable_per_run_and_applied_secrets(machine: M
     machine.start("j1", identity="Secret")
     annotations = ATTEMPT_ANNOTATIONS | {"identity-kind": "Secret"}
     assert machine.annotations_on("captf-run-j1") == annotations
-    assert labels_of(machine.secret("captf-run-j1")) == {"captf.io/managed": "true"}
+    assert labels_of(machine.secret("captf-run-j1")) == {
+        "captf.io/managed": "true",
+        "velero.io/exclude-from-backup": "true",
+    }
     assert machine.annotations_on(DURABLE) == annotations | {"job": "j1", "apply-progress": '{"job":"j1"}'}
     machine.annotate_durable({"may-have-applied": "true", "unpullable-images": '["x"]'})
     assert machine.promote("j1") == "recorded"

@@ -7,6 +7,7 @@ from typing import Any, cast
 
 import pytest
 
+from captf_controllers.api.reasons import SIDE_EFFECTS
 from captf_controllers.deletion import decision
 from captf_controllers.deletion.decision import Cleanup, Start, Step
 from captf_controllers.observe import messages
@@ -21,6 +22,7 @@ from captf_controllers.observe.evidence import (
 )
 from captf_controllers.observe.holds import Hold
 from captf_controllers.observe.previous import FailedJob
+from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.observe.waits import Wait
 from captf_controllers.state.restore import RestoreEvaluation, RestoreRequest
 from captf_controllers.status.conditions import MAX_NOTE_BYTES
@@ -174,6 +176,22 @@ def test_truth_table(state: str, annotation: str, ok: str, denied: str, missing:
         outcome(resolve(given, MIRROR_FAILED)),
     ]
     assert outcomes == (["retain"] * 3 if policy == "Retain" else [ok, denied, missing])
+
+
+@pytest.mark.parametrize("reason", sorted(SIDE_EFFECTS))
+@pytest.mark.parametrize("state", ["readable", "failed", "failed, due again"])
+def test_side_effect_holds_the_deletion_even_after_a_failed_destroy(state: str, reason: str) -> None:
+    step = decision.decide(facts(**STATES[state], side_effect=SideEffect(reason, "a cause")))
+    assert isinstance(step, Wait)
+    assert step.reason == reason
+
+
+@pytest.mark.parametrize("annotation", ANNOTATIONS)
+def test_retain_waits_for_a_rescue_if_the_namespace_would_delete_the_state(annotation: str) -> None:
+    given = facts(has_state=True, policy="Retain", retain_loses_state=True, **ANNOTATIONS[annotation])
+    step = decision.decide(given)
+    assert isinstance(step, Wait)
+    assert step.reason == "AwaitingRescue"
 
 
 class TestMessages:
