@@ -15,7 +15,7 @@ WORKERS ?= $(shell n=$$(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 2); echo $
 NEVER_IMPORTED := /kubernetes/(aio|client/api|client/models)/
 # The unit tests, and the reconcile tests that cover the most for their time.
 QUICK_TESTS := tests/unit --ignore=tests/unit/project tests/integration/reconcile/test_golden_reconciles.py \
-  tests/integration/deletion/test_scenarios.py tests/integration/deletion/test_held_deletions.py
+  tests/integration/deletion/test_scenarios.py tests/integration/deletion/test_held_deletions.py tests/integration/ledger
 # Many Python container images set this variable. With it, hundreds of test processes would each compile every module.
 unexport PYTHONDONTWRITEBYTECODE
 

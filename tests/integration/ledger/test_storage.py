@@ -160,6 +160,14 @@ def test_attempt_overwrites_neither_its_progress_nor_a_concurrent_change(
     assert machine.ledger.unfinished.progress is None
 
 
+def test_first_apply_of_unknown_outcome_stays_recorded_when_another_follows(machine: Machine) -> None:
+    """Otherwise a confirmation for the second Job would hide the resources that the first one may have created."""
+    for job in ("j1", "j2"):
+        machine.start(job)
+        machine.record(transitions.outcome_unknown, job)
+    assert machine.ledger.unfinished.unconfirmed_job == "j1"
+
+
 def test_recorded_exports_are_dropped_when_the_secret_would_be_too_large(machine: Machine) -> None:
     machine.start("j")
     machine.annotate_durable({}, data={"applied-cluster-outputs.json": "eHh4"})
