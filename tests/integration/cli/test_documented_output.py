@@ -24,8 +24,7 @@ from tests.support.paths import REPOSITORY
 
 from captf_runtime.objects import NAMESPACE
 
-PAGE = REPOSITORY / "docs" / "cli.md"
-SAMPLE = re.compile(r"^\$ captf (.*)\n((?:.*\n)*?)```", re.MULTILINE)
+SAMPLE = re.compile(r"^\$ captf (.*)\n(?!\$ )((?:.*\n)*?)```", re.MULTILINE)
 TYPES = {
     "provider_id": "string",
     "addresses": ["list", ["object", {"address": "string", "type": "string"}]],
@@ -132,7 +131,8 @@ def without_sizes(text: str) -> str:
 
 @pytest.mark.parametrize("command", SITUATIONS)
 def test_sample_output_is_current(captf: CommandLine, command: str) -> None:
-    page = PAGE.read_text()
+    path = REPOSITORY / "docs" / ("module-commands.md" if command.startswith("module ") else "cli.md")
+    page = path.read_text()
     (sample,) = (match for match in SAMPLE.finditer(page) if match[1].startswith(f"{command} "))
     case = Case(captf.harness, "TerraformMachine")
     SITUATIONS[command](case)
@@ -146,7 +146,7 @@ def test_sample_output_is_current(captf: CommandLine, command: str) -> None:
         assert result.code == (3 if command == "drift" else 0), result.text
         output = result.text
     if os.environ.get("UPDATE_GOLDEN"):
-        PAGE.write_text(page[: sample.start(2)] + output + page[sample.end(2) :])
+        path.write_text(page[: sample.start(2)] + output + page[sample.end(2) :])
     else:
         assert without_sizes(sample[2]) == without_sizes(output)
 
