@@ -19,7 +19,7 @@ from captf_controllers.api.cluster import (
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.inputs.contract import at, valid_endpoint
 from captf_controllers.reconcile.results import Results
-from captf_controllers.reconcile.scope import Adapter, Scope
+from captf_controllers.reconcile.scope import Adapter
 from captf_controllers.state.outputs import ClusterOutputs, OutputsResult
 from captf_controllers.status.observation import Observation
 from captf_runtime.objects import Object, annotations_of
@@ -48,22 +48,25 @@ class ClusterAdapter(Adapter):
             found.append(_endpoint_available(spec, results.owners.cluster or {}, output, source))
         return {condition.type: condition for condition in found}
 
-    def publish_outputs(self, scope: Scope, outputs: OutputsResult) -> None:
+    def publish_outputs(self, results: Results, outputs: OutputsResult) -> None:
         cluster = outputs.cluster
         if cluster is None:
             return
-        domains, known = cluster.failure_domains, narrow(scope.status, TerraformClusterStatus).failure_domains
+        domains, known = (
+            cluster.failure_domains,
+            narrow(results.status, TerraformClusterStatus).failure_domains,
+        )
         if domains is not None and (domains or None) != known:
-            scope.update_status(failure_domains=domains or None)
+            results.update_status(failure_domains=domains or None)
             listed = ", ".join(domain.name for domain in domains)
             note = (
                 f"Failure domains: {listed}" if listed else "The module no longer reports any failure domains"
             )
-            if scope.provisioned:
-                scope.emit_after_patch("Normal", reasons.EVENT_FAILURE_DOMAINS_CHANGED, note)
-        self._publish_exports(scope, cluster)
-        if outputs.satisfies_contract and scope.state_hash:
-            self._publish_endpoint(scope, cluster.endpoint)
+            if results.provisioned:
+                results.emit_after_patch("Normal", reasons.EVENT_FAILURE_DOMAINS_CHANGED, note)
+        self._publish_exports(results, cluster)
+        if outputs.satisfies_contract and results.state_hash:
+            self._publish_endpoint(results, cluster.endpoint)
 
     def _publish_exports(self, results: Results, outputs: ClusterOutputs) -> None:
         if not outputs.exports_valid:
@@ -82,26 +85,26 @@ class ClusterAdapter(Adapter):
             )
         results.update_status(exports=None)
 
-    def _publish_endpoint(self, scope: Scope, endpoint: Endpoint | None) -> None:
+    def _publish_endpoint(self, results: Results, endpoint: Endpoint | None) -> None:
         """Copy the module's endpoint into the spec, and annotate that it came from the module.
 
         Both are written again if `kubectl replace` with the original manifest removed them. Without the annotation, the
         endpoint would be passed to the module as a user's input, and the module would remove its own endpoint.
         """
-        source = annotations_of(scope.obj).get(keys.ENDPOINT_SOURCE)
-        present = narrow(scope.spec, TerraformClusterSpec).control_plane_endpoint
+        source = annotations_of(results.obj).get(keys.ENDPOINT_SOURCE)
+        present = narrow(results.spec, TerraformClusterSpec).control_plane_endpoint
         missing = present is None or not present.complete
         if endpoint is None or source == "user" or not (missing or (not source and present == endpoint)):
             return
         if not source:
-            rendered = scope.ledger.applied.tfvars() if scope.ledger.applied is not None else None
+            rendered = results.ledger.applied.tfvars() if results.ledger.applied is not None else None
             if rendered is None or rendered.get("control_plane_endpoint") is not None:
                 return
-            scope.annotate(keys.ENDPOINT_SOURCE, "module")
+            results.annotate(keys.ENDPOINT_SOURCE, "module")
         if not missing:
             return
-        scope.obj["spec"]["controlPlaneEndpoint"] = {"host": endpoint.host, "port": endpoint.port}
-        scope.spec = msgspec.structs.replace(scope.spec, control_plane_endpoint=endpoint)
+        results.obj["spec"]["controlPlaneEndpoint"] = {"host": endpoint.host, "port": endpoint.port}
+        results.spec = msgspec.structs.replace(results.spec, control_plane_endpoint=endpoint)
 
 
 def _endpoint_available(

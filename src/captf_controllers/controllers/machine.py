@@ -44,22 +44,22 @@ class MachineAdapter(Adapter):
             provisioned_resources=narrow(results.status, TerraformMachineStatus).provisioned_resources or 0,
         )
 
-    def publish_outputs(self, scope: Scope, outputs: OutputsResult) -> None:
+    def publish_outputs(self, results: Results, outputs: OutputsResult) -> None:
         machine = outputs.machine
-        if machine is None or not scope.state_hash:
+        if machine is None or not results.state_hash:
             return
-        counted = narrow(scope.status, TerraformMachineStatus).provisioned_resources
-        if not counted and outputs.provisions and scope.state is not None:
-            scope.update_status(provisioned_resources=scope.state.managed_resources or None)
+        counted = narrow(results.status, TerraformMachineStatus).provisioned_resources
+        if not counted and outputs.provisions and results.state is not None:
+            results.update_status(provisioned_resources=results.state.managed_resources or None)
         if machine.addresses is not None:
-            scope.update_status(addresses=machine.addresses or None)
+            results.update_status(addresses=machine.addresses or None)
         if machine.failure_domain is not None:
-            scope.update_status(failure_domain=machine.failure_domain or None)
+            results.update_status(failure_domain=machine.failure_domain or None)
         if machine.interruptible is not None:
-            scope.update_status(interruptible=machine.interruptible)
-        if machine.provider_id and outputs.satisfies_contract and not scope.obj["spec"].get("providerID"):
-            scope.obj["spec"]["providerID"] = machine.provider_id
-            scope.spec = msgspec.structs.replace(scope.spec, provider_id=machine.provider_id)
+            results.update_status(interruptible=machine.interruptible)
+        if machine.provider_id and outputs.satisfies_contract and not results.obj["spec"].get("providerID"):
+            results.obj["spec"]["providerID"] = machine.provider_id
+            results.spec = msgspec.structs.replace(results.spec, provider_id=machine.provider_id)
 
     def health(self, results: Results, outputs: OutputsResult) -> Observation:
         """Return the machine's health condition from the module's outputs.

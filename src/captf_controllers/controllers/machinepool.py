@@ -38,21 +38,21 @@ class MachinePoolAdapter(Adapter):
     kind = TERRAFORM_MACHINE_POOL
     guards_exports = True
 
-    def publish_outputs(self, scope: Scope, outputs: OutputsResult) -> None:
-        pool, spec = outputs.pool, narrow(scope.spec, TerraformMachinePoolSpec)
-        if pool is None or not scope.state_hash:
+    def publish_outputs(self, results: Results, outputs: OutputsResult) -> None:
+        pool, spec = outputs.pool, narrow(results.spec, TerraformMachinePoolSpec)
+        if pool is None or not results.state_hash:
             return
         if pool.provider_id and pool.provider_id != spec.provider_id:
-            scope.obj["spec"]["providerID"] = pool.provider_id
-            scope.spec = msgspec.structs.replace(scope.spec, provider_id=pool.provider_id)
+            results.obj["spec"]["providerID"] = pool.provider_id
+            results.spec = msgspec.structs.replace(results.spec, provider_id=pool.provider_id)
         if pool.provider_id_list is not None and pool.provider_id_list != spec.provider_id_list:
-            scope.obj["spec"]["providerIDList"] = list(pool.provider_id_list)
-            scope.spec = msgspec.structs.replace(scope.spec, provider_id_list=pool.provider_id_list)
+            results.obj["spec"]["providerIDList"] = list(pool.provider_id_list)
+            results.spec = msgspec.structs.replace(results.spec, provider_id_list=pool.provider_id_list)
         if pool.replicas is not None:
-            scope.update_status(replicas=pool.replicas)
-        scope.update_status(desired_replicas=pool.desired_replicas)
+            results.update_status(replicas=pool.replicas)
+        results.update_status(desired_replicas=pool.desired_replicas)
         if pool.instances is not None:
-            scope.update_status(instances=pool.instances or None)
+            results.update_status(instances=pool.instances or None)
 
     def on_provisioned(self, results: Results) -> None:
         results.update_status(ready=True)

@@ -110,7 +110,7 @@ class Adapter:
         attempt = results.ledger.durable
         return OutputFacts(applied=bool(results.state_hash) and not (attempt and attempt.may_have_applied))
 
-    def publish_outputs(self, scope: Scope, outputs: OutputsResult) -> None:
+    def publish_outputs(self, results: Results, outputs: OutputsResult) -> None:
         """Copy valid outputs into the status and spec in memory, and queue events for the changes."""
 
     def on_provisioned(self, results: Results) -> None:
