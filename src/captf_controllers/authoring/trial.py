@@ -40,6 +40,7 @@ from captf_controllers.localenv.environment import MODULES, LocalEnvironment, Ma
 from captf_controllers.localenv.status import condition
 from captf_controllers.state.parsing import StateUnreadable, assemble, decompress
 from captf_controllers.state.reader import fetch_state
+from captf_controllers.status.conditions import sentence
 from captf_runtime.client.errors import ApiError, NotFound
 from captf_runtime.objects import JOB, NAMESPACE, SECRET, Kind, Object, name_of
 from captf_runtime.testing.real_control_plane import ControlPlaneError
@@ -361,9 +362,11 @@ def _published(obj: Object) -> Object:
         key: obj[part][key] for part, keys in _PUBLISHED.items() for key in keys if key in obj.get(part, {})
     }
     health = condition(obj, conditions.INFRASTRUCTURE_HEALTHY)
-    return found | {
-        "health": ": ".join(dict.fromkeys(health[key] for key in ("reason", "message") if health.get(key)))
-    }
+    reason, message = health.get("reason", ""), health.get("message", "")
+    # Without a message from the module, the condition has the description of its reason.
+    known = reasons.REASONS.get(reason)
+    is_own = message not in ("", reason, known and sentence(known.description))
+    return found | {"health": f"{reason}: {message}" if is_own else reason}
 
 
 def _failure_message(obj: Object) -> str:
