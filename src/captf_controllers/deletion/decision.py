@@ -22,6 +22,7 @@ from typing import Literal
 from captf_controllers.api import reasons
 from captf_controllers.observe import recovery, waits
 from captf_controllers.observe.evidence import (
+    DRAIN_BLOCKED,
     NO_CREDENTIALS,
     NO_INPUTS,
     TERMINATING,
@@ -120,16 +121,17 @@ def decide_blocked(
     """Return the next step of a deletion whose Job could not start in this reconcile because of ``blocker``.
 
     A user's request to abandon the infrastructure because of a blocker is only checked here, so that the destroy runs
-    if the blocker has disappeared. Waiting for other Jobs (a concurrency limit or a Lease) and oversized inputs are no
-    cause for an abandon.
+    if the blocker has disappeared. Waiting for other Jobs (a concurrency limit or a Lease), a drain that has not lasted
+    long, and oversized inputs are no cause for an abandon.
     """
     cause = {
         NO_CREDENTIALS: f"it waits for its credentials: {blocker.detail}",
         TERMINATING: f"it waits for its credentials: {blocker.detail}",
         NO_INPUTS: "the durable inputs Secret is missing",
         reasons.DESTROY_FAILED: "the applied values are unknown",
-        reasons.WAITING_FOR_DRAIN: "it waits for the drain of its members",
     }.get(blocker.reason)
+    if blocker.cause == DRAIN_BLOCKED:
+        cause = "the drain of its members is blocked"
     if facts.abandon_requested and cause:
         return Cleanup("abandoned", f"the destroy cannot start: {cause}")
     return waits.for_blocker(facts, operation, blocker, abandonable=bool(cause or _abandon_cause(facts)))

@@ -107,8 +107,14 @@ class Blocker:
     requeue_after: float = delays.GATE
     #: The message of `IdentityAllowed`, if the identity is missing or does not allow the namespace.
     refusal: str | None = None
+    #: A CamelCase word that refines the reason.
+    cause: str = ""
 
 
+#: The cause of a pool's `WaitingForDrain` once a drain has lasted longer than `BLOCKED_DRAIN_MINUTES`.
+DRAIN_BLOCKED: Final = "DrainBlocked"
+#: Cluster API reports the deletion of a Machine as stuck after the same time.
+BLOCKED_DRAIN_MINUTES: Final = 15
 NO_CREDENTIALS: Final = "WaitingForCredentials"
 TERMINATING: Final = "NamespaceTerminating"
 NO_INPUTS: Final = reasons.DURABLE_INPUTS_MISSING

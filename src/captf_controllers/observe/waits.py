@@ -20,6 +20,7 @@ from captf_controllers.api.labels import RETAINED_FROM_UID
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.observe import messages, recovery
 from captf_controllers.observe.evidence import (
+    BLOCKED_DRAIN_MINUTES,
     NO_CREDENTIALS,
     NO_INPUTS,
     TERMINATING,
@@ -291,8 +292,10 @@ def for_blocker(
     elif reason in (reasons.DESTROY_FAILED, TOO_LARGE):
         condition = _failure(reason, detail)
     else:
-        retry = reasons.DESTROY_FAILED if facts.failed_destroy else ""
-        condition = Observation(condition_type(operation), types.UNKNOWN, reason, detail, cause=retry)
+        cause = reasons.DESTROY_FAILED if facts.failed_destroy else blocker.cause
+        condition = Observation(condition_type(operation), types.UNKNOWN, reason, detail, cause=cause)
+        if reason == reasons.WAITING_FOR_DRAIN and facts.abandon_requested and not facts.drain:
+            advice = f"The abandon takes effect if a drain lasts {BLOCKED_DRAIN_MINUTES} minutes."
     blocked = wait(facts.subject, reason, blocker.requeue_after, condition, options, advice)
     if reason != reasons.DESTROY_FAILED:
         return blocked
@@ -320,7 +323,8 @@ def recorded_blocker(subject: Subject, conditions: Observations, operation: str)
     if job.reason == reasons.WAITING_FOR_DRAIN and subject.kind == TERRAFORM_MACHINE.kind:
         return None  # Not the result of an attempt: the decision itself waits for the drain of a machine.
     blocked = job.reason in reasons.WAITS or job.reason in (reasons.DESTROY_FAILED, TOO_LARGE)
-    return Blocker(job.reason, job.finding) if blocked and job.finding != _UNKNOWN_FAILURE else None
+    found = Blocker(job.reason, job.finding, cause=job.cause)
+    return found if blocked and job.finding != _UNKNOWN_FAILURE else None
 
 
 def for_rejected_start(subject: Subject, operation: str, why: str, options: Sequence[RecoveryOption]) -> Wait:

@@ -382,16 +382,39 @@ def test_pool_is_destroyed_after_all_members_are_drained(pool: MemberPool) -> No
     assert (pool.harness.find(POOL, NAME), pool.members()) == (None, {})
 
 
-def test_pool_whose_drain_is_blocked_can_be_abandoned(pool: MemberPool) -> None:
-    pool.harness.delete(POOL, NAME)
-    pool.settle()
-    assert "abandon" in pool.condition("ApplyJobSucceeded")[1]
+def request_abandon(pool: MemberPool) -> None:
     annotations = {"captf.io/abandon-infrastructure": uid_of(pool.harness.get(POOL, NAME))}
     pool.harness.patch(POOL, NAME, {"metadata": {"annotations": annotations}})
+
+
+def test_pool_whose_drain_is_blocked_can_be_abandoned(harness: Harness, captf: CommandLine) -> None:
+    pool = MemberPool(harness)
+    pool.create()
+    harness.delete(POOL, NAME)
+    for offered in (False, True):
+        pool.settle()
+        assert ("abandon" in pool.condition("ApplyJobSucceeded")[1]) == offered
+        assert ("abandon-infrastructure" in captf.run("why", f"tfmp/{NAME}").text) == offered
+        harness.advance(15 * 60)
+    request_abandon(pool)
     pool.settle()
-    assert pool.harness.find(POOL, NAME) is None
-    (event,) = pool.harness.events.of("InfrastructureAbandoned")
-    assert "it waits for the drain of its members" in event["note"]
+    assert harness.find(POOL, NAME) is None
+    (event,) = harness.events.of("InfrastructureAbandoned")
+    assert "the drain of its members is blocked" in event["note"]
+
+
+def test_pool_whose_drain_finishes_is_destroyed_despite_an_abandon(pool: MemberPool) -> None:
+    request_abandon(pool)
+    pool.harness.delete(POOL, NAME)
+    pool.harness.advance(3600)  # The time before the drain does not count.
+    pool.settle()
+    pool.harness.advance(14 * 60)
+    pool.settle()
+    assert "The abandon takes effect if a drain lasts 15 minutes" in pool.condition("ApplyJobSucceeded")[1]
+    for name in pool.terminating():
+        pool.finish_drain(name)
+    pool.settle()
+    assert pool.harness.running_job(NAME, op="destroy")
 
 
 def test_retained_pool_drains_nothing_and_is_adopted_with_its_members(pool: MemberPool) -> None:

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import replace
+from datetime import timedelta
 from functools import partial
 
 from captf_controllers import delays
@@ -31,7 +32,7 @@ from captf_controllers.inputs.build import InputsRequest, gather
 from captf_controllers.inputs.contract import at, desired_replicas, replicas_problem
 from captf_controllers.inputs.gate import Gate
 from captf_controllers.observe.crds import read_crd
-from captf_controllers.observe.evidence import Blocker
+from captf_controllers.observe.evidence import BLOCKED_DRAIN_MINUTES, DRAIN_BLOCKED, Blocker
 from captf_controllers.observe.node_health import is_machine_drained, waiting_for_drain
 from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.pool import member_facts, next_members
@@ -47,7 +48,7 @@ from captf_controllers.status.events import Events
 from captf_controllers.status.observation import Observation
 from captf_controllers.status.rejections import safe_message
 from captf_runtime.client.errors import AlreadyExists, ApiError, Conflict
-from captf_runtime.objects import Object, is_deleting, labels_of, name_of
+from captf_runtime.objects import Object, deletion_timestamp_of, is_deleting, labels_of, name_of
 from captf_runtime.resources import narrow
 
 _condition = partial(Observation, types.MEMBERS_READY)
@@ -122,7 +123,12 @@ def drain_before_destroy(scope: Scope) -> Blocker | None:
     if live and not start.is_decision_stale(scope):
         for machine in live:
             client.delete_machine(machine, "the pool is being deleted")
-    return Blocker(reasons.WAITING_FOR_DRAIN, next_members.summarize(list(map(waiting_for_drain, waiting))))
+    began = min(deletion_timestamp_of(machine) or scope.now for machine in waiting)
+    return Blocker(
+        reasons.WAITING_FOR_DRAIN,
+        next_members.summarize(list(map(waiting_for_drain, waiting))),
+        cause=DRAIN_BLOCKED if scope.now - began >= timedelta(minutes=BLOCKED_DRAIN_MINUTES) else "",
+    )
 
 
 def _pool_facts(scope: Scope) -> PoolFacts:
