@@ -6,20 +6,32 @@ outputs keep their old values. If only a deletion fails, the outputs are written
 
 from __future__ import annotations
 
+import base64
 import json
+from hashlib import sha256
 from typing import Any, Literal
 
 from tests.support import state_secrets
-from tests.support.environment import TEAM, Harness
+from tests.support.deletion_case import credentials_of
+from tests.support.environment import TEAM, Harness, Outcome
 from tests.support.pool_machines import NAME, POOL, MemberPool, pool_outputs
 
 from captf_controllers.api import annotations as keys
+from captf_controllers.api import names
 from captf_controllers.api.kinds import MACHINE
-from captf_runtime.objects import Object, annotations_of, is_deleting
+from captf_controllers.runner.plan.verification import REQUEST_FILE, Observation, parse_verification
+from captf_runtime.objects import SECRET, Object, annotations_of, is_deleting, name_of
 
 #: "rejected" leaves no resource, "tainted" leaves one, and "plan" stops the run before any change and names no address.
 Failure = Literal["rejected", "tainted", "plan"]
 NO_CAPACITY = "the zone has no capacity"
+#: A valid key of another cloud account.
+WRONG_KEY = "other-account"
+PROVIDER = "example/cloud"
+
+
+def address(member: str) -> str:
+    return f'module.role.server.member["{member}"]'
 
 
 class CloudPool(MemberPool):
@@ -38,6 +50,7 @@ class CloudPool(MemberPool):
         self.applies = 0
         self._in_state: set[str] = set()
         self._outputs: Object = {}
+        self._verification: Object | None = None
 
     def start(self, replicas: int, zones: str, **template: Any) -> None:
         """Create the pool. Each letter of `zones` is a failure domain."""
@@ -53,8 +66,9 @@ class CloudPool(MemberPool):
         self._run_cluster_api()
         self.harness.advance(1)
         if active := self.harness.get(POOL, NAME)["status"].get("activeJob"):
-            job = self.harness.running_job(NAME)
-            self._apply(job) if active["operation"] == "apply" else self._refresh(job)
+            job, operation = self.harness.running_job(NAME), active["operation"]
+            if self._verify(job, operation):
+                self._apply(job) if operation == "apply" else self._refresh(job)
         else:
             self.harness.advance(seconds)
 
@@ -83,6 +97,41 @@ class CloudPool(MemberPool):
 
     # The module
 
+    def _verify(self, job: Object, operation: str) -> bool:
+        """Make the runner's check for missing resources. Return False if it has ended the Job."""
+        key = self._read_secret(credentials_of(job))["TOKEN"]
+        request = json.loads(self._read_secret(names.per_run_secret(name_of(job)))[REQUEST_FILE])
+        check = parse_verification(request, {"TOKEN": key.encode()}, {"TOKEN": key})
+        visible = set() if key == WRONG_KEY else self._in_state & self.servers.keys()
+        missing = {address(name): PROVIDER for name in self._in_state - visible}
+        observation = Observation(missing, frozenset([PROVIDER] if visible else []))
+        self._verification = check.report(observation if check.wanted else None)
+        if not (unexplained := check.unexplained(observation)):
+            assert key != WRONG_KEY, "a Job acted in another account"
+            return True
+        plan = {
+            "hash": "p2:" + sha256(name_of(job).encode()).hexdigest(),
+            **dict.fromkeys(("create", "missing"), len(unexplained)),
+            **dict.fromkeys(("update", "replace", "delete"), 0),
+            "resources": [f"{one} (missing)" for one in unexplained],
+            "changedSettings": ", ".join(check.changed),
+        }
+        self._finish(
+            job,
+            "blocked",
+            steps=("init", "plan"),
+            tail=check.explain(unexplained),
+            plan=plan if operation == "apply" else None,
+        )
+        return False
+
+    def _read_secret(self, name: str) -> dict[str, str]:
+        data = self.client.get(SECRET, name, TEAM)["data"]
+        return {key: base64.b64decode(value).decode() for key, value in data.items()}
+
+    def _finish(self, job: Object, outcome: Outcome = "succeeded", **result: Any) -> None:
+        self.harness.finish_job(job, outcome, verification=self._verification, **result)
+
     def _apply(self, job: Object) -> None:
         wanted = self.inputs()["captf_members"]
         self.applies += 1
@@ -91,7 +140,7 @@ class CloudPool(MemberPool):
             name for name in new if name in self.broken or wanted[name]["failure_domain"] in self.full_zones
         ]
         if failed and self.failure == "plan":
-            self.harness.finish_job(job, "failed", tail=NO_CAPACITY, steps=("init", "validate", "plan"))
+            self._finish(job, "failed", tail=NO_CAPACITY, steps=("init", "validate", "plan"))
             return
         stuck = (self.servers.keys() - wanted) & self.protected
         for name in sorted(self.servers.keys() - wanted - stuck):
@@ -101,11 +150,11 @@ class CloudPool(MemberPool):
         self._in_state = {*self.servers, *(failed if self.failure == "tainted" else ())}
         if not failed:
             self._outputs = pool_outputs(wanted)
-        errors = [f'module.role.server.member["{name}"]: {NO_CAPACITY}' for name in failed]
-        errors += (f'module.role.server.member["{name}"]: the server is protected' for name in stuck)
+        errors = [f"{address(name)}: {NO_CAPACITY}" for name in failed]
+        errors += (f"{address(name)}: the server is protected" for name in stuck)
         outcome: Any = "failed" if errors else "succeeded"
         tail = errors[0].partition(": ")[2] if errors else ""
-        self.harness.finish_job(job, outcome, tail=tail, errors=tuple(errors[:10]), state=self._outputs)
+        self._finish(job, outcome, tail=tail, errors=tuple(errors[:10]), state=self._outputs)
         self._write_state()
 
     def _refresh(self, job: Object) -> None:
@@ -113,7 +162,7 @@ class CloudPool(MemberPool):
         self._outputs = pool_outputs(
             name for name in self.inputs()["captf_members"] if name in self._in_state
         )
-        self.harness.finish_job(job)
+        self._finish(job)
         self._write_state()
 
     def _write_state(self) -> None:

@@ -1,0 +1,109 @@
+"""A pool with Machines keeps its working members through changes of the key, blocked applies and restores."""
+
+from __future__ import annotations
+
+import pytest
+from tests.support.cluster_backup import RestoreOptions, Tool, lose_namespace, restore_backup, take_backup
+from tests.support.environment import IDENTITY, OPERATOR, TEAM, Harness
+from tests.support.pool_cloud import WRONG_KEY, CloudPool
+from tests.support.pool_machines import NAME, POOL
+
+from captf_controllers.api.kinds import MACHINE, MACHINE_POOL
+from captf_runtime.objects import SECRET, uid_of
+
+
+@pytest.fixture
+def pool(harness: Harness) -> CloudPool:
+    """Return a pool with two ready members that requests the remediation of terminated ones."""
+    pool = CloudPool(harness)
+    pool.start(2, "a")
+    defaults = {"remediation": {"annotateMachine": True}}
+    harness.patch("TerraformCluster", "prod", {"spec": {"defaults": defaults}})
+    pool.run_until_ready(seconds=1)
+    return pool
+
+
+def set_key(pool: CloudPool, key: str) -> None:
+    pool.client.patch(SECRET, f"{IDENTITY}-credentials", {"stringData": {"TOKEN": key}}, OPERATOR)
+
+
+def change_variables(pool: CloudPool) -> None:
+    pool.harness.patch(POOL, NAME, {"spec": {"variables": {"size": "large"}}})
+
+
+@pytest.mark.parametrize("meanwhile", ["nothing", "scale-out", "scale-in", "failed apply"])
+def test_wrong_key_makes_no_member_look_terminated(pool: CloudPool, meanwhile: str) -> None:
+    before, replicas = set(pool.servers), {"nothing": 2, "scale-in": 1}.get(meanwhile, 3)
+    pool.change(replicas=replicas)
+    if meanwhile == "failed apply":
+        pool.full_zones = {"a"}
+        pool.tick()
+    set_key(pool, WRONG_KEY)
+    pool.run(10, seconds=130)
+    assert (pool.servers.keys(), pool.harness.events.of("RemediationRequested")) == (before, [])
+    assert before <= pool.members().keys()
+
+    pool.full_zones = set()
+    set_key(pool, "rotated")
+    pool.run_until_ready(15)
+    assert (len(pool.servers), len(pool.destroyed)) == (replicas, max(0, 2 - replicas))
+
+
+@pytest.mark.parametrize("meanwhile", ["key", "variables", "key and variables", "variables and full zone"])
+def test_dead_member_needs_no_approval(pool: CloudPool, meanwhile: str) -> None:
+    dead, kept = pool.servers
+    del pool.servers[dead]
+    if "key" in meanwhile:
+        set_key(pool, "rotated")
+    if "variables" in meanwhile:
+        change_variables(pool)
+    if "full zone" in meanwhile:
+        pool.full_zones = {"a"}
+        pool.run(12, seconds=30)
+        assert pool.published() == {kept}
+        pool.full_zones = set()
+    pool.run(3, seconds=130)
+    pool.run_until_ready(20)
+    assert (len(pool.published()), kept in pool.servers) == (2, True)
+    assert pool.condition("InputsApplied")[0] == "True/InputsApplied"
+
+
+def test_member_that_dies_during_its_drain_is_removed_after_a_change_of_the_variables(
+    pool: CloudPool,
+) -> None:
+    dead, kept = pool.servers
+    pool.delete_machine(dead)
+    pool.set_conditions(dead, Deleting="True/DrainingNode")
+    pool.run(3)
+    del pool.servers[dead]
+    change_variables(pool)
+    pool.run_until_ready(20)
+    assert (dead in pool.members(), kept in pool.servers, len(pool.servers)) == (False, True, 2)
+
+
+@pytest.mark.parametrize("ticks", [1, 3], ids=["after the failed apply", "during the backoff"])
+def test_failing_member_survives_the_loss_of_uids_and_status(pool: CloudPool, ticks: int) -> None:
+    """A move and a restore both create the objects again without their status and Jobs."""
+    harness, before = pool.harness, set(pool.servers)
+    pool.change(replicas=4)
+    harness.reconcile(POOL, NAME)
+    pool.broken = {min(pool.members().keys() - before)}
+    pool.run(ticks)
+    harness.patch(POOL, NAME, {"metadata": {"annotations": {"cluster.x-k8s.io/paused": ""}}})
+    harness.settle(POOL, NAME)
+    backup = take_backup(harness)
+    lose_namespace(harness)
+    restore_backup(harness, backup, RestoreOptions(Tool.VELERO))
+    harness.restart()
+    owner = pool.client.get(MACHINE_POOL, NAME, TEAM)
+    reference = {"apiVersion": owner["apiVersion"], "kind": "MachinePool", "name": NAME, "uid": uid_of(owner)}
+    for name in pool.machines():
+        pool.client.patch(MACHINE, name, {"metadata": {"ownerReferences": [reference]}}, TEAM)
+    harness.patch(POOL, NAME, {"metadata": {"annotations": {"cluster.x-k8s.io/paused": None}}})
+    pool.run(8)
+    assert (len(pool.published()), set(pool.failing()), pool.destroyed) == (3, pool.broken, [])
+    assert harness.events.of("RemediationRequested") == []
+
+    pool.broken = set()
+    pool.run_until_ready(10)
+    assert (len(pool.servers), pool.destroyed) == (4, [])
