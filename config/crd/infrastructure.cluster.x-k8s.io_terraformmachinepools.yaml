@@ -922,6 +922,12 @@ spec:
                 type: integer
                 format: int32
                 minimum: 0
+              desiredReplicasOutput:
+                description: The output of the module that has the desired capacity.
+                type: string
+                enum:
+                - desired_replicas
+                - replicas
               effectiveDeletionPolicy:
                 description: The deletion policy in effect after inheritance, as last determined by the controller.
                 type: string

@@ -25,8 +25,8 @@ def inputs_hash(
 ) -> str:
     """Return the hash of the image, the contract inputs and the variables that a module runs with.
 
-    While autoscaling is enabled, a pool's `replicas` is hashed as 0. The input then follows the observed number of
-    replicas, and a change of that number must not trigger an apply.
+    While autoscaling is enabled, a pool's `replicas` is hashed as 0. The input then follows the size of the
+    group, and a change of that number must not trigger an apply.
 
     Args:
         image: The image reference as written in the spec, never the digest that it resolves to.

@@ -15,6 +15,8 @@ MAX_INSTANCES = 1000
 
 MAX_PROVIDER_IDS = 10000
 
+CapacityOutput = Literal["desired_replicas", "replicas"]
+
 
 class TerraformMachinePoolSpec(WorkspaceSpec, frozen=True):
     """The desired infrastructure of a machine pool."""
@@ -77,6 +79,9 @@ class TerraformMachinePoolStatus(WorkspaceStatus, frozen=True):
     replicas: Annotated[int | None, integer("The number of replicas that the module reports.", 0)] = None
     desired_replicas: Annotated[
         int | None, integer("The desired capacity that the module of an autoscaled pool reports.", 0)
+    ] = None
+    desired_replicas_output: Annotated[
+        CapacityOutput | None, doc("The output of the module that has the desired capacity.")
     ] = None
     instances: Annotated[
         tuple[PoolInstance, ...] | None,

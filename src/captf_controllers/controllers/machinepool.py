@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 
 import msgspec
 
@@ -10,7 +11,11 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.kinds import MACHINE_POOL, TERRAFORM_MACHINE_POOL
-from captf_controllers.api.machinepool import TerraformMachinePoolSpec, TerraformMachinePoolStatus
+from captf_controllers.api.machinepool import (
+    CapacityOutput,
+    TerraformMachinePoolSpec,
+    TerraformMachinePoolStatus,
+)
 from captf_controllers.inputs.build import InputsRequest
 from captf_controllers.inputs.contract import autoscaling_of, desired_replicas
 from captf_controllers.jobs.outcomes import FinishedJob, may_have_applied_now
@@ -20,7 +25,7 @@ from captf_controllers.observe.evidence import Blocker
 from captf_controllers.reconcile.pool import members
 from captf_controllers.reconcile.results import Children, Results
 from captf_controllers.reconcile.scope import Adapter, Scope
-from captf_controllers.state.outputs import OutputsResult
+from captf_controllers.state.outputs import OutputsResult, PoolOutputs
 from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import Conflict
 from captf_runtime.client.verbs import Verbs
@@ -50,7 +55,10 @@ class MachinePoolAdapter(Adapter):
             results.spec = msgspec.structs.replace(results.spec, provider_id_list=pool.provider_id_list)
         if pool.replicas is not None:
             results.update_status(replicas=pool.replicas)
-        results.update_status(desired_replicas=pool.desired_replicas)
+        known = narrow(results.status, TerraformMachinePoolStatus).desired_replicas_output
+        output = None if spec.machine_pool_machines else capacity_output(pool, known)
+        desired = pool.replicas if output == "replicas" else pool.desired_replicas
+        results.update_status(desired_replicas=desired, desired_replicas_output=output)
         if pool.instances is not None:
             results.update_status(instances=pool.instances or None)
 
@@ -81,7 +89,11 @@ class MachinePoolAdapter(Adapter):
         return members.reconcile_members(scope)
 
     def complete_inputs(self, scope: Scope, request: InputsRequest) -> InputsRequest:
-        return members.add_members_input(scope, request)
+        # The stored status does not have the size yet that a Job has just reported.
+        status = narrow(scope.status, TerraformMachinePoolStatus)
+        sizes = {"replicas": status.replicas, "desiredReplicas": status.desired_replicas}
+        obj = request.obj | {"status": (request.obj.get("status") or {}) | sizes}
+        return members.add_members_input(scope, replace(request, obj=obj))
 
     def before_destroy(self, scope: Scope) -> Blocker | None:
         return members.drain_before_destroy(scope)
@@ -127,6 +139,20 @@ class MachinePoolAdapter(Adapter):
         if "spec" in patch:
             note = f"Wrote the desired replicas of MachinePool {name_of(pool)}: {before} → {replicas}"
             scope.emit("Normal", reasons.EVENT_REPLICAS_WRITTEN_BACK, note)
+
+
+def capacity_output(pool: PoolOutputs, known: CapacityOutput | None) -> CapacityOutput | None:
+    """Return the output that has the desired capacity, or None if the module may only count its members.
+
+    Some modules report the capacity in `replicas`. That shows only while the group scales: the number is then above the
+    number of members, or below the number of running ones. `known`, the previous result, preserves the observation.
+    """
+    if pool.desired_replicas is not None:
+        return "desired_replicas"
+    if known is not None or pool.replicas is None or pool.provider_id_list is None:
+        return known
+    running = sum(one.state == "running" for one in pool.instances or ())
+    return None if running <= pool.replicas <= len(pool.provider_id_list) else "replicas"
 
 
 def replicas_patch(pool: Object, *, autoscaling: bool, replicas: int | None) -> Object | None:

@@ -384,8 +384,8 @@ def replicas_problem(replicas: int) -> str:
 def pool_replicas(obj: Object, pool: Object, autoscaling: Autoscaling) -> int:
     """Return the input `replicas` of a pool module.
 
-    With autoscaling, this is the module's output `desired_replicas`, clamped to the limits. An apply that runs for
-    another reason then does not undo the cloud provider's scaling. Without that output it is the MachinePool's size.
+    With autoscaling, this is the desired capacity that the module reports, clamped to the limits. An apply that runs
+    for another reason then does not undo the cloud provider's scaling. Without a report it is the MachinePool's size.
     The number of existing members is only a lower bound, because members may be starting or may have failed.
     """
     if not autoscaling.enabled:

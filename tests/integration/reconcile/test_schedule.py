@@ -214,6 +214,46 @@ def test_autoscaling_pool_writes_its_desired_capacity_to_the_machine_pool(harnes
     ]
 
 
+@pytest.mark.parametrize(
+    ("reports", "sizes"),
+    [
+        pytest.param([(5, 4), (5, 5), (2, 2)], [5, 5, 2], id="capacity, scaled out and in"),
+        pytest.param([(4, 4), (2, 4), (2, 2), (3, 3)], [4, 2, 2, 3], id="capacity, scaled in and out"),
+        pytest.param([(4, 4), (2, 2), (0, 0)], [4, 4, 4], id="count, members fail"),
+    ],
+)
+def test_output_replicas_sets_the_size_only_if_it_is_not_a_count(
+    harness: Harness, reports: list[tuple[int, int]], sizes: list[int]
+) -> None:
+    """Each report has the output `replicas` and the number of running members."""
+    pool = "TerraformMachinePool", "p1"
+    enable_autoscaling(harness)
+    harness.settle(*pool)
+    for (replicas, members), size in zip(reports, sizes, strict=True):
+        ids = [f"noop:///{index}" for index in range(members)]
+        instances = [{"provider_id": one, "state": "running"} for one in ids]
+        outputs = OUTPUTS[pool[0]] | {"replicas": replicas, "provider_id_list": ids, "instances": instances}
+        harness.advance(1)
+        harness.finish_job(harness.running_job("p1", op="apply"), state=outputs)
+        token = {"stringData": {"value": f"#cloud-config\n# {harness.clock.now()}"}}
+        harness.client.patch(SECRET, "p1-bootstrap", token, TEAM)
+        harness.settle(*pool)
+        files = harness.client.get(SECRET, names.per_run_secret(name_of(harness.running_job("p1"))), TEAM)
+        assert json.loads(base64.b64decode(files["data"]["terraform.tfvars.json"]))["replicas"] == size
+        assert harness.client.get(MACHINE_POOL, "p1", TEAM)["spec"]["replicas"] == size
+
+
+def test_other_size_of_an_autoscaled_pool_starts_no_apply(harness: Harness) -> None:
+    enable_autoscaling(harness)
+    harness.settle("TerraformMachinePool", "p1")
+    harness.advance(1)
+    harness.finish_job(harness.running_job("p1", op="apply"), state=OUTPUTS["TerraformMachinePool"])
+    managed = {"annotations": {"cluster.x-k8s.io/replicas-managed-by": "other"}}
+    harness.client.patch(MACHINE_POOL, "p1", {"metadata": managed, "spec": {"replicas": 5}}, TEAM)
+    harness.settle("TerraformMachinePool", "p1")
+    assert len(harness.jobs("p1", op="apply")) == 2
+
+
 def test_replica_update_rereads_the_machine_pool_after_a_conflict(harness: Harness) -> None:
     enable_autoscaling(harness, desired_replicas=1)
     harness.server.faults.add(Match(verb="patch", resource="machinepools", name="p1"), conflict(), times=1)
