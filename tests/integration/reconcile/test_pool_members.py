@@ -185,7 +185,7 @@ def test_member_of_a_blocked_and_reverted_change_is_released(pool: MemberPool) -
     pool.harness.advance(1)
     plan = {"hash": "p2:" + "1" * 64, "create": 1, "resources": ["module.role.server.member (create)"]}
     job = pool.harness.running_job(NAME, op="apply")
-    pool.harness.finish_job(job, "plan-changed", plan=plan, steps=("init", "validate", "plan"))
+    pool.harness.finish_job(job, "blocked", plan=plan, steps=("init", "validate", "plan"))
     pool.settle()
     assert pool.condition("ApplyJobSucceeded")[0] == "False/DestructivePlanBlocked"
 
