@@ -80,7 +80,8 @@ def waiting_for_drain(machine: Object) -> str:
 def is_deleted_in_foreground(machine: Object) -> bool:
     """Return whether the garbage collector deletes a Machine's infrastructure object while Cluster API drains it.
 
-    In any other deletion, Cluster API deletes that object itself, after the drain.
+    In any other deletion, Cluster API deletes that object itself, after the drain. The Machine keeps the
+    foreground finalizer until then, because Cluster API sets `blockOwnerDeletion` in the owner reference.
     """
     return has_finalizer(machine, FOREGROUND_DELETION) and has_finalizer(machine, _MACHINE_FINALIZER)
 

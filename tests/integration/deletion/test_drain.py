@@ -17,7 +17,11 @@ def delete_machine(case: Case, policy: str) -> None:
     case.provision()
     case.harness.client.patch(MACHINE, "m1", {"metadata": {"finalizers": ["machine.cluster.x-k8s.io"]}}, TEAM)
     case.harness.client.delete(MACHINE, "m1", TEAM, propagation_policy=policy)
-    case.delete()
+    if policy == "Foreground":
+        case.harness.keep(case.kind, case.name)
+        do.collect_garbage(case)
+    else:
+        case.delete()
 
 
 def report(case: Case, reason: str) -> None:

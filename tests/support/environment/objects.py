@@ -125,6 +125,7 @@ class ObjectActions:
             "kind": OWNER_KINDS[kind].kind,
             "name": name_of(owner),
             "uid": uid_of(owner),
+            "blockOwnerDeletion": True,
         }
         if kind == "TerraformCluster":
             spec.setdefault("identityRef", {"name": IDENTITY})
