@@ -42,6 +42,7 @@ from captf_runtime.objects import (
     uid_of,
 )
 from captf_runtime.operator.caches import CHILD_LABEL
+from captf_runtime.operator.field_ownership import applied_entry, create_manager, without_shared_fields
 from captf_runtime.operator.live_reads import read_live
 from captf_runtime.operator.object_state import Address, Applied
 from captf_runtime.resources import AlreadyOwned, references_with
@@ -106,7 +107,7 @@ class Children:
             current = candidates.pop() if from_cache else self._read_live(kind, name, namespace)
             references_with(current, owner)  # Raises if the child has another controller.
             if current and controller_of(current) is None:
-                if not (adopt or any(map(self._is_our_apply, metadata(current).get("managedFields", ())))):
+                if not (adopt or applied_entry(_managed_fields(current), self._field_manager)):
                     raise AlreadyOwned(
                         f"{kind.kind} {name} already exists and has no controller: delete it, use another name, or "
                         "take it over with run.apply(..., adopt=True)"
@@ -185,7 +186,7 @@ class Children:
                     if "resourceVersion" in rejection.message:
                         raise
                     raise rejection from None  # The content is invalid, and this error names the fields.
-        return self._take_over_fields(address, desired, stored)
+        return self._take_over_fields(address, stored)
 
     def _send_apply(self, address: Address, desired: Object, version: str) -> Object:
         kind, namespace, name = address
@@ -196,58 +197,23 @@ class Children:
 
     def _create(self, address: Address, desired: Object) -> Object:
         kind, namespace, name = address
-        body, manager = _with_metadata(desired, name=name), f"{self._field_manager}-create"
+        body, manager = _with_metadata(desired, name=name), create_manager(self._field_manager)
         try:
-            return self._client.create(
+            created = self._client.create(
                 kind, body, namespace, field_manager=manager, field_validation="Strict"
             )
         except AlreadyExists as error:
             # Report it like a conflicting apply, which the caller retries.
             raise Conflict(error.message, code=409, reason="Conflict", method="PATCH") from None
+        return self._send_apply(address, desired, resource_version_of(created))
 
-    def _take_over_fields(self, address: Address, desired: Object, stored: Object) -> Object:
-        """Remove the fields that a plain create of the child set and that `desired` omits. Return the stored child.
-
-        An apply removes only fields of its own manager. The creator is the other manager that set the reference to
-        the owner. Its `managedFields` entry replaces the operator's, as in kubectl's migration to server-side apply.
-        Fields that a handler wrote through `run.client` stay, because it may set a value once and never apply it.
-        """
-        entries = metadata(stored).get("managedFields", ())
-        creator = next((each for each in entries if self._is_creator(each)), None)
-        if creator is None:
-            return stored
-        others = [each for each in entries if each is not creator and not self._is_our_apply(each)]
-        ours = creator | {"manager": self._field_manager, "operation": "Apply"}
-        stored = self._set_managed_fields(
-            address, {"resourceVersion": resource_version_of(stored)}, [*others, ours]
-        )
-        try:
-            return self._send_apply(address, desired, resource_version_of(stored))
-        except Invalid:  # A field that only the creator set is required or immutable.
-            _logger.warning(
-                "cannot remove the fields that another manager set when it created a child: apply all required and "
-                "immutable fields of the child",
-                child=f"{address[0].kind} {address[2]}",
-                manager=creator.get("manager"),
-            )
-            return self._set_managed_fields(address, {"uid": uid_of(stored)}, entries)
-
-    def _is_creator(self, entry: Object) -> bool:
-        if entry.get("operation") != "Update" or entry.get("manager") == self._field_manager:
-            return False
-        references = entry.get("fieldsV1", {}).get("f:metadata", {}).get("f:ownerReferences")
-        # If the apply has changed the reference, the creator is left with only the list that contained it.
-        return references is not None and (
-            not references or f'k:{{"uid":"{uid_of(self._owner)}"}}' in references
-        )
-
-    def _is_our_apply(self, entry: Object) -> bool:
-        identity = (entry.get("manager"), entry.get("operation"), entry.get("subresource", ""))
-        return identity == (self._field_manager, "Apply", "")
-
-    def _set_managed_fields(self, address: Address, precondition: Object, entries: list[Object]) -> Object:
+    def _take_over_fields(self, address: Address, stored: Object) -> Object:
+        """Let a later apply remove the fields of this one. This changes no value. Return the stored child."""
         kind, namespace, name = address
-        patch = {"metadata": {"managedFields": entries, **precondition}}
+        entries = without_shared_fields(_managed_fields(stored), self._field_manager, uid_of(self._owner))
+        if entries == _managed_fields(stored):
+            return stored
+        patch = {"metadata": {"managedFields": entries, "resourceVersion": resource_version_of(stored)}}
         return self._client.patch(kind, name, patch, namespace)
 
     def _read_live(self, kind: Kind, name: str, namespace: str) -> Object:
@@ -259,6 +225,10 @@ class Children:
     def _owner_is_live(self) -> bool:
         current = self._read_live(self._owner_kind, name_of(self._owner), namespace_of(self._owner))
         return uid_of(current) == uid_of(self._owner) and not is_deleting(current)
+
+
+def _managed_fields(obj: Object) -> list[Object]:
+    return metadata(obj).get("managedFields") or []
 
 
 def _with_metadata(obj: Object, **fields: object) -> Object:

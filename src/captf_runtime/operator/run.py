@@ -152,8 +152,7 @@ class Run:
         Return it as stored.
 
         Fields that an earlier call set and this call omits are removed. Fields that others set are preserved. No
-        request is sent if neither the content nor the child changed since the previous run. If an earlier operator
-        created the child with a plain create, the fields that it set count as set by an earlier call.
+        request is sent if neither the content nor the child changed since the previous run.
 
         The child gets a controller owner reference with `blockOwnerDeletion`. A child that this operator created and
         that was orphaned is adopted again, unless the reconciled object is being deleted.

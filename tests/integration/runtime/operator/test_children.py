@@ -9,6 +9,7 @@ from captf_runtime import Client, Operator, Run
 from captf_runtime.client import NotFound
 from captf_runtime.objects import (
     CONFIG_MAP,
+    DEPLOYMENT,
     LEASE,
     ROLE,
     SECRET,
@@ -120,30 +121,46 @@ def test_child_is_created_on_a_server_that_rejects_the_impossible_resource_versi
             apply(client, owner, SECRET, name, {})
 
 
-def test_apply_removes_the_fields_of_a_plain_create_and_keeps_those_of_others(
-    api_server: ApiServer, client: Client, owner: Object
+@pytest.mark.parametrize("block", [True, False])
+def test_child_from_a_plain_create_loses_only_the_keys_that_the_handler_stops_sending(
+    block: bool, api_server: ApiServer, client: Client, owner: Object
 ) -> None:
-    create_child(client, owner, "a", stringData={"alice": "x", "bob": "x", "carol": "x"})
+    def keys_after(*users: str) -> set[str]:
+        return {*apply(client, owner, SECRET, "a", {"stringData": dict.fromkeys(users, "x")})["data"]}
+
+    created = dict.fromkeys(("alice", "bob", "carol", "password"), "x")
+    create_child(client, owner, "a", block=block, type="example.com/login", stringData=created)
     client.patch(SECRET, "a", {"stringData": {"theirs": "x"}}, "default", field_manager="another")
-    child = apply(client, owner, SECRET, "a", {"stringData": {"alice": "x", "bob": "x"}})
-    assert child["data"].keys() == {"alice", "bob", "theirs"}
-    assert apply(client, owner, SECRET, "a", {"stringData": {"alice": "x"}})["data"].keys() == {
-        "alice",
-        "theirs",
-    }
+    assert keys_after("alice", "bob", "theirs") == {*created, "theirs"}
+    assert keys_after("alice", "carol") == {"alice", "carol", "password", "theirs"}
+    before = len(api_server.requests.select(resource="secrets", verb="patch", code=200))
+    assert keys_after() == {"password", "theirs"}
+    assert len(api_server.requests.select(resource="secrets", verb="patch", code=200)) == before + 1
 
-    # The handler generated this key once, with run.client.
-    create_child(client, owner, "b", "notes", stringData={"password": "x"})
-    assert apply(client, owner, SECRET, "b", {})["data"].keys() == {"password"}
 
-    # The type is immutable, so it cannot be removed.
-    create_child(client, owner, "c", block=False, type="example.com/login", stringData={"bob": "x"})
-    for value in ("x", "y"):
-        assert apply(client, owner, SECRET, "c", {"stringData": {"alice": value}})["data"].keys() == {
-            "alice",
-            "bob",
-        }
-    assert apply(client, owner, SECRET, "c", {"type": "example.com/login"}).get("data") is None
+def test_restored_child_keeps_the_fields_of_users_and_other_controllers(
+    client: Client, owner: Object
+) -> None:
+    def deployment(*containers: Object, **spec: object) -> Object:
+        template = {"metadata": {"labels": {"app": "a"}}, "spec": {"containers": containers}}
+        return {"spec": {"selector": {"matchLabels": {"app": "a"}}, "template": template, **spec}}
+
+    app, sidecar = {"name": "app", "image": "app"}, {"name": "sidecar", "image": "sidecar"}
+    extras = {"env": [{"name": "A", "value": "1"}], "livenessProbe": {"exec": {"command": ["true"]}}}
+    references = [owner_reference_to(owner, controller=True, block_owner_deletion=True).to_dict()]
+    theirs = {"annotations": {"example.com/team": "a"}, "finalizers": ["example.com/backup"]}
+    backup = deployment(app | extras, sidecar, replicas=9, minReadySeconds=5)
+    backup["metadata"] = {"name": "a", "ownerReferences": references, **theirs}
+    restored = client.create(DEPLOYMENT, backup, "default", field_manager="kubectl-create")
+
+    same = apply(client, owner, DEPLOYMENT, "a", deployment(app | extras, sidecar, minReadySeconds=5))
+    assert (same["spec"], same["metadata"]["generation"]) == (restored["spec"], 1)
+
+    reduced = apply(client, owner, DEPLOYMENT, "a", deployment(app))
+    assert {key: reduced["metadata"][key] for key in theirs} == theirs
+    assert (reduced["spec"]["replicas"], reduced["spec"].get("minReadySeconds")) == (9, None)
+    (container,) = reduced["spec"]["template"]["spec"]["containers"]
+    assert container.keys() & extras.keys() == {"livenessProbe"}  # Its defaults alone would be invalid.
 
 
 def test_status_in_the_content_is_stored_unless_it_is_a_subresource(
@@ -185,6 +202,9 @@ def test_cache_can_be_restricted_to_the_children(
     create_note(client, "new")
     for name in ("old", "new"):
         wait_for_ready(client, name)
+    # The next reconcile finds that the obsolete child is gone, and remembers that.
+    NOTE.patch(client, old, spec=NoteSpec("deleted"))
+    eventually(lambda: NOTE.get(client, "old", "default").status.text.startswith("deleted"))
     reads = len(api_server.requests.select(verb="get", resource="secrets"))
     NOTE.patch(client, old, spec=NoteSpec("cached"))
     eventually(lambda: NOTE.get(client, "old", "default").status.text == "cached: new old")
