@@ -74,13 +74,16 @@ class _Instance:
         return bound(controller=kind.resource, kind=kind.kind, namespace=target.namespace, name=target.name)
 
     def _begin(self) -> None:
-        invocation = None
+        invocation, restart_at = None, None
         try:
-            with suppress(NotFound):
-                invocation = self._prepare()
+            if self.target.wait_for_cache(self._daemon.name):
+                with suppress(NotFound):
+                    invocation = self._prepare()
+            else:
+                restart_at = self._clock.monotonic()
         finally:
             if invocation is None:
-                self._on_end(self, None)
+                self._on_end(self, restart_at)
         if invocation is None:
             return
         outcome: Future[object] = Future()
@@ -100,7 +103,6 @@ class _Instance:
     def _prepare(self) -> Invocation | None:
         """Return the invocation of the next run, or None if the object is gone or the daemon must stop."""
         target, name, stop = self.target, self._daemon.name, self.cancellation.event
-        target.wait_for_cache(name)
         obj = target.read()
         if self.cancelled or uid_of(obj) != self.identity[0]:
             return None

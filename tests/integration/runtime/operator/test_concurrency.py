@@ -29,6 +29,8 @@ from captf_runtime.objects import (
     resource_version_of,
     uid_of,
 )
+from captf_runtime.operator.exclusion import RESERVATION
+from captf_runtime.operator.object_state import ObjectState
 from captf_runtime.testing.apiserver import ApiServer
 from captf_runtime.testing.clock import VirtualClock
 from captf_runtime.testing.running_operator import running_operator
@@ -98,6 +100,26 @@ def test_async_daemons_need_no_thread_while_they_run_or_wait_for_a_restart(
     assert daemon_threads() <= 17  # The pool for requests, and the thread that restarts daemons.
 
 
+def test_daemon_does_not_start_while_the_cache_is_behind(
+    client: Client, start_operator: StartOperator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    operator, timeouts, remaining_at_start = Operator("notes"), [1, 2], []
+    wait_for_cache = ObjectState.wait_for_cache
+
+    def time_out_twice(state: ObjectState, caches: Any, address: Any, handler: str) -> bool:
+        if handler.startswith("daemon") and timeouts:
+            timeouts.pop()
+            return False
+        return wait_for_cache(state, caches, address, handler)
+
+    monkeypatch.setattr(ObjectState, "wait_for_cache", time_out_twice)
+    operator.reconcile(NOTE)(lambda note, run: None)
+    operator.daemon(NOTE)(lambda note, run: remaining_at_start.append(len(timeouts)))
+    start_operator(operator, clock=VirtualClock())
+    create_note(client, "a")
+    assert eventually(lambda: remaining_at_start) == [0]
+
+
 @pytest.mark.parametrize("slow", ["timer", "reconcile"])
 def test_worker_does_not_wait_for_a_busy_object(
     slow: str, client: Client, start_operator: StartOperator
@@ -127,7 +149,12 @@ def test_worker_does_not_wait_for_a_busy_object(
             eventually(lambda: "reconcile a slow" in calls)
             clock.advance(60)
             served, deferred = "timer b old", "timer a slow"
-        eventually(lambda: served in calls)
+
+        def is_served() -> bool:
+            clock.advance(RESERVATION)  # Object b can be reserved for the handler whose only worker is busy.
+            return served in calls
+
+        eventually(is_served)
         assert deferred not in calls
     finally:
         may_end.set()
