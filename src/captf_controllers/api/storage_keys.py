@@ -78,10 +78,6 @@ PLAN_CHANGED: Final = _key("captf.io/plan-changed", "The Job's plan differs from
 PLAN_UNREADABLE: Final = _key("captf.io/plan-unreadable", "The Job's plan could not be read.")
 PLAN: Final = _key("captf.io/plan", "The TerraformPlan that the Job applies.")
 PLAN_HASH: Final = _key("captf.io/plan-hash", "The hash of the changes that the Job planned.")
-ACCESS_CHANGE: Final = _key(
-    "captf.io/access-change",
-    "The settings, other than the credentials, in which the Job differs from the verified values.",
-)
 RESOURCES_MISSING: Final = _key(
     "captf.io/resources-missing", "The Job stopped because it could not find resources of the state."
 )

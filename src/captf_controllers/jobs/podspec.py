@@ -123,7 +123,6 @@ class JobRequest:
     #: Identifies the users' requests for a refresh, drift check or retry that the Job serves.
     serves_requests: str = ""
     #: The settings in which the Job differs from the verified values.
-    access_change: str = ""
 
     # These fields are for an apply. Most become Job annotations with the same name; see `api.annotations`.
     guard: Guard | None = None
@@ -220,7 +219,6 @@ def _annotations(request: JobRequest) -> Object:
         storage_keys.IMAGE_FALLBACKS: fallbacks and msgspec.json.encode(fallbacks).decode(),
         storage_keys.STATE_LINEAGE: request.lineage,
         storage_keys.SERVES_REQUESTS: request.serves_requests,
-        storage_keys.ACCESS_CHANGE: request.access_change,
     }
     apply_only = {
         storage_keys.DRIFT_REMEDIATION: request.drift_remediation and keys.TRUE,

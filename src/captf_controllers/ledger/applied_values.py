@@ -39,6 +39,8 @@ def find_applied_values(ledger: Ledger, state_hash: str) -> AppliedValues | None
     elif applied:
         inputs = applied
         why = "no stored inputs match the state's inputs hash, so the last successful apply is used"
+    elif ledger.mutable and state_hash and not changed:
+        return None  # The inputs that produced the state are lost, and the durable inputs were never applied.
     elif last := ran or _usable(durable):
         inputs, why = last, "no successful apply is recorded, so the latest attempted apply is used"
     else:
@@ -49,10 +51,14 @@ def find_applied_values(ledger: Ledger, state_hash: str) -> AppliedValues | None
     return AppliedValues(inputs, why if state_hash not in ("", inputs.inputs_hash) else "")
 
 
-def has_run(ledger: Ledger, inputs: RunInputs, state_hash: str) -> bool:
-    """Return whether the result of `find_applied_values` is known to belong to an apply that reached its apply step."""
-    wrote_state = bool(state_hash) and inputs.inputs_hash == state_hash
-    return ledger.applied is not None or ledger.unfinished.changed_resources or wrote_state
+def last_run_inputs(ledger: Ledger, state_hash: str = "") -> RunInputs | None:
+    """Return the inputs of the last apply that is known to have reached its apply step, or None."""
+    found = find_applied_values(ledger, "")
+    if found is None:
+        return None
+    wrote_state = bool(state_hash) and found.inputs.inputs_hash == state_hash
+    has_run = ledger.applied is not None or ledger.unfinished.changed_resources or wrote_state
+    return found.inputs if has_run else None
 
 
 def _usable(inputs: RunInputs | None) -> RunInputs | None:

@@ -38,7 +38,6 @@ EARLIER_FILE: Final = "earlier-attempt.json"
 _MARK_KEYS: Final = {
     "applied_as": ledger_keys.APPLIED_AS,
     "observed_state": ledger_keys.OBSERVED_STATE,
-    "applied_access": ledger_keys.APPLIED_ACCESS,
     "started_apply": ledger_keys.STARTED_APPLY,
     "unconfirmed_apply": ledger_keys.UNCONFIRMED_APPLY,
     "consumed_restore": ledger_keys.CONSUMED_RESTORE,

@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
-from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
 from captf_controllers.api import annotations as keys
@@ -38,7 +37,6 @@ class Marks:
 
     applied_as: str | None = None
     observed_state: str | None = None
-    applied_access: str | None = None
     started_apply: str | None = None
     unconfirmed_apply: str | None = None
     consumed_restore: str | None = None
@@ -91,38 +89,6 @@ class StartedApply(NamedTuple):
 
     def __str__(self) -> str:
         return "/".join(self)
-
-
-class AccessFingerprints(NamedTuple):
-    """Fingerprints of the settings that select a cloud account or region. An unknown setting has the fingerprint "".
-
-    The string form is the value of `captf.io/applied-access`, which outlives the durable and applied inputs.
-    """
-
-    identity: str
-    environment: str
-
-    @classmethod
-    def of(cls, identity: str, environment: str) -> AccessFingerprints:
-        """Return the fingerprints of an identity key and an encoded Job environment."""
-        return cls(*(text and sha256(text.encode()).hexdigest()[:16] for text in (identity, environment)))
-
-    @classmethod
-    def parse(cls, text: str | None) -> AccessFingerprints | None:
-        """Parse the annotation. Return None if it is absent or malformed."""
-        parts = (text or "").split("/")
-        return cls(*parts) if len(parts) == len(cls._fields) else None
-
-    def __str__(self) -> str:
-        return "/".join(self)
-
-    def changed_fields(self, current: AccessFingerprints) -> list[str]:
-        """Return the names of the spec fields that differ in `current`. A missing identity is not a change."""
-        changed = {
-            "identityRef": self.identity and current.identity not in ("", self.identity),
-            "jobs": self.environment and current.environment != self.environment,
-        }
-        return [name for name, differs in changed.items() if differs]
 
 
 def generated_spec_fields(obj: Mapping[str, Any]) -> list[str]:

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES, Files
 from captf_controllers.ledger.encoding import encode_earlier
-from captf_controllers.ledger.marks import AccessFingerprints, StartedApply, StateVersion
+from captf_controllers.ledger.marks import StartedApply, StateVersion
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs, StoredInputs
 from captf_controllers.ledger.unfinished import Progress
@@ -130,11 +130,6 @@ def apply_succeeded(ledger: Ledger, job: str, *, followed: str = "") -> Ledger:
             image_digest=pinned or durable.image_digest,
         )
     return with_durable(ledger, progress=None, earlier=None) if ledger.started(job) else ledger
-
-
-def access_applied(ledger: Ledger, access: AccessFingerprints | None) -> Ledger:
-    """Copy the fingerprints of the applied identity and Job environment to the object."""
-    return with_marks(ledger, applied_access=str(access) if access else None)
 
 
 # An apply does not succeed

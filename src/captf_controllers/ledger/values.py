@@ -5,7 +5,9 @@
   `captf.io/destroy-image` or a correction.
 * The destroy of an object without resources and without an unfinished apply uses the current identity and Job
   environment.
-* If the applied values of a cluster or pool are lost, it uses the spec, unless the spec is known to differ from them.
+* If the applied values of a cluster or pool are lost, it uses the spec.
+
+The Job then checks that these values can see the resources, unless they are verified already (see `ledger.verified`).
 """
 
 from __future__ import annotations
@@ -19,9 +21,8 @@ from captf_controllers.api.images import is_image_reference
 from captf_controllers.api.workspace import Operation
 from captf_controllers.inputs.rendering import BACKEND_ONLY, Files
 from captf_controllers.ledger import corrections
-from captf_controllers.ledger.access import Access, JobEnvironment, identity_of
-from captf_controllers.ledger.access_changes import changed_access
-from captf_controllers.ledger.applied_values import AppliedValues, find_applied_values, has_run
+from captf_controllers.ledger.access import Access, JobEnvironment, identity_key, identity_of
+from captf_controllers.ledger.applied_values import AppliedValues, find_applied_values, last_run_inputs
 from captf_controllers.ledger.corrections import (
     Corrections,
     VariableSources,
@@ -38,7 +39,7 @@ class SpecValues:
     """The current values, from the spec and from what the object inherits.
 
     Attributes:
-        files: the rendered spec, or None if it cannot be built. A destroy needs it only without `applied_values`.
+        files: the rendered spec, or None if it cannot be built. A destroy needs it only without applied values.
         inputs_hash: the hash of `files`.
         sources: the current variables of a terminating cluster or pool, in which corrections are looked up.
     """
@@ -107,21 +108,10 @@ class JobValues:
         )
 
 
-@dataclass(frozen=True, slots=True)
-class ValuesLost:
-    """No Job can run, because the applied values are lost.
-
-    Attributes:
-        unapplied: the spec paths that a user could accept instead, or nothing if the spec is no alternative.
-    """
-
-    unapplied: tuple[str, ...] = ()
-
-
 def choose_values(
     operation: Operation, ledger: Ledger, spec: SpecValues, situation: Situation
-) -> JobValues | ValuesLost:
-    """Choose the values for a Job of the given operation."""
+) -> JobValues | None:
+    """Choose the values for a Job of the given operation. Return None if they are lost, so that no Job can run."""
     access = choose_access(operation, ledger, spec.access, situation)
     if operation in ("apply", "plan"):
         return _to_apply(ledger, spec, access)
@@ -131,23 +121,9 @@ def choose_values(
         values = _to_destroy(ledger, spec, situation, access)
     else:
         values = _to_check(ledger, spec, situation, access)
-    if isinstance(values, JobValues) and (named := destroy_image(situation.obj)):
+    if values is not None and (named := destroy_image(situation.obj)):
         values = replace(values, image=named, image_reference=named, fallbacks=())
-    return values if isinstance(values, ValuesLost) or values.image else ValuesLost()
-
-
-def applied_values(ledger: Ledger, situation: Situation) -> AppliedValues | None:
-    """Return the stored inputs that describe the infrastructure, or None if there are none.
-
-    If the applied inputs are lost, the durable inputs may be those of an apply that was blocked. They are then used
-    only if a user accepts their variables.
-    """
-    found = find_applied_values(ledger, situation.state_hash)
-    if found is None or not (ledger.mutable and situation.state_hash):
-        return found
-    if has_run(ledger, found.inputs, situation.state_hash):
-        return found
-    return found if corrections.VARIABLES in find_corrections(situation.obj, ledger) else None
+    return values if values is not None and values.image else None
 
 
 # The identity and the Job environment
@@ -159,12 +135,12 @@ def choose_access(operation: Operation, ledger: Ledger, current: Access, situati
     first_apply = operation == "apply" and not ledger.has_succeeded
     if first_apply or (applies_spec and operation not in ("refresh", "drift")):
         return current
-    inputs = _applied_access(ledger, situation)
-    if inputs is None or (current.identity is not None and _has_no_resources(ledger, situation)):
+    found = find_applied_values(ledger, situation.state_hash)
+    if found is None or (current.identity is not None and _has_no_resources(ledger, situation)):
         return current
     # An object that applies its spec needs no other way to use a current value.
     given = Corrections() if applies_spec else find_corrections(situation.obj, ledger)
-    identity, environment = identity_of(inputs), JobEnvironment.of(inputs)
+    identity, environment = identity_of(found.inputs), JobEnvironment.of(found.inputs)
     if identity is None or (current.identity is not None and corrections.IDENTITY in given):
         identity = current.identity
     if environment is None:
@@ -179,20 +155,22 @@ def _has_no_resources(ledger: Ledger, situation: Situation) -> bool:
     return ledger.terminating and not uncertain and (situation.state_is_empty or not ledger.ever_applied)
 
 
-def _applied_access(ledger: Ledger, situation: Situation) -> RunInputs | None:
-    """Return the stored inputs with the applied identity and Job environment, or None if they are unknown."""
-    found = find_applied_values(ledger, situation.state_hash)
-    if found is None or has_run(ledger, found.inputs, situation.state_hash):
-        return found.inputs if found else None
-    # The only inputs that are left may belong to a blocked attempt to change these settings.
-    attempted = Access(identity_of(found.inputs), JobEnvironment.of(found.inputs) or JobEnvironment())
-    return None if changed_access(ledger, situation.state_hash, attempted) else found.inputs
+def has_unapplied_access(ledger: Ledger, state_hash: str, current: Access) -> bool:
+    """Return whether a cluster or pool needs an apply because its identity or Job environment has changed.
+
+    A value that was not recorded, and a missing identity, are no change.
+    """
+    applied = None if ledger.terminating else last_run_inputs(ledger, state_hash)
+    if applied is None:
+        return False
+    identities = {identity_key(identity_of(applied)), identity_key(current.identity)} - {""}
+    return len(identities) > 1 or applied.environment not in ("", current.environment.encode())
 
 
 # The files and the image
 
 
-def _to_apply(ledger: Ledger, spec: SpecValues, access: Access) -> JobValues | ValuesLost:
+def _to_apply(ledger: Ledger, spec: SpecValues, access: Access) -> JobValues | None:
     if spec.files is not None:
         return JobValues(
             files=spec.files,
@@ -202,7 +180,7 @@ def _to_apply(ledger: Ledger, spec: SpecValues, access: Access) -> JobValues | V
             access=access,
         )
     if (stored := ledger.to_reapply) is None:
-        return ValuesLost()
+        return None
     return JobValues(
         files=stored.files,
         inputs_hash=stored.inputs_hash,
@@ -213,57 +191,37 @@ def _to_apply(ledger: Ledger, spec: SpecValues, access: Access) -> JobValues | V
     )
 
 
-def _to_restore(
-    ledger: Ledger, spec: SpecValues, situation: Situation, access: Access
-) -> JobValues | ValuesLost:
+def _to_restore(ledger: Ledger, spec: SpecValues, situation: Situation, access: Access) -> JobValues | None:
     """A restore does not run the module, so a cluster or pool may fall back to an image that was never applied."""
     known = ledger.applied or ledger.durable
     spec_image = spec.image if known is None or ledger.mutable else ""
     return _in_image(ledger, situation, access, BACKEND_ONLY, known.image if known else "", spec_image)
 
 
-def _to_check(
-    ledger: Ledger, spec: SpecValues, situation: Situation, access: Access
-) -> JobValues | ValuesLost:
+def _to_check(ledger: Ledger, spec: SpecValues, situation: Situation, access: Access) -> JobValues | None:
     """Choose the values of a refresh or drift check. A change of the spec that is not applied yet is not used.
 
     A spec that produced the state is rendered again, because the stored files may import resources that are gone.
     """
-    found = applied_values(ledger, situation)
+    found = find_applied_values(ledger, situation.state_hash)
     if (
         ledger.mutable
         and spec.files is not None
         and (spec.inputs_hash == situation.state_hash or not ledger.has_inputs)
     ):
         return _in_image(ledger, situation, access, spec.files, (found and found.inputs.image) or spec.image)
-    return _as_applied(ledger, spec, situation, access, found) if found else ValuesLost()
+    return _as_applied(ledger, spec, situation, access, found) if found else None
 
 
-def _to_destroy(
-    ledger: Ledger, spec: SpecValues, situation: Situation, access: Access
-) -> JobValues | ValuesLost:
-    found = applied_values(ledger, situation)
-    if not ledger.mutable:
-        return _as_applied(ledger, spec, situation, access, found) if found else ValuesLost()
-    # Inputs that were never applied show that the spec has changed, unless it renders the inputs of the state again.
-    changed = found is None and find_applied_values(ledger, situation.state_hash) is not None
-    unapplied: list[str] = []
-    if changed and (spec.files is None or spec.inputs_hash != situation.state_hash):
-        unapplied += corrections.VARIABLES, corrections.IMAGE
-    elif found is None and spec.files is None:
-        return ValuesLost()
-    if _applied_access(ledger, situation) is None:
-        given = find_corrections(situation.obj, ledger)
-        unapplied += (
-            path for path in changed_access(ledger, situation.state_hash, access) if path not in given
-        )
-    if unapplied:
-        return ValuesLost(tuple(unapplied))
+def _to_destroy(ledger: Ledger, spec: SpecValues, situation: Situation, access: Access) -> JobValues | None:
+    found = find_applied_values(ledger, situation.state_hash)
     if found is not None:
-        return _with_corrections(ledger, spec, situation, _as_applied(ledger, spec, situation, access, found))
-    assert spec.files is not None
+        values = _as_applied(ledger, spec, situation, access, found)
+        return _with_corrections(ledger, spec, situation, values) if ledger.mutable else values
+    if not ledger.mutable or spec.files is None:
+        return None
     differs = situation.state_hash not in ("", spec.inputs_hash)
-    mismatch = "the durable and applied inputs are missing, so the current spec is used" if differs else ""
+    mismatch = "the applied inputs are missing, so the current spec is used" if differs else ""
     return replace(
         _in_image(ledger, situation, access, spec.files, spec.image), warning=_mismatch_warning(mismatch)
     )

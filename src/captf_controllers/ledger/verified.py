@@ -19,7 +19,7 @@ import msgspec
 from captf_controllers.api.canonical import Json, canonical
 from captf_controllers.api.kinds import Role
 from captf_controllers.inputs.contract import contract_inputs
-from captf_controllers.ledger.applied_values import find_applied_values
+from captf_controllers.ledger.applied_values import last_run_inputs
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import RunInputs, VerifiedValues
 from captf_controllers.ledger.transitions import with_durable
@@ -74,9 +74,8 @@ def _applied_as_verified(ledger: Ledger, salt: str) -> VerifiedValues | None:
 
     This covers the objects of earlier releases, and an apply that ended without a result.
     """
-    has_run = ledger.applied is not None or ledger.unfinished.changed_resources
-    applied = find_applied_values(ledger, "") if has_run else None
-    return VerifiedValues(salt, _fingerprints(ledger.owner.role, applied.inputs, salt)) if applied else None
+    applied = last_run_inputs(ledger)
+    return VerifiedValues(salt, _fingerprints(ledger.owner.role, applied, salt)) if applied else None
 
 
 def _fingerprints(role: Role, inputs: RunInputs, salt: str) -> dict[str, str]:

@@ -45,7 +45,6 @@ from captf_controllers.jobs.policy import (
     merge_policies,
 )
 from captf_controllers.ledger.access import Access, JobEnvironment, identity_of
-from captf_controllers.ledger.access_changes import changed_access
 from captf_controllers.ledger.storage import applied_settings
 from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.ledger.values import Situation, choose_access
@@ -232,12 +231,3 @@ def job_access(evidence: Evidence, config: EffectiveConfig) -> Access:
     return choose_access(
         "destroy" if evidence.deleting else "apply", evidence.ledger, config.access, situation_of(evidence)
     )
-
-
-def access_changes(evidence: Evidence, config: EffectiveConfig) -> list[str]:
-    """Return the spec fields that select a cloud account or region and have changed since the last apply.
-
-    The result is empty for a machine and for a terminating object, which keep using the applied values.
-    """
-    changed = () if evidence.deleting else changed_access(evidence.ledger, evidence.state_hash, config.access)
-    return [f"spec.{name}" for name in changed]

@@ -103,12 +103,8 @@ def _blocked_by_credentials(client: Verbs, jobs: History) -> RunInputs | None:
     job = jobs.finished[0] if jobs.finished else None
     if job is None or not (job.is_new and job.result is not None and job.unverified):
         return None
-    found = (
-        None
-        if storage_keys.ACCESS_CHANGE in job.job.annotations
-        else read_verification(client, job.job.reference)
-    )
-    return found[0] if found else None
+    found = read_verification(client, job.job.reference)
+    return found[0] if found and not found[1].changed else None
 
 
 def _prune(client: Verbs, jobs: History, policy: EffectivePolicy) -> History:

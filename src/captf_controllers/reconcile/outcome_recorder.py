@@ -16,7 +16,6 @@ from captf_controllers.jobs.outcomes import (
     pinned_digest,
 )
 from captf_controllers.ledger import transitions
-from captf_controllers.ledger.access_changes import applied_access
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.per_run import inputs_of_apply, read_verification
 from captf_controllers.ledger.verified import values_verified
@@ -71,9 +70,7 @@ class OutcomeRecorder:
         """Record the success of an apply Job that just finished, even if its inputs cannot be stored."""
         if self.ledger.applied is None or self.ledger.applied.job != apply.name:
             self._record_applied_inputs(apply, spec_image)
-        # A paused object does not reach the state phase, and must not keep the fingerprints of an earlier apply.
-        access = applied_access(self.ledger, "") if self.ledger.applied is not None else None
-        self._store(transitions.access_applied(transitions.annotated_as_applied(self.ledger), access))
+        self._store(transitions.annotated_as_applied(self.ledger))
         followed = apply.job.annotations.get(storage_keys.AFTER_INTERRUPTED_APPLY, "")
         try:
             self._store(

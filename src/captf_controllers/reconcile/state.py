@@ -17,7 +17,6 @@ from captf_controllers.jobs.history import History
 from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.ledger import transitions
-from captf_controllers.ledger.access_changes import applied_access
 from captf_controllers.ledger.marks import generated_spec_fields
 from captf_controllers.observe import observer
 from captf_controllers.observe.evidence import Evidence, retained_by
@@ -136,8 +135,6 @@ def _accept_state(scope: Scope) -> None:
             scope.state_check.adopted, scope.state = True, replace(scope.state, inputs_hash=wanted)
     refreshed = bool(scope.jobs.finished) and scope.jobs.finished[0].op in BACKGROUND
     scope.record(transitions.state_accepted(scope.ledger, scope.state, refreshed=refreshed))
-    access = applied_access(scope.ledger, scope.state_hash) if scope.ledger.is_annotated else None
-    scope.record(transitions.access_applied(scope.ledger, access))
     if scope.state_check.new_serial and not scope.deleting and scope.env.options.state_backups > 0:
         _back_up(scope, previous)
 

@@ -21,7 +21,7 @@ from tests.support.environment import (
 from tests.support.pool_machines import NAME, POOL, MemberPool
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, ledger_keys, names, storage_keys
+from captf_controllers.api import labels, ledger_keys, names
 from captf_controllers.api.kinds import (
     TERRAFORM_CLUSTER,
     TERRAFORM_CLUSTER_IDENTITY,
@@ -119,8 +119,8 @@ def next_destroy(case: Case) -> None:
 
 
 def unverified_settings(case: Case) -> list[str]:
-    """Return the settings that the running apply must verify before it changes anything."""
-    return list(json.loads(case.run_files(case.job("apply"))[REQUEST_FILE]).get("changed", ()))
+    """Return the settings that the running Job must verify before it changes anything."""
+    return list(json.loads(case.run_files(case.job())[REQUEST_FILE]).get("changed", ()))
 
 
 def block_with_missing_resources(case: Case) -> None:
@@ -333,8 +333,8 @@ class TestAppliesThatChangedNothing:
         start_destroy(case)
         assert variables_of(case)["region"] == "north"
 
-    @pytest.mark.parametrize("region", ["north", "south"], ids=["spec reverted", "spec accepted"])
-    def test_destroy_waits_when_only_a_blocked_attempt_is_recorded(
+    @pytest.mark.parametrize("region", ["north", "south"], ids=["spec reverted", "spec kept"])
+    def test_destroy_verifies_the_spec_when_only_a_blocked_attempt_is_recorded(
         self, cluster_case: Case, region: str
     ) -> None:
         case = cluster_case
@@ -345,20 +345,9 @@ class TestAppliesThatChangedNothing:
         case.end("blocked", plan={"hash": "p2:1", "delete": 1}, steps=("init", "plan"))
         case.settle()
         case.remove_secret(case.inputs_secrets[1])
-        case.delete()
-        case.settle()
-        assert (case.jobs("destroy"), case.status_and_reason("ApplyJobSucceeded")) == (
-            [],
-            "False/DestroyFailed",
-        )
-        assert f"{keys.USE_CURRENT}=variables,source.image" in case.message("ApplyJobSucceeded")
-        if region == "north":
-            case.spec(variables={"region": "north"})
-        else:
-            case.annotate(use_current="variables,source.image")
-        case.settle()
-        assert case.job("destroy")
-        assert variables_of(case)["region"] == region
+        start_destroy(case, variables={"region": region})
+        assert (variables_of(case)["region"], unverified_settings(case)) == (region, ["unknown"])
+        assert bool(case.event_messages("DestroyInputsMismatch")) == (region == "south")
 
 
 def test_drift_check_does_not_use_the_values_of_a_blocked_attempt(cluster_case: Case) -> None:
@@ -393,17 +382,6 @@ class TestIdentityChange:
         assert len(case.jobs("apply")) == 2
         start_destroy(case)
         assert credentials_of(case.job()) == NEW_MIRROR
-
-    def test_change_that_is_applied_during_a_pause_is_recorded(self, mutable_case: Case) -> None:
-        case = mutable_case
-        before = case.annotations[ledger_keys.APPLIED_ACCESS]
-        case.spec(identityRef={"name": "new"})
-        case.settle()
-        case.patch({"metadata": {"annotations": {keys.PAUSED: ""}}})
-        case.advance(1)
-        case.end()
-        case.settle()
-        assert case.annotations[ledger_keys.APPLIED_ACCESS] != before
 
     def test_plan_with_changes_waits_and_the_destroy_uses_the_applied_identity(
         self, mutable_case: Case
@@ -486,44 +464,34 @@ class TestAccessChangeWithLostInputs:
         mutable_case.advance(DRIFT_INTERVAL)
         return mutable_case
 
-    def block_apply(self, case: Case) -> None:
+    def test_first_job_with_the_change_is_verified(self, case: Case) -> None:
         case.settle()
         assert unverified_settings(case) == ["unknown"]
-        block_with_missing_resources(case)
 
-    def test_change_is_verified_by_one_apply(self, case: Case) -> None:
-        case.settle()
-        assert unverified_settings(case) == ["unknown"]
-        finish_running_jobs(case)
-        assert len(case.jobs("apply")) == 2
+    def test_destroy_without_stored_inputs_verifies_the_spec(self, case: Case) -> None:
         case.remove_inputs()
-        start_destroy(case)
-
-    def test_plan_with_changes_waits_for_approval(self, case: Case) -> None:
-        self.block_apply(case)
-        case.advance(DRIFT_INTERVAL)
-        case.settle()
-        assert "activeJob" not in case.status
-        assert case.status_and_reason("InputsApplied") == "False/AwaitingApproval"
-
-    def test_destroy_does_not_use_the_settings_of_a_blocked_apply(self, case: Case) -> None:
-        self.block_apply(case)
-        start_destroy(case, identityRef={"name": IDENTITY}, jobs=None)
-        assert (credentials_of(case.job()), "REGION" in env_of(case)) == (APPLIED_MIRROR, False)
-
-    def test_destroy_without_records_waits_for_the_annotation(self, case: Case, change: Object) -> None:
-        (field,) = change
-        case.remove_inputs()
+        case.patch({"metadata": {"annotations": {ledger_keys.APPLIED_ACCESS: "of/v0.3.0"}}})
         case.delete()
         case.settle()
-        assert (case.jobs("destroy"), case.status_and_reason("ApplyJobSucceeded")) == (
-            [],
-            "False/DestroyFailed",
-        )
-        assert f"{keys.USE_CURRENT}={field}" in case.message("ApplyJobSucceeded")
-        case.annotate(use_current=field)
-        case.settle()
         assert case.job("destroy")
+        assert unverified_settings(case) == ["unknown"]
+
+
+def test_destroy_does_not_use_the_identity_of_a_blocked_apply_after_the_applied_inputs_are_lost(
+    mutable_case: Case,
+) -> None:
+    case = mutable_case
+    provision(case, identityRef={"name": IDENTITY})
+    case.harness.add_identity("new")
+    case.remove_secret(case.inputs_secrets[1])
+    case.spec(identityRef={"name": "new"})
+    case.settle()
+    block_with_missing_resources(case)
+    case.advance(DRIFT_INTERVAL)
+    case.settle()
+    assert case.status_and_reason("InputsApplied") == "False/AwaitingApproval"
+    start_destroy(case, identityRef={"name": IDENTITY})
+    assert credentials_of(case.job()) == APPLIED_MIRROR
 
 
 def test_machine_keeps_its_environment_when_the_applied_secret_is_lost(machine_case: Case) -> None:
@@ -747,8 +715,7 @@ class TestInheritance:
         case.settle()
         job = case.job("apply")
         assert credentials_of(job) == NEW_MIRROR
-        verified = job["metadata"]["annotations"].get(storage_keys.ACCESS_CHANGE, "")
-        assert ("identityRef" in verified) == bool(resources)
+        assert ("identityRef" in unverified_settings(case)) == bool(resources)
         if resources:
             case.advance(1)
             case.end("failed", steps=("init", "plan"))

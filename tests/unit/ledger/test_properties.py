@@ -24,7 +24,8 @@ from captf_controllers.ledger import storage, transitions
 from captf_controllers.ledger.access import Access, JobEnvironment
 from captf_controllers.ledger.model import EverApplied, Ledger
 from captf_controllers.ledger.unfinished import Progress, encode_progress
-from captf_controllers.ledger.values import JobValues, Situation, SpecValues, ValuesLost, choose_values
+from captf_controllers.ledger.values import JobValues, Situation, SpecValues, choose_values
+from captf_controllers.ledger.verified import request_verification
 from captf_controllers.observe.holds import missing_state
 from captf_controllers.state.parsing import State
 from captf_runtime.client import Conflict, NotFound
@@ -135,7 +136,7 @@ class Server:
             self, obj=obj, secrets={name: one for name, one in self.secrets.items() if name not in lost}
         )
 
-    def destroy_values(self, region: str) -> JobValues | ValuesLost:
+    def destroy_values(self, region: str) -> JobValues | None:
         situation = Situation(obj=self.obj, state_hash=self.state.inputs_hash if self.state else "")
         return choose_values("destroy", self.load(), spec_for(region), situation)
 
@@ -241,17 +242,17 @@ def test_any_remaining_copy_shows_that_the_object_has_applied(history: list[Appl
 
 @given(histories)
 def test_destroy_with_lost_copies_never_uses_values_that_were_only_attempted(history: list[Apply]) -> None:
-    """The spec holds the values of the last attempt. Only the loss of both Secrets lets a destroy fall back to it."""
+    """Only the loss of the applied inputs lets a destroy fall back to the spec, which the Job must then verify."""
     history = [Apply("a", "succeeded"), *history, Apply("blocked", "blocked")]
     server = run_history(history)
     for lost in subsets(COPIES):
-        values = server.without(lost).destroy_values("blocked")
-        if {DURABLE, APPLIED} <= set(lost):
-            assert isinstance(values, ValuesLost) or values.warning, lost
-        elif isinstance(values, JobValues):
+        remaining = server.without(lost)
+        values = remaining.destroy_values("spec")
+        if values.stored is not None:
             assert regions_in(values) <= set(regions_that_ran(history)), lost
         else:
-            assert APPLIED in lost
+            assert (APPLIED in lost, regions_in(values), bool(values.warning)) == (True, {"spec"}, True), lost
+            assert request_verification(remaining.load(), values.run_inputs(""), "salt").changed, lost
 
 
 @given(histories)

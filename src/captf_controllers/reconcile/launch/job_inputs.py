@@ -25,20 +25,20 @@ from captf_controllers.jobs.history import backoff_for
 from captf_controllers.jobs.views import JobFingerprints, fingerprint
 from captf_controllers.ledger import corrections, transitions
 from captf_controllers.ledger.access import Access, identity_key
+from captf_controllers.ledger.applied_values import find_applied_values
 from captf_controllers.ledger.corrections import VariableSources, merged_variables
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.values import (
     JobValues,
     SpecValues,
-    ValuesLost,
-    applied_values,
     choose_values,
     destroy_image,
+    has_unapplied_access,
     needs_upgrade_image,
 )
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile import run_requests
-from captf_controllers.reconcile.config import access_changes, situation_of
+from captf_controllers.reconcile.config import situation_of
 from captf_controllers.reconcile.scope import Scope
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
@@ -66,7 +66,8 @@ def current(scope: Scope) -> Inputs | None:
     )
     if scope.mutable:
         access = identity_key(scope.config.identity) + scope.config.access.environment.encode()
-        request = replace(request, access=access, access_changed=bool(access_changes(scope, scope.config)))
+        changed = has_unapplied_access(scope.ledger, scope.state_hash, scope.config.access)
+        request = replace(request, access=access, access_changed=changed)
     if not scope.deleting:
         plans = [plan for plan in scope.plans.items if plan.live and plan.reason == "ExportsChange"]
         request = replace(
@@ -79,19 +80,22 @@ def current(scope: Scope) -> Inputs | None:
     return gather(scope.client, scope.adapter.complete_inputs(scope, request), scope.env.states)
 
 
-def values_for(scope: Scope, operation: Operation) -> JobValues | ValuesLost:
-    """Return the values for a Job of the given operation. The spec is rendered for a destroy only if it needs that."""
+def values_for(scope: Scope, operation: Operation) -> JobValues | None:
+    """Return the values for a Job of the given operation, or None if they are lost.
+
+    The spec is rendered for a destroy only if it has no applied values.
+    """
     situation, inputs = situation_of(scope), scope.normal.inputs
     spec = SpecValues(image=scope.spec.source.image, access=scope.config.access)
     if operation == "destroy" and scope.mutable:
-        if applied_values(scope.ledger, situation) is None:
+        if find_applied_values(scope.ledger, scope.state_hash) is None:
             inputs = current(scope)
         else:
             spec = replace(spec, sources=read_variable_sources(scope.client, scope))
     if inputs is not None and inputs.result is not None:
         spec = replace(spec, files=inputs.result.files, inputs_hash=inputs.result.hash)
     values = choose_values(operation, scope.ledger, spec, situation)
-    if operation == "restore" and isinstance(values, JobValues) and scope.restore.start is not None:
+    if operation == "restore" and values is not None and scope.restore.start is not None:
         return replace(values, inputs_hash=scope.restore.start.backup.inputs_hash)
     return values
 

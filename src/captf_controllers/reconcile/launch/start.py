@@ -23,7 +23,6 @@ from captf_controllers.api.annotations import (
     USE_CURRENT,
 )
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER
-from captf_controllers.api.names import applied_inputs_secret
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import ActiveJob, Operation
 from captf_controllers.cache.reads import CacheReader
@@ -46,7 +45,7 @@ from captf_controllers.ledger import transitions
 from captf_controllers.ledger.access import Access
 from captf_controllers.ledger.corrections import requested_paths
 from captf_controllers.ledger.per_run import create_per_run
-from captf_controllers.ledger.values import JobValues, ValuesLost
+from captf_controllers.ledger.values import JobValues
 from captf_controllers.ledger.verified import VerificationRequest
 from captf_controllers.observe.evidence import (
     TERMINATING,
@@ -131,16 +130,11 @@ def _prepare_credentials(scope: Scope, access: Access, *, keep_mirrors: bool = F
     return prepared
 
 
-def _use_current_command(evidence: Evidence, paths: Sequence[str]) -> str:
-    """Return the command that adds the spec paths to `captf.io/use-current`."""
-    requested = ",".join([*requested_paths(evidence.annotation(USE_CURRENT) or ""), *paths])
-    return evidence.owner.command("annotate", f"--overwrite {quote(f'{USE_CURRENT}={requested}')}")
-
-
 def _explain_ignored_fields(evidence: Evidence, paths: Sequence[str]) -> str:
     """Explain that a Job does not use these fields of the spec, and how to change that."""
     shown = ",".join(paths[:_MAX_SHOWN_FIELDS])
-    command = _use_current_command(evidence, [shown])
+    requested = ",".join([*requested_paths(evidence.annotation(USE_CURRENT) or ""), shown])
+    command = evidence.owner.command("annotate", f"--overwrite {quote(f'{USE_CURRENT}={requested}')}")
     return (
         f"uses the applied values of {shown}, not the current ones. To use a current value, first check that it "
         f"selects the same cloud account and region, then run {command}"
@@ -168,16 +162,14 @@ def start_job(scope: Scope, start_request: StartRequest) -> Outcome | Blocker:
         raise
     if not isinstance(result, Outcome):
         scope.start.blocker = result
-        # Only an edit ends these blockers, unlike a wait for a slot or a lease.
-        if result.reason in (reasons.DESTROY_FAILED, TOO_LARGE):
+        if result.reason == TOO_LARGE:  # Only an edit ends this blocker, unlike a wait for a slot or a lease.
             scope.record(job_inputs.with_baseline(scope.client, scope))
     return result
 
 
-def _start(scope: Scope, start_request: StartRequest, values: JobValues | ValuesLost) -> Outcome | Blocker:
-    if isinstance(values, ValuesLost):
-        lost = values.unapplied
-        return _unapplied_values_blocker(scope, lost) if lost else missing_inputs_blocker(scope.owner)
+def _start(scope: Scope, start_request: StartRequest, values: JobValues | None) -> Outcome | Blocker:
+    if values is None:
+        return missing_inputs_blocker(scope.owner)
     size = values.files.size
     scope.start.inputs_bytes = size
     if too_large(values.files):
@@ -195,7 +187,7 @@ def _start(scope: Scope, start_request: StartRequest, values: JobValues | Values
     if not scope.start.credentials.ready:
         return Outcome(delays.GATE if differs else delays.LAG)
     verification = prepare_verification(scope, start_request, values.run_inputs(""))
-    job_request = _job_request(scope, start_request, values, verification)
+    job_request = _job_request(scope, start_request, values)
     deadline, gate = scope.config.jobs.deadline_seconds, scope.env.options.cluster_operation_gate
     claim = Claim(scope.leases, start_request.operation, job_request.name, deadline, gate=gate)
     try:
@@ -215,18 +207,6 @@ def _start(scope: Scope, start_request: StartRequest, values: JobValues | Values
         claim.withdraw()
         return Outcome(delays.LAG)
     return _create(scope, start_request, values, job_request, claim, verification)
-
-
-def _unapplied_values_blocker(evidence: Evidence, paths: Sequence[str]) -> Blocker:
-    """Return the blocker for a destroy whose applied values are lost and differ from the spec in these fields."""
-    command = _use_current_command(evidence, paths)
-    return Blocker(
-        reasons.DESTROY_FAILED,
-        f"The destroy cannot start: Secret {applied_inputs_secret(evidence.kind.kind, evidence.name)} with the applied "
-        "values is missing, and the spec differs from them. Restore that Secret, or revert the spec to the "
-        "applied values. To destroy with the current spec, first check that it selects the same cloud account "
-        f"and region, then run {command}",
-    )
 
 
 def _clear_gate(client: Verbs, cache: CacheReader, evidence: Evidence, wait: Wait) -> float:
@@ -253,9 +233,7 @@ def _request_slot(
     return Blocker(reasons.WAITING_FOR_JOB_SLOT, wait.message, wait.seconds) if wait else None
 
 
-def _job_request(
-    scope: Scope, start_request: StartRequest, values: JobValues, verification: VerificationRequest | None
-) -> JobRequest:
+def _job_request(scope: Scope, start_request: StartRequest, values: JobValues) -> JobRequest:
     op, credentials = start_request.operation, scope.start.credentials
     assert credentials is not None
     remediation = start_request.reason == "DriftRemediation"
@@ -283,7 +261,6 @@ def _job_request(
         force_unlock=scope.lock.id if scope.lock is not None and scope.lock.kind == "stale" else "",
         guard=_guard(scope.adapter, scope, values, inputs, decision) if apply else None,
         approval=_approval(decision) if apply else None,
-        access_change=",".join(verification.changed) if verification else "",
         has_resources=apply and scope.state is not None and scope.state.managed_resources > 0,
         restore=Restore(backup.serial, backup.chunks, backup.resources) if backup is not None else None,
         runner_events=scope.env.options.runner_events and op not in BACKGROUND,
