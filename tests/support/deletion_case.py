@@ -14,6 +14,7 @@ from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.kinds import OWNER_KINDS
 from captf_controllers.jobs.views import view_job
 from captf_controllers.ledger.per_run import JOB_UID_FILE, SECRET_NAME_FILE
+from captf_controllers.runner.plan.verification import REQUEST_FILE
 from captf_controllers.state.protection import discard
 from captf_runtime.objects import JOB, LEASE, POD, SECRET, Object, labels_of, name_of, uid_of
 
@@ -288,7 +289,9 @@ class Case:
         """Return the root module files in the per-run Secret of a Job."""
         files = self.files_of(names.per_run_secret(name_of(job)))
         return {
-            name: content for name, content in files.items() if name not in (JOB_UID_FILE, SECRET_NAME_FILE)
+            name: content
+            for name, content in files.items()
+            if name not in (JOB_UID_FILE, SECRET_NAME_FILE, REQUEST_FILE)
         }
 
 

@@ -233,7 +233,9 @@ def test_rescue_destroys_the_infrastructure_and_unblocks_the_namespace(case: Cas
     (job,) = harness.jobs(op="destroy", namespace=OTHER)
     assert job["spec"]["activeDeadlineSeconds"] == 1234, "it still inherits"
     run_data = harness.client.get(SECRET, names.per_run_secret(name_of(job)), OTHER)["data"]
-    assert {key: value for key, value in run_data.items() if key not in ("job-uid", "secret-name")} == applied
+    assert {
+        key: value for key, value in run_data.items() if key not in ("job-uid", "secret-name", "verify.json")
+    } == applied
     (backup,) = list_backups(harness.client, OTHER, names.state_suffix(OTHER, case.kind, case.name))
     assert backup.complete
     harness.finish_job(job)

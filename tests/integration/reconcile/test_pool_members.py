@@ -183,9 +183,12 @@ def test_member_of_a_blocked_and_reverted_change_is_released(pool: MemberPool) -
     pool.settle()
     pool.create_machines()
     pool.harness.advance(1)
-    plan = {"hash": "p2:" + "1" * 64, "create": 1, "resources": ["module.role.server.member (create)"]}
+    plan = {"hash": "p2:" + "1" * 64, "create": 3, "missing": 2}
     job = pool.harness.running_job(NAME, op="apply")
-    pool.harness.finish_job(job, "blocked", plan=plan, steps=("init", "validate", "plan"))
+    verification = {"missing": 2, "blocked": True}
+    pool.harness.finish_job(job, "blocked", plan=plan, steps=("init", "plan"), verification=verification)
+    pool.settle()
+    pool.harness.finish_job(pool.harness.running_job(NAME, op="refresh"))
     pool.settle()
     assert pool.condition("ApplyJobSucceeded")[0] == "False/DestructivePlanBlocked"
 
