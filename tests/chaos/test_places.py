@@ -19,6 +19,7 @@ from tests.chaos.invariants import conditions_of
 from tests.chaos.profile import chaos_profile
 from tests.chaos.simulated_runner import ADDRESS
 from tests.support.cluster_backup import RestoreOptions
+from tests.support.environment import Outcome
 
 from captf_controllers.api.kinds import TERRAFORM_PLAN
 from captf_runtime.objects import Object
@@ -177,6 +178,19 @@ def test_identity_switch_within_the_account_does_not_delay_other_changes(ready: 
     values = ready.cloud.existing[resource].values
     assert (values.size, values.key.endswith("second-identity")) == (3, True)
     assert not ready.stored(TERRAFORM_PLAN)
+
+
+@pytest.mark.parametrize("outcome", ["succeeded", "failed"])
+def test_change_after_an_instance_was_deleted_needs_no_approval(
+    ready: CheckedEnvironment, outcome: Outcome
+) -> None:
+    run_normally(ready, 2, seconds=1)
+    actions.delete_by_hand(ready, POOL_REF)
+    actions.change_size(ready, POOL_REF, 2)
+    run_normally(ready, 2, seconds=1)
+    ready.runner.finish(ready.running_job(POOL_REF.name, op="refresh"), outcome, "recorded")
+    run_normally(ready, 3)
+    assert (len(ready.cloud.tracked(POOL_REF)), pending_plans(ready)) == (1, [])
 
 
 def terminate_instance(env: CheckedEnvironment, ref: ObjectRef) -> None:

@@ -63,12 +63,12 @@ def transitions_from_jobs(
     """Return the changes of TerraformPlan phases that newly finished Jobs cause.
 
     A successful apply makes its plan Applied. An apply whose plan differed from the approved one makes it Failed. A
-    successful Job that changes the state in another way may supersede a plan.
+    Job that changes the state in another way may supersede a plan.
     """
     by_name = {plan.name: plan for plan in plans if plan.live}
     transitions = []
     for job in finished:
-        if job.is_new and job.succeeded:
+        if job.is_new:
             transitions += [
                 _supersede(plan, why) for plan in by_name.values() if (why := _outdated_by(job, plan))
             ]
@@ -86,14 +86,17 @@ def transitions_from_jobs(
 
 
 def _outdated_by(job: FinishedJob, plan: PlanView) -> str:
-    """Return why a successful Job has made a plan outdated, or ""."""
+    """Return why a finished Job has made a plan outdated, or ""."""
+    # A refresh may have removed resources that were really deleted, even if it failed afterwards.
+    found = job.verification if job.op in BACKGROUND and plan.summary.missing else None
+    if found is not None and found.missing and not found.blocked:
+        return f"Job {job.name} has shown that resources were really deleted"
+    if not job.succeeded:
+        return ""
+    if found is not None and plan.summary.changed_settings == CREDENTIALS:
+        return f"Job {job.name} has verified the credentials"
     if job.op == "restore":
         return "the state was replaced"
-    # A refresh with the applied values has either removed resources that were really deleted, or verified the
-    # credentials when nothing else had changed.
-    found = job.verification if job.op in BACKGROUND and plan.summary.missing else None
-    if found is not None and (found.missing or plan.summary.changed_settings == CREDENTIALS):
-        return f"Job {job.name} has verified the state"
     # A pool has scaled in with its held exports. Those deletions may have been the only reason for the approval.
     changes = job.result.changes if job.result is not None and not plan.approved else None
     if changes is not None and changes.destroy and job.job.marked(storage_keys.HELD_CLUSTER_OUTPUTS):

@@ -120,7 +120,8 @@ def next_destroy(case: Case) -> None:
 
 def unverified_settings(case: Case) -> list[str]:
     """Return the settings that the running Job must verify before it changes anything."""
-    return list(json.loads(case.run_files(case.job())[REQUEST_FILE]).get("changed", ()))
+    files = case.files_of(names.per_run_secret(name_of(case.job())))
+    return list(json.loads(files[REQUEST_FILE]).get("changed", ()))
 
 
 def block_with_missing_resources(case: Case) -> None:
