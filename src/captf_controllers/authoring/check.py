@@ -67,8 +67,13 @@ _ESSENTIAL_INPUTS = {
     "bootstrap_data": "no Node can join the cluster. Pass it to the instance, for example as user data",
     "captf_tags": "the resources cannot be traced to their object. Put it on every resource that supports tags",
 }
-# The types that write a file, and the argument with its path.
-_FILE_WRITERS = {"local_file": "filename", "local_sensitive_file": "filename", "archive_file": "output_path"}
+# The blocks that write a file, and the argument with its path.
+_FILE_WRITERS = (
+    ("resource", "local_file", "filename"),
+    ("resource", "local_sensitive_file", "filename"),
+    ("resource", "archive_file", "output_path"),
+    ("data", "archive_file", "output_path"),
+)
 _MEMBER_ATTRIBUTE = re.compile(rb'\bmember"?\s*[=:]')
 _CREDENTIAL_NAME = re.compile(
     r"(^|_)(password|passphrase|token|(secret|access|api|private)_key|(client|credential)_secret)(_wo)?$"
@@ -142,7 +147,7 @@ def contract_findings(modules: Sequence[Module], role: Role) -> Iterator[Finding
     for module in modules:
         yield from _module_sources(module, root)
         yield from _literal_credentials(module)
-        yield from _written_files(module, is_root=module is root)
+        yield from _written_files(module)
         yield from _encryption(module)
         for name in ("backend", "cloud"):
             for block in module.files.find("terraform", name):
@@ -214,37 +219,17 @@ def _encryption(module: Module) -> Iterator[Finding]:
         yield Finding(block.place, Rule.ENCRYPTION, message, "error" if enforced else "warning")
 
 
-def _written_files(module: Module, *, is_root: bool) -> Iterator[Finding]:
-    """Report files that a Job cannot write, or that the next Job does not find."""
+def _written_files(module: Module) -> Iterator[Finding]:
+    """Report files that a Job cannot write."""
     in_module = _flow(module, {"path.module"})
-    stored = {
-        block.place
-        for kind in ("local_file", "local_sensitive_file")
-        for block in module.files.find("resource", kind, "*")
-    }
-    for resource_type, block in module.resources():
-        path = block.get(_FILE_WRITERS.get(resource_type, ""))
-        if path is None or not (block.place in stored or resource_type == "archive_file"):
-            continue
-        if any(_uses(path, in_module)):
-            message = (
-                f"{resource_type}.{block.name} writes below path.module, which is read-only in a Job. "
-                "Write below path.root instead."
-            )
-            certain = (
-                is_root and not (block.get("count") or block.get("for_each")) and _starts_in_module(path)
-            )
-            yield Finding(path.place, Rule.LOCAL_FILE, message, "error" if certain else "warning")
-        elif block.place in stored:
-            message = (
-                f"The file of {resource_type}.{block.name} is lost when its Job ends, and every apply creates it "
-                "again. To keep the content, make it an output and list it in spec.outputs."
-            )
-            yield Finding(block.place, Rule.LOCAL_FILE, message, "warning")
-
-
-def _starts_in_module(path: Node) -> bool:
-    return path.kind == "string" and [referenced(part) for part in path.parts[:1]] == ["path.module"]
+    for mode, resource_type, argument in _FILE_WRITERS:
+        for block in module.files.find(mode, resource_type, "*"):
+            if (path := block.get(argument)) and any(_uses(path, in_module)):
+                message = (
+                    f"{resource_type}.{block.name} writes below path.module, which is read-only in a Job. "
+                    "Write below path.root instead."
+                )
+                yield Finding(path.place, Rule.LOCAL_FILE, message, "warning")
 
 
 def _reserved_variable(block: Node, role: Role) -> Iterator[Finding]:

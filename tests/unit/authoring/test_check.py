@@ -104,6 +104,7 @@ def test_json_syntax_is_checked_like_native_syntax(tmp_path: Path) -> None:
         ("z.tf", 'locals {\na = "%{ for x in y }${x}%{ endfor }"\nb = provider::a::b(c[*].d, e.0, -f...)\n}'),
         ("z.tf", b"# gr\xf6\xdfer\n"),
         ("z.tf", 'provider "aws" { alias = "west" }'),
+        ("z.tf", 'resource local_sensitive_file a { filename = "kubeconfig" }'),
         ("z.tf", 'data local_file a { filename = "${path.module}/a" }'),
         ("z.tf", 'data archive_file a { output_path = "${path.root}/a.zip" }'),
         ("z.tf", 'module "a" { source = "a/vpc/aws" }'),
@@ -140,8 +141,7 @@ def test_valid_configuration_has_no_findings(tmp_path: Path, file: str, text: st
         ("z.tf", 'variable "machine_name" {}', "1 error duplicate"),
         ("z.tf", "terraform {\nencryption {\nstate { enforced = true }\n}\n}", "2 error encryption"),
         ("z.tf", "terraform {\nencryption {\nstate { method = a.b }\n}\n}", "2 warning encryption"),
-        ("z.tf", 'resource local_sensitive_file a { filename = "kubeconfig" }', "1 warning local-file"),
-        ("z.tf", 'resource local_file a {\nfilename = "${path.module}/a"\n}', "2 error local-file"),
+        ("z.tf", 'resource local_file a {\nfilename = "${path.module}/a"\n}', "2 warning local-file"),
         (
             "z.tf",
             'locals { a = path.module }\ndata archive_file a { output_path = "${local.a}/a.zip" }',
