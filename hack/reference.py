@@ -106,6 +106,7 @@ def event_page() -> str:
         + table(["Reason", "Type", "On", "Meaning"], rows)
         + "\n## Runner events\n\nThe runner in each Job emits these events, unless `--runner-events=false` is set:\n\n"
         "- `RunStarted`: the module image has started to run.\n"
+        "- `EncryptionIgnored` (Warning): an apply ignores the `encryption` block of its module.\n"
         "- `RunWaiting`: a resource has taken 2, 4, 8, … minutes, or the upload of the state is delayed. The\n"
         "  message has Terraform's progress line or the cause of the delay. `captf why` shows it too.\n"
     )

@@ -17,6 +17,7 @@ from captf_controllers.runner.plan.summary import EMPTY_PLAN_HASH
 from captf_controllers.runner.plan.verification import REQUEST_FILE
 from captf_controllers.state.outputs import OutputFacts, map_outputs
 from captf_controllers.state.parsing import classify
+from captf_runtime.testing.programs import require
 
 HEALTHY = {"state": "running", "healthy": True, "message": None, "reasons": []}
 
@@ -208,3 +209,32 @@ def test_destroy_passes_a_failing_data_source_only_with_the_verified_values(tmp_
     assert (held.steps[-1], "captf.io/destroy-infrastructure" in held.error["tail"]) == (("plan", 1), True)
     (image.config / REQUEST_FILE).unlink()
     assert image.run("destroy").result["changes"]["destroy"] == 2
+
+
+def test_primary_address_stays_first(tmp_path: Path) -> None:
+    image = ModuleImage(tmp_path, "machine")
+    addresses = '[for ip in ["10.0.0.9", "10.0.0.10"] : { type = "InternalIP", address = ip }]'
+    (image.module / "override.tf").write_text(f'output "addresses" {{ value = {addresses} }}')
+    image.run("apply")
+    state = classify(SUFFIX, state_secrets([payload(image.state_file.read_bytes())])).state
+    machine = map_outputs(KINDS["machine"], state.outputs, OutputFacts()).machine
+    assert [item.address for item in machine.addresses] == ["10.0.0.9", "10.0.0.10"]
+
+
+def test_apply_warns_that_opentofu_ignores_the_encryption_block(tmp_path: Path) -> None:
+    image = ModuleImage(tmp_path, runtime=require("tofu"))
+    (image.module / "encryption.tf").write_text(
+        """terraform {
+          encryption {
+            key_provider "pbkdf2" "main" { passphrase = "a-phrase-for-this-test-only" }
+            method "aes_gcm" "main" { keys = key_provider.pbkdf2.main }
+            state {
+              method   = method.aes_gcm.main
+              enforced = true
+            }
+          }
+        }"""
+    )
+    applied = image.run("apply")
+    assert (applied.exit, image.outputs()["health"]) == (0, HEALTHY), "the state must be plain JSON"
+    assert "The encryption block in encryption.tf is ignored" in applied.stderr

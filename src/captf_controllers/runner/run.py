@@ -46,6 +46,7 @@ from captf_controllers.runner.state.state_upload import STEP as UPLOAD_STEP
 from captf_controllers.runner.state.state_upload import UploadError
 from captf_controllers.runner.terraform.arguments import drop_undeclared, rejects_arguments
 from captf_controllers.runner.terraform.diagnostics import TAIL_LIMIT, UiReader
+from captf_controllers.runner.terraform.encryption import encryption_warning
 from captf_controllers.runner.terraform.layout import LayoutError, check_module, check_runtime
 from captf_controllers.runner.terraform.lines import Capture, LineSplitter
 from captf_controllers.runner.terraform.process import Interruption
@@ -65,7 +66,7 @@ _VARIABLES_FILE = "terraform.tfvars.json"
 _VARIABLES = f"-var-file={_VARIABLES_FILE}"
 _DESTROY_WITHOUT_REFRESH = (
     "if a data source finds nothing and the cloud account and region are unchanged, "
-    "captf.io/destroy-infrastructure allows a destroy without a refresh"
+    "annotate the object with captf.io/destroy-infrastructure=<its UID> to destroy without a refresh"
 )
 _ALLOW_FORGET = "annotate the object with captf.io/allow-forget=true"
 
@@ -197,6 +198,9 @@ class Run:
         runtime = f"runtime version {self.result.runtime_version or 'unknown'}"
         self.log.info("run started", op=op, image=image, runtime=runtime)
         self._post_event("RunStarted", f"Run of {op} with {image or 'an unnamed image'}, {runtime}")
+        if op == "apply" and (note := encryption_warning(self.settings.module)):
+            self.log.warning(note)
+            post(self.settings, "EncryptionIgnored", note, self.environ, self.log, warning=True)
         if (keys := self.runtime.workspace.dropped_credentials) and op not in ("refresh", "drift"):
             note = (
                 f"The Job ignores the keys {join_limited(keys, _FORGOTTEN_BYTES)} of the credentials Secret, because "

@@ -126,3 +126,12 @@ def test_event_handles_a_long_name_and_an_unknown_version(pod: Pod) -> None:
     run(pod, "refresh", reference=f"v1/ConfigMap/team-a/{name}/uid")
     assert re.fullmatch(r"n{199}\.[0-9a-f]+", events(pod)[0]["metadata"]["name"])
     assert "version unknown" in events(pod)[0]["note"]
+
+
+def test_encryption_block_causes_a_warning_only_in_an_apply(pod: Pod) -> None:
+    block = "terraform {\n  encryption {\n    state { enforced = true }\n  }\n}"
+    write_files(pod.image.directory / "module", {"state.tofu": block})
+    run(pod, "destroy")
+    run(pod, "apply")
+    warnings = [(event["reason"], event["action"]) for event in events(pod) if event["type"] == "Warning"]
+    assert warnings == [("EncryptionIgnored", "apply")]

@@ -8,7 +8,7 @@ import re
 import shutil
 from pathlib import Path
 
-_CONFIGURATION = (".tf", ".tf.json", ".tofu", ".tofu.json")
+CONFIGURATION_SUFFIXES = (".tf", ".tf.json", ".tofu", ".tofu.json")
 # For each role, an output that the contract requires only of that role.
 _ROLES = {"failure_domains": "cluster", "interruptible": "machine", "provider_id_list": "machinepool"}
 _OUTPUT = re.compile(r'^\s*output\s+"?(\w+)', re.MULTILINE)
@@ -40,7 +40,9 @@ def check_module(module: str) -> None:
     """Raise `LayoutError` unless the directory is readable and contains a configuration file."""
     try:
         with os.scandir(module) as entries:
-            found = any(entry.name.endswith(_CONFIGURATION) and not entry.is_dir() for entry in entries)
+            found = any(
+                entry.name.endswith(CONFIGURATION_SUFFIXES) and not entry.is_dir() for entry in entries
+            )
     except PermissionError:
         raise LayoutError(_unreadable(module)) from None
     except OSError as error:
