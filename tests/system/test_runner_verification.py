@@ -19,6 +19,11 @@ from captf_runtime.testing.programs import require
 A, B = (f'module.role.local_file.server["{name}"]' for name in "ab")
 KUBECONFIG = 'resource "local_file" "kubeconfig" {\n  filename = "kubeconfig"\n  content = "x"\n}'
 
+# A count must be known in a plan, and the ID of a server that will be created is not.
+NEEDS_EXISTING_SERVER = (
+    'resource "terraform_data" "dns" { count = try(local_file.server["a"].id, "") == "none" ? 1 : 0 }'
+)
+
 
 class AppliedModule(ModuleImage):
     """A module that has created the servers `a` and `b` in the account `prod`, and a file on the Job's disk."""
@@ -110,3 +115,32 @@ def test_deleted_server_is_drift_and_a_local_file_is_not(module: AppliedModule) 
     module.cloud.delete("prod.east/a")
     assert module.verify("drift").result["drift"]["resources"] == [A]
     assert "here/a" not in module.state_file.read_text()
+
+
+def test_drift_check_with_a_key_of_another_account_writes_nothing(module: AppliedModule) -> None:
+    module.use_key("staging:key-1")
+    assert module.blocked("drift").result["drift"] is None
+    (module.module / "guard.tf").write_text(NEEDS_EXISTING_SERVER)
+    assert module.blocked("drift").steps[1] == ("plan", 1), "a plan that fails must not skip the check"
+
+
+def test_drift_check_stores_a_deleted_server_although_its_plan_fails(module: AppliedModule) -> None:
+    (module.module / "guard.tf").write_text(NEEDS_EXISTING_SERVER)
+    module.cloud.delete("prod.east/a")
+    failed = module.verify("drift")
+    assert (failed.error["step"], failed.steps[-1]) == ("plan", ("apply-refresh-only", 0))
+    assert "here/a" not in module.state_file.read_text()
+
+
+def test_destroy_without_a_refresh_needs_the_verified_key_or_a_confirmation(module: AppliedModule) -> None:
+    lookup = (
+        'data "terraform_remote_state" "image" {\n  backend = "local"\n  config = { path = "retired" }\n}'
+    )
+    (module.module / "lookup.tf").write_text(lookup)
+    state = module.state_file.read_bytes()
+    module.use_key("staging:key-1")
+    held = module.verify("destroy")
+    assert (held.steps[1:], module.state_file.read_bytes()) == ([("plan", 1)], state)
+    assert "captf.io/destroy-infrastructure=<its UID>" in held.error["tail"]
+    module.use_key("prod:key-2")
+    assert (module.verify("destroy", allowMissing=True).exit, module.cloud.servers()) == (0, [])

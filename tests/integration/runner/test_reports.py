@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from tests.integration.runner.test_state import TEAM, Pod, pod
 from tests.support.fake_runtime import RunnerResult, change
@@ -112,6 +114,39 @@ def test_second_approval_holds_if_a_value_differs_in_every_real_plan(pod: Pod, o
     assert "accepts ANY value for them:\n  #   terraform_data.a.input.created_at\n" in diff
     clock.write_text("3")
     assert pod.image.run("apply", f"--expect-plan={second['hash']}").result["changes"]["add"] == 1
+
+
+def test_approval_of_varying_values_names_no_secret_and_covers_no_other_change(
+    pod: Pod, owner: Owner
+) -> None:
+    write_runtime(pod.image.runtime, find_runtime())
+    pod.image.environ["CHECKPOINT_DISABLE"] = "1"
+    secret, facts = "key-of-a-sensitive-map", pod.image.directory / "facts.json"
+    server = {"count": "${local.facts.count}", "input": f'${{sensitive({{"{secret}" = local.facts.time}})}}'}
+    root = {"locals": {"facts": f'${{jsondecode(file("{facts}"))}}'}}
+    pod.image.write_root({**root, "resource": {"terraform_data": {"a": server}}}, {})
+
+    def run(op: str, *flags: str, time: int, count: int = 1) -> RunnerResult:
+        facts.write_text(json.dumps({"time": time, "count": count}))
+        return pod.image.run(op, *flags)
+
+    changed = run("apply", f"--expect-plan={run('plan', time=1).result['plan']['hash']}", time=2)
+    second = changed.result["plan"]
+    assert second["resources"][0] == "terraform_data.a[0].input (may differ)"
+    assert secret not in str(changed.result) + read_plan_diff(pod.client, owner, "job-1", second["hash"])
+    larger = run("apply", f"--expect-plan={second['hash']}", time=3, count=2)
+    assert larger.error["kind"] == "plan-changed"
+    assert larger.result["plan"]["resources"] == [f"terraform_data.a[{n}] (create)" for n in (0, 1)]
+
+
+def test_name_of_a_varying_attribute_is_redacted(pod: Pod, owner: Owner) -> None:
+    token = pod.image.environ["TOKEN"]
+    pod.image.plan(change("vm.a", "create", after={"keys": {token: 1}}))
+    first = pod.image.run("plan").result["plan"]
+    pod.image.plan(change("vm.a", "create", after={"keys": {token: 2}}))
+    changed = pod.image.run("apply", f"--expect-plan={first['hash']}")
+    assert changed.result["plan"]["resources"][0] == "vm.a.keys.(sensitive) (may differ)"
+    assert token not in str(changed.result) + changed.log
 
 
 def test_varying_attribute_reaches_the_plan_of_the_next_blocked_apply(pod: Pod, owner: Owner) -> None:

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from tests.support.library_fakes import DEADLINE, FakeCache, stored
+from tests.support.library_fakes import DEADLINE, FakeCache, FakeInformer, stored
 
 from captf_runtime import log
 from captf_runtime.cache import Added, Deleted, Updated
@@ -198,6 +198,23 @@ def test_workers_wait_for_sync_and_process_low_priority_events_last() -> None:
         informer.registrations[0].has_synced = True
         harness.finish(runs=6)
     assert [request.name for request in calls] == ["new", "changed", "gone", "listed", "resynced", "same"]
+
+
+def test_sync_timeout_counts_from_the_latest_progress(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness, listed = (
+        Harness(scripted_reconciler()[0], cache=FakeCache(synced=False)),
+        [0, 500, 900, 900, 900],
+    )
+
+    def list_for_100_seconds(_: FakeInformer) -> int:
+        harness.clock.advance(100)
+        return listed.pop(0)
+
+    monkeypatch.setattr("captf_runtime.controller.controller.Informer", FakeInformer)
+    monkeypatch.setattr(FakeInformer, "sync_progress", property(list_for_100_seconds), raising=False)
+    with harness:
+        harness.thread.join(DEADLINE)
+    assert (listed, [type(error) for error in harness.errors]) == ([], [SyncTimeout])
 
 
 def test_sync_timeout_names_the_kinds_and_their_last_errors() -> None:
