@@ -29,14 +29,16 @@ from captf_controllers.observe import observer
 from captf_controllers.observe.evidence import (
     TERMINATING,
     Blocker,
+    Evidence,
     Facts,
     credentials_blocker,
     gather_facts,
 )
 from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile import state
+from captf_controllers.reconcile.config import EffectiveConfig
 from captf_controllers.reconcile.launch import job_inputs, start
-from captf_controllers.reconcile.results import Results, StartRequest
+from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.backups import backup_chunks
 from captf_controllers.status.events import Events
@@ -67,7 +69,7 @@ def reconcile_delete_before_state(scope: Scope) -> Outcome | None:
         scope.dependents = observer.find_dependents(scope.client, scope)
     if scope.dependents and scope.side_effect is not None:
         scope.namespace_terminating = observer.is_namespace_terminating(scope.client, scope.namespace)
-    facts = _facts(scope)
+    facts = _facts(scope, scope.config)
     step = decide_before_state(facts)
     return _execute(scope, facts, step) if step else None
 
@@ -82,12 +84,12 @@ def reconcile_delete(scope: Scope) -> Outcome:
         scope.client, scope.namespace
     )
     # A settings change ends the backoff.
-    facts = replace(_facts(scope), destroy_backoff=job_inputs.destroy_backoff(scope))
+    facts = replace(_facts(scope, scope.config), destroy_backoff=job_inputs.destroy_backoff(scope))
     return _execute(scope, facts, decide(facts))
 
 
-def _facts(results: Results) -> Facts:
-    return gather_facts(results, results.config.deletion_policy, results.config.jobs.failed_limit)
+def _facts(evidence: Evidence, config: EffectiveConfig) -> Facts:
+    return gather_facts(evidence, config.deletion_policy, config.jobs.failed_limit)
 
 
 def _execute(scope: Scope, facts: Facts, step: Step) -> Outcome:

@@ -106,7 +106,7 @@ def _decide(scope: Scope) -> Decision:
     if scope.rendered is not None:
         scope.normal.apply_due = apply_reason(snapshot) is not None
         plans.supersede_obsolete_plans(scope, scope.rendered)
-    plans.update_pending_plan_ref(scope)
+    scope.update_status(pending_plan_ref=plans.pending_plan_ref(scope.plans.items))
     decision = decide(replace(snapshot, approval=_approval(scope)))
     scope.env.metrics.decision(scope.kind.kind, decision.operation or "none", decision.reason)
     return decision

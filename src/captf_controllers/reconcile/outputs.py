@@ -12,7 +12,9 @@ from captf_controllers.api.workspace import Initialization
 from captf_controllers.identity.mirror import secret_bytes
 from captf_controllers.inputs.published import MAX_PUBLISHED_BYTES, published_data
 from captf_controllers.inputs.redaction import build_redactor
-from captf_controllers.reconcile.results import Published, Results
+from captf_controllers.jobs.outcomes import FinishedJob
+from captf_controllers.observe.previous import Previous
+from captf_controllers.reconcile.results import Published
 from captf_controllers.reconcile.scope import Scope
 from captf_controllers.runner.redaction import REPLACEMENT
 from captf_controllers.state.outputs import OutputsResult, map_outputs
@@ -61,9 +63,14 @@ def reconcile_outputs(scope: Scope) -> None:
         scope.adapter.on_provisioned(scope)
         scope.emit_after_patch("Normal", reasons.EVENT_PROVISIONED, "The infrastructure is provisioned")
     if scope.provisioned:
-        scope.outputs.health = health = _keep_redactions(scope, scope.adapter.health(scope, outputs))
-        sample = _take_sample(scope, outputs, health)
-        _count_pending(scope, health, sample)
+        health = scope.adapter.health(scope, outputs)
+        health = _keep_redactions(health, scope.previous, new_serial=scope.state_check.new_serial)
+        scope.outputs.health = health
+        apply, stored = scope.jobs.newest_success("apply"), scope.stored_status.last_refresh
+        refreshed = _last_sample(scope.status.last_refresh, apply, outputs, health)
+        sample = refreshed is not None and _later(refreshed, stored)
+        pending = _count_pending(scope.status.pending_refreshes, apply, stored, health if sample else None)
+        scope.update_status(last_refresh=refreshed, pending_refreshes=pending)
         if sample:
             scope.adapter.on_health_sample(scope, health)
     if scope.state_hash and not scope.deleting:
@@ -88,13 +95,12 @@ def _redacted(scope: Scope, outputs: OutputsResult) -> OutputsResult:
     return replace(outputs, health=health, condition=condition._replace(message=redact(condition.message)))
 
 
-def _keep_redactions(results: Results, health: Observation) -> Observation:
+def _keep_redactions(health: Observation, previous: Previous, *, new_serial: bool) -> Observation:
     """Keep a condition's redacted message until the Terraform state changes.
 
     The module's text may quote a credential that has been rotated since, which a new redaction would not recognize.
     """
-    previous = results.previous
-    if results.state_check.new_serial or previous.health != health.reason:
+    if new_serial or previous.health != health.reason:
         return health
     return (
         health._replace(message=previous.health_message) if REPLACEMENT in previous.health_message else health
@@ -114,38 +120,34 @@ def _credentials(scope: Scope) -> dict[str, bytes]:
         return {}
 
 
-def _take_sample(results: Results, outputs: OutputsResult, health: Observation) -> bool:
-    """Return whether this reconcile has a new reading of the module's `health` output (a health sample).
+def _last_sample(
+    last_refresh: datetime | None, apply: FinishedJob | None, outputs: OutputsResult, health: Observation
+) -> datetime | None:
+    """Return the time of the newest reading of the module's `health` output (a health sample).
 
-    A refresh produces one, and so does an apply that reports a conclusive health.
+    A refresh produces one, and so does a successful apply that reports a conclusive health.
     """
-    stored = results.stored_status.last_refresh
-    apply = results.jobs.newest_success("apply")
-    if (
-        apply is not None
-        and outputs.satisfies_contract
-        and health.reason in _CONCLUSIVE_HEALTH
-        and _later(apply.finished_at, results.status.last_refresh)
-    ):
-        results.update_status(last_refresh=apply.finished_at)
-    refreshed = results.status.last_refresh
-    return refreshed is not None and _later(refreshed, stored)
+    conclusive = outputs.satisfies_contract and health.reason in _CONCLUSIVE_HEALTH
+    if apply is not None and conclusive and _later(apply.finished_at, last_refresh):
+        return apply.finished_at
+    return last_refresh
 
 
 def _later(time: datetime, than: datetime | None) -> bool:
     return than is None or time > than
 
 
-def _count_pending(results: Results, health: Observation, sample: bool) -> None:
-    """Count consecutive pending health samples in `status.pendingRefreshes`, which sets the refresh backoff."""
-    apply = results.jobs.newest_success("apply")
-    applied_since = apply is not None and _later(apply.finished_at, results.stored_status.last_refresh)
-    if sample and health.reason == reasons.INSTANCE_PENDING:
-        results.update_status(
-            pending_refreshes=1 if applied_since else (results.status.pending_refreshes or 0) + 1
-        )
-    elif sample or (applied_since and apply is not None and apply.is_new):
-        results.update_status(pending_refreshes=None)
+def _count_pending(
+    count: int | None, apply: FinishedJob | None, previous_sample: datetime | None, sample: Observation | None
+) -> int | None:
+    """Return the number of consecutive pending health samples, which sets the refresh backoff.
+
+    `sample` is None if this reconcile has no new sample. A successful apply restarts the count.
+    """
+    applied_since = apply is not None and _later(apply.finished_at, previous_sample)
+    if sample is not None and sample.reason == reasons.INSTANCE_PENDING:
+        return 1 if applied_since else (count or 0) + 1
+    return None if sample is not None or (applied_since and apply is not None and apply.is_new) else count
 
 
 def _write_published(scope: Scope, outputs: Mapping[str, Output]) -> None:

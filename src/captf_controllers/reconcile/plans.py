@@ -5,6 +5,8 @@ A machine has plans only if it imports existing resources, or if the retry of it
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from captf_controllers.api import reasons
 from captf_controllers.api.plan import PlanPhase
 from captf_controllers.api.workspace import ObjectName
@@ -15,7 +17,6 @@ from captf_controllers.inputs.build import InputsResult
 from captf_controllers.jobs.attachments import read_plan_diff
 from captf_controllers.reconcile.launch import job_inputs
 from captf_controllers.reconcile.outcome_recorder import PERMANENT_ERRORS
-from captf_controllers.reconcile.results import Results
 from captf_controllers.reconcile.scope import Scope
 
 
@@ -108,7 +109,7 @@ def _set_phase_in_memory(scope: Scope, changed: PlanView, phase: PlanPhase) -> N
     ]
 
 
-def update_pending_plan_ref(results: Results) -> None:
-    """Set `status.pendingPlanRef` to the Pending or Approved TerraformPlan, or clear it if there is none."""
-    plan = live_plan(results.plans.items)
-    results.update_status(pending_plan_ref=ObjectName(name=plan.name) if plan is not None else None)
+def pending_plan_ref(plans: Sequence[PlanView]) -> ObjectName | None:
+    """Return the value of `status.pendingPlanRef`: the Pending or Approved TerraformPlan, if there is one."""
+    plan = live_plan(plans)
+    return ObjectName(name=plan.name) if plan is not None else None

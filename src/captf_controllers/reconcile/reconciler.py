@@ -166,7 +166,7 @@ class WorkloadReconciler:
                 return None
             raise
         finally:
-            self._own_writes.wrote(scope)
+            self._own_writes.wrote(scope.uid, scope.write)
         if outcome.error is not None:
             raise outcome.error
         if (

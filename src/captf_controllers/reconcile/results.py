@@ -17,6 +17,7 @@ from captf_controllers.approvals.plans import PlanView
 from captf_controllers.deletion.decision import Start
 from captf_controllers.identity.credentials import Credentials
 from captf_controllers.inputs.build import Inputs, InputsResult
+from captf_controllers.jobs.history import History
 from captf_controllers.jobs.leases import LiveLease
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.views import JobView, Stop
@@ -243,6 +244,22 @@ class Results(Evidence):
     def jobs_to_mark(self) -> Sequence[FinishedJob]:
         """The Jobs whose outcome this reconcile records for good, or none if the next one must read them again."""
         return () if self.must_retry or self.plans.needs_job_results else self.finished.to_mark
+
+    @property
+    def recorded_jobs(self) -> History | None:
+        """The object's Jobs, or None if the reconcile ended before it recorded their outcomes."""
+        return self.jobs if self.finished.recorded else None
+
+    @property
+    def running_apply(self) -> str:
+        """The name of the apply Job that this reconcile started or found running, or "" if there is none."""
+        job = self.status.active_job if self.active.running or self.start.created_job else None
+        return job.name if job is not None and job.operation == "apply" and not self.deleting else ""
+
+    @property
+    def no_state_yet(self) -> bool:
+        """True if this reconcile found that no state exists and that none was lost."""
+        return self.state_check.done and self.state is None and self.hold is None
 
     @property
     def retaining(self) -> bool:

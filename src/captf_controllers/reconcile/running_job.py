@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from datetime import datetime
 
 from captf_controllers import delays
 from captf_controllers.api import names, reasons
@@ -25,7 +26,6 @@ from captf_controllers.jobs.uncached import (
 from captf_controllers.jobs.views import SOURCE_CONTAINER, JobView, PodFacts, Stop, list_pods
 from captf_controllers.ledger import transitions
 from captf_controllers.reconcile.launch import job_inputs, start
-from captf_controllers.reconcile.results import Results
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.status.throttling import with_progress
 from captf_runtime.objects import annotations_of
@@ -54,7 +54,8 @@ def reconcile_active_job(scope: Scope) -> Outcome | None:
 
 
 def _wait_for(scope: Scope, job: JobView) -> Outcome:
-    _update_active_job_status(scope, job)
+    step = scope.ledger.step_of(job.name)
+    scope.update_status(active_job=_active_job_status(job, scope.status.active_job, step, scope.now))
     if not scope.preflight.paused:
         scope.active.running = job
         scope.env.metrics.decision(scope.kind.kind, "none", "JobActive")
@@ -67,15 +68,14 @@ def _wait_for(scope: Scope, job: JobView) -> Outcome:
     return Outcome() if scope.preflight.paused else Outcome(delays.ACTIVE)
 
 
-def _update_active_job_status(results: Results, active: JobView) -> None:
+def _active_job_status(active: JobView, shown: ActiveJob | None, step: str, now: datetime) -> ActiveJob:
     job = ActiveJob(
         name=active.name,
         operation=active.op,  # type: ignore[arg-type]
         attempt=active.attempt or 1,
         start_time=(active.started or active.created).replace(microsecond=0),
     )
-    step = results.ledger.step_of(active.name)
-    results.update_status(active_job=with_progress(job, results.status.active_job, step, results.now))
+    return with_progress(job, shown, step, now)
 
 
 def _check_active_job(scope: Scope, job: JobView) -> bool:

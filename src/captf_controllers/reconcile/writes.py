@@ -23,7 +23,7 @@ from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.status_copies import status_copied
 from captf_controllers.rbac.sweep import sweep_namespace
 from captf_controllers.reconcile.report import conditions, emission, kstatus, request_status
-from captf_controllers.reconcile.results import Results
+from captf_controllers.reconcile.results import Results, Write
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.status.conditions import prepare_for_write
 from captf_controllers.status.events import DELETE
@@ -259,10 +259,10 @@ class OwnWrites:
                 self._released.pop(uid_of(obj), None)
         return live
 
-    def wrote(self, results: Results) -> None:
+    def wrote(self, uid: str, write: Write) -> None:
         """Remember the result of a reconcile's last write."""
         with self._lock:
-            if results.write.finalizer_removed:
-                self._released[results.uid] = None
-            elif results.write.stored is not None and (version := resource_version_of(results.write.stored)):
-                self._versions[key_of(results.write.stored)] = version
+            if write.finalizer_removed:
+                self._released[uid] = None
+            elif write.stored is not None and (version := resource_version_of(write.stored)):
+                self._versions[key_of(write.stored)] = version

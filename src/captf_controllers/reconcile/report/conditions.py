@@ -7,7 +7,7 @@ reconcile does not erase earlier information.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 
 from captf_controllers.api import annotations as keys
@@ -16,18 +16,29 @@ from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.conditions import FALSE, TRUE, UNKNOWN
 from captf_controllers.api.kinds import CLUSTER
 from captf_controllers.approvals import changes
-from captf_controllers.approvals.plans import live_plan
+from captf_controllers.approvals.plans import PlanView, live_plan
 from captf_controllers.inputs.build import Inputs
 from captf_controllers.jobs import summaries
+from captf_controllers.jobs.history import History
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.views import JobView, Stop
+from captf_controllers.ledger.model import Ledger
 from captf_controllers.observe import messages, recovery, waits
 from captf_controllers.observe.evidence import NO_INPUTS, retained_by
-from captf_controllers.observe.owners import GATE_REASONS
+from captf_controllers.observe.owners import GATE_REASONS, Owners
+from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile.next_job import STATE_HELD
-from captf_controllers.reconcile.results import Results
+from captf_controllers.reconcile.results import (
+    ActiveJobCheck,
+    Deletion,
+    JobStart,
+    Normal,
+    Outputs,
+    Published,
+    Results,
+)
 from captf_controllers.status.conditions import (
     Conditions,
     job_message,
@@ -60,7 +71,8 @@ def compute_conditions(results: Results, of_kind: Mapping[str, MaybeCondition]) 
     desired = {**results.recorded_conditions, **{type_: _evaluate(results, type_) for type_ in known}}
     if not results.preflight.skip_reason:
         desired |= of_kind
-    desired |= {condition.type: condition for condition in _external_conditions(results)}
+    external = _external_conditions(results.start, results.normal.inputs, results.deletion)
+    desired |= {condition.type: condition for condition in external}
     return {
         type_: condition
         if condition == results.recorded_conditions.get(type_)
@@ -102,27 +114,29 @@ def _evaluate(results: Results, type_: str) -> MaybeCondition:
     return _RULES[type_](results, results.recorded_conditions.get(type_))
 
 
-def _external_conditions(results: Results) -> Iterator[Observation]:
+def _external_conditions(start: JobStart, inputs: Inputs | None, deletion: Deletion) -> Iterator[Observation]:
     """Yield the conditions that other packages compute: those of the credentials, inputs and deletion steps."""
-    if results.start.credentials is not None:
-        yield from results.start.credentials.observations
-    if results.normal.inputs is not None and results.normal.inputs.autoscaling is not None:
-        yield results.normal.inputs.autoscaling
-    for step in results.deletion.steps:
+    if start.credentials is not None:
+        yield from start.credentials.observations
+    if inputs is not None and inputs.autoscaling is not None:
+        yield inputs.autoscaling
+    for step in deletion.steps:
         yield from step.conditions
 
 
-def _paused(results: Results, current: MaybeCondition) -> MaybeCondition:
+def _paused(
+    current: MaybeCondition, side_effect: SideEffect | None, owners: Owners, *, paused: bool
+) -> MaybeCondition:
     """Return the `Paused` condition.
 
     It stores two facts of `observe.previous`: that the Cluster was paused, and that the object's deletion is a side
     effect of a move, a restore or an uninstall.
     """
-    if side_effect := results.side_effect:
+    if side_effect:
         return _condition(TRUE, side_effect.reason, side_effect.message)
-    if not results.preflight.paused:
+    if not paused:
         return _condition(FALSE, reasons.NOT_PAUSED)
-    if cluster := results.owners.pausing_cluster:
+    if cluster := owners.pausing_cluster:
         text = f"Cluster {name_of(cluster)} has spec.paused: true. No Job starts until it is unpaused"
         return _condition(TRUE, reasons.PAUSED, text, cause=CLUSTER.kind)
     if current and current.cause == CLUSTER.kind:
@@ -142,7 +156,9 @@ def _job_condition(job: str, status: types.Status, reason: str, detail: str = ""
 def _apply_job_succeeded(results: Results, current: MaybeCondition) -> MaybeCondition:
     """Report the newest apply, plan or destroy Job. `jobs.summaries` provides the message for each outcome."""
     type_ = types.APPLY_JOB_SUCCEEDED
-    current = _job_status(results, type_, current, _newest_apply_or_destroy)
+    from_ledger = _apply_from_ledger(results.ledger, results.uid, results.start.created_job)
+    newest = partial(_newest_apply_or_destroy, results.jobs, from_ledger)
+    current = _job_status(results.recorded_jobs, results.active, type_, current, newest)
     if results.ineffective_destroy:
         current = summaries.ineffective_destroy_observation(results.ineffective_destroy)
     elif results.deleting:
@@ -154,18 +170,22 @@ def _apply_job_succeeded(results: Results, current: MaybeCondition) -> MaybeCond
         current = _job_condition(results.active.vanished_apply, FALSE, reasons.APPLY_FAILED, why)
     if results.normal.spec_error:
         return _condition(FALSE, results.normal.spec_error.reason, results.normal.spec_error.detail)
-    return _blocked_start(results, type_) or _approval(results, current) or current
+    blocked = _blocked_start(results.start, type_, deleting=results.deleting)
+    return blocked or _approval(results, current) or current
 
 
 def _drift_job_succeeded(results: Results, current: MaybeCondition) -> MaybeCondition:
     type_ = types.DRIFT_JOB_SUCCEEDED
-    return _blocked_start(results, type_) or _job_status(results, type_, current, _newest_check)
+    newest = partial(_newest_check, results.jobs, paused=results.preflight.paused)
+    current = _job_status(results.recorded_jobs, results.active, type_, current, newest)
+    return _blocked_start(results.start, type_, deleting=results.deleting) or current
 
 
 def _restore_job_succeeded(results: Results, current: MaybeCondition) -> MaybeCondition:
     """Report the newest restore Job, or why the requested restore does not start."""
     type_, restore = types.RESTORE_JOB_SUCCEEDED, results.restore
-    current = _job_status(results, type_, current, _newest_restore)
+    newest = partial(_newest_restore, results.jobs)
+    current = _job_status(results.recorded_jobs, results.active, type_, current, newest)
     if restore.not_found:
         current = _condition(FALSE, reasons.RESTORE_BACKUP_NOT_FOUND, restore.not_found)
     elif restore.forget and current and current.reason == reasons.RESTORE_BACKUP_NOT_FOUND:
@@ -176,33 +196,42 @@ def _restore_job_succeeded(results: Results, current: MaybeCondition) -> MaybeCo
             f"withdraw the request, run: {results.owner.command('annotate', f'{keys.RESTORE_STATE}-')}"
         )
         current = _condition(FALSE, reasons.RESTORE_FAILED, text)
-    return _blocked_start(results, type_) or current
+    return _blocked_start(results.start, type_, deleting=results.deleting) or current
 
 
-def _job_status(results: Results, type_: str, current: MaybeCondition, newest: Rule) -> MaybeCondition:
+def _job_status(
+    jobs: History | None,
+    active: ActiveJobCheck,
+    type_: str,
+    current: MaybeCondition,
+    newest: Callable[[MaybeCondition], MaybeCondition],
+) -> MaybeCondition:
     """Return a condition that explains why the active Job's pod cannot start.
 
     If nothing blocks the pod, return the result of `newest`, a function that reports the newest finished Job.
+    `jobs` is None if the reconcile ended before it recorded the finished Jobs.
     """
-    if not results.finished.recorded:
+    if jobs is None:
         return current
-    job = results.jobs.active
+    job = jobs.active
     if job is not None and job.op and condition_type(job.op) == type_:
-        if results.active.pod_blocker is not None:
-            return summaries.cannot_start_observation(job.op, job.name, results.active.pod_blocker)
+        if active.pod_blocker is not None:
+            return summaries.cannot_start_observation(job.op, job.name, active.pod_blocker)
         if (
             current
             and current.reason in (reasons.JOB_CANNOT_START, reasons.IMAGE_PULL_FAILED)
             and current.job == job.name
         ):
-            return newest(results, None) if results.active.pod_unblocked else current
-    return newest(results, current)
+            return newest(None) if active.pod_unblocked else current
+    return newest(current)
 
 
-def _newest_apply_or_destroy(results: Results, current: MaybeCondition) -> MaybeCondition:
+def _newest_apply_or_destroy(
+    history: History, from_ledger: MaybeCondition, current: MaybeCondition
+) -> MaybeCondition:
     """Report the outcome of the newest apply or destroy Job, or of a plan Job that failed after it."""
-    jobs = [job for job in results.jobs.finished if job.op in ("apply", "destroy")]
-    plan = results.jobs.newest("plan")
+    jobs = [job for job in history.finished if job.op in ("apply", "destroy")]
+    plan = history.newest("plan")
     if plan is not None and not plan.succeeded and (not jobs or plan.order > jobs[0].order):
         jobs = [plan]
     for job in jobs:
@@ -210,27 +239,25 @@ def _newest_apply_or_destroy(results: Results, current: MaybeCondition) -> Maybe
             # An interrupted destroy is not a failure, so report the outcome before it.
             if _unless_start_blocked(current) and _job_of(current) != job.name:
                 return current
-        elif _reported(current, job) or _approval_is_obsolete(results, current, job):
+        elif _reported(current, job) or _approval_is_obsolete(history, current, job):
             return current
         else:
             return summaries.apply_observation(job) or current
     return (
         current
         if current and _unless_start_blocked(current) and current.reason != reasons.NO_APPLY_YET
-        else _apply_from_ledger(results)
+        else from_ledger
     )
 
 
-def _apply_from_ledger(results: Results) -> MaybeCondition:
+def _apply_from_ledger(ledger: Ledger, uid: str, created_job: str) -> MaybeCondition:
     """Return the condition for the last apply from the ledger, for an object whose Jobs are gone.
 
     No Job is left after a `clusterctl move` or after the object adopted a retained state.
     """
-    applied, attempt = results.ledger.applied, results.ledger.durable
-    foreign = retained_by(results.ledger.secrets, other_than=results.uid)
-    just_started = (
-        attempt is not None and attempt.job == results.start.created_job and not attempt.may_have_applied
-    )
+    applied, attempt = ledger.applied, ledger.durable
+    foreign = retained_by(ledger.secrets, other_than=uid)
+    just_started = attempt is not None and attempt.job == created_job and not attempt.may_have_applied
     if (
         applied
         and applied.job
@@ -241,10 +268,10 @@ def _apply_from_ledger(results: Results) -> MaybeCondition:
     return _condition(UNKNOWN, reasons.NO_APPLY_YET, "No apply Job has finished yet")
 
 
-def _newest_check(results: Results, current: MaybeCondition) -> MaybeCondition:
+def _newest_check(jobs: History, current: MaybeCondition, *, paused: bool) -> MaybeCondition:
     """Report the newest refresh or drift check. A running refresh is omitted to keep the condition from flapping."""
-    active, job = results.jobs.active, results.jobs.newest("refresh", "drift")
-    if active is not None and active.op == "drift" and not (results.preflight.paused and current):
+    active, job = jobs.active, jobs.newest("refresh", "drift")
+    if active is not None and active.op == "drift" and not (paused and current):
         return _job_condition(active.name, UNKNOWN, reasons.DRIFT_JOB_RUNNING)
     if job is None:
         return _unless_start_blocked(current) or _condition(
@@ -253,8 +280,8 @@ def _newest_check(results: Results, current: MaybeCondition) -> MaybeCondition:
     return current if _reported(current, job) else summaries.drift_observation(job)
 
 
-def _newest_restore(results: Results, current: MaybeCondition) -> MaybeCondition:
-    job = results.jobs.newest("restore")
+def _newest_restore(jobs: History, current: MaybeCondition) -> MaybeCondition:
+    job = jobs.newest("restore")
     if job is None:
         return _unless_start_blocked(current)
     return current if _reported(current, job) else summaries.restore_observation(job)
@@ -286,33 +313,33 @@ def _unless_start_blocked(current: MaybeCondition) -> MaybeCondition:
 # Jobs that could not be started
 
 
-def _blocked_start(results: Results, type_: str) -> MaybeCondition:
+def _blocked_start(start: JobStart, type_: str, *, deleting: bool) -> MaybeCondition:
     """Report why a Job could not be started, on the condition of its operation.
 
     A rejected request is not reported as a failed Job, because nothing ran. Until the Job exists, a terminating object
     reports the blocker on `Deleting`, with the recovery options. Other API errors are not reported, because they are
     usually transient.
     """
-    request = results.start.request
+    request = start.request
     if request is None or condition_type(request.operation) != type_:
         return None
-    operation, error = request.operation, results.start.error
+    operation, error = request.operation, start.error
     rejection = safe_message(error) if error is not None and is_rejection(error) else None
-    if rejection is not None and results.start.created_job and results.start.blocker is None:
+    if rejection is not None and start.created_job and start.blocker is None:
         detail = f"its inputs could not be stored: {rejection}. The Job is created again every minute; to let it run, "
         return summaries.cannot_start_observation(
-            operation, results.start.created_job, Stop("CannotStart", detail + REJECTION_ADVICE)
+            operation, start.created_job, Stop("CannotStart", detail + REJECTION_ADVICE)
         )
-    if results.deleting:
+    if deleting:
         return None
     if rejection is not None:
         text = f"{messages.cannot_start(operation, rejection)}. The controller keeps retrying; to allow the request, "
         return _condition(FALSE, reasons.JOB_CANNOT_START, text + REJECTION_ADVICE)
-    if results.start.blocker and results.start.blocker.reason == NO_INPUTS:
-        text = f"The {operation} Job cannot start: its durable inputs are missing ({results.start.blocker.detail})"
+    if start.blocker and start.blocker.reason == NO_INPUTS:
+        text = f"The {operation} Job cannot start: its durable inputs are missing ({start.blocker.detail})"
         return _condition(UNKNOWN, NO_INPUTS, text)
-    if results.start.blocker and results.start.blocker.reason in reasons.WAITS:
-        return _condition(UNKNOWN, results.start.blocker.reason, results.start.blocker.detail)
+    if start.blocker and start.blocker.reason in reasons.WAITS:
+        return _condition(UNKNOWN, start.blocker.reason, start.blocker.detail)
     return None
 
 
@@ -322,7 +349,11 @@ def _blocked_start(results: Results, type_: str) -> MaybeCondition:
 def _approval(results: Results, current: MaybeCondition) -> MaybeCondition:
     """Report that a plan is waiting for approval, or that the wait has ended. Return None otherwise."""
     if results.normal.decision is None and not results.active.pod_blocker:
-        return _pending_exports(results)
+        return (
+            None
+            if results.deleting
+            else _pending_exports(results.jobs, results.plans.items, results.namespace)
+        )
     if results.normal.decision is None or results.normal.decision is STATE_HELD:
         return None
     plan, waiting = live_plan(results.plans.items), results.normal.decision.waiting_reason
@@ -331,7 +362,7 @@ def _approval(results: Results, current: MaybeCondition) -> MaybeCondition:
     if waiting == reasons.PLAN_AWAITING_APPROVAL and plan is not None:
         return _condition(UNKNOWN, waiting, changes.awaiting_message(plan, results.namespace))
     if waiting or (held and plan is not None and not plan.approved):
-        return _plan_blocked(results)
+        return _plan_blocked(results.jobs, plan, results.namespace)
     newest = results.jobs.newest("apply", "destroy")
     if results.normal.apply_due or held or newest is None or not newest.waits_for_approval:
         return None
@@ -342,29 +373,29 @@ def _approval(results: Results, current: MaybeCondition) -> MaybeCondition:
     return summaries.apply_observation(ended) if ended and _job_of(current) != ended.name else None
 
 
-def _plan_blocked(results: Results) -> Observation:
-    apply = results.jobs.newest("apply")
+def _plan_blocked(jobs: History, plan: PlanView | None, namespace: str) -> Observation:
+    apply = jobs.newest("apply")
     blocked = apply if apply and apply.blocked else None
-    message = changes.blocked_message(blocked, live_plan(results.plans.items), results.namespace)
+    message = changes.blocked_message(blocked, plan, namespace)
     return _condition(FALSE, reasons.DESTRUCTIVE_PLAN_BLOCKED, message, blocked.name if blocked else "")
 
 
-def _pending_exports(results: Results) -> MaybeCondition:
+def _pending_exports(jobs: History, plans: Sequence[PlanView], namespace: str) -> MaybeCondition:
     """Report a change of the cluster's exports that waits for approval. Jobs with the old exports run meanwhile."""
-    plan = live_plan(results.plans.items)
-    if results.deleting or plan is None or plan.approved or plan.reason != "ExportsChange":
+    plan = live_plan(plans)
+    if plan is None or plan.approved or plan.reason != "ExportsChange":
         return None
-    return _plan_blocked(results)
+    return _plan_blocked(jobs, plan, namespace)
 
 
-def _approval_is_obsolete(results: Results, current: MaybeCondition, newest: FinishedJob) -> bool:
+def _approval_is_obsolete(jobs: History, current: MaybeCondition, newest: FinishedJob) -> bool:
     """Return whether an earlier reconcile found that the newest Job's plan no longer needs approval.
 
     In that case the condition already reports the apply before that Job.
     """
     if newest.is_new or not newest.waits_for_approval:
         return False
-    return any(job.name == _job_of(current) and not job.waits_for_approval for job in results.jobs.finished)
+    return any(job.name == _job_of(current) and not job.waits_for_approval for job in jobs.finished)
 
 
 def _withdrawn(current: MaybeCondition, status: types.Status) -> MaybeCondition:
@@ -397,7 +428,8 @@ def _inputs_applied(results: Results, current: MaybeCondition) -> MaybeCondition
     """Report whether the current spec has been applied."""
     if results.deleting:
         return _withdrawn(current, FALSE)
-    if not results.jobs.last_apply_failed and (pending := _pending_exports(results)):
+    pending = _pending_exports(results.jobs, results.plans.items, results.namespace)
+    if pending and not results.jobs.last_apply_failed:
         return _condition(FALSE, reasons.AWAITING_APPROVAL, pending.message, pending.job)
     active, decision = results.status.active_job, results.normal.decision
     if (results.active.running or decision) and active is not None and active.operation == "apply":
@@ -419,23 +451,21 @@ def _inputs_applied(results: Results, current: MaybeCondition) -> MaybeCondition
     return _condition(TRUE, reasons.INPUTS_APPLIED) if applied else _condition(FALSE, reasons.APPLY_PENDING)
 
 
-def _variables_valid(results: Results, current: MaybeCondition) -> MaybeCondition:
+def _variables_valid(
+    current: MaybeCondition, normal: Normal, start: JobStart, *, deleting: bool
+) -> MaybeCondition:
     """Report whether the user's variables match the schema that the module image declares.
 
     The condition is absent if the last apply started without such a check.
     """
-    if results.normal.spec_error and results.normal.spec_error.reason == reasons.VARIABLES_REJECTED:
-        return _condition(FALSE, reasons.VARIABLES_REJECTED, results.normal.spec_error.detail)
-    if results.normal.variables_match_schema:
+    if normal.spec_error and normal.spec_error.reason == reasons.VARIABLES_REJECTED:
+        return _condition(FALSE, reasons.VARIABLES_REJECTED, normal.spec_error.detail)
+    if normal.variables_match_schema:
         return _condition(TRUE, reasons.VARIABLES_VALID)
     if current and current.status == FALSE:
         # A rejection is repeated by every reconcile to which it still applies.
-        return None if results.deleting or results.normal.decision is not None else current
-    unchecked = (
-        results.start.created_job
-        and results.start.request
-        and results.start.request.operation in ("apply", "plan")
-    )
+        return None if deleting or normal.decision is not None else current
+    unchecked = start.created_job and start.request and start.request.operation in ("apply", "plan")
     return None if unchecked else current
 
 
@@ -446,19 +476,19 @@ def _drift_detected(results: Results, current: MaybeCondition) -> MaybeCondition
     if not drift.detected:
         return _condition(FALSE, reasons.NO_DRIFT, drift.finding)
     if results.config.drift_action == "Remediate":
-        return _remediation(results, drift.finding)
+        return _remediation(results.jobs, results.running_apply, drift.finding)
     return _condition(TRUE, reasons.DRIFT_REPORTED, drift.finding)
 
 
-def _remediation(results: Results, finding: str) -> MaybeCondition:
-    if running := _running_apply(results):
+def _remediation(jobs: History, running: str, finding: str) -> MaybeCondition:
+    if running:
         return _condition(
             TRUE,
             reasons.DRIFT_REMEDIATING,
             f"{finding}; remediation Job {running} is running",
             detail=finding,
         )
-    newest = results.jobs.newest("apply")
+    newest = jobs.newest("apply")
     if newest is None or newest.succeeded or not newest.job.marked(storage_keys.DRIFT_REMEDIATION):
         return _condition(TRUE, reasons.DRIFT_PENDING, finding)
     if newest.blocked:
@@ -470,11 +500,6 @@ def _remediation(results: Results, finding: str) -> MaybeCondition:
     return _condition(
         TRUE, reasons.DRIFT_PENDING, f"{finding}; remediation Job {newest.name} {outcome}", detail=finding
     )
-
-
-def _running_apply(results: Results) -> str:
-    job = results.status.active_job if results.active.running or results.start.created_job else None
-    return job.name if job is not None and job.operation == "apply" and not results.deleting else ""
 
 
 # State and outputs
@@ -504,30 +529,26 @@ def _state_readable(results: Results, current: MaybeCondition) -> MaybeCondition
     return _condition(TRUE, reasons.STATE_READ, results.state.size_warning)
 
 
-def _no_state_yet(results: Results) -> bool:
-    return results.state_check.done and results.state is None and results.hold is None
-
-
-def _outputs_valid(results: Results, current: MaybeCondition) -> MaybeCondition:
-    if current is None and _no_state_yet(results):
+def _outputs_valid(current: MaybeCondition, outputs: Outputs, *, no_state_yet: bool) -> MaybeCondition:
+    if current is None and no_state_yet:
         return _condition(UNKNOWN, reasons.OUTPUTS_PENDING, "No apply has written outputs yet")
-    return results.outputs.mapped.condition if results.outputs.mapped is not None else current
+    return outputs.mapped.condition if outputs.mapped is not None else current
 
 
 def _infrastructure_healthy(results: Results, current: MaybeCondition) -> MaybeCondition:
-    if not results.provisioned and (results.outputs.mapped is not None or _running_apply(results)):
+    if not results.provisioned and (results.outputs.mapped is not None or results.running_apply):
         current = _condition(FALSE, reasons.PROVISIONING, "The infrastructure is being provisioned")
     if results.deleting and current is not None and current.reason == reasons.PROVISIONING:
         current = current._replace(message="The object was deleted before its infrastructure was provisioned")
-    if current is None and _no_state_yet(results):
+    if current is None and results.no_state_yet:
         return _condition(UNKNOWN, reasons.WAITING_FOR_PROVISIONING, "No apply has started yet")
     return results.outputs.health or current
 
 
-def _outputs_published(results: Results, current: MaybeCondition) -> MaybeCondition:
-    if results.outputs.published is None:
+def _outputs_published(current: MaybeCondition, published: Published | None) -> MaybeCondition:
+    if published is None:
         return current
-    targets, problems = results.outputs.published.targets, results.outputs.published.problems
+    targets, problems = published.targets, published.problems
     if problems:
         return _condition(FALSE, reasons.OUTPUTS_NOT_PUBLISHED, "; ".join(problems))
     return _condition(TRUE, reasons.OUTPUTS_PUBLISHED, " and ".join(targets)) if targets else None
@@ -600,17 +621,19 @@ _TYPES_WHEN_SKIPPED = {
     "resumed": (types.PAUSED,),
 }
 _RULES: dict[str, Rule] = {
-    types.PAUSED: _paused,
+    types.PAUSED: lambda r, current: _paused(current, r.side_effect, r.owners, paused=r.preflight.paused),
     types.DELETING: _deleting,
     types.DRIFT_DETECTED: _drift_detected,
     types.APPLY_JOB_SUCCEEDED: _apply_job_succeeded,
     types.DRIFT_JOB_SUCCEEDED: _drift_job_succeeded,
     types.RESTORE_JOB_SUCCEEDED: _restore_job_succeeded,
     types.STATE_READABLE: _state_readable,
-    types.OUTPUTS_VALID: _outputs_valid,
+    types.OUTPUTS_VALID: lambda r, current: _outputs_valid(current, r.outputs, no_state_yet=r.no_state_yet),
     types.INFRASTRUCTURE_HEALTHY: _infrastructure_healthy,
-    types.OUTPUTS_PUBLISHED: _outputs_published,
+    types.OUTPUTS_PUBLISHED: lambda r, current: _outputs_published(current, r.outputs.published),
     types.INPUTS_APPLIED: _inputs_applied,
-    types.VARIABLES_VALID: _variables_valid,
+    types.VARIABLES_VALID: lambda r, current: _variables_valid(
+        current, r.normal, r.start, deleting=r.deleting
+    ),
     types.DEPENDENCIES_READY: _dependencies_ready,
 }

@@ -9,6 +9,7 @@ from captf_controllers.api import reasons
 from captf_controllers.api.workspace import Condition
 from captf_controllers.jobs.summaries import last_successes
 from captf_controllers.metrics import Metrics, ObjectGauges
+from captf_controllers.reconcile.config import EffectiveConfig
 from captf_controllers.reconcile.report.job_events import job_events
 from captf_controllers.reconcile.results import Results
 from captf_controllers.reconcile.scope import Scope
@@ -29,23 +30,20 @@ def changes(scope: Scope, desired: Observations) -> None:
     if scope.restore.not_found and desired.get(restored) != scope.recorded_conditions.get(restored):
         scope.env.metrics.restore(scope.kind.kind, "not_found")
     finished = {job.name for job in scope.jobs.finished}
+    of_jobs: Iterable[EventSpec] = ()
+    if scope.jobs_to_mark:
+        limit, ineffective = scope.config.jobs.failed_limit, scope.ineffective_destroy
+        of_jobs = job_events(
+            scope.jobs, scope.stored_status, failed_limit=limit, ineffective_destroy=ineffective
+        )
     for event in (
-        *_job_events(scope),
+        *of_jobs,
         *transition_events(scope.recorded_conditions, desired, finished, scope.owner.details),
         *scope.events,
     ):
         metadata = {"namespace": scope.namespace, "name": event.job}
         job = {"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata} if event.job else None
         scope.emit(event.type, event.reason, event.note, job)
-
-
-def _job_events(results: Results) -> Iterable[EventSpec]:
-    if not results.jobs_to_mark:
-        return ()
-    limit, ineffective = results.config.jobs.failed_limit, results.ineffective_destroy
-    return job_events(
-        results.jobs, results.stored_status, failed_limit=limit, ineffective_destroy=ineffective
-    )
 
 
 def _is_routine(first: bool, condition: Condition) -> bool:
@@ -81,6 +79,8 @@ def update_gauges(metrics: Metrics, results: Results, conditions: Conditions) ->
         else {}
     )
     samples = getattr(results.status, "unhealthy_samples", None)
+    config = results.config if results.finished.recorded else None
+    stopped = results.deleting or results.preflight.paused
     metrics.record_object(
         results.kind.kind,
         results.namespace,
@@ -94,18 +94,18 @@ def update_gauges(metrics: Metrics, results: Results, conditions: Conditions) ->
             state_bytes=state.bytes if state is not None else None,
             inputs_bytes=results.start.inputs_bytes,
             last_success=successes,
-            unscheduled=_unscheduled(results),
+            unscheduled=_unscheduled(config, stopped=stopped, provisioned=results.provisioned),
             unhealthy_samples=samples,
         ),
     )
 
 
-def _unscheduled(results: Results) -> frozenset[str]:
+def _unscheduled(config: EffectiveConfig | None, *, stopped: bool, provisioned: bool) -> frozenset[str]:
     """Return the periodic checks that will not run, so that alerts do not expect them to succeed."""
-    if results.deleting or results.preflight.paused:
+    if stopped:
         return frozenset({"drift", "refresh"})
-    if not results.finished.recorded:
+    if config is None:
         return frozenset()
-    health = results.config.health_check_interval if results.provisioned else 0
-    intervals = {"drift": results.config.drift_interval, "refresh": health}
+    health = config.health_check_interval if provisioned else 0
+    intervals = {"drift": config.drift_interval, "refresh": health}
     return frozenset(op for op, seconds in intervals.items() if seconds <= 0)

@@ -10,7 +10,9 @@ from typing import Final
 
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
-from captf_controllers.reconcile.results import Results
+from captf_controllers.api.workspace import ActiveJob
+from captf_controllers.observe.owners import Owners
+from captf_controllers.reconcile.results import JobStart, Normal, Results
 from captf_controllers.status.conditions import Conditions
 from captf_controllers.status.observation import Observation, Observations
 from captf_runtime.objects import generation_of
@@ -51,7 +53,8 @@ def _progress(results: Results, desired: Observations) -> Observation | None:
         previous = next(filter(None, map(results.recorded_conditions.get, _TYPES)), None)
         unobserved = generation_of(results.obj) != results.stored_status.observed_generation
         if unobserved or (previous is not None and previous.reason == reasons.SPEC_NOT_CHECKED):
-            return _reconciling(reasons.SPEC_NOT_CHECKED, _why_not_checked(results))
+            why = _why_not_checked(results.owners, job, paused=results.preflight.paused)
+            return _reconciling(reasons.SPEC_NOT_CHECKED, why)
         if job is None or job.operation not in _CHANGING_OPERATIONS:
             return previous
     inputs = desired.get(types.INPUTS_APPLIED)
@@ -67,13 +70,15 @@ def _progress(results: Results, desired: Observations) -> Observation | None:
         return None
     if inputs is not None and inputs.reason == reasons.AWAITING_APPROVAL:
         return _reconciling(reasons.AWAITING_APPROVAL, inputs.message)
-    if failure := _failure(results, desired):
+    if failure := _failure(desired, job, results.normal, results.start):
         return _stalled(reasons.CHANGE_FAILED, failure)
     blocker = next((one for one in map(desired.get, _BLOCKERS) if one and one.status != types.TRUE), None)
     return _reconciling(reasons.PROGRESSING, _summary(blocker) if blocker else "")
 
 
-def _failure(results: Results, desired: Observations) -> Observation | None:
+def _failure(
+    desired: Observations, job: ActiveJob | None, normal: Normal, start: JobStart
+) -> Observation | None:
     """Return the condition that reports why the pending change has failed.
 
     The failure of an earlier Job does not count once the next attempt is starting or running. Otherwise a GitOps tool
@@ -84,21 +89,21 @@ def _failure(results: Results, desired: Observations) -> Observation | None:
         return dependencies
     if apply is None or apply.status != types.FALSE or apply.reason in reasons.APPROVAL_WAITS:
         return None
-    job, decision = results.status.active_job, results.normal.decision
+    decision = normal.decision
     if job is not None and job.operation in _CHANGING_OPERATIONS:
         return apply if apply.job == job.name else None
     if decision is not None and decision.operation in _CHANGING_OPERATIONS:
-        return apply if results.normal.spec_error or results.start.error else None
+        return apply if normal.spec_error or start.error else None
     return apply
 
 
-def _why_not_checked(results: Results) -> str:
+def _why_not_checked(owners: Owners, job: ActiveJob | None, *, paused: bool) -> str:
     text = "The current spec has not been compared with the infrastructure yet"
-    if results.preflight.paused:
+    if paused:
         return f"{text}, because the object is paused"
-    if results.owners.gate is not None:
-        return f"{text}. {results.owners.gate.message}"
-    return f"{text}, because Job {job.name} is running" if (job := results.status.active_job) else text
+    if owners.gate is not None:
+        return f"{text}. {owners.gate.message}"
+    return f"{text}, because Job {job.name} is running" if job else text
 
 
 def _summary(condition: Observation) -> str:

@@ -2,23 +2,27 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterator, Sequence
+
 from msgspec.structs import replace
 
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons, storage_keys
-from captf_controllers.api.workspace import MAX_REQUEST_MESSAGE, RequestPhase, RunRequest
+from captf_controllers.api.workspace import MAX_REQUEST_MESSAGE, ActiveJob, RequestPhase, RunRequest
 from captf_controllers.jobs import summaries
+from captf_controllers.jobs.history import History
 from captf_controllers.jobs.operations import BACKGROUND, condition_type
 from captf_controllers.jobs.outcomes import FinishedJob
+from captf_controllers.jobs.views import JobView
 from captf_controllers.observe import recovery
 from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile import run_requests
 from captf_controllers.reconcile.next_job import STATE_HELD
-from captf_controllers.reconcile.results import Results
+from captf_controllers.reconcile.results import ActiveJobCheck, JobStart, Normal, Results
 from captf_controllers.status.conditions import job_message, legible
 from captf_controllers.status.observation import Observation, Observations
 from captf_controllers.status.rejections import is_rejection
-from captf_controllers.status.transitions import is_abnormal
+from captf_controllers.status.transitions import EventSpec, is_abnormal
 
 
 def update_requests(results: Results, conditions: Observations) -> None:
@@ -34,21 +38,21 @@ def update_requests(results: Results, conditions: Observations) -> None:
     known = {(request.type, request.requested_at, request.phase) for request in stored}
     changed = [one for one in requests if (one.type, one.requested_at, one.phase) not in known]
     for request in changed:
-        _queue_event(results, request)
+        results.events += _events(request)
     # The annotation is patched before the status. If only the first patch succeeded, the request would count as
     # handled and never be reported. A start or a rejection is therefore remembered by the following reconcile.
     reported = (one for one in requests if one not in changed or one.phase not in ("Running", "Rejected"))
     results.annotate(storage_keys.HANDLED_REQUESTS, run_requests.handled_annotation(results, reported))
 
 
-def _queue_event(results: Results, request: RunRequest) -> None:
+def _events(request: RunRequest) -> Iterator[EventSpec]:
     subject = f"The {request.type} request in {run_requests.ANNOTATIONS[request.type]}"
     if request.phase == "Running":
         note = f"{subject} is served by Job {request.job}"
-        results.emit_after_patch("Normal", reasons.EVENT_RUN_REQUEST_STARTED, note, request.job or "")
+        yield EventSpec("Normal", reasons.EVENT_RUN_REQUEST_STARTED, note, request.job or "")
     elif request.phase in ("Blocked", "Rejected"):
         note = f"{subject} is {request.phase.lower()}. {request.message}"
-        results.emit_after_patch("Warning", reasons.EVENT_RUN_REQUEST_NOT_STARTED, note)
+        yield EventSpec("Warning", reasons.EVENT_RUN_REQUEST_NOT_STARTED, note)
 
 
 def _in_phase(request: RunRequest, phase: RequestPhase, message: str = "", job: str = "") -> RunRequest:
@@ -60,27 +64,33 @@ def _in_phase(request: RunRequest, phase: RequestPhase, message: str = "", job: 
 def _advance(results: Results, request: RunRequest, conditions: Observations) -> RunRequest:
     """Return the request with the phase that it has at the end of this reconcile."""
     if request.phase == "Running" and results.finished.recorded:
-        request = _follow_job(results, request, conditions)
+        request = _follow_job(request, results.jobs, results.active, results.status.active_job, conditions)
     if not request.is_open:
         return request
-    if job := _started_job(results, request):
+    wanted = run_requests.operations(results, request)
+    if job := _started_job(request, wanted, results.start, results.active.running):
         return _in_phase(request, "Running", job=job)
     if reason := _why_not_started(results, request, conditions):
         return _in_phase(request, *reason)
     return request if results.error is not None else _in_phase(request, "Pending")
 
 
-def _follow_job(results: Results, request: RunRequest, conditions: Observations) -> RunRequest:
+def _follow_job(
+    request: RunRequest,
+    jobs: History,
+    check: ActiveJobCheck,
+    active: ActiveJob | None,
+    conditions: Observations,
+) -> RunRequest:
     """Return a running request with its Job's result. It is open again if the controller discarded the Job."""
-    finished = next((job for job in results.jobs.finished if job.name == request.job), None)
-    if request.job == results.active.deleted_job or (finished is not None and finished.replaced):
+    finished = next((job for job in jobs.finished if job.name == request.job), None)
+    if request.job == check.deleted_job or (finished is not None and finished.replaced):
         return _in_phase(request, "Pending")
     if finished is not None:
         return _with_result(request, finished, conditions)
-    exists = any(view.name == request.job for view in results.jobs.views)
+    exists = any(view.name == request.job for view in jobs.views)
     # The status stops naming the Job once the API server has confirmed that the cache is not just behind.
-    active = results.status.active_job
-    if exists or results.active.uncached or (active is not None and active.name == request.job):
+    if exists or check.uncached or (active is not None and active.name == request.job):
         return request
     text = f"Job {request.job} was deleted before its result was read"
     return _in_phase(request, "Failed", text, request.job or "")
@@ -102,13 +112,14 @@ def _with_result(request: RunRequest, job: FinishedJob, conditions: Observations
     return _in_phase(request, "Succeeded", f"Job {job.name} succeeded", job.name)
 
 
-def _started_job(results: Results, request: RunRequest) -> str:
+def _started_job(
+    request: RunRequest, wanted: Collection[str], start: JobStart, active: JobView | None
+) -> str:
     """Return the name of the Job that serves an open request from now on, or "".
 
     A retry that is already running serves a retry request. A running check does not serve a request for a check,
     because it may have read the infrastructure before the request was made.
     """
-    wanted, start, active = run_requests.operations(results, request), results.start, results.active.running
     if start.created_job and start.request is not None and start.request.operation in wanted:
         return start.created_job
     if request.type == "retry" and active is not None and active.op in wanted:
@@ -133,20 +144,23 @@ def _why_not_started(
         if results.status.active_job is None:
             cause = types.RESTORE_JOB_SUCCEEDED if results.push_pending else types.STATE_READABLE
             return "Blocked", _quote("No Job runs while the object is held", conditions.get(cause))
-    elif request.type == "retry" and (nothing := _nothing_to_retry(results, conditions)):
-        return "Rejected", nothing
+    elif request.type == "retry":
+        failed = run_requests.failed_operations(results)
+        if nothing := _nothing_to_retry(failed, results.normal, results.status.active_job, conditions):
+            return "Rejected", nothing
     if active := results.status.active_job:
         return "Pending", f"Waiting for {active.operation} Job {active.name} to finish"
     return _why_no_job(results, request, conditions)
 
 
-def _nothing_to_retry(results: Results, conditions: Observations) -> str:
+def _nothing_to_retry(
+    failed: Sequence[str], normal: Normal, active: ActiveJob | None, conditions: Observations
+) -> str:
     """Return why a retry has no effect, or "" if it applies to a failed operation."""
-    failed, decision = run_requests.failed_operations(results), results.normal.decision
     if failed:
-        obsolete = decision is not None and not results.normal.apply_due and BACKGROUND.isdisjoint(failed)
+        obsolete = normal.decision is not None and not normal.apply_due and BACKGROUND.isdisjoint(failed)
         return f"Nothing to retry: the {failed[0]} that failed is no longer needed" if obsolete else ""
-    if active := results.status.active_job:
+    if active:
         return f"Nothing to retry: {active.operation} Job {active.name} is running"
     if (restore := conditions.get(types.RESTORE_JOB_SUCCEEDED)) and restore.reason == reasons.RESTORE_FAILED:
         return (
