@@ -83,7 +83,8 @@ def is_deleted_in_foreground(machine: Object) -> bool:
     In any other deletion, Cluster API deletes that object itself, after the drain. The Machine keeps the
     foreground finalizer until then, because Cluster API sets `blockOwnerDeletion` in the owner reference.
     """
-    return has_finalizer(machine, FOREGROUND_DELETION) and has_finalizer(machine, _MACHINE_FINALIZER)
+    finalizers = (FOREGROUND_DELETION, _MACHINE_FINALIZER)
+    return is_deleting(machine) and all(has_finalizer(machine, one) for one in finalizers)
 
 
 def trim_machine(machine: Object) -> Object:

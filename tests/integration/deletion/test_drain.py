@@ -64,3 +64,25 @@ def test_cached_machine_keeps_the_progress_of_its_drain(machine_case: Case, reas
     cached = trim_machine(machine_case.harness.client.get(MACHINE, "m1", TEAM))
     assert is_machine_drained(cached) == (reason != "DrainingNode")
     assert "a disruption budget" in waiting_for_drain(cached)
+
+
+def test_direct_deletion_does_not_wait_for_a_machine_that_is_not_terminating(machine_case: Case) -> None:
+    """A manifest can set the foreground finalizer in advance, to choose how the Machine is deleted later."""
+    (case := machine_case).provision()
+    finalizers = ["machine.cluster.x-k8s.io", "foregroundDeletion"]
+    case.harness.client.patch(MACHINE, "m1", {"metadata": {"finalizers": finalizers}}, TEAM)
+    run_steps(case, do.delete, reconcile.starts("destroy"))
+
+
+def test_wait_for_the_drain_survives_a_pause_and_leaves_no_condition_behind(
+    captf: CommandLine, machine_case: Case
+) -> None:
+    delete_machine(case := machine_case, "Foreground")
+    report(case, "DrainingNode")
+    run_steps(case, do.settle, do.pause, do.settle)
+    assert captf.why(case)["findings"][0]["code"] == "Paused"
+    run_steps(case, do.unpause, do.restart_manager, do.settle, check.no_job("destroy"))
+    assert captf.why(case)["findings"][0]["code"] == "WaitingForDrain"
+    report(case, "WaitingForInfrastructureDeletion")
+    run_steps(case, reconcile.starts("destroy"))
+    assert "drain" not in str(case.status["conditions"]).lower()
