@@ -259,8 +259,10 @@ def _logs(ops: tuple[str, ...], inspection: Inspection) -> Iterator[RecoveryOpti
 
 
 def failed_destroy(inspection: Inspection) -> Iterator[RecoveryOption]:
-    last = inspection.status.last_run
-    if last and last.operation == "destroy" and last.error and last.error.kind == "blocked":
+    last, job = inspection.status.last_run, inspection.jobs.newest("destroy")
+    blocked = last and last.operation == "destroy" and last.error and last.error.kind == "blocked"
+    # The runner also blocks a destroy that cannot find its resources. The wait has the option for that case.
+    if blocked and job is not None and not job.unverified:
         command = inspection.subject.command("annotate", f"{keys.ALLOW_FORGET}=true --overwrite")
         yield _option(
             "continue the destroy and leave the resources that the module forgets running and untracked",

@@ -6,6 +6,7 @@ step. For a live object, it explains the conditions and adds details from the Jo
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
@@ -136,8 +137,11 @@ def _deleting_condition(inspection: Inspection, *causes: str) -> Observation | N
 def next_step(inspection: Inspection, facts: Facts) -> Step:
     """Return the controller's decision about a deleting object.
 
-    If the step starts a Job, the result accounts for the blocker that stopped the controller's last attempt.
+    If the step starts a Job, the result accounts for the blocker that stopped the controller's last attempt. Such a
+    blocker also shows that the backoff has ended, which a retry request or a correction can bring forward.
     """
+    if waits.recorded_blocker(facts.subject, inspection.recorded_conditions, "destroy"):
+        facts = dataclasses.replace(facts, destroy_backoff=0.0)
     step = decide(facts)
     if isinstance(step, Start) and (
         blocker := waits.recorded_blocker(facts.subject, inspection.recorded_conditions, step.operation)
@@ -326,15 +330,12 @@ def _live(inspection: Inspection) -> Iterator[Finding]:
 
 def _explained(inspection: Inspection, condition: Observation) -> Finding:
     title, ends = waits.title_and_end(condition)
-    message = condition.finding
-    if condition.reason == reasons.WAITING_FOR_RUN_LEASE and inspection.lease is None:
-        message = f"{message} (the lease is free now: the next reconcile acquires it)".strip()
     next_attempt = _next_attempt(inspection, condition)
     retry = (recovery.retry(inspection.subject),) if next_attempt is not None else ()
     return Finding(
         condition.reason,
         title,
-        message,
+        condition.finding,
         since=_since(inspection, condition),
         ends=ends,
         next_attempt=next_attempt,
@@ -513,6 +514,9 @@ def _notes(inspection: Inspection) -> Iterator[str]:
     restore = inspection.annotation(keys.RESTORE_STATE)
     if restore and inspection.deleting and inspection.facts is not None and not held:
         yield f"{keys.RESTORE_STATE} is ignored, because the object is being deleted and the deletion is not held"
+    waited = any(one.reason == reasons.WAITING_FOR_RUN_LEASE for one in inspection.conditions.items)
+    if waited and inspection.lease is None and not inspection.not_read:
+        yield "the controller last reported a wait for the run lease, but the lease is free now"
     for request in inspection.status.run_requests or ():
         if request.is_open:
             yield f"a {request.type} request is {request.phase.lower()}. {request.message or ''}".strip()

@@ -15,6 +15,7 @@ from tests.support.steps import Scenario, delays, do, given, inject, reconcile, 
 from tests.unit.docs.test_cli import PAGE
 
 from captf_controllers.api import reasons
+from captf_controllers.api.annotations import RETRY_REQUESTED_AT
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_PLAN
 from captf_controllers.cli.connection import connect
 from captf_controllers.cli.inspection import Inspection
@@ -632,3 +633,26 @@ def test_machine_without_an_owner_is_to_be_deleted_directly(captf: CommandLine, 
         assert "Without an owner, 1 TerraformMachine (m9) must be deleted directly" in message
         assert "Delete their Machines" not in message
     assert f"kubectl delete terraformmachine -n {TEAM} m9 --wait=false" in captf.commands(case)
+
+
+def test_destroy_that_cannot_find_its_resources_gets_only_the_matching_confirmation(
+    captf: CommandLine, case: Case
+) -> None:
+    case.destroying()
+    verification = {"credentials": "ab", "missing": 1, "blocked": True}
+    case.end("blocked", steps=("init", "plan"), tail="cannot find aws_vpc.this", verification=verification)
+    case.settle()
+    finding = first(captf, case)
+    assert "cannot find aws_vpc.this" in finding["message"]
+    assert f"captf.io/destroy-infrastructure={case.uid}" in str(commands(finding))
+    assert "allow-forget" not in str(finding)
+
+
+def test_retry_that_is_blocked_is_not_reported_as_a_backoff(captf: CommandLine, case: Case) -> None:
+    case.destroying()
+    case.fail()
+    do.fill_job_slots(case)
+    case.patch({"metadata": {"annotations": {RETRY_REQUESTED_AT: "now"}}})
+    case.settle()
+    assert case.status_and_reason("ApplyJobSucceeded") == "Unknown/WaitingForJobSlot"
+    assert first(captf, case)["code"] == "WaitingForJobSlot"
