@@ -17,8 +17,8 @@ from captf_controllers import metrics
 from captf_controllers.api import conditions, finalizers, reasons
 from captf_controllers.api.annotations import ANNOTATIONS
 from captf_controllers.api.catalog import Catalog, Entry
-from captf_controllers.api.kinds import WORKLOAD_KINDS
-from captf_controllers.api.labels import LABELS
+from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL_MACHINE, WORKLOAD_KINDS
+from captf_controllers.api.labels import IDENTITY_SOURCE, LABELS, LOCAL_CREDENTIALS
 from captf_controllers.api.ledger_keys import LEDGER_KEYS
 from captf_controllers.api.storage_keys import STORAGE_KEYS
 from captf_controllers.manager.main import SECTIONS, SectionedOption
@@ -148,8 +148,13 @@ def annotation_page() -> str:
     ]
     parts.append(f"## Labels\n\n{keys(LABELS.items())}")
     rows = ([kind.kind, code(finalizers.finalizer_of(kind.kind))] for kind in WORKLOAD_KINDS)
-    secrets = ["Secrets of state, backups and inputs", code(finalizers.STATE_PROTECTION)]
-    parts.append("## Finalizers\n\n" + table(["Kind", "Finalizer"], [*rows, secrets]))
+    others = [
+        [TERRAFORM_MACHINE_POOL_MACHINE.kind, code(finalizers.POOL_MACHINE)],
+        ["Secrets of state, backups and inputs", code(finalizers.STATE_PROTECTION)],
+        ["The Secret of an identity that is in use", code(IDENTITY_SOURCE)],
+        ["A credentials Secret that an object uses directly", code(LOCAL_CREDENTIALS)],
+    ]
+    parts.append("## Finalizers\n\n" + table(["Kind", "Finalizer"], [*rows, *others]))
     return "\n".join(parts)
 
 

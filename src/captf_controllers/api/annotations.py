@@ -15,7 +15,8 @@ PUSHED_STATE: Final = _annotation(
     "The serial that `captf state push` stored. No other Job runs until it is restored.",
 )
 ABANDON_INFRASTRUCTURE: Final = _annotation(
-    "captf.io/abandon-infrastructure", "Set to the object's UID to finish a held deletion without a destroy."
+    "captf.io/abandon-infrastructure",
+    "Set to the object's UID to finish a deletion that is held, or whose destroy fails, without a destroy.",
 )
 CONFIRM_NO_RESOURCES: Final = _annotation(
     "captf.io/confirm-no-resources",
@@ -50,7 +51,8 @@ PAUSED: Final = _annotation(
     "cluster.x-k8s.io/paused", "If present, the controller does not act on the object."
 )
 MANAGED_BY: Final = _annotation(
-    "cluster.x-k8s.io/managed-by", "If present, the infrastructure is managed externally."
+    "cluster.x-k8s.io/managed-by",
+    "If present, the infrastructure is managed externally. No Job starts, and a deletion retains the state.",
 )
 
 _annotation = ANNOTATIONS.section("Set by users on a MachinePool")
@@ -61,6 +63,11 @@ AUTOSCALER_MIN_SIZE: Final = _annotation(
 AUTOSCALER_MAX_SIZE: Final = _annotation(
     "cluster.x-k8s.io/cluster-api-autoscaler-node-group-max-size",
     "The maximum size of the pool, passed to the module.",
+)
+
+_annotation = ANNOTATIONS.section("Set by users or the cluster autoscaler on a Machine")
+DELETE_MACHINE: Final = _annotation(
+    "cluster.x-k8s.io/delete-machine", "On a Machine of a pool: a scale-in removes this member first."
 )
 
 _annotation = ANNOTATIONS.section("Set by CAPTF on API objects")
@@ -76,14 +83,12 @@ BLOCK_MOVE: Final = _annotation(
 REMEDIATE_MACHINE: Final = _annotation(
     "cluster.x-k8s.io/remediate-machine", "On a Machine: asks Cluster API to replace the Machine."
 )
-DELETE_MACHINE: Final = _annotation(
-    "cluster.x-k8s.io/delete-machine", "On a Machine of a pool: a scale-in removes this member first."
-)
 REMEDIATION_REQUESTED: Final = _annotation(
     "captf.io/remediation-requested", "On a Machine: records that CAPTF requested the remediation."
 )
 REPLICAS_MANAGED_BY: Final = _annotation(
-    "cluster.x-k8s.io/replicas-managed-by", "On a MachinePool: the module determines the number of replicas."
+    "cluster.x-k8s.io/replicas-managed-by",
+    "On a MachinePool: `captf` while the module determines the number of replicas. Other values are kept.",
 )
 
 _annotation = ANNOTATIONS.section("Set by Cluster API")

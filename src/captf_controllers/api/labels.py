@@ -14,14 +14,16 @@ LABELS: Final = Catalog()
 _label = LABELS.section("Labels")
 MANAGED: Final = _label(
     "captf.io/managed",
-    "`true` on objects that CAPTF creates. The manager's caches and sweeps select by this label.",
+    "`true` on the objects that CAPTF creates for Jobs and states. The manager's caches and sweeps select by it.",
 )
 
 OWNER_KIND: Final = _label(
-    "captf.infrastructure.cluster.x-k8s.io/owner-kind", "The kind of the object that a Job runs for."
+    "captf.infrastructure.cluster.x-k8s.io/owner-kind",
+    "The kind of the object that a Job, Secret or Lease belongs to.",
 )
 OWNER_NAME: Final = _label(
-    "captf.infrastructure.cluster.x-k8s.io/owner-name", "The name of the object that a Job runs for."
+    "captf.infrastructure.cluster.x-k8s.io/owner-name",
+    "The name of that object, or its hash if the name has more than 63 characters.",
 )
 OP: Final = _label("captf.infrastructure.cluster.x-k8s.io/op", "The operation of a Job.")
 ATTEMPT: Final = _label("captf.infrastructure.cluster.x-k8s.io/attempt", "The attempt number of a Job.")
@@ -89,7 +91,7 @@ PLAN_REASON: Final = _label("captf.io/plan-reason", "The reason why a TerraformP
 
 EXCLUDE_FROM_BACKUP: Final = _label(
     "velero.io/exclude-from-backup",
-    "`true` on objects that must not be restored: Jobs, their pods, Leases and Secrets, and TerraformPlans.",
+    "`true` on objects that must not be restored: Jobs, pods, Leases, TerraformPlans and the Secrets of single runs.",
 )
 
 CONTRACT_VERSION: Final = _label(

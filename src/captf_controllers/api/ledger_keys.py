@@ -46,7 +46,7 @@ JOB: Final = _key("captf.io/job", "The Job that ran with the recorded inputs.")
 APPLIED: Final = _key("captf.io/applied", "Marks recorded inputs that were applied successfully.")
 UNCONFIRMED_APPLY: Final = _key(
     "captf.io/unconfirmed-apply",
-    "The apply Job whose outcome is unknown. Set on the object itself if the Secret no longer exists.",
+    "The apply Job whose outcome is unknown. Also set on the object if the Job holds it, or the Secret is lost.",
 )
 MADE_STATE: Final = _key(
     "captf.io/made-state",
@@ -61,7 +61,7 @@ DESTROY_PROGRESS: Final = _key(
     "The progress of the most recent destroy, for display only. Written by the runner.",
 )
 MAY_HAVE_APPLIED: Final = _key(
-    "captf.io/may-have-applied", "An apply with an unknown outcome may have changed the infrastructure."
+    "captf.io/may-have-applied", "An apply with these inputs did not succeed, but may have changed resources."
 )
 VERIFIED_VALUES: Final = _key(
     "captf.io/verified-values",

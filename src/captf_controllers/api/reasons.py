@@ -376,7 +376,7 @@ OUTPUTS_NOT_PUBLISHED: Final = _reason(
 )
 
 _reason = REASONS.section("InfrastructureHealthy")
-HEALTHY: Final = _reason("Healthy", "the module reports healthy infrastructure, or does not report health")
+HEALTHY: Final = _reason("Healthy", "the module reports the infrastructure as running and healthy")
 PROVISIONING: Final = _reason(
     "Provisioning",
     "the infrastructure is being provisioned",
@@ -605,12 +605,12 @@ EVENT_APPLIED_INPUTS_UNKNOWN: Final = _event(
 )
 EVENT_DESTROY_INPUTS_MISMATCH: Final = _event(
     "DestroyInputsMismatch",
-    "A destroy runs with inputs that differ from the inputs that produced the state.",
+    "A destroy runs with other inputs than those of the state, or is retried without a current value.",
     type="Warning",
 )
 EVENT_CLOUD_ACCESS_CHANGED: Final = _event(
     "CloudAccessChanged",
-    "A machine's Job is retried with the applied identity or Job environment, which differs from the current one.",
+    "A machine's refresh or drift check is retried with applied values that differ from the current ones.",
     type="Warning",
 )
 EVENT_JOB_CREATED: Final = _event(
@@ -655,16 +655,15 @@ EVENT_STATE_NEAR_SIZE_LIMIT: Final = _event(
     "StateNearSizeLimit", "A new state has at least 900 KiB compressed or 12 MiB of JSON.", type="Warning"
 )
 EVENT_PLAN_READY: Final = _event(
-    "PlanReady", "A plan is waiting for approval, or contains no changes.", type="Normal", on="cluster, pool"
+    "PlanReady", "A plan is waiting for approval, or contains no changes.", type="Normal"
 )
 EVENT_PLAN_APPROVED: Final = _event(
-    "PlanApproved", "The controller observed the approval of a plan.", type="Normal", on="cluster, pool"
+    "PlanApproved", "The controller observed the approval of a plan.", type="Normal"
 )
 EVENT_PLAN_SUPERSEDED: Final = _event(
     "PlanSuperseded",
     "A plan became obsolete. The event is a Warning if the plan was approved.",
     type="Normal, Warning",
-    on="cluster, pool",
 )
 EVENT_STATE_RESTORE_FAILED: Final = _event(
     "StateRestoreFailed", "The restore of a state backup failed.", type="Warning"
@@ -687,13 +686,13 @@ EVENT_REMEDIATION_REQUESTED: Final = _event(
     "RemediationRequested",
     "The controller asked Cluster API to replace the Machine.",
     type="Warning",
-    on="machine",
+    on="machine, pool",
 )
 EVENT_REMEDIATION_WITHDRAWN: Final = _event(
     "RemediationWithdrawn",
     "The controller withdrew its request to replace the Machine.",
     type="Normal",
-    on="machine",
+    on="machine, pool",
 )
 EVENT_CAPACITY_RESOLVED: Final = _event(
     "CapacityResolved",
@@ -765,7 +764,12 @@ _event(
     "The deletion is held because the cluster may have been moved to another management cluster.",
     type="Warning",
 )
-_event(WAITING_FOR_DRAIN, "The destroy is waiting until the members are drained.", type="Normal", on="pool")
+_event(
+    WAITING_FOR_DRAIN,
+    "The destroy is waiting until the Nodes are drained.",
+    type="Normal",
+    on="machine, pool",
+)
 _event(CRD_DELETED, "The deletion is held because a CRD was deleted.", type="Warning")
 _event(STALE_OWNER_REFERENCE, "The deletion is held because the owner reference is outdated.", type="Warning")
 _event(OUTPUTS_INVALID, "The module's outputs do not follow the module contract.", type="Warning")
@@ -790,13 +794,11 @@ _event(
     PLAN_CHANGED,
     "An approved apply stopped because its plan differs from the approved plan.",
     type="Warning",
-    on="cluster, pool",
 )
 _event(
     DESTRUCTIVE_PLAN_BLOCKED,
-    "An apply stopped before deleting or replacing resources, and needs approval.",
+    "An apply needs approval to delete or replace resources, change imported ones or forget missing ones.",
     type="Warning",
-    on="cluster, pool",
 )
 _event(STATE_RESTORED, "A state backup was restored.", type="Normal")
 _event(STATE_LOST, "The state is lost, or the outcome of an interrupted apply is unknown.", type="Warning")

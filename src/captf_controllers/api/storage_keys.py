@@ -72,7 +72,7 @@ SUCCEEDED_AT: Final = _key(
 INTERRUPTED: Final = _key("captf.io/interrupted", "The Job was interrupted, for example by an eviction.")
 DRIFT_REMEDIATION: Final = _key("captf.io/drift-remediation", "The apply corrects drift.")
 DESTRUCTIVE_PLAN_BLOCKED: Final = _key(
-    "captf.io/destructive-plan-blocked", "The apply stopped before deleting or replacing resources."
+    "captf.io/destructive-plan-blocked", "The apply stopped because its plan needs approval."
 )
 PLAN_CHANGED: Final = _key("captf.io/plan-changed", "The Job's plan differs from the approved plan.")
 PLAN_UNREADABLE: Final = _key("captf.io/plan-unreadable", "The Job's plan could not be read.")
