@@ -76,6 +76,7 @@ nav:
       - Docker modules: repository/examples/modules/docker/README.md
       - AWS modules: repository/examples/modules/aws/README.md
   - Runbooks:
+      - first-apply.md
       - deletion-runbooks.md
       - disaster-recovery.md
   - Reference:
@@ -88,6 +89,7 @@ nav:
       - reference/annotations.md
       - reference/flags.md
       - reference/metrics.md
+      - created-objects.md
       - limits.md
       - benchmarks.md
       - Changelog: repository/CHANGELOG.md

@@ -32,6 +32,8 @@ ELSEWHERE = {
     r"captf module try": "tests/system/test_module_try.py",
     r"make aws|\S*python -m hack.mock_aws": "tests/aws/test_modules.py",
     r"captf plan approve": "tests/integration/cli/test_plan_commands.py",
+    r"captf logs": "tests/integration/cli/test_logs.py",
+    r"kubectl patch machinepool": "not run: needs the reader's own MachinePool",
     r"captf state push": "tests/integration/state/test_existing_infrastructure.py",
     r"pip install|python mirror.py|kubectl -n blue get": "tests/system/test_wheel.py",
     r"pytest test_mirror.py": "examples/embed/test_mirror.py",
@@ -47,6 +49,8 @@ ELSEWHERE = {
     r"make bench|\S*python -m hack.bench": "not run: needs minutes of a quiet machine",
 }
 HERE = ("kubectl ", "captf why ", "captf plan show ")
+#: One line, or a command with its here-document.
+COMMAND = re.compile(r".*<<(\w+)\n(?:.*\n)*?\1$|.+", re.MULTILINE)
 #: The variables and objects that the pages assume.
 GIVEN = f"""
 namespace=default name=demo plan=demo-plan job=demo-job CLOUD_TOKEN=token DB_PASSWORD=password
@@ -61,7 +65,8 @@ def commands() -> list[str]:
     pages = {REPOSITORY / "README.md", *REPOSITORY.glob("docs/**/*.md"), *REPOSITORY.glob("examples/**/*.md")}
     text = "".join(page.read_text() for page in sorted(pages - {REPOSITORY / name for name in OWN_TEST}))
     blocks = re.findall(r"```(?:sh|bash|shell|console)\n(.*?)```", text, re.DOTALL)
-    lines = map(str.strip, "".join(blocks).replace("\\\n", "").splitlines())
+    script = "".join(blocks).replace("\\\n", "")
+    lines = (found[0].strip() for found in COMMAND.finditer(script))
     return [line for line in lines if not re.match("|".join(["$", "#", *ELSEWHERE]), line)]
 
 
