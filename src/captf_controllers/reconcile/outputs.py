@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from datetime import datetime
 
 from captf_controllers.api import names, reasons
-from captf_controllers.api.workspace import Initialization
+from captf_controllers.api.owner import Owner
+from captf_controllers.api.workspace import IdentityRef, Initialization
+from captf_controllers.cache.revalidation import RevalidatingClient
 from captf_controllers.identity.mirror import secret_bytes
 from captf_controllers.inputs.published import MAX_PUBLISHED_BYTES, published_data
 from captf_controllers.inputs.redaction import build_redactor
 from captf_controllers.jobs.outcomes import FinishedJob
+from captf_controllers.ledger.model import Ledger
 from captf_controllers.observe.previous import Previous
 from captf_controllers.reconcile.results import Published
 from captf_controllers.reconcile.scope import Scope
@@ -22,6 +25,7 @@ from captf_controllers.state.parsing import Output
 from captf_controllers.status.observation import Observation
 from captf_controllers.status.rejections import is_rejection, safe_message
 from captf_runtime.client.errors import ApiError, NotFound
+from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import CONFIG_MAP, SECRET, Kind, owner_references, uid_of
 
 #: Health reasons that are conclusive. An apply that reports one of them counts as a health sample.
@@ -56,7 +60,10 @@ def reconcile_outputs(scope: Scope) -> None:
     if state.pushed:  # The outputs of a pushed state are published after the first apply.
         return
     mapped = map_outputs(scope.kind.kind, state.outputs, scope.adapter.output_facts(scope))
-    scope.outputs.mapped = outputs = _redacted(scope, mapped)
+    outputs = _redacted(
+        mapped, scope.ledger, lambda: _credentials(scope.client, scope.namespace, scope.identity)
+    )
+    scope.outputs.mapped = outputs
     scope.adapter.publish_outputs(scope, outputs)
     if not scope.provisioned and scope.state_hash and outputs.provisions:  # This flag is never cleared.
         scope.update_status(initialization=Initialization(provisioned=True))
@@ -77,16 +84,18 @@ def reconcile_outputs(scope: Scope) -> None:
         _write_published(scope, state.outputs)
 
 
-def _redacted(scope: Scope, outputs: OutputsResult) -> OutputsResult:
+def _redacted(
+    outputs: OutputsResult, ledger: Ledger, read_credentials: Callable[[], dict[str, bytes]]
+) -> OutputsResult:
     """Remove secrets from the text that the module controls and that conditions and events quote."""
     health, condition = outputs.health, outputs.condition
     has_text = health is not None and bool(health.message or health.reasons)
     # The message about an invalid output may name a key of a map.
     if not has_text and condition.reason != reasons.OUTPUTS_INVALID:
         return outputs
-    redact = build_redactor(scope.ledger, _credentials(scope)).redact
+    redact = build_redactor(ledger, read_credentials()).redact
     if health is not None and has_text:
-        if scope.ledger.has_inputs:
+        if ledger.has_inputs:
             health = replace(
                 health, message=redact(health.message), reasons=tuple(map(redact, health.reasons))
             )
@@ -107,15 +116,15 @@ def _keep_redactions(health: Observation, previous: Previous, *, new_serial: boo
     )
 
 
-def _credentials(scope: Scope) -> dict[str, bytes]:
+def _credentials(
+    client: RevalidatingClient, namespace: str, identity: IdentityRef | None
+) -> dict[str, bytes]:
     """Return the data of the credentials Secret that the object's Jobs mount. It is read from the cache if possible."""
-    if (identity := scope.identity) is None:
+    if identity is None:
         return {}
     name = identity.name if identity.kind == "Secret" else names.credential_mirror(identity.name)
     try:
-        return secret_bytes(
-            scope.client.read_cached(lambda: scope.client.get(SECRET, name, scope.namespace)) or {}
-        )
+        return secret_bytes(client.read_cached(lambda: client.get(SECRET, name, namespace)) or {})
     except NotFound:
         return {}
 
@@ -170,7 +179,7 @@ def _write_published(scope: Scope, outputs: Mapping[str, Output]) -> None:
             )
             continue
         try:
-            if not _sync_output_object(scope, kind, name, data):
+            if not _sync_output_object(scope.client, scope.owner, kind, name, data):
                 problems.append(
                     f"{kind.kind} {name} exists but is not owned by this object; delete it to publish the outputs"
                 )
@@ -181,27 +190,26 @@ def _write_published(scope: Scope, outputs: Mapping[str, Output]) -> None:
     scope.outputs.published = Published(targets, problems)
 
 
-def _sync_output_object(scope: Scope, kind: Kind, name: str, data: dict[str, str]) -> bool:
+def _sync_output_object(client: Verbs, owner: Owner, kind: Kind, name: str, data: dict[str, str]) -> bool:
     """Create or update a Secret or ConfigMap with the data, or delete it if the data is empty.
 
     Return False if the data cannot be written because the name is taken by an object with another owner.
     """
-    owner, client = scope.owner, scope.client
     references = [owner.reference().to_dict()]
     if kind == SECRET:
         data = {key: base64.b64encode(text.encode()).decode() for key, text in data.items()}
     try:
-        found = client.get(kind, name, scope.namespace)
+        found = client.get(kind, name, owner.namespace)
     except NotFound:
         if data:
-            metadata = {"name": name, "namespace": scope.namespace, "ownerReferences": references}
-            client.create(kind, {"metadata": metadata, "data": data}, scope.namespace)
+            metadata = {"name": name, "namespace": owner.namespace, "ownerReferences": references}
+            client.create(kind, {"metadata": metadata, "data": data}, owner.namespace)
         return True
     owners = [reference.uid for reference in owner_references(found) if owner.is_named_by(reference)]
     if not owners:
         return not data
     if not data:
-        client.delete(kind, name, scope.namespace, propagation_policy="Background", uid=uid_of(found))
+        client.delete(kind, name, owner.namespace, propagation_policy="Background", uid=uid_of(found))
     elif found.get("data") != data or owner.uid not in owners:
         found["metadata"]["ownerReferences"] = references
         client.update(kind, {**found, "data": data})

@@ -17,6 +17,7 @@ from captf_controllers.inputs.build import InputsResult
 from captf_controllers.jobs.attachments import read_plan_diff
 from captf_controllers.reconcile.launch import job_inputs
 from captf_controllers.reconcile.outcome_recorder import PERMANENT_ERRORS
+from captf_controllers.reconcile.results import Plans
 from captf_controllers.reconcile.scope import Scope
 
 
@@ -47,7 +48,7 @@ def _update_plans(scope: Scope) -> None:
     for plan in scope.plans.items:
         if plan.shown != plan.phase:  # A move or an interrupted reconcile leaves a plan without a status.
             store.write_phase_status(scope.client, scope.namespace, plan, scope.now)
-            _set_phase_in_memory(scope, plan, plan.phase)
+            _set_phase_in_memory(scope.plans, plan, plan.phase)
     pool = scope.adapter.guards_exports and not scope.ledger.takes_over
     for new_plan in changes.plans_from_jobs(
         scope.jobs.finished, target=scope.name, pool=pool, policy=scope.config.apply_policy
@@ -100,13 +101,11 @@ def _apply_transitions(scope: Scope, transitions: list[PhaseTransition]) -> None
         scope.env.metrics.plan(scope.kind.kind, change.phase.lower())
         if change.event:
             scope.emit_after_patch("Warning" if change.warning else "Normal", change.event, change.note)
-        _set_phase_in_memory(scope, change.plan, change.phase)
+        _set_phase_in_memory(scope.plans, change.plan, change.phase)
 
 
-def _set_phase_in_memory(scope: Scope, changed: PlanView, phase: PlanPhase) -> None:
-    scope.plans.items = [
-        plan.moved_to(phase) if plan.name == changed.name else plan for plan in scope.plans.items
-    ]
+def _set_phase_in_memory(plans: Plans, changed: PlanView, phase: PlanPhase) -> None:
+    plans.items = [plan.moved_to(phase) if plan.name == changed.name else plan for plan in plans.items]
 
 
 def pending_plan_ref(plans: Sequence[PlanView]) -> ObjectName | None:

@@ -23,7 +23,7 @@ from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.status_copies import status_copied
 from captf_controllers.rbac.sweep import sweep_namespace
 from captf_controllers.reconcile.report import conditions, emission, kstatus, request_status
-from captf_controllers.reconcile.results import Results, Write
+from captf_controllers.reconcile.results import Write
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.status.conditions import prepare_for_write
 from captf_controllers.status.events import DELETE
@@ -41,6 +41,8 @@ from captf_runtime.objects import (
     finalizers_of,
     generation_of,
     key_of,
+    name_of,
+    namespace_of,
     resource_version_of,
     uid_of,
 )
@@ -165,7 +167,15 @@ def consume_annotations(scope: Scope, *used: str, ledger: Ledger | None = None) 
     def patch(marks: Annotations) -> None:
         locked = resource_version_of(scope.before)
         _track_resource_version(
-            scope.before, _annotate(scope.client, scope, dict.fromkeys(used) | marks, resourceVersion=locked)
+            scope.before,
+            _annotate(
+                scope.client,
+                scope.kind,
+                scope.before,
+                scope.obj,
+                dict.fromkeys(used) | marks,
+                resourceVersion=locked,
+            ),
         )
 
     try:
@@ -190,7 +200,7 @@ def block_move(scope: Scope, ledger: Ledger, *, blocked: bool) -> None:
             for key, value in changes.items():
                 scope.annotate(key, value)
             return
-        stored = _annotate(scope.client, scope, changes)
+        stored = _annotate(scope.client, scope.kind, scope.before, scope.obj, changes)
         # Use the new resourceVersion only without a concurrent change. Otherwise later locked writes must conflict.
         if _content(stored) == _content(scope.before):
             _track_resource_version(scope.before, stored)
@@ -198,12 +208,19 @@ def block_move(scope: Scope, ledger: Ledger, *, blocked: bool) -> None:
     scope.record(ledger, patch)
 
 
-def _annotate(client: Verbs, results: Results, changes: dict[str, str | None], **lock: str) -> Object:
+def _annotate(
+    client: Verbs,
+    kind: Kind,
+    before: Object,
+    desired: Object,
+    changes: dict[str, str | None],
+    **lock: str,
+) -> Object:
     """Patch annotations on the API server and in memory, so that the final patch does not include them."""
     stored = client.patch(
-        results.kind, results.name, {"metadata": {"annotations": changes, **lock}}, results.namespace
+        kind, name_of(desired), {"metadata": {"annotations": changes, **lock}}, namespace_of(desired)
     )
-    for obj in (results.before, results.obj):
+    for obj in (before, desired):
         merged = annotations_of(obj) | changes
         obj["metadata"]["annotations"] = {key: value for key, value in merged.items() if value is not None}
     return stored
