@@ -263,12 +263,14 @@ def set_destroy_image(env: CheckedEnvironment, ref: ObjectRef) -> None:
     annotate(env, ref, keys.DESTROY_IMAGE, "example.com/modules/x:v2")
 
 
-def confirm_destroy(env: CheckedEnvironment, ref: ObjectRef) -> None:
-    """Confirm a deletion that is held because it may be a side effect, or because resources are missing."""
+def confirm_destroy(env: CheckedEnvironment, ref: ObjectRef, allow_missing: bool = False) -> None:
+    """Confirm a deletion that is held because it may be a side effect, and optionally its missing resources too."""
     if (obj := env.object_of(ref)) is not None:
-        annotate(env, ref, keys.DESTROY_INFRASTRUCTURE, uid_of(obj))
+        suffix = keys.ALLOW_MISSING if allow_missing else ""
+        annotate(env, ref, keys.DESTROY_INFRASTRUCTURE, uid_of(obj) + suffix)
         env.cloud.requested_deletions.add(uid_of(obj))
-        env.cloud.confirmed_destroys.add(ref)
+        if allow_missing:
+            env.cloud.confirmed_destroys.add(ref)
 
 
 def abandon(env: CheckedEnvironment, ref: ObjectRef, value: AbandonValue) -> None:

@@ -163,7 +163,7 @@ class Cloud:
     approved: set[tuple[ObjectRef, str, object]] = field(default_factory=set)
     #: The hashes of the plans that a user approved.
     approved_plans: set[str] = field(default_factory=set)
-    #: The objects whose destroy a user confirmed.
+    #: The objects whose destroy a user allowed to treat missing resources as deleted.
     confirmed_destroys: set[ObjectRef] = field(default_factory=set)
     #: The accounts in which each object has ever had a resource.
     accounts: set[tuple[ObjectRef, str]] = field(default_factory=set)

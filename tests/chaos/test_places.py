@@ -22,7 +22,7 @@ from tests.support.cluster_backup import RestoreOptions
 from tests.support.environment import Outcome
 
 from captf_controllers.api.kinds import TERRAFORM_PLAN
-from captf_runtime.objects import Object
+from captf_runtime.objects import Object, uid_of
 
 Event = Callable[[CheckedEnvironment, ObjectRef], None]
 
@@ -48,12 +48,13 @@ def request_refresh(env: CheckedEnvironment, ref: ObjectRef) -> None:
 def test_destroy_with_key_of_another_account_waits(ready: CheckedEnvironment, remedy: str) -> None:
     actions.replace_key(ready, CLUSTER_REF, OTHER_ACCOUNT)
     actions.delete(ready, MACHINE_REF)
+    actions.confirm_destroy(ready, MACHINE_REF)  # This confirms only that the deletion is no side effect.
     run_normally(ready, 3)
     message = ready.condition(*MACHINE_REF, "ApplyJobSucceeded")["message"]
     assert f"cannot find {ADDRESS} after a change of credentials" in message
-    assert "destroy-infrastructure" in message
+    assert f"destroy-infrastructure={uid_of(ready.object_of(MACHINE_REF))}/allow-missing" in message
     if remedy == "confirm":
-        actions.confirm_destroy(ready, MACHINE_REF)
+        actions.confirm_destroy(ready, MACHINE_REF, allow_missing=True)
     else:
         actions.replace_key(ready, CLUSTER_REF, HOME_ACCOUNT)
     run_normally(ready, 2, seconds=1)

@@ -24,7 +24,8 @@ CONFIRM_NO_RESOURCES: Final = _annotation(
 )
 DESTROY_INFRASTRUCTURE: Final = _annotation(
     "captf.io/destroy-infrastructure",
-    "Set to the object's UID to run the destroy despite a move, a restore, an uninstall or missing resources.",
+    "Set to the object's UID to run the destroy despite a move, a restore or an uninstall. With `<UID>/allow-missing`, "
+    "the destroy also treats resources that it cannot find as deleted.",
 )
 ALLOW_FORGET: Final = _annotation(
     "captf.io/allow-forget",
@@ -103,6 +104,8 @@ TOPOLOGY_DRY_RUN: Final = _annotation(
     "topology.cluster.x-k8s.io/dry-run", "The request is a dry run of the ClusterClass topology controller."
 )
 
+#: The suffix of a value of `captf.io/destroy-infrastructure` that turns the verification of the destroy off.
+ALLOW_MISSING: Final = "/allow-missing"
 TRUE: Final = "true"
 REPLICAS_MANAGED_BY_CAPTF: Final = "captf"
 """The value of `REPLICAS_MANAGED_BY` that CAPTF writes, and the only one it removes."""

@@ -7,7 +7,7 @@ from dataclasses import replace
 from datetime import datetime
 
 from captf_controllers.api import reasons
-from captf_controllers.api.annotations import DELETE_FOR_MOVE, DESTROY_INFRASTRUCTURE
+from captf_controllers.api.annotations import DELETE_FOR_MOVE
 from captf_controllers.api.kinds import CLUSTER, MACHINE_OWNER_KINDS, OWNER_KINDS
 from captf_controllers.api.names import is_valid_object_name
 from captf_controllers.ledger import storage
@@ -47,7 +47,7 @@ def find_side_effect(
     can disappear: Cluster API repairs owner references, and CRDs are installed again.
     """
     deleted = deletion_timestamp_of(evidence.obj)
-    if deleted is None or evidence.annotation(DESTROY_INFRASTRUCTURE) == evidence.uid:
+    if deleted is None or evidence.destroy_confirmed:
         return None
     if evidence.previous.side_effect is not None:
         return evidence.previous.side_effect
@@ -65,7 +65,7 @@ def find_left_behind(evidence: Evidence, observing_since: datetime | None) -> Si
     if deleted is None or evidence.paused:
         return None
     move = MoveEvidence(
-        confirmed=evidence.annotation(DESTROY_INFRASTRUCTURE) == evidence.uid,
+        confirmed=evidence.destroy_confirmed,
         marked_for_move=evidence.annotation(DELETE_FOR_MOVE) is not None,
         owner_missing=evidence.owners.owner_gone,
         paused_since=evidence.previous.cluster_paused_since,

@@ -275,6 +275,16 @@ class Evidence:
         """The hash of the inputs that produced the state, or "" if no apply has succeeded."""
         return self.state.inputs_hash if self.state is not None else ""
 
+    @property
+    def destroy_confirmed(self) -> bool:
+        """Whether a user has confirmed that the deletion is meant to destroy the infrastructure."""
+        return self.annotation(keys.DESTROY_INFRASTRUCTURE) == self.uid or self.missing_allowed
+
+    @property
+    def missing_allowed(self) -> bool:
+        """Whether a user has also allowed the destroy to treat the resources that it cannot find as deleted."""
+        return self.annotation(keys.DESTROY_INFRASTRUCTURE) == self.uid + keys.ALLOW_MISSING
+
     def confirms(self, hold: Hold | None) -> bool:
         """Return True if a user has confirmed that an apply Job of unknown outcome left no untracked resources.
 

@@ -146,8 +146,9 @@ def destroy(subject: Subject) -> RecoveryOption:
 def destroy_despite_missing(subject: Subject) -> RecoveryOption:
     """Return the option that runs a destroy although it cannot find some resources of the state."""
     purpose = "continue the destroy, if you have checked that the missing resources no longer exist"
-    setting = f"{keys.DESTROY_INFRASTRUCTURE}={subject.uid} (if they no longer exist)"
-    return RecoveryOption(purpose, destroy(subject).commands, "destroy", setting)
+    setting = f"{keys.DESTROY_INFRASTRUCTURE}={subject.uid}{keys.ALLOW_MISSING}"
+    command = subject.command("annotate", f"{setting} --overwrite")
+    return RecoveryOption(purpose, (command,), "destroy", f"{setting} (if they are deleted)")
 
 
 def rescue(subject: Subject) -> RecoveryOption:

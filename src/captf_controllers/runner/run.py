@@ -66,7 +66,7 @@ _VARIABLES_FILE = "terraform.tfvars.json"
 _VARIABLES = f"-var-file={_VARIABLES_FILE}"
 _DESTROY_WITHOUT_REFRESH = (
     "if a data source finds nothing and the cloud account and region are unchanged, "
-    "annotate the object with captf.io/destroy-infrastructure=<its UID> to destroy without a refresh"
+    "annotate the object with captf.io/destroy-infrastructure=<UID>/allow-missing to destroy without a refresh"
 )
 _ALLOW_FORGET = "annotate the object with captf.io/allow-forget=true"
 

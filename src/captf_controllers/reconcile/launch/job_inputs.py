@@ -130,7 +130,7 @@ def uses(
     module = [spec.source.image, spec.variables, spec.variables_from, destroy_image(scope.obj)]
     if requested := scope.annotation(keys.USE_CURRENT):
         module.append(requested)
-    if scope.deleting and scope.annotation(keys.DESTROY_INFRASTRUCTURE) == scope.uid:
+    if scope.deleting and scope.missing_allowed:
         module.append(keys.DESTROY_INFRASTRUCTURE)
     policy = replace(scope.config.jobs, successful_limit=0, failed_limit=0)
     return JobFingerprints(

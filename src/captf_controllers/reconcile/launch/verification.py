@@ -59,7 +59,7 @@ def prepare_verification(scope: Scope, start: StartRequest, inputs: RunInputs) -
     requested = scope.kind == TERRAFORM_CLUSTER and start.reason == "RefreshRequested"
     return replace(
         request,
-        allow_missing=op == "destroy" and scope.annotation(keys.DESTROY_INFRASTRUCTURE) == scope.uid,
+        allow_missing=op == "destroy" and scope.missing_allowed,
         observe=requested or start.reason == RESOURCES_MISSING,
         witnesses=tuple(filter(None, witnesses)),
     )
