@@ -30,7 +30,7 @@ INHERITED_DELETION_POLICY: Final = _key(
 )
 DESTROY_BASELINE: Final = _key(
     "captf.io/destroy-baseline",
-    "Fingerprints of the spec when a destroy was first created or blocked. Later edits count as corrections.",
+    "Fingerprints of the spec when a destroy first failed or was blocked. Later edits count as corrections.",
 )
 
 _key = LEDGER_KEYS.section("The ledger on the durable and applied inputs Secrets")

@@ -5,9 +5,9 @@ of region, for example. A destroy in that region would find nothing, succeed, an
 
 A field of the spec therefore replaces its applied value in only two cases:
 
-- The user changed the field after a destroy Job was created, or was blocked by its credentials or values. A `Baseline`
-  with a fingerprint of each field is stored on the object at that moment. An edit during a wait that ends by itself,
-  such as a drain, is not a correction: it is often the manifest of a successor, or a change of a shared ConfigMap.
+- The user changed the field after a destroy failed, or was blocked by its credentials, its values or a pod that cannot
+  start. A `Baseline` with a fingerprint of each field is stored on the object at that moment. An earlier edit, such as
+  one during a drain, is not a correction: it is often the manifest of a successor, or a change of a shared ConfigMap.
 - The annotation `captf.io/use-current` lists the field.
 
 Without a valid baseline, no edit counts as a correction.
@@ -49,7 +49,7 @@ VariableSources = Sequence[tuple[str, Variables | None]]
 
 
 class Baseline(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Fingerprints of the spec when the destroy was first tried.
+    """Fingerprints of the spec when the destroy first failed or was blocked.
 
     Attributes:
         salt_id: identifies the salt of the fingerprints. A copied or restored object has another salt.
@@ -94,7 +94,7 @@ def new_baseline(obj: Object, ledger: Ledger, sources: VariableSources) -> str:
 
 
 def stored_baseline(obj: Object, ledger: Ledger) -> Baseline | None:
-    """Return the spec hashes that were stored in `captf.io/destroy-baseline` at the first destroy attempt.
+    """Return the spec hashes that are stored in `captf.io/destroy-baseline`.
 
     Return None if the annotation is missing, malformed or belongs to another object.
     """

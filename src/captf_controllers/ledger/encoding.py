@@ -62,7 +62,7 @@ def encode_marks(marks: Marks) -> Annotations:
 
 def needed_before_job(marks: Marks) -> dict[str, str]:
     """Return the annotations that must be stored before a Job is created, and cannot wait for the final patch."""
-    urgent = Marks(started_apply=marks.started_apply, destroy_baseline=marks.destroy_baseline)
+    urgent = Marks(started_apply=marks.started_apply)
     return {key: value for key, value in encode_marks(urgent).items() if value is not None}
 
 

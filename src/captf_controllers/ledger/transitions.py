@@ -253,7 +253,7 @@ def state_restored(ledger: Ledger) -> Ledger:
     return with_marks(ledger, unconfirmed_apply=None, started_apply=None, observed_state=None)
 
 
-# A destroy starts
+# A destroy starts or fails
 
 
 def creations_tracked(ledger: Ledger) -> Ledger:
@@ -268,6 +268,6 @@ def creations_tracked(ledger: Ledger) -> Ledger:
     return with_durable(ledger, progress=replace(progress, creating={}, replacing=frozenset()))
 
 
-def destroy_attempted(ledger: Ledger, baseline: str) -> Ledger:
+def destroy_failed(ledger: Ledger, baseline: str) -> Ledger:
     """Store the fingerprints of the spec, from `corrections.new_baseline`. Later edits are corrections."""
     return with_marks(ledger, destroy_baseline=baseline)

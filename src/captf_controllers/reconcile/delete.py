@@ -85,6 +85,8 @@ def reconcile_delete(scope: Scope) -> Outcome:
     )
     # A settings change ends the backoff.
     facts = replace(_facts(scope, scope.config), destroy_backoff=job_inputs.destroy_backoff(scope))
+    if facts.failed_destroy is not None:
+        scope.record(job_inputs.with_baseline(scope.client, scope))
     return _execute(scope, facts, decide(facts))
 
 

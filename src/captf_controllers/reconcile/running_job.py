@@ -102,6 +102,9 @@ def _check_active_job(scope: Scope, job: JobView) -> bool:
         note = f"Deleted Job {job.name}, which could never start: Secret {secret} does not exist"
         scope.emit("Warning", reasons.EVENT_STUCK_JOB_DELETED, note, job.reference)
         return True
+    blocker = stuck.find_start_blocker(job, pods, scope.now)
+    if blocker is not None and job.op == "destroy":
+        scope.record(job_inputs.with_baseline(scope.client, scope))
     if not scope.preflight.paused and stuck.never_started(job, pods):
         inputs = None if scope.deleting else job_inputs.current(scope)
         signals = replace(signals, changed=job.uses.needs_new_job(job_inputs.uses(scope, inputs)))
@@ -110,8 +113,8 @@ def _check_active_job(scope: Scope, job: JobView) -> bool:
         return False
     if why is not None and stuck.stop(scope.client, job, why):
         scope.log_job("Job stopped", job.op, job=job.name, cause=why.cause)
-    scope.active.pod_blocker = stuck.find_start_blocker(job, pods, scope.now)
-    if scope.active.pod_blocker is None and (job.ready or scope.now - job.created >= stuck.STUCK_JOB_AGE):
+    scope.active.pod_blocker = blocker
+    if blocker is None and (job.ready or scope.now - job.created >= stuck.STUCK_JOB_AGE):
         scope.active.pod_unblocked = True
     return False
 

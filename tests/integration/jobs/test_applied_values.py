@@ -267,6 +267,31 @@ class TestCorrections:
         assert json.loads(case.run_files(job)["terraform.tfvars.json"])["region"] == "north"
         assert env(REGION="north")[0] in job["spec"]["template"]["spec"]["containers"][0]["env"]
 
+    @pytest.mark.parametrize("outcome", ["failed", "interrupted"])
+    def test_edit_while_the_first_destroy_runs_is_not_a_correction(
+        self, cluster_case: Case, outcome: Outcome
+    ) -> None:
+        case = cluster_case
+        provision(case, variables={"region": "north"})
+        start_destroy(case)
+        case.harness.start_pod(case.job())
+        case.spec(variables={"region": "south"})
+        case.settle()
+        case.advance(1)
+        case.end(outcome, steps=("init", "apply"))
+        next_destroy(case)
+        assert (len(case.jobs("destroy")), variables_of(case)["region"]) == (2, "north")
+
+    def test_edit_after_the_pod_could_not_start_is_a_correction(self, cluster_case: Case) -> None:
+        case = cluster_case
+        provision(case)
+        start_destroy(case)
+        case.block_pod()
+        case.settle()
+        case.spec(source={"image": OTHER_IMAGE})
+        case.end_stopped()
+        assert image_of(case.job("destroy")) == OTHER_IMAGE
+
     def test_edit_that_withdraws_the_first_destroy_is_not_a_correction(
         self, cluster_case: Case, monkeypatch: pytest.MonkeyPatch
     ) -> None:

@@ -186,13 +186,13 @@ def with_baseline(client: Verbs, evidence: Evidence) -> Ledger:
     """Return the ledger with fingerprints of a terminating object's spec, unless it already has them.
 
     A field that differs from its fingerprint later is a correction, and the destroy uses its new value. Call this
-    only if a destroy Job is created or blocked by its values, and not while it waits for a drain, a slot or a lease.
+    only if a destroy has failed or is blocked, and not while it runs or waits for a drain, a slot or a lease.
     """
     obj, ledger = evidence.obj, evidence.ledger
     if not (evidence.deleting and ledger.has_inputs) or corrections.stored_baseline(obj, ledger) is not None:
         return ledger
     baseline = corrections.new_baseline(obj, ledger, read_variable_sources(client, evidence))
-    return transitions.destroy_attempted(ledger, baseline)
+    return transitions.destroy_failed(ledger, baseline)
 
 
 def ignored_access_fields(used: Access, wanted: Access) -> list[str]:

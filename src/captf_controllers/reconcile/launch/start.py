@@ -199,8 +199,6 @@ def _start(scope: Scope, start_request: StartRequest, values: JobValues | None) 
     before = announced = scope.ledger
     if start_request.operation == "apply":
         announced = transitions.apply_announced(before, job_request.name)
-    elif start_request.operation == "destroy":
-        announced = job_inputs.with_baseline(scope.client, scope)
     writes.block_move(scope, announced, blocked=True)
     if is_decision_stale(scope):
         writes.block_move(scope, before, blocked=False)
