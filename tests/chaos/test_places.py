@@ -19,10 +19,11 @@ from tests.chaos.invariants import conditions_of
 from tests.chaos.profile import chaos_profile
 from tests.chaos.simulated_runner import ADDRESS
 from tests.support.cluster_backup import RestoreOptions
-from tests.support.environment import Outcome
+from tests.support.environment import TEAM, Outcome
 
+from captf_controllers.api import ledger_keys, names
 from captf_controllers.api.kinds import TERRAFORM_PLAN
-from captf_runtime.objects import Object, uid_of
+from captf_runtime.objects import SECRET, Object, uid_of
 
 Event = Callable[[CheckedEnvironment, ObjectRef], None]
 
@@ -41,7 +42,33 @@ def request_refresh(env: CheckedEnvironment, ref: ObjectRef) -> None:
     actions.request_run(env, ref, "refresh", str(env.cloud.next_number()))
 
 
+#: The annotations of the durable and applied inputs that each release did not write.
+NOT_RECORDED = {
+    "v0.2.0": (ledger_keys.VERIFIED_VALUES, ledger_keys.JOB_ENVIRONMENT),
+    "v0.3.0": (ledger_keys.VERIFIED_VALUES,),
+}
+
+
+def store_as_release(env: CheckedEnvironment, release: str) -> None:
+    patch = {"metadata": {"annotations": dict.fromkeys(NOT_RECORDED[release])}}
+    for ref in ALL_REFS:
+        for name in (names.durable_inputs_secret(*ref), names.applied_inputs_secret(*ref)):
+            env.client.patch(SECRET, name, patch, TEAM)
+
+
 # Mistakes
+
+
+@pytest.mark.parametrize("release", NOT_RECORDED)
+def test_wrong_key_after_an_upgrade_loses_nothing(ready: CheckedEnvironment, release: str) -> None:
+    store_as_release(ready, release)
+    actions.replace_key(ready, CLUSTER_REF, OTHER_ACCOUNT)
+    actions.delete(ready, MACHINE_REF)
+    run_normally(ready, 5, seconds=661)
+    assert ready.has_finalizer(MACHINE_REF)
+    actions.replace_key(ready, CLUSTER_REF, HOME_ACCOUNT)
+    run_normally(ready, 2)
+    assert (ready.has_finalizer(MACHINE_REF), ready.cloud.tracked(MACHINE_REF)) == (False, [])
 
 
 @pytest.mark.parametrize("remedy", ["correct the key", "confirm"])
@@ -159,6 +186,34 @@ def test_terminated_machine_is_reported_and_deleted_after_key_rotations(
     actions.delete(ready, MACHINE_REF)
     run_normally(ready, 2)
     assert not ready.has_finalizer(MACHINE_REF)
+
+
+@pytest.mark.parametrize("release", NOT_RECORDED)
+@pytest.mark.parametrize("step", ["refresh", "delete"])
+def test_machine_of_an_earlier_release_that_was_terminated_needs_no_person(
+    ready: CheckedEnvironment, release: str, step: str
+) -> None:
+    store_as_release(ready, release)
+    actions.delete_by_hand(ready, MACHINE_REF)
+    if step == "refresh":
+        request_refresh(ready, MACHINE_REF)
+        run_normally(ready, 7)
+        assert ready.status_and_reason(*MACHINE_REF, "InfrastructureHealthy") == "False/InstanceTerminated"
+    actions.delete(ready, MACHINE_REF)
+    run_normally(ready, 7)
+    assert not ready.has_finalizer(MACHINE_REF)
+
+
+def test_older_machine_is_asked_before_those_that_the_rotated_key_created(ready: CheckedEnvironment) -> None:
+    actions.pause_object(ready, CLUSTER_REF, True)
+    actions.replace_key(ready, CLUSTER_REF, HOME_ACCOUNT)
+    ready.advance(1)
+    for name in ("new-1", "new-2"):
+        ready.provisioned(POOL_REF.kind, name)
+    actions.delete_by_hand(ready, POOL_REF)
+    actions.delete(ready, POOL_REF)
+    run_normally(ready, 7)
+    assert not ready.has_finalizer(POOL_REF)
 
 
 def test_verified_values_survive_a_restore(env: CheckedEnvironment) -> None:

@@ -10,7 +10,7 @@ restore, and a reader of Jobs or pods cannot test guesses of the credentials.
 from __future__ import annotations
 
 import hmac
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Final
 
@@ -27,6 +27,9 @@ from captf_controllers.runner.plan.verification import UNKNOWN
 
 #: With more variables than this, they share one fingerprint, so that the fingerprints fit in an annotation.
 _MAX_NAMED_VARIABLES: Final = 100
+_JOBS: Final = "jobs"
+#: The name of the Job environment in a list of changed settings, if the applied one is unknown. v0.2.0 recorded none.
+_UNRECORDED_JOBS: Final = "jobs (not recorded)"
 
 
 class Witness(msgspec.Struct, frozen=True):
@@ -56,26 +59,60 @@ class VerificationRequest(msgspec.Struct, frozen=True, omit_defaults=True, renam
     observe: bool = False
     witnesses: tuple[Witness, ...] = ()
 
+    @property
+    def accepts_witnesses(self) -> bool:
+        """Whether no setting is known to have changed, so that another object can vouch for the Job's values."""
+        return self.changed in ((), (_UNRECORDED_JOBS,))
+
 
 def request_verification(ledger: Ledger, inputs: RunInputs, new_salt: str) -> VerificationRequest:
-    """Compare the settings of a new Job with the verified values. `new_salt` is used if none are recorded."""
-    verified = ledger.verified or _applied_as_verified(ledger, new_salt)
+    """Compare the settings of a new Job with the verified values. `new_salt` is used if none are recorded.
+
+    Without a record, the settings of the last apply that ran count as verified, and its credentials are unknown. This
+    covers the objects of earlier releases, and an apply that ended without a result.
+    """
+    role, verified, unrecorded = ledger.owner.role, ledger.verified, False
     if verified is None:
-        return VerificationRequest(
-            new_salt, _fingerprints(ledger.owner.role, inputs, new_salt), "", (UNKNOWN,)
-        )
-    settings = _fingerprints(ledger.owner.role, inputs, verified.salt)
-    changed = {path for path, _ in settings.items() ^ verified.settings.items()}
+        if (applied := last_run_inputs(ledger)) is None:
+            return VerificationRequest(new_salt, _fingerprints(role, inputs, new_salt), "", (UNKNOWN,))
+        verified = VerifiedValues(new_salt, _fingerprints(role, applied, new_salt))
+        unrecorded = not applied.environment
+    settings = _fingerprints(role, inputs, verified.salt)
+    changed = {
+        _UNRECORDED_JOBS if unrecorded and path == _JOBS else path
+        for path, _ in settings.items() ^ verified.settings.items()
+    }
     return VerificationRequest(verified.salt, settings, verified.credentials, tuple(sorted(changed)))
 
 
-def _applied_as_verified(ledger: Ledger, salt: str) -> VerifiedValues | None:
-    """Return the settings of the last apply that ran, which saw the resources with credentials that are unknown.
+def with_witnesses(
+    request: VerificationRequest,
+    inputs: RunInputs,
+    others: Iterable[VerifiedValues | None],
+    created: datetime,
+) -> VerificationRequest:
+    """Add the credentials that other objects of the cluster have verified. `created` is the object's creation time.
 
-    This covers the objects of earlier releases, and an apply that ended without a result.
+    A Job environment that was never recorded counts as unchanged if a witness has verified the same one.
     """
-    applied = last_run_inputs(ledger)
-    return VerifiedValues(salt, _fingerprints(ledger.owner.role, applied, salt)) if applied else None
+    if not request.accepts_witnesses:
+        return request
+    witnesses = tuple(
+        Witness(other.salt, other.credentials, other.seen)
+        for other in others
+        if other is not None
+        and _is_witness(other, created)
+        and (
+            not request.changed
+            or other.settings.get(_JOBS) == _fingerprint(other.salt, _JOBS, inputs.environment)
+        )
+    )
+    return msgspec.structs.replace(request, changed=(), witnesses=witnesses) if witnesses else request
+
+
+def _is_witness(other: VerifiedValues, created: datetime) -> bool:
+    """An object that a user has moved to another account shows nothing about the older objects that stayed behind."""
+    return bool(other.seen) and not (other.relocated and other.relocated >= created)
 
 
 def _fingerprints(role: Role, inputs: RunInputs, salt: str) -> dict[str, str]:
@@ -86,14 +123,15 @@ def _fingerprints(role: Role, inputs: RunInputs, salt: str) -> dict[str, str]:
     settings: Mapping[str, Json] = {
         "source.image": inputs.image,
         "identityRef": [inputs.identity_kind, inputs.identity],
-        "jobs": inputs.environment,
+        _JOBS: inputs.environment,
         "exports": values.get("captf_cluster_outputs"),
         **(variables if len(variables) <= _MAX_NAMED_VARIABLES else {"variables": variables}),
     }
-    return {
-        path: hmac.digest(salt.encode(), canonical([path, value]).encode(), "sha256").hex()[:16]
-        for path, value in settings.items()
-    }
+    return {path: _fingerprint(salt, path, value) for path, value in settings.items()}
+
+
+def _fingerprint(salt: str, path: str, value: Json) -> str:
+    return hmac.digest(salt.encode(), canonical([path, value]).encode(), "sha256").hex()[:16]
 
 
 def values_verified(
@@ -128,13 +166,3 @@ def values_verified(
         relocated=(relocated if replaced else None) or before.relocated,
     )
     return with_durable(ledger, verified=verified)
-
-
-def witness_for(verified: VerifiedValues | None, created: datetime) -> Witness | None:
-    """Return what another object's verified values show to an object that was created at `created`, if anything.
-
-    An object that a user has since moved to another account shows nothing about the objects that stayed behind.
-    """
-    if verified is None or not verified.seen or (verified.relocated and verified.relocated >= created):
-        return None
-    return Witness(verified.salt, verified.credentials, verified.seen)

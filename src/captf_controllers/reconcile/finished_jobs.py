@@ -99,12 +99,12 @@ def _events_of(job: FinishedJob) -> Iterator[EventSpec]:
 
 
 def _blocked_by_credentials(client: Verbs, jobs: History) -> RunInputs | None:
-    """Return the inputs of a Job that just failed to find its resources, if only its credentials had changed."""
+    """Return the inputs of a Job that just failed to find its resources, if a witness can explain that."""
     job = jobs.finished[0] if jobs.finished else None
     if job is None or not (job.is_new and job.result is not None and job.unverified):
         return None
     found = read_verification(client, job.job.reference)
-    return found[0] if found and not found[1].changed else None
+    return found[0] if found and found[1].accepts_witnesses else None
 
 
 def _prune(client: Verbs, jobs: History, policy: EffectivePolicy) -> History:

@@ -15,7 +15,7 @@ from captf_controllers.inputs.rendering import Files
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import RunInputs
-from captf_controllers.ledger.verified import request_verification, values_verified, witness_for
+from captf_controllers.ledger.verified import Witness, request_verification, values_verified, with_witnesses
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -37,6 +37,11 @@ def verified(ledger: Ledger, key: str, *seen: str, **more: Any) -> Ledger:
     return values_verified(ledger, request_verification(ledger, inputs(), "salt"), key, seen, **more)
 
 
+def witness_for(other: Ledger, created: datetime) -> Witness | None:
+    request = request_verification(applied(inputs()), inputs(), "salt")
+    return next(iter(with_witnesses(request, inputs(), [other.verified], created).witnesses), None)
+
+
 @pytest.mark.parametrize(
     ("run", "changed"),
     [
@@ -56,8 +61,24 @@ def test_changed_settings_are_named(run: RunInputs, changed: tuple[str, ...]) ->
 def test_applied_inputs_of_an_earlier_release_are_verified_except_for_their_credentials() -> None:
     request = request_verification(applied(inputs()), inputs(), "salt")
     assert (request.changed, request.credentials) == ((), "")
-    without_environment = applied(replace(inputs(), environment=""))
-    assert request_verification(without_environment, inputs(), "salt").changed == ("jobs",)
+
+
+@pytest.mark.parametrize(
+    ("run", "changed"),
+    [
+        (inputs(), ()),
+        (replace(inputs(), environment='{"env":[]}'), ("jobs (not recorded)",)),
+        (inputs(region="west"), ("jobs (not recorded)", "variables.region")),
+    ],
+)
+def test_unrecorded_job_environment_is_unchanged_if_a_witness_has_verified_it(
+    run: RunInputs, changed: tuple[str, ...]
+) -> None:
+    request = request_verification(applied(replace(inputs(), environment="")), run, "own salt")
+    assert "jobs (not recorded)" in with_witnesses(request, run, [None], NOW).changed
+    cluster = verified(applied(inputs(), kind="TerraformCluster"), "key", "aws")
+    request = with_witnesses(request, run, [cluster.verified], NOW)
+    assert (request.changed, bool(request.witnesses)) == (changed, not changed)
 
 
 def test_inputs_of_an_apply_that_never_ran_are_not_verified() -> None:
@@ -82,13 +103,13 @@ def test_fingerprints_of_many_variables_fit_in_an_annotation() -> None:
 @pytest.mark.parametrize("kind", ["TerraformCluster", "TerraformMachinePool"])
 def test_only_a_cluster_is_a_witness_for_the_key_that_created_it(kind: str) -> None:
     ledger = verified(verified(applied(inputs(), kind=kind), "key"), "key", "aws")
-    assert (witness_for(ledger.verified, NOW) is not None) == (kind == "TerraformCluster")
-    witness = witness_for(verified(ledger, "rotated", "aws").verified, NOW)
+    assert (witness_for(ledger, NOW) is not None) == (kind == "TerraformCluster")
+    witness = witness_for(verified(ledger, "rotated", "aws"), NOW)
     assert (witness.credentials, witness.providers) == ("rotated", ("aws",))
 
 
 def test_cluster_that_was_moved_to_another_account_is_no_witness_for_older_machines() -> None:
     ledger = verified(applied(inputs(), kind="TerraformCluster"), "key", "aws")
     ledger = verified(verified(ledger, "other account", relocated=NOW), "rotated", "aws")
-    assert witness_for(ledger.verified, NOW - timedelta(days=1)) is None
-    assert witness_for(ledger.verified, NOW + timedelta(days=1)) is not None
+    assert witness_for(ledger, NOW - timedelta(days=1)) is None
+    assert witness_for(ledger, NOW + timedelta(days=1)) is not None

@@ -27,7 +27,7 @@ from captf_controllers.inputs.contract import at
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.ledger.encoding import decode_durable
 from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs
-from captf_controllers.ledger.verified import VerificationRequest, request_verification, witness_for
+from captf_controllers.ledger.verified import VerificationRequest, request_verification, with_witnesses
 from captf_controllers.reconcile.next_job import RESOURCES_MISSING
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Scope
@@ -54,14 +54,12 @@ def prepare_verification(scope: Scope, start: StartRequest, inputs: RunInputs) -
     request = request_verification(scope.ledger, inputs, secrets.token_hex(16))
     if scope.state is None or not scope.state.managed_resources:
         return replace(request, changed=(), allow_missing=True)
-    others = () if request.changed else _candidates(scope, inputs, retry=scope.jobs.failures(op).n > 0)
-    witnesses = (witness_for(durable.verified, scope.created) for _, durable in others)
+    others = _candidates(scope, inputs, retry=scope.jobs.failures(op).n > 0)
     requested = scope.kind == TERRAFORM_CLUSTER and start.reason == "RefreshRequested"
     return replace(
-        request,
+        with_witnesses(request, inputs, (durable.verified for _, durable in others), scope.created),
         allow_missing=op == "destroy" and scope.missing_allowed,
         observe=requested or start.reason == RESOURCES_MISSING,
-        witnesses=tuple(filter(None, witnesses)),
     )
 
 
@@ -99,7 +97,10 @@ def _candidates(scope: Scope, inputs: RunInputs, *, retry: bool) -> Iterator[tup
 
 
 def _other_objects(scope: Scope, *, with_members: bool) -> Iterator[Object]:
-    """Yield the TerraformCluster, and then the machines and pools that can run a refresh."""
+    """Yield the TerraformCluster, and then the machines and pools that can run a refresh.
+
+    The oldest come first, because a machine or pool is no witness for the credentials that it was created with.
+    """
     cluster = scope.owners.terraform_cluster if scope.kind != TERRAFORM_CLUSTER else None
     if cluster is not None:
         yield cluster
@@ -108,10 +109,13 @@ def _other_objects(scope: Scope, *, with_members: bool) -> Iterator[Object]:
     if not with_members or not scope.cluster_name:
         return
     selector = f"{labels.CLUSTER_NAME}={names.label_value(scope.cluster_name)}"
-    for kind in (TERRAFORM_MACHINE_POOL, TERRAFORM_MACHINE):
-        for obj in scope.env.cache.list(kind, scope.namespace, label_selector=selector):
-            if uid_of(obj) != scope.uid and _can_refresh(obj) and not _check_fails(obj):
-                yield obj
+    members = (
+        obj
+        for kind in (TERRAFORM_MACHINE_POOL, TERRAFORM_MACHINE)
+        for obj in scope.env.cache.list(kind, scope.namespace, label_selector=selector)
+        if uid_of(obj) != scope.uid and _can_refresh(obj) and not _check_fails(obj)
+    )
+    yield from sorted(members, key=lambda obj: obj["metadata"]["creationTimestamp"])
 
 
 def _can_refresh(obj: Object) -> bool:
