@@ -130,7 +130,7 @@ rare_actions = st.one_of(
     calls(actions.collect_garbage),
     calls(actions.delete_namespace, st.sampled_from(["unchanged", "unrecorded"])),
     calls(actions.create_namespace),
-    calls(actions.confirm_destroy),
+    calls(actions.confirm_destroy, st.booleans()),
 )
 value_changes = st.one_of(
     calls(actions.change_region, st.sampled_from(["south", "north"])),
@@ -292,7 +292,7 @@ class ManagementCluster(RuleBasedStateMachine):
         actions.recreate_identity(env, ref)
         self._reconcile_until_deleted(ref, "succeeded")
         if env.has_finalizer(ref) and not try_abandon:
-            actions.confirm_destroy(env, ref)
+            actions.confirm_destroy(env, ref, allow_missing=True)
             self._reconcile_until_deleted(ref, "succeeded")
         if env.has_finalizer(ref) and (try_abandon or env.namespace_is_terminating()):
             actions.set_deletion_policy(env, ref, "Destroy")
