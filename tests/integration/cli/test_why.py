@@ -644,7 +644,7 @@ def test_destroy_that_cannot_find_its_resources_gets_only_the_matching_confirmat
     case.settle()
     finding = first(captf, case)
     assert "cannot find aws_vpc.this" in finding["message"]
-    assert f"captf.io/destroy-infrastructure={case.uid}" in str(commands(finding))
+    assert f"captf.io/destroy-infrastructure={case.uid}/allow-missing" in str(commands(finding))
     assert "allow-forget" not in str(finding)
 
 
