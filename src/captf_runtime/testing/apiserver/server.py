@@ -142,7 +142,9 @@ class ApiServer(Front):
 
     def _open(self, opened: ExitStack) -> None:
         self._plane = opened.enter_context(borrow_plane(controllers=self._controllers))
-        self._admin = opened.enter_context(Client.from_config(kubeconfig=self._plane.kubeconfig))
+        # This client lists every version of a new CRD. Warnings about deprecated ones are not caused by the caller.
+        admin = Client.from_config(kubeconfig=self._plane.kubeconfig, on_warning=lambda _: None)
+        self._admin = opened.enter_context(admin)
         opened.callback(self._reset_garbage_collector)
         opened.callback(self._remove_webhooks)
         opened.callback(self._disconnect)
