@@ -428,7 +428,7 @@ spec:
                                         description: User that the entrypoint runs as.
                                         type: string
                               resources:
-                                description: The compute resources of the Job's main container.
+                                description: The compute resources of each container of the Job.
                                 type: object
                                 properties:
                                   claims:
@@ -1046,7 +1046,7 @@ spec:
                                     description: User that the entrypoint runs as.
                                     type: string
                           resources:
-                            description: The compute resources of the Job's main container.
+                            description: The compute resources of each container of the Job.
                             type: object
                             properties:
                               claims:

@@ -417,7 +417,7 @@ spec:
                             description: User that the entrypoint runs as.
                             type: string
                   resources:
-                    description: The compute resources of the Job's main container.
+                    description: The compute resources of each container of the Job.
                     type: object
                     properties:
                       claims:

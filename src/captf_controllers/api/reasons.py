@@ -93,6 +93,7 @@ VARIABLES_INVALID: Final = _reason(
     "VariablesInvalid",
     "a variable has an invalid name or value",
     ends="the variable or key in the message is corrected",
+    details="The reason is also set when the variables or the replicas of a pool exceed a limit.",
 )
 
 _reason = REASONS.section("IdentityAllowed, and Ready of an identity")
@@ -198,8 +199,8 @@ VARIABLES_REJECTED: Final = _reason(
 JOB_POLICY_INVALID: Final = _reason(
     "JobPolicyInvalid",
     "the effective Job policy is invalid",
-    ends="lockTimeoutSeconds is below activeDeadlineSeconds, and the manager's --job-pod-keys allows every"
-    " key",
+    ends="lockTimeoutSeconds is below activeDeadlineSeconds, the security contexts are allowed, and the manager's"
+    " --job-pod-keys allows every key",
 )
 JOB_CANNOT_START: Final = _reason(
     "JobCannotStart",
@@ -523,6 +524,7 @@ MEMBERS_UNKNOWN: Final = _reason(
     "MembersUnknown",
     "the pool's members cannot be determined, so none is added or removed",
     ends="the pool's state and applied inputs are available, and match its spec.machinePoolMachines",
+    details="DependenciesReady uses this reason too.",
 )
 
 _reason = REASONS.section("Paused")
