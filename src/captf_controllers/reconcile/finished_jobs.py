@@ -50,7 +50,7 @@ def record_finished_jobs(scope: Scope) -> Outcome | None:
     if (apply := scope.jobs.newest("apply")) and apply.is_new:
         scope.record(scope.adapter.apply_finished(scope.client, scope.ledger, apply))
     if not scope.preflight.paused and (inputs := _blocked_by_credentials(scope.client, scope.jobs)):
-        request_witnesses(scope, inputs)
+        request_witnesses(scope.client, scope.env.cache, scope.ctx.logger, scope, inputs)
     _delete_run_secrets(scope)
     scope.finished.recorded = True
     # Do not publish values from the inputs that an earlier object retained.

@@ -23,6 +23,8 @@ from captf_controllers.observe.evidence import Evidence, retained_by
 from captf_controllers.observe.holds import Hold
 from captf_controllers.observe.observer import find_hold, find_restore
 from captf_controllers.reconcile import writes
+from captf_controllers.reconcile.environment import Environment
+from captf_controllers.reconcile.results import Results
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.adoption import Writer, adopt, hash_to_record
 from captf_controllers.state.backups import list_backups, status_backups, take_backup
@@ -136,7 +138,7 @@ def _accept_state(scope: Scope) -> None:
     refreshed = bool(scope.jobs.finished) and scope.jobs.finished[0].op in BACKGROUND
     scope.record(transitions.state_accepted(scope.ledger, scope.state, refreshed=refreshed))
     if scope.state_check.new_serial and not scope.deleting and scope.env.options.state_backups > 0:
-        _back_up(scope, previous)
+        _back_up(scope.client, scope.env, scope.ctx.logger, scope, previous)
 
 
 def _inputs_hash_of(state: State, jobs: History) -> str:
@@ -150,27 +152,27 @@ def _inputs_hash_of(state: State, jobs: History) -> str:
     return "" if state.pushed else hash_to_record(writers, state.inputs_hash)
 
 
-def _back_up(scope: Scope, previous: int) -> None:
-    newest = scope.jobs.finished[0].name if scope.jobs.finished else ""
+def _back_up(client: Verbs, env: Environment, logger: Logger, results: Results, previous: int) -> None:
+    newest = results.jobs.finished[0].name if results.jobs.finished else ""
     outcome = take_backup(
-        scope.client,
-        scope.owner,
-        keep=scope.env.options.state_backups,
-        cluster_name=scope.cluster_name,
+        client,
+        results.owner,
+        keep=env.options.state_backups,
+        cluster_name=results.cluster_name,
         source_job=newest,
-        pending_restore=requested_serial(scope.annotation(keys.RESTORE_STATE) or ""),
-        now=scope.now,
+        pending_restore=requested_serial(results.annotation(keys.RESTORE_STATE) or ""),
+        now=results.now,
     )
-    metrics, kind = scope.env.metrics, scope.kind.kind
+    metrics, kind = env.metrics, results.kind.kind
     if outcome.retry:
-        scope.update_status(observed_state_serial=previous or None)
+        results.update_status(observed_state_serial=previous or None)
     if outcome.skipped:
         metrics.backups(kind, "skipped")
-        scope.ctx.logger.warning("state backup skipped", why=outcome.skipped)
+        logger.warning("state backup skipped", why=outcome.skipped)
     if outcome.pruned:
         metrics.backups(kind, "pruned", outcome.pruned)
     if outcome.backups is not None:
-        scope.update_status(state_backups=outcome.backups or None)
+        results.update_status(state_backups=outcome.backups or None)
     if outcome.taken is not None:
         metrics.backups(kind, "taken")
 

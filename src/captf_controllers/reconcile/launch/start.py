@@ -186,7 +186,7 @@ def _start(scope: Scope, start_request: StartRequest, values: JobValues | None) 
         scope.start.credentials = _prepare_credentials(scope, values.access, keep_mirrors=differs)
     if not scope.start.credentials.ready:
         return Outcome(delays.GATE if differs else delays.LAG)
-    verification = prepare_verification(scope, start_request, values.run_inputs(""))
+    verification = prepare_verification(scope.env.cache, scope, start_request, values.run_inputs(""))
     job_request = _job_request(scope, start_request, values)
     deadline, gate = scope.config.jobs.deadline_seconds, scope.env.options.cluster_operation_gate
     claim = Claim(scope.leases, start_request.operation, job_request.name, deadline, gate=gate)

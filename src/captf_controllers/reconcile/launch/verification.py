@@ -23,15 +23,18 @@ from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE_POOL,
     workload_kind,
 )
+from captf_controllers.cache.reads import CacheReader
 from captf_controllers.inputs.contract import at
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.ledger.encoding import decode_durable
 from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs
 from captf_controllers.ledger.verified import VerificationRequest, request_verification, with_witnesses
+from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.next_job import RESOURCES_MISSING
 from captf_controllers.reconcile.results import StartRequest
-from captf_controllers.reconcile.scope import Scope
 from captf_runtime.client.errors import ApiError, NotFound
+from captf_runtime.client.verbs import Verbs
+from captf_runtime.log import Logger
 from captf_runtime.objects import (
     SECRET,
     Object,
@@ -46,74 +49,80 @@ from captf_runtime.objects import (
 _MAX_WITNESSES: Final = 3
 
 
-def prepare_verification(scope: Scope, start: StartRequest, inputs: RunInputs) -> VerificationRequest | None:
+def prepare_verification(
+    cache: CacheReader, evidence: Evidence, start: StartRequest, inputs: RunInputs
+) -> VerificationRequest | None:
     """Return the instructions for the runner of a new Job, or None for a restore, which contacts no cloud."""
     op = start.operation
     if op == "restore":
         return None
-    request = request_verification(scope.ledger, inputs, secrets.token_hex(16))
-    if scope.state is None or not scope.state.managed_resources:
+    request = request_verification(evidence.ledger, inputs, secrets.token_hex(16))
+    if evidence.state is None or not evidence.state.managed_resources:
         return replace(request, changed=(), allow_missing=True)
-    others = _candidates(scope, inputs, retry=scope.jobs.failures(op).n > 0)
-    requested = scope.kind == TERRAFORM_CLUSTER and start.reason == "RefreshRequested"
+    others = _candidates(cache, evidence, inputs, retry=evidence.jobs.failures(op).n > 0)
+    requested = evidence.kind == TERRAFORM_CLUSTER and start.reason == "RefreshRequested"
     return replace(
-        with_witnesses(request, inputs, (durable.verified for _, durable in others), scope.created),
-        allow_missing=op == "destroy" and scope.missing_allowed,
+        with_witnesses(request, inputs, (durable.verified for _, durable in others), evidence.created),
+        allow_missing=op == "destroy" and evidence.missing_allowed,
         observe=requested or start.reason == RESOURCES_MISSING,
     )
 
 
-def request_witnesses(scope: Scope, inputs: RunInputs) -> None:
+def request_witnesses(
+    client: Verbs, cache: CacheReader, logger: Logger, evidence: Evidence, inputs: RunInputs
+) -> None:
     """Request a refresh of other objects with the same identity, so that they verify the current credentials.
 
     All requests of one minute have the same value, so many blocked machines cause only one refresh of their cluster.
     """
-    value = format_time(scope.now.replace(second=0, microsecond=0))
-    for obj, _ in _candidates(scope, inputs, retry=True):
+    value = format_time(evidence.now.replace(second=0, microsecond=0))
+    for obj, _ in _candidates(cache, evidence, inputs, retry=True):
         if annotations_of(obj).get(keys.REFRESH_REQUESTED_AT) == value or not _can_refresh(obj):
             continue
         patch = {"metadata": {"annotations": {keys.REFRESH_REQUESTED_AT: value}}}
         try:
-            scope.client.patch(workload_kind(kind_name_of(obj)), name_of(obj), patch, scope.namespace)
+            client.patch(workload_kind(kind_name_of(obj)), name_of(obj), patch, evidence.namespace)
         except ApiError as error:  # The next blocked Job repeats the request.
-            scope.ctx.logger.warning("failed to request a refresh", target=name_of(obj), err=error)
+            logger.warning("failed to request a refresh", target=name_of(obj), err=error)
 
 
-def _candidates(scope: Scope, inputs: RunInputs, *, retry: bool) -> Iterator[tuple[Object, DurableInputs]]:
+def _candidates(
+    cache: CacheReader, evidence: Evidence, inputs: RunInputs, *, retry: bool
+) -> Iterator[tuple[Object, DurableInputs]]:
     """Yield the objects that can be witnesses for the identity in `inputs`, each with its durable inputs.
 
     The TerraformCluster is normally enough. Its machines and pools are listed only after a Job has failed.
     """
 
     def with_same_identity() -> Iterator[tuple[Object, DurableInputs]]:
-        for obj in _other_objects(scope, with_members=retry):
+        for obj in _other_objects(cache, evidence, with_members=retry):
             with suppress(NotFound):
                 name = names.durable_inputs_secret(kind_name_of(obj), name_of(obj))
-                durable = decode_durable(scope.env.cache.get(SECRET, name, scope.namespace))
+                durable = decode_durable(cache.get(SECRET, name, evidence.namespace))
                 if (durable.identity_kind, durable.identity) == (inputs.identity_kind, inputs.identity):
                     yield obj, durable
 
     return islice(with_same_identity(), _MAX_WITNESSES)
 
 
-def _other_objects(scope: Scope, *, with_members: bool) -> Iterator[Object]:
+def _other_objects(cache: CacheReader, evidence: Evidence, *, with_members: bool) -> Iterator[Object]:
     """Yield the TerraformCluster, and then the machines and pools that can run a refresh.
 
     The oldest come first, because a machine or pool is no witness for the credentials that it was created with.
     """
-    cluster = scope.owners.terraform_cluster if scope.kind != TERRAFORM_CLUSTER else None
+    cluster = evidence.owners.terraform_cluster if evidence.kind != TERRAFORM_CLUSTER else None
     if cluster is not None:
         yield cluster
         if _can_refresh(cluster) and _check_fails(cluster):
             return  # The credentials are probably wrong, and then every machine and pool fails too.
-    if not with_members or not scope.cluster_name:
+    if not with_members or not evidence.cluster_name:
         return
-    selector = f"{labels.CLUSTER_NAME}={names.label_value(scope.cluster_name)}"
+    selector = f"{labels.CLUSTER_NAME}={names.label_value(evidence.cluster_name)}"
     members = (
         obj
         for kind in (TERRAFORM_MACHINE_POOL, TERRAFORM_MACHINE)
-        for obj in scope.env.cache.list(kind, scope.namespace, label_selector=selector)
-        if uid_of(obj) != scope.uid and _can_refresh(obj) and not _check_fails(obj)
+        for obj in cache.list(kind, evidence.namespace, label_selector=selector)
+        if uid_of(obj) != evidence.uid and _can_refresh(obj) and not _check_fails(obj)
     )
     yield from sorted(members, key=lambda obj: obj["metadata"]["creationTimestamp"])
 
