@@ -72,7 +72,7 @@ def test_a_reason_that_is_only_compared_does_not_count_as_set() -> None:
     [
         (conditions, conditions.TYPES, {"TRUE", "FALSE", "UNKNOWN"}),
         (reasons, reasons.REASONS | reasons.EVENTS, {"_STATE_READABLE_AGAIN"}),
-        (keys, keys.ANNOTATIONS, {"TRUE", "REPLICAS_MANAGED_BY_CAPTF"}),
+        (keys, keys.ANNOTATIONS, {"ALLOW_MISSING", "TRUE", "REPLICAS_MANAGED_BY_CAPTF"}),
         (ledger_keys, ledger_keys.LEDGER_KEYS, set()),
         (storage_keys, storage_keys.STORAGE_KEYS, set()),
         (labels, labels.LABELS, {"TRUE"}),
