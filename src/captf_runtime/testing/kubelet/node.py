@@ -35,6 +35,7 @@ class Kubelet:
     """Runs the pods of an API server as local processes. It is meant for an API server without other nodes.
 
     The kubelet binds every unscheduled pod to its node. It runs the init containers in order, then the containers.
+    An init container with `restartPolicy: Always` is a sidecar: it runs until the containers have exited.
     Each container is a process with its own directory in place of a root file system. No privileges are needed.
     Where the system allows it, the process's hostname is the pod name.
 
@@ -42,8 +43,8 @@ class Kubelet:
     Failed and is not restarted.
 
     These features are not supported: resource limits, users and security contexts, read-only mounts, probes,
-    lifecycle hooks, pod networks, updates of mounted Secrets and ConfigMaps (tokens are renewed), and volumes other
-    than secret, configMap, projected, downwardAPI and emptyDir.
+    lifecycle hooks other than a `postStart` command, pod networks, updates of mounted Secrets and ConfigMaps (tokens
+    are renewed), and volumes other than secret, configMap, projected, downwardAPI and emptyDir.
 
     Args:
         client: The API client. It needs access to pods, `pods/binding`, `pods/status`, secrets, configmaps,

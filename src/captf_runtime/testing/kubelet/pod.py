@@ -1,6 +1,7 @@
 """The lifecycle of one pod, which runs in its own thread.
 
-The worker mounts the volumes, runs the init containers in order, and then runs the containers concurrently. Pod
+The worker mounts the volumes, runs the init containers in order, and then runs the containers concurrently. A
+sidecar, which is an init container with `restartPolicy: Always`, runs until the containers have exited. Pod
 deletion, an exceeded deadline and kubelet shutdown raise `_Terminate` at the worker's next wait. The containers then
 get SIGTERM and, after the grace period, SIGKILL. When the thread ends, only the pod's logs remain.
 """
@@ -78,6 +79,8 @@ class PodWorker(threading.Thread):
         access.mount_account(spec)
         self._init = [Container(each, init=True) for each in spec.get("initContainers", ())]
         self._main = [Container(each, init=False) for each in spec["containers"]]
+        #: The sidecars whose turn to start has come.
+        self._sidecars: list[Container] = []
         self._all = [*self._main, *self._init]
         roots = {each.name: directory / each.name for each in self._all}
         self._volumes = {volume["name"]: volume for volume in spec.get("volumes", ())}
@@ -125,10 +128,17 @@ class PodWorker(threading.Thread):
             pause = min(pause * 2, _LONGEST_RETRY)
         self._renewal = self._clock.monotonic() + _RENEWAL
         for container in self._init:
+            if container.sidecar:
+                self._sidecars.append(container)
             self._run_group([container])
             if container.exit_code:
-                return
-        self._run_group(self._main)
+                break
+        else:
+            self._run_group(self._main)
+        if self._sidecars:
+            self._grace = min(self._grace, self._spec["terminationGracePeriodSeconds"])
+            self._stop_containers()
+            self._publish()
 
     def _wait(self, until: float) -> None:
         """Wait until the given time, a process exit or a call to `end`. The caller must check for all three."""
@@ -195,9 +205,10 @@ class PodWorker(threading.Thread):
     # Containers
 
     def _run_group(self, group: list[Container]) -> None:
-        """Run containers concurrently until all have terminated."""
+        """Run containers concurrently until each has terminated or, if it is a sidecar, has started."""
         while True:
-            for container in group:
+            watched = [*self._sidecars, *(each for each in group if not each.sidecar)]
+            for container in watched:
                 if container.process is None and self._clock.monotonic() >= container.due:
                     self._try_start(container)
                 elif container.process is not None and container.process.exit_code is not None:
@@ -205,13 +216,15 @@ class PodWorker(threading.Thread):
                 if container.exit_code is not None:
                     self._decide_restart(container)
             self._publish()
-            if not (group := [each for each in group if each.exit_code is None]):
+            group = [each for each in group if (not each.process if each.sidecar else each.exit_code is None)]
+            if not group:
                 return
-            self._pause(min(math.inf if each.process else each.due for each in group))
+            self._pause(min(math.inf if each.process else each.due for each in (*group, *self._sidecars)))
 
     def _decide_restart(self, container: Container) -> None:
         policy = self._spec["restartPolicy"]
-        if (policy == "Always" and not container.init) or (policy != "Never" and container.exit_code):
+        always = container.sidecar or (policy == "Always" and not container.init)
+        if always or (policy != "Never" and container.exit_code):
             delay = min(_FIRST_RESTART * 2 ** min(container.restarts, 10), _LONGEST_RESTART)
             container.last_state, container.due = container.state, self._clock.monotonic() + delay
             container.restarts += 1
@@ -232,6 +245,8 @@ class PodWorker(threading.Thread):
             except NotReady as error:
                 hold("CreateContainerConfigError", str(error))
             except StartError as error:
+                if container.process:
+                    container.process.kill()
                 container.end(128, self._now(), f"failed to start container: {error}", "StartError")
             except ApiError as error:
                 _logger.debug(
@@ -276,6 +291,22 @@ class PodWorker(threading.Thread):
             host_name=self.key.name[:63],
             on_exit=self._changed.set,
         )
+        if hook := spec.get("lifecycle", {}).get("postStart", {}).get("exec"):
+            done = threading.Event()
+            process = ContainerProcess(
+                [paths.translate(argument) for argument in hook["command"]],
+                self._environment(paths, values),
+                directory=working,
+                log_file=Path(os.devnull),
+                mark=uuid.uuid4().hex,
+                host_name=self.key.name[:63],
+                on_exit=done.set,
+            )
+            while not done.wait(_FIRST_RETRY) and not self._stop_reasons:
+                pass
+            process.kill()
+            if process.exit_code and not self._stop_reasons:
+                raise StartError(f"the postStart hook exited with status {process.exit_code}")
 
     def _environment(self, paths: ContainerPaths, values: Mapping[str, str]) -> dict[str, str]:
         return {
@@ -311,20 +342,29 @@ class PodWorker(threading.Thread):
     # Termination
 
     def _end(self) -> None:
-        since, overdue = self._clock.monotonic(), not self._stop_reasons
+        overdue = not self._stop_reasons
         if overdue:
             self._grace = min(self._grace, self._spec["terminationGracePeriodSeconds"])
-        live = [each.process for each in self._all if each.process]
-        for process in live:
-            process.terminate()
-        while any(each.exit_code is None for each in live) and self._clock.monotonic() < since + self._grace:
-            self._wait(since + self._grace)
-        self._kill_all()
+        self._stop_containers()
         if overdue:
             message = "Pod was active on the node longer than the specified deadline"
             self._publish(phase="Failed", reason="DeadlineExceeded", message=message)
         elif "deleted" in self._stop_reasons:
             self._publish(phase="Failed" if any(each.exit_code is None for each in self._main) else "")
+
+    def _stop_containers(self) -> None:
+        """Send SIGTERM to the containers, then to each sidecar in reverse order. Kill all after the grace period."""
+        since = self._clock.monotonic()
+        others = [each for each in self._all if not each.sidecar]
+        for group in (others, *([each] for each in reversed(self._sidecars))):
+            live = [each.process for each in group if each.process]
+            for process in live:
+                process.terminate()
+            while (
+                any(each.exit_code is None for each in live) and self._clock.monotonic() < since + self._grace
+            ):
+                self._wait(since + self._grace)
+        self._kill_all()
 
     def _kill_all(self) -> None:
         for container in self._all:

@@ -29,13 +29,18 @@ class Container:
         return str(self.spec["name"])
 
     @property
+    def sidecar(self) -> bool:
+        """Whether this is an init container that keeps running next to the regular containers."""
+        return self.init and self.spec.get("restartPolicy") == "Always"
+
+    @property
     def exit_code(self) -> int | None:
         """The exit code, or `None` unless the container is in the terminated state."""
         return int(self.state["terminated"]["exitCode"]) if "terminated" in self.state else None
 
     @property
     def ready(self) -> bool:
-        return self.exit_code == 0 if self.init else "running" in self.state
+        return self.exit_code == 0 if self.init and not self.sidecar else "running" in self.state
 
     def wait(self, reason: str, message: str = "") -> None:
         self.state = {"waiting": {"reason": reason, "message": message}}
@@ -64,9 +69,9 @@ class Container:
 
 
 def _phase(init: Sequence[Container], main: Sequence[Container]) -> str:
-    if any(each.exit_code for each in init):
+    if any(each.exit_code for each in init if not each.sidecar):
         return "Failed"
-    if all(each.exit_code is not None for each in main):
+    if all(each.exit_code is not None for each in main) and not any(each.process for each in init):
         return "Failed" if any(each.exit_code for each in main) else "Succeeded"
     return "Running" if any(each.container_id for each in main) else "Pending"
 
@@ -88,7 +93,9 @@ def pod_status(previous: Object, containers: Sequence[Container], now: str, **en
         conditions[type_] = new | {"lastTransitionTime": since or now}
 
     set_condition("PodScheduled", True)
-    if names := " ".join(each.name for each in init if not each.ready):
+    if names := " ".join(
+        each.name for each in init if not (each.container_id if each.sidecar else each.ready)
+    ):
         set_condition(
             "Initialized", False, "ContainersNotInitialized", f"containers with incomplete status: [{names}]"
         )

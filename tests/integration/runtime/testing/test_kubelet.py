@@ -106,6 +106,25 @@ def test_pod_status_reports_how_the_container_terminated(
     assert "startTime" not in node.client.get(POD, "foreign", "default")["status"]
 
 
+@pytest.mark.parametrize("deleted", [False, True])
+def test_sidecar_starts_before_the_container_and_is_stopped_after_it(node: Node, deleted: bool) -> None:
+    hook = {
+        "postStart": {
+            "exec": {"command": ["sh", "-c", "until [ -e /v/up ]; do sleep 0.05; done; touch /v/hook"]}
+        }
+    }
+    script = f"trap 'cat /v/last; exit 1' TERM; touch /v/up; {IDLE}"
+    sidecar = container(script, name="sidecar", restartPolicy="Always", lifecycle=hook)
+    main = f"trap 'sleep 0.3; echo written > /v/last' EXIT; trap exit TERM; ls /v; {IDLE if deleted else ''}"
+    node.run(container(main), initContainers=[sidecar])
+    eventually(lambda: node.log() == "hook\nup\n")
+    if deleted:
+        node.delete()
+    else:
+        eventually(lambda: node.status()["phase"] == "Succeeded")
+    eventually(lambda: b"".join(node.kubelet.log("default", "pod", "sidecar")) == b"written\n")
+
+
 @pytest.mark.parametrize(("code", "phase", "log"), [(0, "Succeeded", "a\nb\n"), (4, "Failed", "")])
 def test_init_containers_run_in_order_and_share_volumes(node: Node, code: int, phase: str, log: str) -> None:
     init = [container(f"echo {name} >> /v/order; exit {code}", name=name) for name in "ab"]
