@@ -1,4 +1,4 @@
-# The image of captf-manager. It also contains /runner, which each Job's init container copies into the module's pod.
+# The image of captf-manager. It also contains /runner, which is each Job's sidecar and is copied into the module's container.
 
 # Build the runner as a static executable. Debian's interpreter is used because StaticX can link it statically.
 FROM debian:bookworm-slim AS runner

@@ -74,6 +74,7 @@ EDITABLE: Final = tuple(
 #: The manager's minimal permissions: no `watch` on resources that it does not cache, and no `deletecollection`.
 MANAGER_RULES: Final = (
     rule("", ["configmaps"], "create delete get list update watch"),
+    rule("", ["limitranges"], "list watch"),
     rule("", ["namespaces"], READ),
     rule("", ["pods"], READ),
     rule("", ["secrets"], "create delete get list patch update watch"),

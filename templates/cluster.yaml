@@ -29,6 +29,8 @@ spec:
   identityRef:
     kind: ${IDENTITY_KIND:=Secret}
     name: ${IDENTITY_NAME:=${CLUSTER_NAME}-credentials}
+  jobs:
+    automountServiceAccountToken: false
   defaults:
     # Have a MachineHealthCheck replace a machine as soon as its instance is terminated. Lower the two numbers to also
     # replace machines that the module reports as unhealthy.

@@ -149,6 +149,8 @@ spec:
         image: patched
       identityRef:
         name: patched
+      jobs:
+        automountServiceAccountToken: false
       defaults:
         # Have a MachineHealthCheck replace a machine as soon as its instance is terminated. Lower the two numbers to also
         # replace machines that the module reports as unhealthy.

@@ -158,9 +158,14 @@ spec:
                             format: int32
                             maximum: 86400
                             minimum: 1
+                          automountServiceAccountToken:
+                            description: Whether the module gets the ServiceAccount's token, with which it can read
+                              and write every Secret in the namespace. Set it to false unless the module calls the
+                              management cluster's API. Defaults to true, or to false if the manager runs with --allow-module-token=false.
+                            type: boolean
                           env:
-                            description: Environment variables for the Job's main container. HOME, TMPDIR, CHECKPOINT_DISABLE
-                              and names that start with TF_, KUBE_ or KUBERNETES_ are reserved.
+                            description: Environment variables for the Job's main container. HOME, TMPDIR, CHECKPOINT_DISABLE,
+                              CAPTF_SIDECAR and names that start with TF_, KUBE_ or KUBERNETES_ are reserved.
                             type: array
                             items:
                               description: An environment variable.

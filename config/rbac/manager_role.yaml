@@ -18,6 +18,13 @@ rules:
 - apiGroups:
   - ''
   resources:
+  - limitranges
+  verbs:
+  - list
+  - watch
+- apiGroups:
+  - ''
+  resources:
   - namespaces
   verbs:
   - get

@@ -18,4 +18,5 @@ spec:
   drift:
     intervalSeconds: 1800
   jobs:
+    automountServiceAccountToken: false
     activeDeadlineSeconds: 3600

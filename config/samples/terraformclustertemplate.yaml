@@ -9,3 +9,5 @@ spec:
         image: example.com/modules/cluster:v1
       identityRef:
         name: team-cloud
+      jobs:
+        automountServiceAccountToken: false

@@ -37,6 +37,7 @@ spec:
       unhealthyThreshold: 100
       healthCheckIntervalSeconds: 86400
   jobs:
+    automountServiceAccountToken: false
     serviceAccountName: ${RUNNER_SERVICE_ACCOUNT:=captf-runner}
   variables:
     account: "${AWS_ACCOUNT_ID}"

@@ -34,12 +34,15 @@ exit 0
 class FakeImage:
     """A directory that simulates a module image with the fake runtime, and the volumes that a Job's pod mounts.
 
-    `runner` is the command that starts the runner, without its arguments.
+    `runner` is the command that starts the runner, without its arguments. With the variables in `api_access`, each run
+    gets a sidecar, and the test must call `stop_sidecar`.
     """
 
     directory: Path
     environ: dict[str, str] = field(default_factory=dict)
     runner: Sequence[str] = (sys.executable, "-Sm", "captf_controllers.runner")
+    api_access: dict[str, str] = field(default_factory=dict)
+    sidecar: subprocess.Popen[bytes] | None = None
 
     def __post_init__(self) -> None:
         for name in ("fake", "module", "config"):
@@ -104,7 +107,27 @@ class FakeImage:
             *flags,
         ]
 
+    def start_sidecar(self, op: str, *flags: str, restart: bool = False) -> None:
+        """Start the sidecar of a run, in place of the previous one. With `restart`, it belongs to the same pod."""
+        self.stop_sidecar()
+        address = self.directory / "sidecar.json"
+        if not restart:
+            address.unlink(missing_ok=True)
+        self.environ["CAPTF_SIDECAR"] = str(address)
+        arguments = self.arguments(op, *flags)
+        arguments[len(self.runner)] = "sidecar"
+        self.sidecar = subprocess.Popen(
+            arguments, env={**self.environ, **self.api_access, "PYTHONPATH": str(SOURCE)}
+        )
+
+    def stop_sidecar(self) -> None:
+        if self.sidecar:
+            self.sidecar.kill()
+            self.sidecar.wait()
+
     def start(self, op: str, *flags: str) -> subprocess.Popen[str]:
+        if self.api_access:
+            self.start_sidecar(op, *flags)
         self.result_path.write_bytes(b"")
         shutil.rmtree(self.directory / "work", ignore_errors=True)
         return subprocess.Popen(

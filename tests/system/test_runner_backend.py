@@ -1,4 +1,4 @@
-"""The runner and the real runtime with the `kubernetes` backend, as in a Job."""
+"""The runner and the real runtime, with a sidecar that stores the state as in a Job."""
 
 from __future__ import annotations
 
@@ -6,12 +6,15 @@ import base64
 import gzip
 import json
 import signal
+import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
+from tests.support.fake_runtime import RunnerResult
 from tests.system.module_image import ModuleImage
 
 from captf_controllers.api.finalizers import STATE_PROTECTION
@@ -24,6 +27,10 @@ NAMESPACE_NAME = "team-a"
 SUFFIX = "0123456789abcdef-c"
 STATE = f"tfstate-default-{SUFFIX}"
 LOCK = f"lock-{STATE}"
+BACKEND = [
+    f"--backend-config={item}"
+    for item in (f"secret_suffix={SUFFIX}", f"namespace={NAMESPACE_NAME}", "in_cluster_config=true")
+]
 
 
 @dataclass(slots=True)
@@ -33,6 +40,22 @@ class Cluster:
     server: ApiServer
     client: Client
     image: ModuleImage
+
+    def run(self, op: str, *flags: str, **options: Any) -> RunnerResult:
+        return self.image.run(op, *BACKEND, *flags, **options)
+
+    def terraform(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Run the Terraform CLI on the same state through the `kubernetes` backend, as a user would."""
+        folder = self.image.directory / "user"
+        folder.mkdir(exist_ok=True)
+        settings = {
+            "secret_suffix": SUFFIX,
+            "namespace": NAMESPACE_NAME,
+            "config_path": str(self.server.kubeconfig()),
+        }
+        (folder / "main.tf.json").write_text(json.dumps({"terraform": {"backend": {"kubernetes": settings}}}))
+        command = [self.image.runtime, *arguments]
+        return subprocess.run(command, cwd=folder, env=self.image.environ, capture_output=True, text=True)
 
     def secret(self) -> Object:
         return self.client.get(SECRET, STATE, NAMESPACE_NAME)
@@ -53,7 +76,7 @@ class Cluster:
     def leave_a_lock(self) -> str:
         """Kill a run during its apply, and return the ID of the lock that it leaves behind."""
         self.image.configure(sleep_seconds=60)
-        self.image.run("apply", until="delay[0]: Creating", signals=[signal.SIGKILL])
+        self.run("apply", until="delay[0]: Creating", signals=[signal.SIGKILL])
         self.image.configure()
         assert self.holder
         return self.holder
@@ -61,38 +84,54 @@ class Cluster:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    with ApiServer() as server, Client.from_config(kubeconfig=server.kubeconfig()) as client:
+    with ApiServer(tls=True) as server, Client.from_config(kubeconfig=server.kubeconfig()) as client:
         client.create(NAMESPACE, {"metadata": {"name": NAMESPACE_NAME}})
         image = ModuleImage(tmp_path)
-        settings = {
-            "secret_suffix": SUFFIX,
-            "namespace": NAMESPACE_NAME,
-            "config_path": str(server.kubeconfig()),
+        (tmp_path / "token").write_text(server.token())
+        (tmp_path / "ca.crt").write_bytes(server.certificate_authority or b"")
+        image.api_access = {
+            "KUBERNETES_SERVICE_HOST": str(urlsplit(server.url).hostname),
+            "KUBERNETES_SERVICE_PORT": str(urlsplit(server.url).port),
+            "CAPTF_SERVICE_ACCOUNT_DIR": str(tmp_path),
         }
-        image.backend = {"kubernetes": settings}
+        image.backend = {"kubernetes": {}}
         image.configure()
         yield Cluster(server, client, image)
+        image.stop_sidecar()
 
 
-def test_force_unlock_releases_only_the_named_lock(cluster: Cluster) -> None:
+def test_job_and_terraform_cli_share_the_state_and_the_lock(cluster: Cluster) -> None:
+    assert cluster.terraform("init").returncode == 0
+    lineage = cluster.state()["lineage"]
+    applied = cluster.run("apply", f"--state-lineage={lineage}")
+    assert applied.exit == 0, applied.log
+    assert (
+        json.loads(cluster.terraform("state", "pull").stdout)["resources"]
+        == cluster.state()["resources"]
+        != []
+    )
+    lock_id = cluster.leave_a_lock()
+    assert lock_id in cluster.terraform("plan").stderr
+
+
+def test_run_waits_for_a_foreign_lock_and_releases_only_the_named_one(cluster: Cluster) -> None:
     lock_id = cluster.leave_a_lock()
     other = "11111111-2222-3333-4444-555555555555"
-    failed = cluster.image.run("apply", f"--force-unlock={other}", "--lock-timeout=1s")
-    assert failed.steps == [("init", 0), ("force-unlock", 1), ("apply", 1)]
-    assert failed.error["step"] == "apply"
+    cluster.server.requests.clear()
+    failed = cluster.run("apply", f"--force-unlock={other}", "--lock-timeout=3s")
+    assert (failed.error["step"], cluster.holder) == ("apply", lock_id)
     assert "Error acquiring the state lock" in failed.error["tail"]
-    assert cluster.holder == lock_id
-    for status in (0, 1):  # The second run succeeds although the lock is already free.
-        ran = cluster.image.run("apply", f"--force-unlock={lock_id}", "--lock-timeout=1s")
-        assert (ran.exit, ran.steps[1], cluster.holder) == (0, ("force-unlock", status), "")
+    assert len(cluster.server.requests.select(verb="get", resource="leases")) > 3, "Terraform must retry"
+    ran = cluster.run("apply", f"--force-unlock={lock_id}", "--lock-timeout=1s")
+    assert (ran.exit, cluster.holder) == (0, "")
 
 
 def test_state_is_uploaded_after_the_backend_write_fails(cluster: Cluster) -> None:
-    cluster.image.run("apply")
+    cluster.run("apply")
     cluster.image.configure(extra_resources=1)
-    # The runtime updates an existing state once, at the end of the apply.
-    cluster.server.faults.add(Match(verb="update,patch", resource="secrets"), internal_error(), times=1)
-    failed = cluster.image.run("apply")
+    # The runtime updates an existing state once, at the end of the apply, with three attempts.
+    cluster.server.faults.add(Match(verb="update,patch", resource="secrets"), internal_error(), times=3)
+    failed = cluster.run("apply")
     assert failed.steps[-2:] == [("apply", 1), ("state-push", 0)], failed.log
     assert (failed.error["kind"], failed.error["step"]) == ("step", "apply")
     kinds = {resource["name"] for resource in cluster.state()["resources"]}
@@ -101,12 +140,12 @@ def test_state_is_uploaded_after_the_backend_write_fails(cluster: Cluster) -> No
 
 def test_backend_works_with_terminating_secrets(cluster: Cluster) -> None:
     """A finalizer keeps both the deleted state Secret and a surplus chunk that the backend deletes."""
-    cluster.image.run("apply")
+    cluster.run("apply")
     kept = {"finalizers": [STATE_PROTECTION], "labels": cluster.secret()["metadata"]["labels"]}
     surplus = {"metadata": {"name": f"{STATE}-part-1", **kept}, "data": {"tfstate": "cmVzdCBvZiBhIHN0YXRl"}}
     cluster.client.create(SECRET, surplus, NAMESPACE_NAME)
     cluster.client.patch(SECRET, STATE, {"metadata": kept}, NAMESPACE_NAME)
     cluster.client.delete(SECRET, STATE, NAMESPACE_NAME, propagation_policy="Background")
-    destroyed = cluster.image.run("destroy")
+    destroyed = cluster.run("destroy")
     assert (destroyed.exit, destroyed.result["changes"]["destroy"]) == (0, 1), destroyed.log
     assert cluster.state()["resources"] == []

@@ -44,7 +44,6 @@ from captf_runtime.testing.kubelet import Image, Kubelet
 from captf_runtime.testing.waiting import eventually
 
 NAMESPACE_NAME = "team-a"
-BACKENDS = ("HashiCorp", "OpenTofu")
 MODULE_IMAGE = "registry.invalid/module:1"
 RUNNER_IMAGE = "registry.invalid/manager:1"
 SERVICE_ACCOUNT_DIR = "/var/run/secrets/kubernetes.io/serviceaccount"
@@ -121,14 +120,11 @@ class Node:
         statuses = [json.dumps(pod.get("status")) for pod in pods]
         return "\n".join([*(piece.decode() for log in logs for piece in log), *statuses])
 
-    def take_requests(self) -> tuple[list[str], int]:
-        """Return the runner's requests and the number of backend requests since the last call."""
-        from_pods = [
-            one for one in self.server.requests if one.user_agent.startswith(("captf-runner", *BACKENDS))
-        ]
+    def take_requests(self) -> list[str]:
+        """Return the sidecar's requests since the last call."""
+        own = [one for one in self.server.requests if one.user_agent.startswith("captf-runner")]
         self.server.requests.clear()
-        own = [f"{one.verb} {one.resource}" for one in from_pods if one.user_agent.startswith("captf-runner")]
-        return own, len(from_pods) - len(own)
+        return [f"{one.verb} {one.resource}" for one in own]
 
     def state(self) -> bytes:
         suffix = names.state_suffix(NAMESPACE_NAME, self.target.kind, self.target.name)
@@ -178,8 +174,8 @@ def duration(job: FinishedJob) -> float:
 
 
 def periodic_saves(job: FinishedJob) -> float:
-    """Return the number of extra requests of a slow runtime, which stores its state every 20 seconds."""
-    return 4 * (duration(job) // 19)
+    """Return the number of extra requests of a slow run, which stores its state and its progress periodically."""
+    return 6 * (duration(job) // 19)
 
 
 def test_every_operation_runs_within_its_request_budget(node: Node) -> None:
@@ -189,16 +185,9 @@ def test_every_operation_runs_within_its_request_budget(node: Node) -> None:
     assert applied.succeeded, node.log(job)
     assert [step.name for step in applied.result.steps] == ["init", "plan", "show-json", "apply"]
     assert applied.result.changes.add == 1
-    own, backend = node.take_requests()
-    # The start event, the check for an unlabelled state, the finalizer, and the start and end of the record.
-    assert own[:7] == [
-        "create events",
-        "get secrets",
-        *["get secrets", "update secrets"] * 2,
-        "update secrets",
-    ]
-    assert len(own) <= 7 + duration(applied) // 29, "progress is written every 30 seconds"
-    assert 0 < backend <= 27 + periodic_saves(applied)
+    requests = node.take_requests()
+    assert requests.count("create events") == 1
+    assert len(requests) <= 34 + periodic_saves(applied), requests
     assert node.run("plan", files).result.plan.create == 0
     assert "hunter2-token" not in node.log(job)
     backup = node.state()
@@ -219,10 +208,9 @@ def test_every_operation_runs_within_its_request_budget(node: Node) -> None:
     node.take_requests()
     destroyed = node.run("destroy", files, state_lineage=json.loads(gzip.decompress(backup))["lineage"])
     assert destroyed.result.changes.destroy == 1
-    own, backend = node.take_requests()
-    assert [*own[:2], own[-1]] == ["create events", *["list secrets"] * 2], "one event, two lineage checks"
-    assert len(own) <= 3 + 2 * (duration(destroyed) // 29), "progress is written every 30 seconds"
-    assert 0 < backend <= 18 + periodic_saves(destroyed)
+    requests = node.take_requests()
+    assert [*requests[:2], requests[-1]] == ["create events", *["list secrets"] * 2], "two lineage checks"
+    assert len(requests) <= 21 + periodic_saves(destroyed), requests
 
     node.secret("backup-0", {"tfstate": backup})
     restored = node.run("restore", BACKEND_ONLY, restore=Restore(1, ("backup-0",), 1))

@@ -26,18 +26,20 @@ BACKEND = [
 
 
 @pytest.mark.slow
-def test_opentofu_applies_restores_and_destroys_a_state_above_one_mebibyte(tmp_path: Path) -> None:
+def test_opentofu_applies_restores_and_destroys_a_state_above_one_mebibyte(
+    tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
     with ApiServer(tls=True) as server, Client.from_config(kubeconfig=server.kubeconfig()) as client:
         client.create(NAMESPACE, {"metadata": {"name": NAMESPACE_NAME}})
         (tmp_path / "token").write_text(server.token())
         (tmp_path / "ca.crt").write_bytes(server.certificate_authority or b"")
         image, address = ModuleImage(tmp_path, runtime=require("tofu")), urlsplit(server.url)
-        image.environ |= {
+        image.api_access = {
             "KUBERNETES_SERVICE_HOST": str(address.hostname),
             "KUBERNETES_SERVICE_PORT": str(address.port),
             "CAPTF_SERVICE_ACCOUNT_DIR": str(tmp_path),
-            "KUBECONFIG": str(server.kubeconfig()),
         }
+        request.addfinalizer(image.stop_sidecar)
         image.backend = {"kubernetes": {}}
         image.configure()
         (tmp_path / "ballast").write_bytes(base64.b64encode(random.Random(0).randbytes(600_000)))
@@ -52,7 +54,7 @@ def test_opentofu_applies_restores_and_destroys_a_state_above_one_mebibyte(tmp_p
             return {address.split(".")[-1] for address in read_addresses(client, NAMESPACE_NAME, SUFFIX)}
 
         outgrown = image.run("apply", *BACKEND)
-        assert outgrown.steps[-2:] == [("apply", 1), ("state-push", 0)], outgrown.log[-3000:]
+        assert outgrown.exit == 0, outgrown.log[-3000:]
         first = resources()
         assert "ballast" in first
         backup = assemble(names.state_secret(SUFFIX), fetch_state(client, NAMESPACE_NAME, SUFFIX)).chunks

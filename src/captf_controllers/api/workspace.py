@@ -172,6 +172,14 @@ class JobPolicy(Wire, frozen=True):
             253,
         ),
     ] = None
+    automount_service_account_token: Annotated[
+        bool | None,
+        doc(
+            "Whether the module gets the ServiceAccount's token, with which it can read and write every Secret in "
+            "the namespace. Set it to false unless the module calls the management cluster's API. Defaults to true, "
+            "or to false if the manager runs with --allow-module-token=false."
+        ),
+    ] = None
     image_pull_secrets: Annotated[
         tuple[LocalReference, ...] | None, items("The Secrets that are used to pull the module image.", 10)
     ] = None
@@ -181,8 +189,8 @@ class JobPolicy(Wire, frozen=True):
     env: Annotated[
         tuple[Annotated[Object, core("An environment variable.", "EnvVar")], ...] | None,
         items(
-            "Environment variables for the Job's main container. HOME, TMPDIR, CHECKPOINT_DISABLE and names "
-            "that start with TF_, KUBE_ or KUBERNETES_ are reserved.",
+            "Environment variables for the Job's main container. HOME, TMPDIR, CHECKPOINT_DISABLE, CAPTF_SIDECAR "
+            "and names that start with TF_, KUBE_ or KUBERNETES_ are reserved.",
             64,
             keys=("name",),
         ),

@@ -1,14 +1,14 @@
 """Builds the Job manifest for an operation. All functions are pure.
 
-The pod has two containers. The init container copies the runner from the manager's image into a shared volume, because
-a module image may have no interpreter, shell or libc. The main container runs the module image with the runner as its
-command.
+The pod has two containers. A native sidecar from the manager's image holds the ServiceAccount token and serves the
+state. It also copies the runner into a shared volume, because a module image may have no interpreter, shell or libc.
+The main container runs the module image with the runner as its command.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -22,8 +22,11 @@ from captf_controllers.api.workspace import DEFAULT_IMAGE_PULL_POLICY, ImagePull
 from captf_controllers.jobs.attachments import reports_variable
 from captf_controllers.jobs.operations import FALLBACK_OPS, MUTATING
 from captf_controllers.jobs.policy import EffectivePolicy
+from captf_controllers.jobs.resources import divide
 from captf_controllers.jobs.views import SOURCE_CONTAINER, JobFingerprints
 from captf_controllers.runner.flags import LOG_LEVEL_VARIABLE, PARALLELISM_VARIABLE
+from captf_controllers.runner.service_account import DIRECTORY as TOKEN_DIRECTORY
+from captf_controllers.runner.sidecar.client import VARIABLE as SIDECAR_VARIABLE
 from captf_runtime.objects import JOB, Object
 
 TERMINATION_GRACE_SECONDS: Final = 600
@@ -48,8 +51,18 @@ _JOB_UID_FIELD: Final = "metadata.labels['batch.kubernetes.io/controller-uid']"
 
 _LINEAGE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}", re.ASCII)
 
-# There is no CPU limit, because throttling makes Terraform providers exceed their own timeouts.
-_RESOURCES: Final = {"requests": {"cpu": "250m", "memory": "512Mi"}, "limits": {"memory": "2Gi"}}
+# An older --runner-image rejects the command `sidecar` with status 2. Its runner uses the token itself, so the
+# container only has to stay up.
+_ANY_RUNNER: Final = (
+    "trap 'exit 0' TERM; "
+    f'{{ {RUNNER_PATH} sidecar "$@" || {{ [ $? = 2 ] && sleep 2147483647; }}; }} & wait $!'
+)
+
+# The content of the volume that Kubernetes mounts with `automountServiceAccountToken`.
+_TOKEN_SOURCES: Final = (
+    {"serviceAccountToken": {"path": "token", "expirationSeconds": 3607}},
+    {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
+)
 _RESTRICTED: Final[Object] = {
     "allowPrivilegeEscalation": False,
     "capabilities": {"drop": ["ALL"]},
@@ -115,6 +128,8 @@ class JobRequest:
     restore: Restore | None = None
     runner_events: bool = True
     runner_image_has_cp: bool = False
+    #: The LimitRanges of the namespace.
+    limit_ranges: Sequence[Object] = ()
     image_fallbacks: tuple[str, ...] = ()
     state_lineage: str = ""
     #: An apply or destroy may leave resources with `destroy = false` running.
@@ -187,7 +202,7 @@ def build_job(request: JobRequest) -> Object:
         "activeDeadlineSeconds": policy.deadline_seconds,
         "template": {
             "metadata": _without_empty(pod),
-            "spec": msgspec.to_builtins(_without_empty(_pod_spec(request))),  # A deep copy.
+            "spec": msgspec.to_builtins(_pod_spec(request)),  # A deep copy.
         },
     }
     return {
@@ -240,18 +255,20 @@ def _pod_spec(request: JobRequest) -> Object:
     context.setdefault("seccompProfile", {"type": "RuntimeDefault"})
     # Makes the 0440 files of Secret volumes readable for whatever user the image runs as.
     context.setdefault("fsGroup", RUNNER_UID)
-    return {
+    module_resources, sidecar_resources = divide(policy.resources, request.limit_ranges)
+    spec = {
         "restartPolicy": "Never",
         "terminationGracePeriodSeconds": TERMINATION_GRACE_SECONDS,
         "serviceAccountName": request.service_account,
         "securityContext": context,
-        "initContainers": [_init_container(request)],
-        "containers": [_source_container(request)],
+        "initContainers": [_sidecar(request, sidecar_resources)],
+        "containers": [_source_container(request, module_resources)],
         "volumes": [{"name": name, **source} for name, source in _volumes(request)],
         "imagePullSecrets": [{"name": name} for name in policy.image_pull_secrets],
         "nodeSelector": dict(policy.node_selector),
         "tolerations": msgspec.to_builtins(list(policy.tolerations)),
     }
+    return {**_without_empty(spec), "automountServiceAccountToken": policy.module_has_token}
 
 
 def _container_security_context(policy: EffectivePolicy) -> Object:
@@ -278,39 +295,60 @@ def _container_security_context(policy: EffectivePolicy) -> Object:
     return context
 
 
-def _resources(policy: EffectivePolicy) -> Object:
-    """Return the resources of both containers.
+def _sidecar(request: JobRequest, resources: Object) -> Object:
+    """Return the container that serves the state and copies the runner into the pod.
 
-    With equal values, a `spec.jobs.resources` that satisfies a LimitRange or ResourceQuota does so for the whole pod.
-    The pod reserves no more than the module container alone, because the containers never run at the same time.
+    The kubelet starts the module's container after the `postStart` hook has made the copy, and stops the sidecar only
+    after that container has exited. A separate init container or a startup probe would each add a second to the Job.
+    The hook uses `cp` if the image is known to have it. Otherwise the runner must unpack itself to make the copy.
     """
-    return _RESOURCES if policy.resources is None else policy.resources
-
-
-def _init_container(request: JobRequest) -> Object:
-    """Return the container that copies the runner into the pod.
-
-    It uses `cp` if the image is known to have it. Otherwise the runner copies itself, for which it must unpack and
-    start its interpreter.
-    """
-    copy_command = [CP_PATH, RUNNER_PATH] if request.runner_image_has_cp else [RUNNER_PATH, "copy"]
+    if request.runner_image_has_cp:
+        # With -f, a restarted sidecar can replace the running executable.
+        command, copy = [RUNNER_PATH, "sidecar"], [CP_PATH, "-f", RUNNER_PATH]
+    else:
+        command, copy = ["/bin/sh", "-c", _ANY_RUNNER, "sidecar"], [RUNNER_PATH, "copy"]
+    mounts: list[Object] = [
+        {"name": "runner", "mountPath": _BIN},
+        # The runner unpacks its code here, so the module must not share this volume.
+        {"name": "sidecar-tmp", "mountPath": _TMP},
+        {"name": "config", "mountPath": _CONFIG, "readOnly": True},
+    ]
+    if not request.policy.module_has_token:
+        mounts.append({"name": "token", "mountPath": TOKEN_DIRECTORY, "readOnly": True})
     return {
         "name": "runner",
         "image": request.runner_image,
-        "command": [*copy_command, f"{_BIN}/runner"],
-        "resources": _resources(request.policy),
+        "restartPolicy": "Always",
+        "command": command,
+        "args": runner_arguments(request),
+        "env": _runner_environment(request),
+        "lifecycle": {"postStart": {"exec": {"command": [*copy, f"{_BIN}/runner"]}}},
+        "resources": resources,
         "securityContext": {
             **_RESTRICTED,
             "runAsNonRoot": True,
             # Some platforms, such as OpenShift, allow only certain UIDs in a namespace. The pod's UID is one of them.
             "runAsUser": (request.policy.pod_security_context or {}).get("runAsUser") or RUNNER_UID,
         },
-        # A runner that copies itself first unpacks into /tmp. The root file system is read-only.
-        "volumeMounts": [{"name": "runner", "mountPath": _BIN}, {"name": "tmp", "mountPath": _TMP}],
+        "volumeMounts": mounts,
     }
 
 
-def _source_container(request: JobRequest) -> Object:
+def _runner_environment(request: JobRequest) -> list[Object]:
+    """Return the variables of both containers. They are not flags, which an older --runner-image would reject."""
+    debug = request.policy.log_level is not msgspec.UNSET
+    env: list[Object] = [
+        {"name": "KUBE_NAMESPACE", "value": request.target.namespace},
+        {"name": SIDECAR_VARIABLE, "value": f"{_BIN}/sidecar.json"},
+        reports_variable(request.target, request.name, debug=request.op if debug else None),
+    ]
+    if request.op == "destroy":
+        record = names.durable_inputs_secret(request.target.kind, request.target.name)
+        env.append({"name": "CAPTF_PROGRESS_RECORD", "value": record})
+    return env
+
+
+def _source_container(request: JobRequest, resources: Object) -> Object:
     policy = request.policy
     mounts: list[Object] = [
         {"name": "runner", "mountPath": _BIN, "readOnly": True},
@@ -325,18 +363,16 @@ def _source_container(request: JobRequest) -> Object:
     ]
     if request.needs_plan_key:
         mounts.append({"name": "plan-key", "mountPath": _PLAN_KEY, "readOnly": True})
-    debug = policy.log_level is not msgspec.UNSET
     options = {LOG_LEVEL_VARIABLE: policy.log_level, PARALLELISM_VARIABLE: policy.parallelism}
     env: list[Object] = [
         {"name": "TF_IN_AUTOMATION", "value": "1"},
         {"name": "TF_INPUT", "value": "0"},
         {"name": "HOME", "value": _WORK},
         {"name": "TMPDIR", "value": _TMP},
-        {"name": "KUBE_NAMESPACE", "value": request.target.namespace},
         {"name": "CHECKPOINT_DISABLE", "value": "1"},
         # The runner compares this with the UID in the per-run Secret, to detect a Job restored from a backup.
         {"name": "CAPTF_JOB_UID", "valueFrom": {"fieldRef": {"fieldPath": _JOB_UID_FIELD}}},
-        reports_variable(request.target, request.name, debug=request.op if debug else None),
+        *_runner_environment(request),
         # These are not flags, because an older --runner-image would reject an unknown flag.
         *(
             {"name": name, "value": str(value)}
@@ -345,10 +381,6 @@ def _source_container(request: JobRequest) -> Object:
         ),
         *policy.env,
     ]
-    if request.op == "destroy":
-        # This is not a flag, because an older --runner-image would reject an unknown flag and destroy nothing.
-        record = names.durable_inputs_secret(request.target.kind, request.target.name)
-        env.append({"name": "CAPTF_PROGRESS_RECORD", "value": record})
     return {
         "name": SOURCE_CONTAINER,
         "image": request.image,
@@ -358,7 +390,7 @@ def _source_container(request: JobRequest) -> Object:
         "terminationMessagePolicy": "File",
         "envFrom": [{"secretRef": {"name": request.credentials_secret}}],
         "env": env,
-        "resources": _resources(policy),
+        "resources": resources,
         "securityContext": _container_security_context(policy),
         "volumeMounts": mounts,
     }
@@ -368,8 +400,10 @@ def _volumes(request: JobRequest) -> Iterator[tuple[str, Object]]:
     def secret(name: str, **more: object) -> Object:
         return {"secret": {"secretName": name, **more, "defaultMode": _SECRET_MODE}}
 
-    for name in ("runner", "work", "tmp"):
+    for name in ("runner", "work", "tmp", "sidecar-tmp"):
         yield name, {"emptyDir": {}}
+    if not request.policy.module_has_token:
+        yield "token", {"projected": {"defaultMode": _SECRET_MODE, "sources": list(_TOKEN_SOURCES)}}
     run_secret = names.per_run_secret(request.name)
     if request.restore is None:
         yield "config", secret(run_secret)

@@ -27,8 +27,9 @@ from captf_controllers.jobs.security import unsafe_container_settings, unsafe_po
 from captf_controllers.ledger.access import JobEnvironment
 from captf_runtime.objects import Object
 
-RESERVED_ENV: Final = frozenset({"HOME", "TMPDIR", "CHECKPOINT_DISABLE"})
+RESERVED_ENV: Final = frozenset({"HOME", "TMPDIR", "CHECKPOINT_DISABLE", "CAPTF_SIDECAR"})
 _RESERVED_ENV_PREFIXES: Final = ("TF_", "KUBE_", "KUBERNETES_")
+_TOKEN_FIELD: Final = "jobs.automountServiceAccountToken"
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +68,12 @@ class EffectivePolicy:
     unsafe: tuple[str, ...] = ()
     log_level: str | UnsetType = UNSET
     parallelism: int | UnsetType = UNSET
+    automount_token: bool | UnsetType = UNSET
+
+    @property
+    def module_has_token(self) -> bool:
+        """Whether the module's container gets the ServiceAccount token."""
+        return self.automount_token is not False
 
 
 def is_reserved_env(name: str) -> bool:
@@ -117,6 +124,7 @@ def merge_policies(*levels: JobPolicy | None) -> EffectivePolicy:
         volumes=merged.volumes or (),
         log_level=merged.log_level or UNSET,
         parallelism=merged.parallelism or UNSET,
+        automount_token=UNSET if (token := merged.automount_service_account_token) is None else token,
     )
 
 
@@ -124,13 +132,15 @@ def _or(value: int | None, default: int) -> int:
     return default if value is None else value
 
 
-def restrict(policy: EffectivePolicy, patterns: Sequence[str]) -> EffectivePolicy:
+def restrict(
+    policy: EffectivePolicy, patterns: Sequence[str], *, allow_token: bool = True
+) -> EffectivePolicy:
     """Remove the settings that would give a Job's pod more privileges than the manager allows.
 
     These are forbidden security settings, and tolerations, labels and annotations whose keys match none of the
     patterns. Such a key can grant access to a control plane node, a network or a cloud role. Admission alone is not
     enough: it admits updates of a terminating object while no webhook answers, and machines and pools inherit from a
-    terminating TerraformCluster.
+    terminating TerraformCluster. Without `allow_token`, the module gets no ServiceAccount token.
     """
     container = list(unsafe_container_settings(policy.security_context or {}))
     pod = list(unsafe_pod_settings(policy.pod_security_context or {}))
@@ -142,8 +152,11 @@ def restrict(policy: EffectivePolicy, patterns: Sequence[str]) -> EffectivePolic
         disallowed.append(f"jobs.{field}[{key}]")
         return False
 
+    if not allow_token and policy.automount_token is True:
+        disallowed.append(_TOKEN_FIELD)
     return replace(
         policy,
+        automount_token=policy.automount_token if allow_token else False,
         tolerations=tuple(item for item in policy.tolerations if allowed("tolerations", item.key)),
         pod_labels={key: text for key, text in policy.pod_labels.items() if allowed("podLabels", key)},
         pod_annotations={
@@ -168,6 +181,11 @@ def policy_problem(policy: EffectivePolicy) -> str | None:
         return (
             f"the Job's pod holds cloud credentials and must not set {', '.join(policy.unsafe)}. Remove these "
             "settings from this object, or from the TerraformCluster that it inherits them from"
+        )
+    if _TOKEN_FIELD in policy.disallowed:
+        return (
+            f"the manager runs with --allow-module-token=false, so {_TOKEN_FIELD} must not be true. Set it to false on "
+            "this object, or on the TerraformCluster that it inherits it from"
         )
     if policy.disallowed:
         return (

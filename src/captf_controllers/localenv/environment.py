@@ -82,8 +82,7 @@ def find_runtime(name: str = "") -> Path:
 
 def write_runtime(path: Path, binary: Path) -> None:
     """Write the `/captf/runtime` script of a local module image. The script runs `binary` regardless of the PATH."""
-    script, _, _ = (MODULES / "local-runtime").read_text().rpartition("exec ")
-    path.write_text(f'{script}exec {shlex.quote(str(binary))} "$@"\n')
+    path.write_text(f'#!/bin/sh\nexec {shlex.quote(str(binary))} "$@"\n')
     path.chmod(0o755)
 
 

@@ -87,7 +87,8 @@ def machine_pool(
 
 
 def terraform_cluster(owner: Object, namespace: str = DEFAULT_NAMESPACE, **spec: object) -> Object:
-    spec = {"source": {"image": CLUSTER_IMAGE}, "identityRef": {"name": IDENTITY}, **spec}
+    isolated = {"automountServiceAccountToken": False}
+    spec = {"source": {"image": CLUSTER_IMAGE}, "identityRef": {"name": IDENTITY}, "jobs": isolated, **spec}
     return _owned(TERRAFORM_CLUSTER, owner, namespace, spec)
 
 

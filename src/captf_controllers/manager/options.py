@@ -100,7 +100,7 @@ class ManagerOptions:
     webhook_key_name: str = _flag("tls.key", "File name of the webhook server's private key.", "webhook")
     runner_image: str = _flag(
         "",
-        "Image of the init container that copies the runner into each Job. Defaults to $CAPTF_MANAGER_IMAGE, or "
+        "Image of each Job's sidecar, which also provides the runner. Defaults to $CAPTF_MANAGER_IMAGE, or "
         "else the image of the manager's own pod.",
         "runner",
     )
@@ -112,6 +112,12 @@ class ManagerOptions:
     )
     runner_events: bool = _flag(
         True, "Let the runner emit events when a run starts and when it takes a long time.", "runner"
+    )
+    allow_module_token: bool = _flag(
+        True,
+        "Allow modules to have the Job's ServiceAccount token. If false, no module gets it, whatever "
+        "spec.jobs.automountServiceAccountToken says.",
+        "runner",
     )
     job_pod_keys: tuple[str, ...] = _flag(
         (),

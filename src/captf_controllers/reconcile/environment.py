@@ -25,6 +25,7 @@ class Options:
     runner_image: str
     runner_image_has_cp: bool = False
     runner_events: bool = True
+    allow_module_token: bool = True
     job_pod_keys: tuple[str, ...] = ()
     watch_filter: str = ""
     drift_default_interval: float = 1800.0

@@ -89,7 +89,9 @@ def load_config(scope: Scope) -> None:
     options, cluster = scope.env.options, scope.owners.terraform_cluster
     accepted = read_accepted(scope.env.cache, scope.obj, cluster)
     config = resolve_config(scope.spec, scope.status, cluster, options.drift_default_interval, accepted)
-    scope.config = replace(config, jobs=restrict(config.jobs, options.job_pod_keys))
+    scope.config = replace(
+        config, jobs=restrict(config.jobs, options.job_pod_keys, allow_token=options.allow_module_token)
+    )
     if config.remember_policy:
         scope.update_status(effective_deletion_policy=config.deletion_policy)
     scope.update_status(state_secret_suffix=scope.owner.suffix)

@@ -1,4 +1,4 @@
-"""The runner's command line: `copy`, `run` and `version`."""
+"""The runner's command line: `copy`, `run`, `sidecar` and `version`."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from captf_controllers.runner.log import Log
 USAGE = """\
 usage: runner copy <dest>                 copy this program to <dest>
        runner run --op=<operation> ...    run one operation of the module image's runtime
+       runner sidecar --op=<op> ...       serve the state and the reports of that run
        runner version | runner --version  print the version
 
 operations: apply, destroy, refresh, drift, plan, restore
@@ -34,6 +35,8 @@ def main(arguments: Sequence[str]) -> int:
     settings = Settings()
     if command == "run":
         return _run(settings, leading, rest)
+    if command == "sidecar":
+        return _sidecar(settings, leading, rest)
     try:
         positional = parse_global(settings, flags, os.environ)
     except UsageError as error:
@@ -76,6 +79,22 @@ def _run(settings: Settings, leading: Sequence[str], arguments: Sequence[str]) -
         return _usage_error(problem)
     environ = workspace.original_environment(os.environ) if executable.is_frozen() else os.environ
     return run.execute(settings, environ, interruption, log)
+
+
+def _sidecar(settings: Settings, leading: Sequence[str], arguments: Sequence[str]) -> int:
+    """Execute `runner sidecar`, which takes the flags of the run that it serves."""
+    from captf_controllers.runner.sidecar import client, server
+
+    try:
+        parse_global(settings, leading, os.environ)
+        parse_run(settings, arguments)
+    except UsageError as error:
+        return _usage_error(str(error))
+    if not os.environ.get(client.VARIABLE):
+        return _usage_error(
+            f"{client.VARIABLE} must name the file in which the sidecar publishes its address"
+        )
+    return server.serve(settings, os.environ, Log(settings.log_level, settings.log_format))
 
 
 def _copy(destination: str, settings: Settings) -> int:

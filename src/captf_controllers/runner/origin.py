@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from captf_controllers.runner.service_account import ServiceAccount, path_of
-from captf_controllers.runner.text import at, text_at
+from captf_controllers.runner.sidecar.client import Sidecar
 
 #: The UID of the Job, from a label of the pod.
 JOB_UID_VARIABLE = "CAPTF_JOB_UID"
@@ -14,12 +13,17 @@ JOB_UID_VARIABLE = "CAPTF_JOB_UID"
 JOB_UID_FILE = "job-uid"
 SECRET_NAME_FILE = "secret-name"
 
-_TIMEOUT = 30.0
+_TIMEOUT = 35.0
 
 
 def expected_job_uid(root: Path) -> str:
     """Return the UID of the Job that the manager created, or "" if the manager did not record it."""
     return _read(root / JOB_UID_FILE)
+
+
+def secret_name(root: Path) -> str:
+    """Return the name of the per-run Secret, or "" if the manager did not record it."""
+    return _read(root / SECRET_NAME_FILE)
 
 
 def is_copy(root: Path, environ: Mapping[str, str]) -> bool:
@@ -36,12 +40,7 @@ def is_copy(root: Path, environ: Mapping[str, str]) -> bool:
         return False
     if actual != expected:
         return True
-    if not (name := _read(root / SECRET_NAME_FILE)):
-        return False
-    path = path_of("/api/v1", environ.get("KUBE_NAMESPACE", ""), "secrets", name)
-    secret = ServiceAccount.of(environ).request("GET", path, about=f"Secret {name}", timeout=_TIMEOUT)
-    owners = at(secret, "metadata").get("ownerReferences") or ()
-    return all(text_at(owner, "uid") != expected for owner in owners)
+    return bool(secret_name(root) and Sidecar.of(environ).call("GET", "/origin", timeout=_TIMEOUT)["copy"])
 
 
 def _read(file: Path) -> str:

@@ -39,7 +39,8 @@ from captf_controllers.runner.report.apply_progress import DestroyProgress, Prog
 from captf_controllers.runner.report.attachments import read_plan_report, save_debug_log, save_report
 from captf_controllers.runner.report.document import Failure, Result, Step, round_seconds, write_result
 from captf_controllers.runner.report.events import post
-from captf_controllers.runner.service_account import ApiError, ServiceAccount, service_account_directory
+from captf_controllers.runner.service_account import ApiError, service_account_directory
+from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.runner.state import restoration
 from captf_controllers.runner.state.backend import Backend
 from captf_controllers.runner.state.state_upload import STEP as UPLOAD_STEP
@@ -129,11 +130,10 @@ class Run:
         self.key = _read_key(settings.plan_key_file) if self.guarded or settings.op == "plan" else b""
         self.backend = Backend(runtime, environ)
         self.backup_file = self.root.parent / "restore.tfstate"
-        self.backup: list[bytes] = []
         if settings.op == "restore":
-            self.backup = restoration.read_chunks(Path(settings.config), settings.restore_chunks)
+            backup = restoration.read_chunks(Path(settings.config), settings.restore_chunks)
             try:
-                write_private(self.backup_file, restoration.assemble(self.backup)[0])
+                write_private(self.backup_file, restoration.assemble(backup)[0])
             except OSError as error:
                 raise PrepareError(f"the restored state cannot be written: {error.strerror}") from None
         self.expected_job_uid = origin.expected_job_uid(self.root)
@@ -147,7 +147,7 @@ class Run:
         self._announce()
         self.result.verification = self.verification.report()
         try:
-            self.backend.initialise(self.backup)
+            self.backend.initialise()
             match self.settings.op:
                 case "apply":
                     self._apply()
@@ -470,8 +470,8 @@ class Run:
         """Run `terraform apply` or `destroy`, record its progress, and upload a state that it could not store."""
         ui = UiReader(self.redact, on_wait=lambda line: self._post_event("RunWaiting", line))
         progress = self._begin_apply(ui, plan or NO_CHANGES)
-        if self.settings.op == "destroy" and (record := self.environ.get("CAPTF_PROGRESS_RECORD")):
-            ui.on_caught_up = DestroyProgress(self.environ, record, self.settings.job_name, self.log).count
+        if self.settings.op == "destroy" and self.environ.get("CAPTF_PROGRESS_RECORD"):
+            ui.on_caught_up = DestroyProgress(self.environ, self.log).count
         failure = None
         try:
             self.runtime.step(self.settings.op, "apply", *self.locking, "-json", *arguments, ui=ui)
@@ -512,12 +512,12 @@ class Run:
 
     def _progress(self) -> Progress | None:
         """Return the object that records the apply's progress on a Secret, or None if this Job records no progress."""
-        settings, namespace = self.settings, self.environ.get("KUBE_NAMESPACE", "")
+        settings = self.settings
         if settings.op != "apply" or not settings.attempt_record:
             return None
         job_uid = self.expected_job_uid and self.environ.get(origin.JOB_UID_VARIABLE, "")
-        account = ServiceAccount.of(self.environ)
-        return Progress(account, namespace, settings.attempt_record, settings.job_name, self.log, job_uid)
+        sidecar = Sidecar.of(self.environ)
+        return Progress(sidecar, settings.attempt_record, settings.job_name, self.log, job_uid)
 
     def _begin_apply(self, ui: UiReader, plan: Plan) -> Progress | None:
         """Write the start of the apply, and the resources that it will create, to the progress annotation.

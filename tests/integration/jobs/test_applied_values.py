@@ -34,7 +34,7 @@ from captf_controllers.rbac.sweep import sweep_namespace
 from captf_controllers.reconcile.launch import start
 from captf_controllers.runner.plan.verification import REQUEST_FILE
 from captf_controllers.webhooks.workload import check_workload
-from captf_runtime.objects import JOB, ROLE_BINDING, SECRET, SERVICE_ACCOUNT, Object, name_of
+from captf_runtime.objects import JOB, LIMIT_RANGE, ROLE_BINDING, SECRET, SERVICE_ACCOUNT, Object, name_of
 
 OTHER_IMAGE = "example.com/modules/x:v2"
 APPLIED_MIRROR, NEW_MIRROR = names.credential_mirror(IDENTITY), names.credential_mirror("new")
@@ -828,8 +828,9 @@ class TestEditsWithoutAdmission:
         assert "activeJob" not in case.status
 
 
-@pytest.mark.parametrize("jobs", [{}, {"resources": {"requests": {"cpu": "1"}, "limits": {"cpu": "2"}}}])
-def test_init_container_has_the_resources_of_the_module_container(case: Case, jobs: Object) -> None:
-    case.destroying(jobs=jobs)
-    (init,), (module,) = pod_of(case)["initContainers"], pod_of(case)["containers"]
-    assert init["resources"] == module["resources"] == jobs.get("resources", module["resources"])
+def test_sidecar_shares_the_resources_of_the_job_under_a_limit_range(case: Case) -> None:
+    limits = {"limits": [{"type": "Container", "min": {"cpu": "250m"}}]}
+    case.harness.create(LIMIT_RANGE, {"metadata": {"name": "minimum"}, "spec": limits}, TEAM)
+    case.destroying(jobs={"resources": {"requests": {"cpu": "1"}}})
+    (sidecar,), (module,) = pod_of(case)["initContainers"], pod_of(case)["containers"]
+    assert [one["resources"]["requests"]["cpu"] for one in (sidecar, module)] == ["250m", "750m"]

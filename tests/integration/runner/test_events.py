@@ -6,7 +6,6 @@ import json
 import re
 import socket
 import sys
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -100,12 +99,8 @@ def test_unusable_reference_turns_events_off(pod: Pod, reference: str) -> None:
     assert events(pod) == []
 
 
-@pytest.mark.parametrize("missing", ["KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT", "ca.crt"])
-def test_without_in_cluster_configuration_events_are_off(pod: Pod, missing: str) -> None:
-    if missing == "ca.crt":
-        Path(pod.image.environ["CAPTF_SERVICE_ACCOUNT_DIR"], missing).unlink()
-    else:
-        del pod.image.environ[missing]
+def test_without_a_sidecar_events_are_off(pod: Pod) -> None:
+    pod.image.api_access = {}
     ran = run(pod, "refresh")
     assert (ran.exit, ran.stderr.count("cannot post Kubernetes Events")) == (0, 1)
 
@@ -114,7 +109,7 @@ def test_unresponsive_server_delays_the_run_only_briefly(pod: Pod) -> None:
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         silent.listen()
-        pod.image.environ["KUBERNETES_SERVICE_PORT"] = str(silent.getsockname()[1])
+        pod.image.api_access["KUBERNETES_SERVICE_PORT"] = str(silent.getsockname()[1])
         ran = pod.image.run("refresh", f"--event-object={REFERENCE}")  # with the production timeout
     assert ran.exit == 0
     assert "event could not be posted" in ran.stderr

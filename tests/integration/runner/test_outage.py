@@ -24,6 +24,7 @@ from tests.integration.runner.test_state import BASE, CONFIG, LINEAGE, STATE, TE
 from tests.support.fake_runtime import change
 
 from captf_controllers.api import ledger_keys, storage_keys
+from captf_controllers.runner.sidecar.client import Sidecar
 from captf_runtime.objects import LEASE, SECRET, uid_of
 from captf_runtime.testing.faults import Match, forbidden, unavailable
 from captf_runtime.testing.waiting import eventually
@@ -59,10 +60,10 @@ def finish(pod: Pod, process: subprocess.Popen[str]) -> Any:
     return pod.image.ran(process.returncode, stdout, stderr)
 
 
-def lock_as(pod: Pod, host: str) -> None:
-    info = {"ID": "lock-1", "Who": f"user@{host}", "Created": datetime.now(UTC).isoformat()}
+def lock_as(pod: Pod, host: str, lock_id: str = "lock-1") -> None:
+    info = {"ID": lock_id, "Who": f"user@{host}", "Created": datetime.now(UTC).isoformat()}
     metadata = {"name": f"lock-{BASE}", "annotations": {storage_keys.LOCK_INFO: json.dumps(info)}}
-    pod.client.create(LEASE, {"metadata": metadata, "spec": {"holderIdentity": "lock-1"}}, TEAM)
+    pod.client.create(LEASE, {"metadata": metadata, "spec": {"holderIdentity": lock_id}}, TEAM)
 
 
 def lock_holder(pod: Pod) -> str | None:
@@ -106,7 +107,7 @@ def test_planned_creations_that_never_started_are_dropped_when_the_runtime_crash
 @pytest.mark.parametrize("op", ["apply", "destroy", "refresh"])
 def test_upload_outlasts_an_outage_and_releases_the_lock_of_its_own_pod(pod: Pod, op: str) -> None:
     process = start(pod, SAVES_LOCALLY, op)
-    lock_as(pod, POD_NAME)
+    lock_as(pod, POD_NAME, Sidecar.of(pod.image.environ).lock_id)
     outage = pod.server.faults.add(Match(resource="leases"), unavailable(), times=3)
     proceed(pod)
     ran = finish(pod, process)

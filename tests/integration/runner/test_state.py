@@ -89,12 +89,13 @@ def pod(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Pod]:
         (tmp_path / "image").mkdir()
         image = FakeImage(tmp_path / "image")
         address = urlsplit(server.url)
-        image.environ |= {
+        image.api_access = {
             "KUBERNETES_SERVICE_HOST": str(address.hostname),
             "KUBERNETES_SERVICE_PORT": str(address.port),
             "CAPTF_SERVICE_ACCOUNT_DIR": str(account),
         }
         yield Pod(server, client, image)
+        image.stop_sidecar()
 
 
 @pytest.mark.real_apiserver
@@ -141,26 +142,24 @@ def test_base_of_a_large_state_is_written_last(pod: Pod) -> None:
     assert name_of(order[-1]) == BASE
 
 
-@pytest.mark.parametrize(
-    ("state", "holder", "left"), [(None, "own", None), (None, "x", "x"), (STATE, "own", "own")]
-)
-def test_stale_lock_on_a_missing_state_is_released_before_init(
+@pytest.mark.parametrize("state", [None, STATE])
+@pytest.mark.parametrize(("holder", "left"), [("stale", None), ("x", "x")])
+def test_only_the_named_stale_lock_is_released(
     pod: Pod, state: bytes | None, holder: str, left: str | None
 ) -> None:
-    """Without a state, `init` needs the lock to create one. With a state, `force-unlock` releases the lock."""
     if state is not None:
         pod.put(BASE, state)
     pod.lock(holder)
-    assert pod.image.run("refresh", *CONFIG, "--force-unlock=own").exit == 0
+    ran = pod.image.run("refresh", *CONFIG, "--force-unlock=stale", "--lock-timeout=0")
     assert pod.client.get(LEASE, f"lock-{BASE}", TEAM)["spec"].get("holderIdentity") == left
-    assert pod.called()[1:3] == ["init", "force-unlock"]
+    assert ran.exit == (state is None and holder == "x"), "the first state is created under the lock"
 
 
 @pytest.mark.parametrize(
     ("present", "holder", "backup", "stored", "error"),
     [
         pytest.param(state(9), "", STATE, state(9), "", id="readable"),
-        pytest.param(b"noise", "of-alice", STATE, b"noise", "locked by of-alice", id="locked"),
+        pytest.param(b"noise", "of-alice", STATE, b"noise", "(lock ID of-alice)", id="locked"),
         pytest.param(b"noise", "stale", STATE, STATE, "", id="stale lock"),
         pytest.param(b"noise", "", STATE[:-9], b"noise", "the backup ends in the middle", id="damaged"),
     ],
@@ -170,7 +169,7 @@ def test_restore_writes_directly_only_over_an_unlocked_unreadable_state(
 ) -> None:
     pod.put(BASE, present)
     pod.lock(holder)
-    ran = pod.restore(backup, flags=("--force-unlock=stale",))
+    ran = pod.restore(backup, flags=("--force-unlock=stale", "--lock-timeout=0"))
     assert (ran.exit, pod.stored(), "init" in pod.called()) == (bool(error), {BASE: stored}, not error)
     assert not error or error in ran.error["tail"]
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import copy
 import json
 import os
+import signal
+import subprocess
 from pathlib import Path
 
 import msgspec
@@ -21,7 +23,7 @@ from captf_controllers.jobs.podspec import (
     build_job,
     runner_arguments,
 )
-from captf_controllers.jobs.policy import environment_of, merge_policies
+from captf_controllers.jobs.policy import environment_of, merge_policies, policy_problem, restrict
 
 GOLDEN = Path(__file__).parent / "golden"
 
@@ -224,3 +226,44 @@ def test_log_level_and_parallelism_reach_the_runner_and_are_not_part_of_the_job_
     assert (env["CAPTF_RUNTIME_LOG_LEVEL"], env["CAPTF_PARALLELISM"]) == ("Debug", "2")
     assert json.loads(env["CAPTF_REPORTS"])["debug"] == f"captf-debug-drift-{MACHINE.suffix}"
     assert environment_of(policy) == environment_of(merged())
+
+
+@pytest.mark.parametrize(
+    ("setting", "allowed", "has_token", "valid"),
+    [
+        (None, True, True, True),
+        (True, True, True, True),
+        (False, True, False, True),
+        (None, False, False, True),
+        (True, False, False, False),
+    ],
+)
+def test_module_gets_the_token_only_if_the_spec_and_the_manager_allow_it(setting, allowed, has_token, valid):
+    policy = restrict(merged(automountServiceAccountToken=setting), (), allow_token=allowed)
+    spec = pod_of(build_job(request(policy=policy)))
+    assert (spec["automountServiceAccountToken"], policy_problem(policy) is None) == (has_token, valid)
+    sidecar, source = (
+        {mount["name"]: mount for mount in spec[name][0]["volumeMounts"]}
+        for name in ("initContainers", "containers")
+    )
+    assert ("token" in sidecar, "token" in source) == (not has_token, False)
+    assert all(source[name].get("readOnly") for name in sidecar.keys() & source.keys())
+
+
+@pytest.mark.parametrize(("status", "stays_up"), [(2, True), (1, False)])
+def test_sidecar_of_an_older_runner_image_stays_up_until_sigterm(tmp_path, status, stays_up):
+    (tmp_path / "runner").write_text(f"#!/bin/sh\nexit {status}\n")
+    (tmp_path / "sleep").write_text("#!/bin/sh\necho waiting\nexec /bin/sleep 600\n")
+    for name in ("runner", "sleep"):
+        (tmp_path / name).chmod(0o755)
+    command = pod_of(build_job(request()))["initContainers"][0]["command"]
+    with subprocess.Popen(
+        [part.replace("/runner", "runner") for part in command],
+        env={"PATH": str(tmp_path)},
+        stdout=subprocess.PIPE,
+        start_new_session=True,
+    ) as process:
+        assert (process.stdout.readline() == b"waiting\n") is stays_up
+        if stays_up:
+            os.killpg(process.pid, signal.SIGTERM)
+        assert process.wait(60) == (0 if stays_up else 1)

@@ -33,8 +33,9 @@ from typing import Any
 
 from captf_controllers.runner.backoff import for_seconds, retry
 from captf_controllers.runner.log import Log
-from captf_controllers.runner.service_account import ApiError, ServiceAccount, path_of
-from captf_controllers.runner.text import json_object, text_at, truncate
+from captf_controllers.runner.service_account import ApiError
+from captf_controllers.runner.sidecar.client import Sidecar
+from captf_controllers.runner.text import truncate
 
 ANNOTATION = "captf.io/apply-progress"
 DESTROY_ANNOTATION = "captf.io/destroy-progress"
@@ -65,8 +66,7 @@ class Progress:
     `job_uid` is the UID that the manager confirmed for the Job, or "" if it did not confirm one.
     """
 
-    account: ServiceAccount
-    namespace: str
+    sidecar: Sidecar
     secret: str
     job: str
     log: Log
@@ -78,7 +78,7 @@ class Progress:
     _planned: dict[str, str] = field(default_factory=dict)
     _creating: dict[str, str] = field(default_factory=dict)
     _replacing: set[str] = field(default_factory=set)
-    _stored: dict[str, Any] | None = None
+    _version: str = ""
     _dirty: bool = False
     _pause_until: float = 0.0
     _count: tuple[int, int] = (0, 0)
@@ -153,10 +153,10 @@ class Progress:
         """
 
         def mark() -> None:
-            secret, recorded = self._read()
+            version, recorded = self._read()
             if not recorded.get("ended"):
                 note = "was restored from a backup, and the original Job may have continued after the backup"
-                self._put(secret, {"since": _now(), **recorded, "uncertain": note})
+                self._put(version, {"since": _now(), **recorded, "uncertain": note})
 
         with suppress(RecordMismatchError):
             retry(mark, for_seconds(_END_RETRY_SECONDS))
@@ -169,31 +169,31 @@ class Progress:
             self._pause_until = time.monotonic() + _TIMEOUT
 
     def _write(self, attempts: int = _CONFLICT_ATTEMPTS) -> None:
-        stored, self._stored = self._stored or self._read_own(), None
+        version, self._version = self._version or self._read_own(), ""
         try:
-            self._stored = self._put(stored, self._document())
+            self._version = self._put(version, self._document())
         except ApiError as error:
             if error.status != HTTPStatus.CONFLICT or attempts == 1:
                 raise
             self._write(attempts - 1)
         self._dirty, self._written_count, self._written_at = False, self._count, time.monotonic()
 
-    def _put(self, secret: dict[str, Any], document: dict[str, Any]) -> dict[str, Any]:
-        secret["metadata"].pop("managedFields", None)
-        secret["metadata"]["annotations"][ANNOTATION] = json.dumps(document)
-        return _request(self.account, self.namespace, self.secret, "PUT", secret)
+    def _put(self, version: str, document: dict[str, Any]) -> str:
+        body = {"version": version, "document": document}
+        return str(self.sidecar.call("PUT", "/progress", body, timeout=_TIMEOUT)["version"])
 
-    def _read(self) -> tuple[dict[str, Any], dict[str, Any]]:
-        secret = _request(self.account, self.namespace, self.secret, "GET")
-        recorded = json_object(text_at(secret, "metadata", "annotations", ANNOTATION)) or {}
+    def _read(self) -> tuple[str, dict[str, Any]]:
+        """Return the Secret's resourceVersion and the recorded progress."""
+        found = self.sidecar.call("GET", "/progress", timeout=_TIMEOUT)
+        version, recorded = found["version"], found["document"]
         if recorded.get("job") != self.job:
             raise RecordMismatchError(
                 f"the progress annotation of Secret {self.secret} does not belong to Job {self.job}"
             )
-        return secret, recorded
+        return version, recorded
 
-    def _read_own(self) -> dict[str, Any]:
-        secret, recorded = self._read()
+    def _read_own(self) -> str:
+        version, recorded = self._read()
         unfinished = (
             recorded.get("since") and not recorded.get("ended") and recorded.get("run") != self._run_id
         )
@@ -203,7 +203,7 @@ class Progress:
             raise RecordMismatchError(
                 f"Secret {self.secret} records that another pod of Job {self.job} started this apply"
             )
-        return secret
+        return version
 
     def _document(self) -> dict[str, Any]:
         document: dict[str, Any] = {
@@ -237,8 +237,8 @@ class DestroyProgress:
     A short destroy reports nothing. A failed report is logged and does not fail the destroy.
     """
 
-    def __init__(self, environ: Mapping[str, str], secret: str, job: str, log: Log) -> None:
-        self._environ, self._secret, self._job, self._log = environ, secret, job, log
+    def __init__(self, environ: Mapping[str, str], log: Log) -> None:
+        self._environ, self._log = environ, log
         self._written, self._tried_at = (0, 0), time.monotonic()
 
     def count(self, done: int, planned: int) -> None:
@@ -247,20 +247,13 @@ class DestroyProgress:
             return
         self._tried_at = time.monotonic()
         try:
-            target = ServiceAccount.of(self._environ), self._environ.get("KUBE_NAMESPACE", ""), self._secret
-            stored, text = _request(*target, "GET"), json.dumps({"job": self._job, "count": (done, planned)})
-            stored.setdefault("metadata", {}).setdefault("annotations", {})[DESTROY_ANNOTATION] = text
-            _request(*target, "PUT", stored)
+            sidecar = Sidecar.of(self._environ)
+            version = sidecar.call("GET", "/progress", timeout=_TIMEOUT)["version"]
+            body = {"version": version, "document": {"count": (done, planned)}}
+            sidecar.call("PUT", "/progress", body, timeout=_TIMEOUT)
             self._written = done, planned
         except ApiError as error:
             self._log.warning("the progress of the destroy could not be recorded", reason=str(error))
-
-
-def _request(
-    account: ServiceAccount, namespace: str, secret: str, method: str, body: object = None
-) -> dict[str, Any]:
-    path = path_of("/api/v1", namespace, "secrets", secret)
-    return account.request(method, path, body, about=f"Secret {secret}", timeout=_TIMEOUT)
 
 
 def _now() -> str:

@@ -16,8 +16,9 @@ from typing import Literal
 
 from captf_controllers.runner.backoff import for_seconds, retry
 from captf_controllers.runner.log import Log
-from captf_controllers.runner.service_account import ApiError, ServiceAccount, path_of
-from captf_controllers.runner.text import at, encoded, json_object, text_at
+from captf_controllers.runner.service_account import ApiError
+from captf_controllers.runner.sidecar.client import Sidecar
+from captf_controllers.runner.text import encoded, json_object, text_at
 
 #: A JSON object with the name of the Job (`job`), the names of the Secrets (`plan`, `log`, `debug`) and their
 #: other `metadata`.
@@ -48,22 +49,16 @@ def save_debug_log(path: Path, redact: Callable[[str], str], environ: Mapping[st
 
 def read_plan_report(environ: Mapping[str, str], log: Log) -> dict[str, str]:
     """Return the data of the report of the object's previous plan. It is empty if no such report can be read."""
-    if not (name := text_at(json_object(environ.get(VARIABLE, "")), "plan")):
+    if not text_at(json_object(environ.get(VARIABLE, "")), "plan"):
         return {}
-    path = path_of("/api/v1", environ.get("KUBE_NAMESPACE", ""), "secrets", name)
     try:
-        account = ServiceAccount.of(environ)
-        secret = retry(
-            lambda: account.request("GET", path, about=f"Secret {name}", timeout=_TIMEOUT), _while_transient()
-        )
+        sidecar = Sidecar.of(environ)
+        data = retry(lambda: sidecar.call("GET", "/reports/plan", timeout=_TIMEOUT), _while_transient())
     except ApiError as error:
         if error.status != HTTPStatus.NOT_FOUND:
             log.warning("the previous plan could not be read", reason=str(error))
         return {}
-    return {
-        key: base64.b64decode(value).decode(errors="replace")
-        for key, value in (secret.get("data") or {}).items()
-    }
+    return {key: base64.b64decode(value).decode(errors="replace") for key, value in data.items()}
 
 
 def _while_transient() -> Callable[[ApiError], bool]:
@@ -82,32 +77,14 @@ def save_report(
     The caller must have redacted `data`. A failure is logged and does not change the outcome of the run. Nothing is
     saved if the Job does not ask for reports.
     """
-    config = json_object(environ.get(VARIABLE, ""))
-    if not (name := text_at(config, report)):
+    if not text_at(json_object(environ.get(VARIABLE, "")), report):
         return
-    texts = {"job": text_at(config, "job"), **data}
-    secret = {
-        "metadata": {**at(config, "metadata"), "name": name},
-        "data": {
-            key: base64.b64encode(encoded(text) if isinstance(text, str) else text).decode()
-            for key, text in texts.items()
-        },
+    body = {
+        key: base64.b64encode(encoded(text) if isinstance(text, str) else text).decode()
+        for key, text in data.items()
     }
-    namespace, about = environ.get("KUBE_NAMESPACE", ""), f"Secret {name}"
-
-    def write(account: ServiceAccount) -> None:
-        try:
-            account.request(
-                "POST", path_of("/api/v1", namespace, "secrets"), secret, about=about, timeout=_TIMEOUT
-            )
-        except ApiError as error:
-            if error.status != HTTPStatus.CONFLICT:
-                raise
-            path = path_of("/api/v1", namespace, "secrets", name)
-            account.request("PUT", path, secret, about=about, timeout=_TIMEOUT)
-
     try:
-        account = ServiceAccount.of(environ)
-        retry(lambda: write(account), _while_transient())
+        sidecar = Sidecar.of(environ)
+        retry(lambda: sidecar.call("PUT", f"/reports/{report}", body, timeout=_TIMEOUT), _while_transient())
     except ApiError as error:
         log.warning(f"the {report} of this run could not be saved", reason=str(error))

@@ -1,1 +1,1 @@
-"""Reads, locks, writes and restores the Terraform state during a Job."""
+"""Prepares, verifies, uploads and restores the Terraform state from the module's container."""

@@ -10,11 +10,14 @@ from pathlib import Path
 from typing import Any
 
 from captf_controllers.runner.terraform.workspace import PrepareError
+from captf_controllers.runner.text import json_object
 
 MAX_CHUNKS = 32
 MAX_BYTES = 16 << 20
 #: The limit for the stored state. It exceeds the manager's limit, because a run can grow the state beyond that.
 MAX_STORED_BYTES = 128 << 20
+#: Bounds the memory of a parsed state. Values are estimated by counting commas and brackets.
+MAX_STORED_VALUES = 10_000_000
 
 _GZIP = 16 + zlib.MAX_WBITS
 # The leading `module.<name>` parts of an address. A quoted key may contain dots, brackets and escaped quotes.
@@ -37,21 +40,24 @@ def read_chunks(config: Path, chunks: int) -> list[bytes]:
     return found
 
 
-def is_plain_state(document: dict[str, Any]) -> bool:
-    """Return whether a JSON object is an unencrypted state of version 4."""
-    return document.get("version") == 4 and "encryption_version" not in document
+def parse_state(content: bytes) -> dict[str, Any] | None:
+    """Parse a state. Return None unless it is an unencrypted state of version 4 with at most `MAX_STORED_VALUES`."""
+    if sum(map(content.count, (b",", b"[", b"{"))) > MAX_STORED_VALUES:
+        return None
+    document = json_object(content)
+    return (
+        document
+        if document and document.get("version") == 4 and "encryption_version" not in document
+        else None
+    )
 
 
 def state_of(chunks: Sequence[bytes]) -> dict[str, Any] | None:
-    """Decompress and parse a Terraform state from the data of its Secrets.
-
-    Return None if they hold no unencrypted state.
-    """
+    """Decompress and parse a Terraform state from the data of its Secrets. Return None if it is unreadable."""
     try:
-        _, document = assemble(chunks, MAX_STORED_BYTES)
+        return parse_state(decompress(chunks, MAX_STORED_BYTES))
     except PrepareError:
         return None
-    return document if isinstance(document, dict) and is_plain_state(document) else None
 
 
 def decompress(chunks: Sequence[bytes], limit: int) -> bytes:

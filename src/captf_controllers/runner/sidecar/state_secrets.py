@@ -1,9 +1,4 @@
-"""Direct access to the Secrets that store the state, for tasks that the runtime (Terraform or OpenTofu) cannot do.
-
-The runtime cannot initialise on an unreadable state, and it creates an empty state where none exists. A restore
-therefore writes the backup into the Secrets before `init`. Every other run checks here that the state is still the one
-that its Job was created for.
-"""
+"""The Secrets that store a state, in the format of Terraform's `kubernetes` backend."""
 
 from __future__ import annotations
 
@@ -71,8 +66,8 @@ class StateSecrets:
 
         Return those Secrets. `listed` holds the ones that a list by label has found.
 
-        The backend reads by label and writes by name. If a chunk lacked a label, the runtime would see no state, create
-        everything again and overwrite the chunk. Chunks that are not in `listed` are therefore read by name until the
+        A state is read by label and written by name. If a chunk lacked a label, the state would seem to be missing and
+        the chunk would be overwritten. Chunks that are not in `listed` are therefore read by name until the
         state is complete.
         """
         others = {secret["metadata"]["name"]: secret for secret in listed}
@@ -144,7 +139,8 @@ class StateSecrets:
         except ApiError as error:
             if missing_ok and error.status == HTTPStatus.NOT_FOUND:
                 return {}
-            raise
+            # Without the status. Terraform gives 404 and 409 a meaning, and retries only a server error.
+            raise ApiError(str(error)) from None
 
     def _path(self, *name: str) -> str:
         return path_of("/api/v1", self.namespace, "secrets", *name)

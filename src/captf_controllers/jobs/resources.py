@@ -1,0 +1,92 @@
+"""Divides a Job's compute resources between the module's container and the sidecar. All functions are pure.
+
+A sidecar's resources count towards the pod's total, which a ResourceQuota and the scheduler see. The sidecar therefore
+gets the explicit value 0, which reserves nothing and sets no limit. Its own size limits bound its memory.
+
+A LimitRange with a minimum or a ratio rejects 0. The sidecar then takes a share of the module's values. The total
+grows only if it is too small for two containers of the minimum size.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterator, Sequence
+from fractions import Fraction
+from typing import Final
+
+from captf_runtime.objects import Object
+
+# There is no CPU limit, because throttling makes Terraform providers exceed their own timeouts.
+_DEFAULT: Final = {"requests": {"cpu": "250m", "memory": "512Mi"}, "limits": {"memory": "2Gi"}}
+_SHARED: Final = ("cpu", "memory", "ephemeral-storage")
+_SHARE: Final = Fraction(1, 8)
+#: The sidecar's share of a memory limit is at least this, up to half of the limit.
+_SIDECAR_MEMORY: Final = 128 << 20
+
+_QUANTITY: Final = re.compile(r"\+?([0-9.]{1,32}(?:[eE][+-]?[0-9]{1,2})?)([KMGTPE]i|[numkMGTPE])?")
+_SUFFIXES: Final = {
+    **{name: Fraction(1000) ** power for power, name in enumerate((*"num", None, *"kMGTPE"), -3)},
+    **{f"{name}i": Fraction(1024) ** power for power, name in enumerate("KMGTPE", 1)},
+}
+
+
+def divide(configured: Object | None, limit_ranges: Sequence[Object]) -> tuple[Object, Object]:
+    """Return the `resources` of the module's container and of the sidecar.
+
+    Args:
+        configured: `spec.jobs.resources`, or None for the default.
+        limit_ranges: the LimitRanges of the namespace.
+    """
+    whole: Object = _DEFAULT if configured is None else configured
+    rules = [
+        rule
+        for one in limit_ranges
+        for rule in one["spec"].get("limits") or ()
+        if rule["type"] == "Container"
+    ]
+    module: Object = {**whole}
+    sidecar: Object = {}
+    for name in _SHARED:
+        amounts = _admitted(whole, rules, name)
+        minimum = max(_values(rules, "min", name), default=Fraction(0))
+        if amounts.get("requests") and (minimum or any(_values(rules, "maxLimitRequestRatio", name))):
+            # Requests and limits are scaled by the same factor, which preserves their ratio.
+            least, share = minimum / amounts["requests"], _SHARE
+            if name == "memory" and amounts.get("limits"):
+                share = max(share, min(_SIDECAR_MEMORY / amounts["limits"], Fraction(1, 2)))
+            share = max(share, least)
+            for side, amount in amounts.items():
+                module[side] = {**(module.get(side) or {}), name: _text(name, amount * max(1 - share, least))}
+                sidecar.setdefault(side, {})[name] = _text(name, amount * share)
+        else:
+            for side in amounts:
+                sidecar.setdefault(side, {})[name] = "0"
+    return module, sidecar
+
+
+def _admitted(resources: Object, rules: Sequence[Object], name: str) -> dict[str, Fraction]:
+    """Return the request and the limit of one resource after the API server has filled in its defaults."""
+    limits = list(_values([resources], "limits", name))
+    found = {
+        "requests": [
+            *_values([resources], "requests", name),
+            *limits,
+            *_values(rules, "defaultRequest", name),
+        ],
+        "limits": [*limits, *_values(rules, "default", name)],
+    }
+    return {side: values[0] for side, values in found.items() if values}
+
+
+def _values(objects: Sequence[Object], field: str, name: str) -> Iterator[Fraction]:
+    """Yield the valid quantities at `field.name`. The API server reports an invalid one when the Job is created."""
+    for obj in objects:
+        match = _QUANTITY.fullmatch(str((obj.get(field) or {}).get(name)))
+        if match and match[1].count(".") <= 1 and match[1][:2].strip(".eE"):
+            yield Fraction(match[1]) * _SUFFIXES[match[2]]
+
+
+def _text(name: str, amount: Fraction) -> str:
+    """Format a quantity. It is rounded down, so that the two parts never exceed the whole."""
+    return f"{math.floor(amount * 1000)}m" if name == "cpu" else str(math.floor(amount))

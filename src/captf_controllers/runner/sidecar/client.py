@@ -1,0 +1,87 @@
+"""The runner's connection to the sidecar."""
+
+from __future__ import annotations
+
+import base64
+import http.client
+import json
+import time
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any
+
+from captf_controllers.runner.service_account import ApiError
+from captf_controllers.runner.text import json_object, text_at
+
+#: The environment variable with the path of the file in which the sidecar publishes its `Sidecar` record.
+VARIABLE = "CAPTF_SIDECAR"
+HOST = "127.0.0.1"
+
+_USER = "runner"
+_POLL_SECONDS = 0.02
+
+
+@dataclass(frozen=True, slots=True)
+class Sidecar:
+    """The address of a sidecar, and the ID of its state lock. A restarted sidecar keeps all values.
+
+    The password protects a sidecar that shares its loopback interface with other users, as in the local environment.
+    """
+
+    port: int
+    password: str
+    lock_id: str
+
+    @classmethod
+    def of(cls, environ: Mapping[str, str], wait: float = 0.0) -> Sidecar:
+        """Return the pod's sidecar. Raise `ApiError` if it does not listen within `wait` seconds."""
+        if not (path := environ.get(VARIABLE)):
+            raise ApiError(f"{VARIABLE} is not set, so the runner has no sidecar")
+        deadline = time.monotonic() + wait
+        while True:
+            try:
+                return cls(**json.loads(Path(path).read_bytes()))
+            except OSError:
+                if time.monotonic() >= deadline:
+                    raise ApiError("the sidecar has not started: check the log of container runner") from None
+            time.sleep(_POLL_SECONDS)
+
+    def publish(self, path: Path) -> None:
+        """Write this record to a file, atomically."""
+        temporary = path.with_name(f".{path.name}")
+        temporary.write_text(json.dumps(asdict(self)))
+        temporary.replace(path)
+
+    @property
+    def authorization(self) -> str:
+        """The `Authorization` header of every request."""
+        return "Basic " + base64.b64encode(f"{_USER}:{self.password}".encode()).decode()
+
+    def backend(self) -> dict[str, Any]:
+        """Return the `backend` block that makes Terraform store its state through this sidecar."""
+        addresses = dict.fromkeys(
+            ("address", "lock_address", "unlock_address"), f"http://{HOST}:{self.port}/state"
+        )
+        return {"http": {**addresses, "username": _USER, "password": self.password}}
+
+    def call(self, method: str, path: str, body: object = b"", *, timeout: float = 10.0) -> dict[str, Any]:
+        """Send one request and return the JSON response. A `body` that is not bytes is sent as JSON.
+
+        Raises:
+            ApiError: the sidecar is unreachable or rejected the request, or its own Kubernetes request failed.
+        """
+        content = body if isinstance(body, bytes) else json.dumps(body).encode()
+        connection = http.client.HTTPConnection(HOST, self.port, timeout=timeout)
+        try:
+            connection.request(method, path, content, {"Authorization": self.authorization})
+            with connection.getresponse() as response:
+                status, document = response.status, json_object(response.read()) or {}
+        except (OSError, http.client.HTTPException) as error:
+            raise ApiError(f"the request to the sidecar failed: {type(error).__name__}") from None
+        finally:
+            connection.close()
+        if status != HTTPStatus.OK:
+            raise ApiError(text_at(document, "message") or f"the sidecar returned status {status}", status)
+        return document

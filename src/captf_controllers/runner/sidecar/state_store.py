@@ -1,0 +1,145 @@
+"""The one state that a sidecar serves, and the checks on each read and write.
+
+Guarantees:
+
+- Terraform never gets a missing, unreadable or foreign state as an empty one. It would create everything again.
+- Each write holds the lock.
+- Only a restore Job can change the lineage (the state's unique ID) of a state with resources, or lower its serial.
+"""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+import json
+import uuid
+from collections.abc import Sequence
+from dataclasses import dataclass
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from captf_controllers.runner.flags import Settings
+from captf_controllers.runner.service_account import ApiError
+from captf_controllers.runner.sidecar.state_lock import StateLock
+from captf_controllers.runner.sidecar.state_secrets import CHUNK_BYTES, StateSecrets
+from captf_controllers.runner.state.restoration import MAX_STORED_BYTES, decompress, parse_state, read_chunks
+from captf_controllers.runner.terraform.workspace import PrepareError
+
+
+class _Version(NamedTuple):
+    """Identifies one version of a state. `resources` is a digest, or empty if the state has none."""
+
+    lineage: str
+    serial: int
+    resources: bytes
+
+    @classmethod
+    def of(cls, state: dict[str, Any] | None) -> _Version | None:
+        if state is None or not isinstance(serial := state.get("serial", 0), int):
+            return None
+        resources = state.get("resources")
+        digest = hashlib.sha256(json.dumps(resources, sort_keys=True).encode()).digest() if resources else b""
+        return cls(str(state.get("lineage", "")), serial, digest)
+
+
+@dataclass(frozen=True, slots=True)
+class StateStore:
+    """Reads and writes the state of one Job. Every method raises `ApiError`.
+
+    Status 412 means that the request conflicts with the stored state, so a retry cannot succeed.
+    """
+
+    secrets: StateSecrets
+    lock: StateLock
+    settings: Settings
+
+    def open(self) -> dict[str, Any]:
+        """Prepare the state for `terraform init`, and return the same as `lineage`. This is idempotent.
+
+        It releases the stale lock that the manager found. A restore Job writes its backup over an unreadable state.
+        A Job that expects no state gets an empty one, which proves that it can write before it creates anything.
+        """
+        present = self.secrets.claim(self.secrets.present() if self.settings.state_lineage else ())
+        found = self._describe(present)
+        if self.settings.state_lineage not in ("", found["lineage"]):
+            return found
+        if self.settings.force_unlock:
+            self.lock.release(self.settings.force_unlock)
+        if not self._needs_first_write(present):
+            return found
+        self.lock.acquire()
+        try:
+            # The previous holder of the lock may have written the state.
+            if self._needs_first_write(present := self._present()):
+                self.secrets.replace(present, self._first_chunks())
+        finally:
+            self.lock.release(self.lock.id)
+        return found
+
+    def lineage(self) -> dict[str, Any]:
+        """Return whether state Secrets are `present`, and their `lineage`, which is None if they are unreadable."""
+        return self._describe(self.secrets.present())
+
+    def read(self) -> bytes:
+        """Return the JSON of the state."""
+        chunks = self.secrets.chunks(self._present())
+        try:
+            content = decompress(chunks, MAX_STORED_BYTES)
+        except PrepareError:
+            raise _conflict("the stored state is missing or cannot be read") from None
+        if (version := _Version.of(parse_state(content))) is None:
+            raise _conflict("the stored state cannot be read")
+        if self.settings.state_lineage not in ("", version.lineage):
+            raise _conflict("the stored state was replaced by a state with another lineage")
+        return content
+
+    def write(self, content: bytes) -> None:
+        """Store a state. The lock stays held. A missing or partly written state is replaced."""
+        if (ours := _Version.of(parse_state(content))) is None:
+            raise _conflict("the new state is not an unencrypted state of version 4, or has too many values")
+        if self.settings.state_lineage not in ("", ours.lineage):
+            raise _conflict("the new state has another lineage than the one that the Job was started for")
+        self.lock.acquire()
+        present = self._present()
+        if self.settings.op != "restore" and (theirs := _Version.of(self.secrets.document(present))):
+            _check_no_conflict(ours, theirs)
+        self.secrets.replace(present, _pack(content))
+
+    def _present(self) -> list[dict[str, Any]]:
+        return self.secrets.present() or self.secrets.claim()
+
+    def _describe(self, present: Sequence[dict[str, Any]]) -> dict[str, Any]:
+        return {"present": bool(present), "lineage": self.secrets.lineage(present)}
+
+    def _needs_first_write(self, present: Sequence[dict[str, Any]]) -> bool:
+        if self.settings.op == "restore":
+            return self.secrets.lineage(self.secrets.present()) is None
+        return not present
+
+    def _first_chunks(self) -> list[bytes]:
+        if self.settings.op != "restore":
+            empty = {"version": 4, "serial": 1, "lineage": str(uuid.uuid4()), "outputs": {}, "resources": []}
+            return _pack(json.dumps(empty).encode())
+        try:
+            return read_chunks(Path(self.settings.config), self.settings.restore_chunks)
+        except PrepareError as error:
+            raise _conflict(str(error)) from None
+
+
+def _pack(content: bytes) -> list[bytes]:
+    packed = gzip.compress(content, compresslevel=6, mtime=0)
+    return [packed[start : start + CHUNK_BYTES] for start in range(0, len(packed), CHUNK_BYTES)]
+
+
+def _conflict(text: str) -> ApiError:
+    return ApiError(text, HTTPStatus.PRECONDITION_FAILED)
+
+
+def _check_no_conflict(ours: _Version, theirs: _Version) -> None:
+    """Raise if another process wrote the stored state. The rules are those of `terraform state push`."""
+    if theirs.lineage != ours.lineage:
+        if theirs.resources:
+            raise _conflict("the stored state was replaced by a state with another lineage")
+    elif theirs.serial > ours.serial or (theirs.serial == ours.serial and theirs.resources != ours.resources):
+        raise _conflict(f"another process wrote serial {theirs.serial} of the state during the run")

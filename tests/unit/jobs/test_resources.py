@@ -1,0 +1,50 @@
+"""The sidecar must not make a Job exceed a ResourceQuota or violate a LimitRange."""
+
+from __future__ import annotations
+
+import pytest
+
+from captf_controllers.jobs.resources import divide
+
+MIB = 1 << 20
+
+
+def limit_range(**rule):
+    return {"spec": {"limits": [{"type": "Container", **rule}]}}
+
+
+@pytest.mark.parametrize("ranges", [[], [limit_range(max={"memory": "2Gi"})]])
+def test_module_keeps_its_resources_and_the_sidecar_reserves_nothing(ranges):
+    assert divide(None, ranges) == (
+        {"requests": {"cpu": "250m", "memory": "512Mi"}, "limits": {"memory": "2Gi"}},
+        {"requests": {"cpu": "0", "memory": "0"}, "limits": {"memory": "0"}},
+    )
+
+
+def test_defaults_of_a_limit_range_are_not_charged_twice():
+    defaults = limit_range(default={"cpu": "1"}, defaultRequest={"cpu": "100m"})
+    assert divide({}, [defaults]) == ({}, {"requests": {"cpu": "0"}, "limits": {"cpu": "0"}})
+
+
+@pytest.mark.parametrize(
+    ("rule", "module", "sidecar"),
+    [
+        ({"maxLimitRequestRatio": {"memory": "4"}}, (448, 1792), (64, 256)),
+        ({"min": {"memory": "4Mi"}}, (448, 1792), (64, 256)),
+        ({"min": {"memory": "128Mi"}}, (384, 1536), (128, 512)),
+        # Two containers of the minimum size exceed the Job's request.
+        ({"min": {"memory": "0.5Gi"}}, (512, 2048), (512, 2048)),
+    ],
+)
+def test_minimum_or_ratio_gives_the_sidecar_a_share(rule, module, sidecar):
+    found = [
+        tuple(int(part[side]["memory"]) / MIB for side in ("requests", "limits"))
+        for part in divide(None, [limit_range(**rule)])
+    ]
+    assert found == [module, sidecar]
+
+
+def test_limit_without_a_request_is_divided_as_both():
+    module, sidecar = divide({"limits": {"cpu": 1, "example.com/gpu": 1}}, [limit_range(min={"cpu": "200m"})])
+    assert module == {"requests": {"cpu": "800m"}, "limits": {"cpu": "800m", "example.com/gpu": 1}}
+    assert sidecar == {"requests": {"cpu": "200m"}, "limits": {"cpu": "200m"}}
