@@ -455,7 +455,7 @@ spec:
                                     description: User that the entrypoint runs as.
                                     type: string
                           resources:
-                            description: The compute resources of each container of the Job.
+                            description: The compute resources of the Job's whole pod.
                             type: object
                             properties:
                               claims:

@@ -184,7 +184,7 @@ class JobPolicy(Wire, frozen=True):
         tuple[LocalReference, ...] | None, items("The Secrets that are used to pull the module image.", 10)
     ] = None
     resources: Annotated[
-        Object | None, core("The compute resources of each container of the Job.", "ResourceRequirements")
+        Object | None, core("The compute resources of the Job's whole pod.", "ResourceRequirements")
     ] = None
     env: Annotated[
         tuple[Annotated[Object, core("An environment variable.", "EnvVar")], ...] | None,
