@@ -50,19 +50,40 @@ def divide(configured: Object | None, limit_ranges: Sequence[Object]) -> tuple[O
     for name in _SHARED:
         amounts = _admitted(whole, rules, name)
         minimum = max(_values(rules, "min", name), default=Fraction(0))
-        if amounts.get("requests") and (minimum or any(_values(rules, "maxLimitRequestRatio", name))):
-            # Requests and limits are scaled by the same factor, which preserves their ratio.
-            least, share = minimum / amounts["requests"], _SHARE
-            if name == "memory" and amounts.get("limits"):
-                share = max(share, min(_SIDECAR_MEMORY / amounts["limits"], Fraction(1, 2)))
-            share = max(share, least)
-            for side, amount in amounts.items():
-                module[side] = {**(module.get(side) or {}), name: _text(name, amount * max(1 - share, least))}
-                sidecar.setdefault(side, {})[name] = _text(name, amount * share)
+        ratio = min(_values(rules, "maxLimitRequestRatio", name), default=None)
+        if amounts.get("requests") and (minimum or ratio):
+            for side, (kept, given) in _split(name, amounts, minimum, ratio).items():
+                module[side] = {**(module.get(side) or {}), name: _text(name, kept)}
+                sidecar.setdefault(side, {})[name] = _text(name, given)
         else:
             for side in amounts:
                 sidecar.setdefault(side, {})[name] = "0"
     return module, sidecar
+
+
+def _split(
+    name: str, amounts: dict[str, Fraction], minimum: Fraction, ratio: Fraction | None
+) -> dict[str, tuple[int, int]]:
+    """Return the module's and the sidecar's part of the request and of the limit, in millicores or bytes.
+
+    Each limit is checked against its request after rounding, because the API server enforces the ratio exactly.
+    """
+    scale, share = 1000 if name == "cpu" else 1, _SHARE
+    if name == "memory" and amounts.get("limits"):
+        share = max(share, min(_SIDECAR_MEMORY / amounts["limits"], Fraction(1, 2)))
+    request, least = math.floor(amounts["requests"] * scale), max(math.ceil(minimum * scale), 1)
+    sidecar_request = max(math.floor(request * share), least)
+    module_request = max(request - sidecar_request, least)
+    parts = {"requests": (module_request, sidecar_request)}
+
+    def allowed(wanted: int, requested: int) -> int:
+        return max(min(wanted, math.floor(requested * ratio)) if ratio else wanted, requested)
+
+    if "limits" in amounts:
+        limit = math.floor(amounts["limits"] * scale)
+        sidecar_limit = allowed(math.floor(limit * share), sidecar_request)
+        parts["limits"] = allowed(limit - sidecar_limit, module_request), sidecar_limit
+    return parts
 
 
 def _admitted(resources: Object, rules: Sequence[Object], name: str) -> dict[str, Fraction]:
@@ -87,6 +108,5 @@ def _values(objects: Sequence[Object], field: str, name: str) -> Iterator[Fracti
             yield Fraction(match[1]) * _SUFFIXES[match[2]]
 
 
-def _text(name: str, amount: Fraction) -> str:
-    """Format a quantity. It is rounded down, so that the two parts never exceed the whole."""
-    return f"{math.floor(amount * 1000)}m" if name == "cpu" else str(math.floor(amount))
+def _text(name: str, amount: int) -> str:
+    return f"{amount}m" if name == "cpu" else str(amount)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+
 import pytest
 
 from captf_controllers.jobs.resources import divide
@@ -31,9 +33,10 @@ def test_defaults_of_a_limit_range_are_not_charged_twice():
     [
         ({"maxLimitRequestRatio": {"memory": "4"}}, (448, 1792), (64, 256)),
         ({"min": {"memory": "4Mi"}}, (448, 1792), (64, 256)),
-        ({"min": {"memory": "128Mi"}}, (384, 1536), (128, 512)),
+        # A minimum that raises the sidecar's request does not lower the module's limit.
+        ({"min": {"memory": "256Mi"}}, (256, 1792), (256, 256)),
         # Two containers of the minimum size exceed the Job's request.
-        ({"min": {"memory": "0.5Gi"}}, (512, 2048), (512, 2048)),
+        ({"min": {"memory": "0.5Gi"}}, (512, 1536), (512, 512)),
     ],
 )
 def test_minimum_or_ratio_gives_the_sidecar_a_share(rule, module, sidecar):
@@ -48,3 +51,21 @@ def test_limit_without_a_request_is_divided_as_both():
     module, sidecar = divide({"limits": {"cpu": 1, "example.com/gpu": 1}}, [limit_range(min={"cpu": "200m"})])
     assert module == {"requests": {"cpu": "800m"}, "limits": {"cpu": "800m", "example.com/gpu": 1}}
     assert sidecar == {"requests": {"cpu": "200m"}, "limits": {"cpu": "200m"}}
+
+
+def test_job_that_fits_a_limit_range_and_a_quota_still_fits():
+    for request, factor, minimum in itertools.product(
+        (5, 100, 250, 333, 1000), (1, 2, 4, 10), (0, 2, 50, 100)
+    ):
+        if request < minimum:
+            continue
+        limit = request * factor
+        rule = limit_range(min={"cpu": f"{minimum}m"}, maxLimitRequestRatio={"cpu": factor})
+        parts = divide({"requests": {"cpu": f"{request}m"}, "limits": {"cpu": f"{limit}m"}}, [rule])
+        requests, limits = (
+            [int(part[side]["cpu"][:-1]) for part in parts] for side in ("requests", "limits")
+        )
+        for requested, limited in zip(requests, limits, strict=True):
+            assert max(minimum, 1) <= requested <= limited <= requested * factor, (rule, parts)
+        assert sum(requests) == max(request, 2 * minimum), (rule, parts)
+        assert sum(limits) <= max(limit, 2 * minimum), (rule, parts)
