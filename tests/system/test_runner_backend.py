@@ -6,6 +6,7 @@ import base64
 import gzip
 import json
 import signal
+import socket
 import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -22,6 +23,7 @@ from captf_runtime.client import Client
 from captf_runtime.objects import LEASE, NAMESPACE, SECRET, Object
 from captf_runtime.testing.apiserver import ApiServer
 from captf_runtime.testing.faults import Match, internal_error
+from captf_runtime.testing.waiting import eventually
 
 NAMESPACE_NAME = "team-a"
 SUFFIX = "0123456789abcdef-c"
@@ -149,3 +151,29 @@ def test_backend_works_with_terminating_secrets(cluster: Cluster) -> None:
     destroyed = cluster.run("destroy")
     assert (destroyed.exit, destroyed.result["changes"]["destroy"]) == (0, 1), destroyed.log
     assert cluster.state()["resources"] == []
+
+
+def test_state_is_saved_after_the_sidecar_is_killed_during_an_apply(cluster: Cluster) -> None:
+    image = cluster.image
+    image.configure(sleep_seconds=3)
+    process = image.start("apply", *BACKEND)
+    assert process.stdout is not None
+    assert any("delay[0]: Creating" in line for line in process.stdout)
+    image.stop_sidecar()
+    eventually((image.directory / "work" / "root" / "errored.tfstate").exists, timeout=120)
+    assert cluster.holder
+    image.start_sidecar("apply", *BACKEND, restart=True)
+    output = process.communicate(timeout=200)
+    ran = image.ran(process.returncode, *output)
+    assert (ran.steps[-1], cluster.holder) == (("state-push", 0), ""), ran.log
+    assert "delay" in {resource["name"] for resource in cluster.state()["resources"]}
+
+
+def test_proxy_of_the_module_is_not_used_for_the_state(cluster: Cluster) -> None:
+    with socket.socket() as proxy:  # It does not listen, so a request through it would fail.
+        proxy.bind(("127.0.0.1", 0))
+        address = f"http://127.0.0.1:{proxy.getsockname()[1]}"
+        cluster.image.environ |= dict.fromkeys(("HTTP_PROXY", "HTTPS_PROXY", "http_proxy"), address)
+        ran = cluster.run("apply")
+    assert ran.exit == 0, ran.log
+    assert cluster.state()["resources"]

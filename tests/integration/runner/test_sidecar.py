@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import gzip
 import http.client
 import json
+import os
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -15,6 +18,7 @@ from captf_controllers.runner.sidecar.client import HOST, Sidecar
 from captf_controllers.runner.state.restoration import MAX_STORED_BYTES, MAX_STORED_VALUES
 from captf_controllers.state.protection import discard
 from captf_runtime.objects import LEASE, SECRET
+from captf_runtime.testing.faults import Match, latency
 from captf_runtime.testing.waiting import eventually
 
 __all__ = ["pod"]
@@ -111,3 +115,16 @@ def test_restarted_sidecar_keeps_its_address_and_its_lock(pod: Pod, sidecar: Sid
     eventually(lambda: status_of(sidecar, "POST", "/state", NEXT) == 200, timeout=120)
     pod.image.sidecar.terminate()
     assert pod.image.sidecar.wait(60) == 0
+
+
+def test_sigterm_does_not_interrupt_a_write_between_two_chunks(pod: Pod, sidecar: Sidecar) -> None:
+    content = json.dumps({**NEXT, "padding": os.urandom(1 << 20).hex()}).encode()
+    second_chunk = pod.server.faults.add(Match(verb="create", resource="secrets"), latency(1))
+    with closing(http.client.HTTPConnection(HOST, sidecar.port, timeout=120)) as connection:
+        connection.request("POST", "/state", content, {"Authorization": sidecar.authorization})
+    eventually(lambda: second_chunk.hits, timeout=120)
+    pod.image.sidecar.terminate()
+    assert pod.image.sidecar.wait(120) == 0
+    stored = pod.stored()
+    assert stored[BASE] != state(), "the first chunk is written last"
+    assert gzip.decompress(stored[BASE] + stored[f"{BASE}-part-1"]) == content

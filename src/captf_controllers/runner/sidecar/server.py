@@ -19,7 +19,7 @@ from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from socketserver import TCPServer
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.log import Log
@@ -98,6 +98,14 @@ def _endpoints(settings: Settings, environ: Mapping[str, str], lock_id: str) -> 
 class _Server(TCPServer):
     allow_reuse_address = True
     request_queue_size = 64
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        """Handle one request with SIGTERM deferred. An exit between two chunks could leave the state unreadable."""
+        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+        try:
+            super().finish_request(request, client_address)
+        finally:
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
 
 
 class _Handler(BaseHTTPRequestHandler):
