@@ -61,7 +61,7 @@ def test_retry_that_is_suggested_for_a_failed_destroy_works_as_printed(
     case.destroying()
     case.fail(4)  # The backoff is much longer than this test.
     (command,) = [command for command in captf.commands(case) if command.startswith("captf retry ")]
-    assert command in case.message("ApplyJobSucceeded")
+    assert "captf why" in case.message("ApplyJobSucceeded")
     ran = Shell(case.harness, tmp_path, between=case.settle).run(command)
     assert ran.code == 0, ran.text
     assert f"Job {name_of(case.job('destroy'))} has started." in ran.text

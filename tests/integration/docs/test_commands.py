@@ -44,6 +44,7 @@ ELSEWHERE = {
     r"export ": "not run: sets what the next commands read",
     r"git clone https://github.com/captf-io/": "not run: needs another project's repository",
     r"docker |kind ": "not run: CI has no container engine; its scenarios build with buildah",
+    r"kubectl logs ": "not run: needs the pod of a Job",
     r"kubectl .*port-forward": "not run: needs a pod of the manager",
     r"terraform state pull": "not run: needs the reader's own backend",
     r"make bench|\S*python -m hack.bench": "not run: needs minutes of a quiet machine",

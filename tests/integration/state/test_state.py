@@ -20,6 +20,7 @@ from captf_controllers.api import names
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.owner import Owner
 from captf_controllers.deletion.cleanup import state_chunks
+from captf_controllers.ledger.status_copies import restore_has_run
 from captf_controllers.state.adoption import Writer, adopt, hash_to_record
 from captf_controllers.state.backups import (
     BackupOutcome,
@@ -533,14 +534,18 @@ def test_a_request_that_was_changed_or_consumed_starts_nothing(client: Client, o
     store(client, owner, payload(document(serial=7)))
     backed_up(client, owner)
     request_restore(client, owner, "9")
-    assert evaluate_restore(client, owner, RestoreFacts("7")).start is None
+    assert evaluate_restore(client, owner, RestoreFacts("7"), restore_has_run).start is None
     request_restore(client, owner, "7")
-    assert evaluate_restore(client, owner, RestoreFacts("7", last_restored_serial=7)).consumed
+    assert evaluate_restore(
+        client, owner, RestoreFacts("7", last_restored_serial=7), restore_has_run
+    ).consumed
     consumed = {"status": {"lastRestoredSerial": 7}}
     client.patch(TERRAFORM_MACHINE, owner.name, consumed, owner.namespace, subresource="status")
-    lagging = evaluate_restore(client, owner, RestoreFacts("7", last_restored_serial=0))
+    lagging = evaluate_restore(client, owner, RestoreFacts("7", last_restored_serial=0), restore_has_run)
     assert (lagging.start, bool(lagging.not_found)) == (None, False)
-    assert all(evaluate_restore(client, owner, RestoreFacts(absent)).forget for absent in (None, ""))
+    assert all(
+        evaluate_restore(client, owner, RestoreFacts(absent), restore_has_run).forget for absent in (None, "")
+    )
 
 
 def test_a_requested_restore_starts(client: Client, owner: Owner) -> None:
@@ -548,7 +553,7 @@ def test_a_requested_restore_starts(client: Client, owner: Owner) -> None:
     store(client, owner, *pieces, annotations={"captf.io/inputs-hash": "h2:a"})
     backed_up(client, owner)
     request_restore(client, owner, " 7 ")
-    found = evaluate_restore(client, owner, RestoreFacts(" 7 "))
+    found = evaluate_restore(client, owner, RestoreFacts(" 7 "), restore_has_run)
     assert found.start.serial == 7
     assert found.start.backup.name == names.state_backup(owner.suffix, 7)
     assert found.start.backup.inputs_hash == "h2:a"
@@ -562,7 +567,7 @@ def test_restore_of_a_missing_or_incomplete_backup_is_reported(
     store(client, owner, payload(document(serial=7)))
     backed_up(client, owner)
     request_restore(client, owner, value)
-    found = evaluate_restore(client, owner, RestoreFacts(value))
+    found = evaluate_restore(client, owner, RestoreFacts(value), restore_has_run)
     assert found.start is None
     assert f'"{value}"' in found.not_found
     assert "status.stateBackups" in found.not_found
@@ -575,7 +580,9 @@ def test_restore_of_a_missing_or_incomplete_backup_is_reported(
 def test_a_deleting_object_restores_only_while_held_and_not_retaining(
     client: Client, owner: Owner, held: bool, retain: bool, looked_for: bool
 ) -> None:
-    found = evaluate_restore(client, owner, RestoreFacts("5", deleting=True, held=held, retain=retain))
+    found = evaluate_restore(
+        client, owner, RestoreFacts("5", deleting=True, held=held, retain=retain), restore_has_run
+    )
     assert bool(found.not_found) is looked_for
 
 
@@ -586,7 +593,7 @@ def test_a_backup_that_was_tampered_with_is_not_restored(client: Client, owner: 
     replace_payload(client, owner, payload(document(serial=7, resources=0)), taken.name)
     request_restore(client, owner, "7")
     assert not verify_backup(client, owner.namespace, taken)
-    assert evaluate_restore(client, owner, RestoreFacts("7")).not_found
+    assert evaluate_restore(client, owner, RestoreFacts("7"), restore_has_run).not_found
 
 
 # Locks ---------------------------------------------------------------------------------------------
