@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Literal, TypeVar
 
-from captf_controllers.api import annotations as keys
 from captf_controllers.cli.connection import Connection, permission
 from captf_controllers.cli.target import Target
 from captf_controllers.deletion.cleanup import find_kept
@@ -31,7 +30,6 @@ from captf_runtime.client.errors import Forbidden
 from captf_runtime.objects import (
     EVENTS_V1,
     Object,
-    annotations_of,
     has_finalizer,
     parse_time,
 )
@@ -62,7 +60,6 @@ class Inspection(Evidence):
             f"{owner.kind} {namespace}/{owner.name}",
             f"{owner.kind.lower()} {owner.name}",
         )
-        self.external = keys.MANAGED_BY in annotations_of(obj)
         self.held_by_captf = has_finalizer(obj, owner.finalizer)
         self.owners = attempt(lambda: find_owners(client, self.kind, obj)) or Owners()
         cluster = self.owners.terraform_cluster

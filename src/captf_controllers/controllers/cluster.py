@@ -18,11 +18,13 @@ from captf_controllers.api.cluster import (
 )
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.inputs.contract import at, valid_endpoint
+from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.results import Results
-from captf_controllers.reconcile.scope import Adapter
+from captf_controllers.reconcile.scope import Adapter, Publication
 from captf_controllers.state.outputs import ClusterOutputs, OutputsResult
 from captf_controllers.status.observation import Observation
-from captf_runtime.objects import Object, annotations_of
+from captf_controllers.status.transitions import EventSpec
+from captf_runtime.objects import Object
 from captf_runtime.resources import narrow
 
 
@@ -48,63 +50,58 @@ class ClusterAdapter(Adapter):
             found.append(_endpoint_available(spec, results.owners.cluster or {}, output, source))
         return {condition.type: condition for condition in found}
 
-    def publish_outputs(self, results: Results, outputs: OutputsResult) -> None:
+    def publication(self, evidence: Evidence, outputs: OutputsResult, *, new_serial: bool) -> Publication:
         cluster = outputs.cluster
         if cluster is None:
-            return
-        domains, known = (
-            cluster.failure_domains,
-            narrow(results.status, TerraformClusterStatus).failure_domains,
-        )
-        if domains is not None and (domains or None) != known:
-            results.update_status(failure_domains=domains or None)
+            return Publication()
+        applied = outputs.satisfies_contract and evidence.state_hash
+        result = _endpoint_publication(evidence, cluster.endpoint) if applied else Publication()
+        status, domains = narrow(evidence.status, TerraformClusterStatus), cluster.failure_domains
+        if domains is not None and (domains or None) != status.failure_domains:
+            result.status["failure_domains"] = domains or None
             listed = ", ".join(domain.name for domain in domains)
             note = (
                 f"Failure domains: {listed}" if listed else "The module no longer reports any failure domains"
             )
-            if results.provisioned:
-                results.emit_after_patch("Normal", reasons.EVENT_FAILURE_DOMAINS_CHANGED, note)
-        self._publish_exports(results, cluster)
-        if outputs.satisfies_contract and results.state_hash:
-            self._publish_endpoint(results, cluster.endpoint)
+            if evidence.provisioned:
+                result.events.append(EventSpec("Normal", reasons.EVENT_FAILURE_DOMAINS_CHANGED, note))
+        if cluster.exports_valid:
+            result.status["exports"] = None if cluster.exports_too_large else cluster.exports
+            first = new_serial and not evidence.provisioned
+            if cluster.exports_too_large and (status.exports is not None or first):
+                result.events.append(_exports_not_published(cluster))
+        return result
 
-    def _publish_exports(self, results: Results, outputs: ClusterOutputs) -> None:
-        if not outputs.exports_valid:
-            return
-        if not outputs.exports_too_large:
-            results.update_status(exports=outputs.exports)
-            return
-        published = narrow(results.status, TerraformClusterStatus).exports is not None
-        first = results.state_check.new_serial and not results.provisioned
-        if published or first:
-            results.emit_after_patch(
-                "Warning",
-                reasons.EVENT_EXPORTS_NOT_PUBLISHED,
-                f"status.exports is not set, because the exports are {outputs.exports_size} bytes and its limit is "
-                f"{MAX_EXPORTS_BYTES}. Machines and pools still receive the exports",
-            )
-        results.update_status(exports=None)
 
-    def _publish_endpoint(self, results: Results, endpoint: Endpoint | None) -> None:
-        """Copy the module's endpoint into the spec, and annotate that it came from the module.
+def _exports_not_published(outputs: ClusterOutputs) -> EventSpec:
+    return EventSpec(
+        "Warning",
+        reasons.EVENT_EXPORTS_NOT_PUBLISHED,
+        f"status.exports is not set, because the exports are {outputs.exports_size} bytes and its limit is "
+        f"{MAX_EXPORTS_BYTES}. Machines and pools still receive the exports",
+    )
 
-        Both are written again if `kubectl replace` with the original manifest removed them. Without the annotation, the
-        endpoint would be passed to the module as a user's input, and the module would remove its own endpoint.
-        """
-        source = annotations_of(results.obj).get(keys.ENDPOINT_SOURCE)
-        present = narrow(results.spec, TerraformClusterSpec).control_plane_endpoint
-        missing = present is None or not present.complete
-        if endpoint is None or source == "user" or not (missing or (not source and present == endpoint)):
-            return
-        if not source:
-            rendered = results.ledger.applied.tfvars() if results.ledger.applied is not None else None
-            if rendered is None or rendered.get("control_plane_endpoint") is not None:
-                return
-            results.annotate(keys.ENDPOINT_SOURCE, "module")
-        if not missing:
-            return
-        results.obj["spec"]["controlPlaneEndpoint"] = {"host": endpoint.host, "port": endpoint.port}
-        results.spec = msgspec.structs.replace(results.spec, control_plane_endpoint=endpoint)
+
+def _endpoint_publication(evidence: Evidence, endpoint: Endpoint | None) -> Publication:
+    """Return the changes that copy the module's endpoint into the spec, and annotate that it came from the module.
+
+    Both are written again if `kubectl replace` with the original manifest removed them. Without the annotation, the
+    endpoint would be passed to the module as a user's input, and the module would remove its own endpoint.
+    """
+    result, source = Publication(), evidence.annotation(keys.ENDPOINT_SOURCE)
+    present = narrow(evidence.spec, TerraformClusterSpec).control_plane_endpoint
+    missing = present is None or not present.complete
+    if endpoint is None or source == "user" or not (missing or (not source and present == endpoint)):
+        return result
+    if not source:
+        rendered = evidence.ledger.applied.tfvars() if evidence.ledger.applied is not None else None
+        if rendered is None or rendered.get("control_plane_endpoint") is not None:
+            return result
+        result.annotations[keys.ENDPOINT_SOURCE] = "module"
+    if missing:
+        result.spec_fields["controlPlaneEndpoint"] = {"host": endpoint.host, "port": endpoint.port}
+        result.spec = msgspec.structs.replace(evidence.spec, control_plane_endpoint=endpoint)
+    return result
 
 
 def _endpoint_available(

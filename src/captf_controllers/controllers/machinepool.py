@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 
 import msgspec
 
@@ -21,11 +22,12 @@ from captf_controllers.inputs.contract import autoscaling_of, desired_replicas
 from captf_controllers.jobs.outcomes import FinishedJob, may_have_applied_now
 from captf_controllers.ledger.exports import PoolApply, pool_apply_finished, pool_apply_vanished
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.observe.evidence import Blocker
+from captf_controllers.observe.evidence import Blocker, Evidence
 from captf_controllers.reconcile.pool import members
 from captf_controllers.reconcile.results import Children, Results
-from captf_controllers.reconcile.scope import Adapter, Scope
+from captf_controllers.reconcile.scope import Adapter, Publication, Scope
 from captf_controllers.state.outputs import OutputsResult, PoolOutputs
+from captf_controllers.status.events import Events
 from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import Conflict
 from captf_runtime.client.verbs import Verbs
@@ -43,27 +45,28 @@ class MachinePoolAdapter(Adapter):
     kind = TERRAFORM_MACHINE_POOL
     guards_exports = True
 
-    def publish_outputs(self, results: Results, outputs: OutputsResult) -> None:
-        pool, spec = outputs.pool, narrow(results.spec, TerraformMachinePoolSpec)
-        if pool is None or not results.state_hash:
-            return
+    def publication(self, evidence: Evidence, outputs: OutputsResult, *, new_serial: bool) -> Publication:
+        result, pool, spec = Publication(), outputs.pool, narrow(evidence.spec, TerraformMachinePoolSpec)
+        if pool is None or not evidence.state_hash:
+            return result
         if pool.provider_id and pool.provider_id != spec.provider_id:
-            results.obj["spec"]["providerID"] = pool.provider_id
-            results.spec = msgspec.structs.replace(results.spec, provider_id=pool.provider_id)
+            result.spec_fields["providerID"] = pool.provider_id
+            result.spec = spec = msgspec.structs.replace(spec, provider_id=pool.provider_id)
         if pool.provider_id_list is not None and pool.provider_id_list != spec.provider_id_list:
-            results.obj["spec"]["providerIDList"] = list(pool.provider_id_list)
-            results.spec = msgspec.structs.replace(results.spec, provider_id_list=pool.provider_id_list)
+            result.spec_fields["providerIDList"] = list(pool.provider_id_list)
+            result.spec = msgspec.structs.replace(spec, provider_id_list=pool.provider_id_list)
         if pool.replicas is not None:
-            results.update_status(replicas=pool.replicas)
-        known = narrow(results.status, TerraformMachinePoolStatus).desired_replicas_output
+            result.status["replicas"] = pool.replicas
+        known = narrow(evidence.status, TerraformMachinePoolStatus).desired_replicas_output
         output = None if spec.machine_pool_machines else capacity_output(pool, known)
-        desired = pool.replicas if output == "replicas" else pool.desired_replicas
-        results.update_status(desired_replicas=desired, desired_replicas_output=output)
+        result.status["desired_replicas"] = pool.replicas if output == "replicas" else pool.desired_replicas
+        result.status["desired_replicas_output"] = output
         if pool.instances is not None:
-            results.update_status(instances=pool.instances or None)
+            result.status["instances"] = pool.instances or None
+        return result
 
-    def on_provisioned(self, results: Results) -> None:
-        results.update_status(ready=True)
+    def status_when_provisioned(self) -> Mapping[str, object]:
+        return {"ready": True}
 
     def apply_finished(self, client: Verbs, ledger: Ledger, apply: FinishedJob) -> Ledger:
         """Record how much of the cluster module's `exports` output the apply applied: all, part or none."""
@@ -93,7 +96,14 @@ class MachinePoolAdapter(Adapter):
         status = narrow(scope.status, TerraformMachinePoolStatus)
         sizes = {"replicas": status.replicas, "desiredReplicas": status.desired_replicas}
         obj = request.obj | {"status": (request.obj.get("status") or {}) | sizes}
-        return members.add_members_input(scope, replace(request, obj=obj))
+        return members.add_members_input(
+            scope.client,
+            scope.env,
+            scope,
+            replace(request, obj=obj),
+            scope.outputs.mapped,
+            scope.children.unchanged,
+        )
 
     def before_destroy(self, scope: Scope) -> Blocker | None:
         return members.drain_before_destroy(scope)
@@ -104,41 +114,50 @@ class MachinePoolAdapter(Adapter):
             return {types.MEMBERS_READY: None}
         return {types.MEMBERS_READY: results.children.condition} if results.children.condition else {}
 
-    def is_converging(self, results: Results) -> bool:
+    def is_converging(self, evidence: Evidence) -> bool:
         """Return whether the observed replicas differ from the number of provider IDs or from the desired replicas.
 
         The desired replicas do not count if the module autoscales, or if the controller chooses the members.
         """
-        spec, pool = narrow(results.spec, TerraformMachinePoolSpec), results.owners.owner
-        replicas = narrow(results.status, TerraformMachinePoolStatus).replicas
+        spec, pool = narrow(evidence.spec, TerraformMachinePoolSpec), evidence.owners.owner
+        replicas = narrow(evidence.status, TerraformMachinePoolStatus).replicas
         expected = {len(spec.provider_id_list or ())}
         if pool is not None and not spec.machine_pool_machines and not autoscaling_of(pool).enabled:
             expected.add(desired_replicas(pool))
-        return results.provisioned and replicas is not None and expected != {replicas}
+        return evidence.provisioned and replicas is not None and expected != {replicas}
 
     def after_reconcile(self, scope: Scope) -> None:
         """Write the desired capacity that an autoscaling module reports to the MachinePool."""
         pool = scope.owners.owner
         if pool is None:
             return
+        mode = scope.normal.inputs.autoscaling if scope.normal.inputs is not None else None
+        write = partial(
+            _write_replicas,
+            scope.client,
+            scope.emitter,
+            scope.namespace,
+            autoscaling=(mode.reason if mode is not None else scope.previous.autoscaling) in _AUTOSCALING,
+            replicas=narrow(scope.status, TerraformMachinePoolStatus).desired_replicas,
+        )
         try:
-            self._write_back(scope, pool)
+            write(pool)
         except Conflict:
             # The MachinePool was modified concurrently. Read it from the API server and retry once.
-            self._write_back(scope, scope.client.get(MACHINE_POOL, name_of(pool), scope.namespace))
+            write(scope.client.get(MACHINE_POOL, name_of(pool), scope.namespace))
 
-    def _write_back(self, scope: Scope, pool: Object) -> None:
-        mode = scope.normal.inputs.autoscaling if scope.normal.inputs is not None else None
-        autoscaling = (mode.reason if mode is not None else scope.previous.autoscaling) in _AUTOSCALING
-        replicas = narrow(scope.status, TerraformMachinePoolStatus).desired_replicas
-        patch = replicas_patch(pool, autoscaling=autoscaling, replicas=replicas)
-        if patch is None:
-            return
-        before = (pool.get("spec") or {}).get("replicas")
-        scope.client.patch(MACHINE_POOL, name_of(pool), patch, scope.namespace)
-        if "spec" in patch:
-            note = f"Wrote the desired replicas of MachinePool {name_of(pool)}: {before} → {replicas}"
-            scope.emit("Normal", reasons.EVENT_REPLICAS_WRITTEN_BACK, note)
+
+def _write_replicas(
+    client: Verbs, events: Events, namespace: str, pool: Object, *, autoscaling: bool, replicas: int | None
+) -> None:
+    patch = replicas_patch(pool, autoscaling=autoscaling, replicas=replicas)
+    if patch is None:
+        return
+    before = (pool.get("spec") or {}).get("replicas")
+    client.patch(MACHINE_POOL, name_of(pool), patch, namespace)
+    if "spec" in patch:
+        note = f"Wrote the desired replicas of MachinePool {name_of(pool)}: {before} → {replicas}"
+        events.normal(reasons.EVENT_REPLICAS_WRITTEN_BACK, note)
 
 
 def capacity_output(pool: PoolOutputs, known: CapacityOutput | None) -> CapacityOutput | None:

@@ -45,7 +45,7 @@ from captf_controllers.observe.node_health import (
 from captf_controllers.observe.owners import Owners
 from captf_controllers.observe.previous import FailedJob, read_previous
 from captf_controllers.observe.side_effects import SideEffect
-from captf_controllers.state.lock import Lock
+from captf_controllers.state.lock import Lock, LockKind
 from captf_controllers.state.parsing import State
 from captf_controllers.state.restore import RestoreEvaluation
 from captf_controllers.status.observation import Observation
@@ -235,6 +235,29 @@ class Evidence:
     def paused(self) -> bool:
         """True if the object's Cluster or its own annotation pauses it."""
         return self.owners.pausing_cluster is not None or self.annotation(keys.PAUSED) is not None
+
+    @property
+    def external(self) -> bool:
+        """True if another controller manages the object's infrastructure."""
+        return keys.MANAGED_BY in annotations_of(self.obj)
+
+    @property
+    def foreign_lock(self) -> Lock | None:
+        """The state lock, if it is held by a process that is not a Job of the object."""
+        return self.lock if self.lock is not None and self.lock.kind is LockKind.FOREIGN else None
+
+    @property
+    def state_locked(self) -> bool:
+        """True if a state exists and has a foreign lock."""
+        return self.state is not None and self.foreign_lock is not None
+
+    @property
+    def apply_stays_due(self) -> bool:
+        """True if an earlier apply was incomplete, so that one is due even if the inputs match the state."""
+        has_job = self.jobs.newest("apply") is not None
+        return self.jobs.last_apply_failed or self.ledger.needs_another_apply(
+            self.state_hash, has_apply_job=has_job
+        )
 
     @property
     def secrets(self) -> list[Object]:

@@ -22,7 +22,7 @@ from captf_controllers.deletion.decision import (
     decide_before_state,
     decide_blocked,
 )
-from captf_controllers.identity.credentials import leave_mirror
+from captf_controllers.identity.credentials import Credentials, leave_mirror
 from captf_controllers.identity.mirror import MirrorResult
 from captf_controllers.ledger import transitions
 from captf_controllers.observe import observer
@@ -84,7 +84,8 @@ def reconcile_delete(scope: Scope) -> Outcome:
         scope.client, scope.namespace
     )
     # A settings change ends the backoff.
-    facts = replace(_facts(scope, scope.config), destroy_backoff=job_inputs.destroy_backoff(scope))
+    backoff = job_inputs.destroy_backoff(scope.client, scope.env, scope, scope.config)
+    facts = replace(_facts(scope, scope.config), destroy_backoff=backoff)
     if facts.failed_destroy is not None:
         scope.record(job_inputs.with_baseline(scope.client, scope))
     return _execute(scope, facts, decide(facts))
@@ -95,6 +96,7 @@ def _facts(evidence: Evidence, config: EffectiveConfig) -> Facts:
 
 
 def _execute(scope: Scope, facts: Facts, step: Step) -> Outcome:
+    """Execute the step that `deletion.decision` chose."""
     record_decision = partial(scope.env.metrics.decision, scope.kind.kind)
     match step:
         case Wait(reason, requeue_after):
@@ -103,7 +105,7 @@ def _execute(scope: Scope, facts: Facts, step: Step) -> Outcome:
             return Outcome(requeue_after)
         case AdoptRetained():
             record_decision("none", "AdoptRetained")
-            return state.adopt_retained(scope)
+            return state.adopt_retained(scope.client, scope.emitter, scope)
         case Cleanup(mode):
             record_decision("finalizer", _CLEANUP_REASONS[mode])
             return _clean_up(scope, facts, step)
@@ -112,7 +114,7 @@ def _execute(scope: Scope, facts: Facts, step: Step) -> Outcome:
             if operation == "destroy":
                 scope.record(transitions.creations_tracked(scope.ledger))
             result = (
-                _prepare_credentials(scope)
+                _credentials_blocker(scope.client, scope.namespace, start.ensure_credentials(scope))
                 or (scope.adapter.before_destroy(scope) if operation == "destroy" else None)
                 or start.start_job(scope, StartRequest(operation, reason))
             )
@@ -126,15 +128,14 @@ def _execute(scope: Scope, facts: Facts, step: Step) -> Outcome:
             return result
 
 
-def _prepare_credentials(scope: Scope) -> Blocker | None:
-    """Prepare the cloud credentials for a Job that is about to start. Return the reason if they are not ready."""
-    prepared = start.ensure_credentials(scope)
+def _credentials_blocker(client: Verbs, namespace: str, prepared: Credentials) -> Blocker | None:
+    """Return why the cloud credentials for a Job are not ready, or None if they are."""
     if prepared.ready:
         return None
     unchecked = Observation(types.IDENTITY_ALLOWED, types.UNKNOWN, reasons.IDENTITY_CHECK_FAILED)
     failed = prepared.first_not_true or unchecked
     found = credentials_blocker(failed)
-    if found.refusal is None and observer.is_namespace_terminating(scope.client, scope.namespace):
+    if found.refusal is None and observer.is_namespace_terminating(client, namespace):
         # The message of the condition advises changing a policy, which does not help here.
         return Blocker(
             TERMINATING,
@@ -149,7 +150,7 @@ def _clean_up(scope: Scope, facts: Facts, step: Cleanup) -> Outcome:
     If this completes, the last patch of the reconcile removes the finalizer.
     """
     log = scope.ctx.logger
-    if step.mode != "destroyed" and start.is_decision_stale(scope):
+    if step.mode != "destroyed" and start.is_decision_stale(scope.client, scope, scope.before):
         return Outcome(delays.LAG)
     if step.mode == "abandoned" and (backups := backup_chunks(scope.client, scope.owner)):
         log.warning(
@@ -160,7 +161,7 @@ def _clean_up(scope: Scope, facts: Facts, step: Cleanup) -> Outcome:
     if not isinstance(result, KeptSecrets):
         scope.deletion.lease_holder = result.holder
         return Outcome(delays.LAG)
-    if not _leave_mirror(scope.client, scope.owner, scope.identity, Events(scope.env.recorder, scope.obj)):
+    if not _leave_mirror(scope.client, scope.owner, scope.identity, scope.emitter):
         return Outcome(delays.LAG)
     events = tuple(release_events(facts, step, result, by_policy=scope.retaining))
     emit_log = log.warning if step.mode in {"abandoned", "retained"} else log.info

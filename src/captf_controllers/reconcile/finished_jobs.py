@@ -15,6 +15,7 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons, storage_keys
 from captf_controllers.jobs import history, summaries
 from captf_controllers.jobs.history import History
+from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.outcomes import (
     FinishedJob,
     delete_run_secret,
@@ -25,17 +26,20 @@ from captf_controllers.jobs.views import delete_job
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.per_run import read_verification
 from captf_controllers.ledger.stored_inputs import RunInputs
+from captf_controllers.metrics import Metrics
 from captf_controllers.observe import observer
 from captf_controllers.observe.evidence import retained_by
 from captf_controllers.reconcile import writes
 from captf_controllers.reconcile.launch.verification import request_witnesses
 from captf_controllers.reconcile.outcome_recorder import OutcomeRecorder
+from captf_controllers.reconcile.report.emission import log_job
 from captf_controllers.reconcile.report.job_status import status_after_jobs
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.restore import requested_serial
 from captf_controllers.status.events import Events
 from captf_controllers.status.transitions import EventSpec
 from captf_runtime.client.verbs import Verbs
+from captf_runtime.log import Logger
 
 
 def record_finished_jobs(scope: Scope) -> Outcome | None:
@@ -43,15 +47,15 @@ def record_finished_jobs(scope: Scope) -> Outcome | None:
     observer.observe_jobs(scope.client, scope.env.cache, scope)
     observer.observe_ledger(scope.client, scope)
     scope.update_status(failures=scope.jobs.to_record() or None)
-    recorder = OutcomeRecorder(
-        scope.client, scope.ledger, scope.record, Events(scope.env.recorder, scope.obj), scope.ctx.logger
-    )
+    recorder = OutcomeRecorder(scope.client, scope.ledger, scope.record, scope.emitter, scope.ctx.logger)
     recorder.record_outcomes(scope.jobs, scope.spec.source.image)
     if (apply := scope.jobs.newest("apply")) and apply.is_new:
         scope.record(scope.adapter.apply_finished(scope.client, scope.ledger, apply))
     if not scope.preflight.paused and (inputs := _blocked_by_credentials(scope.client, scope.jobs)):
         request_witnesses(scope.client, scope.env.cache, scope.ctx.logger, scope, inputs)
-    _delete_run_secrets(scope)
+    scope.finished.released_lease = _delete_run_secrets(
+        scope.leases, scope.jobs, scope.emitter, scope.env.metrics, scope.ctx.logger
+    )
     scope.finished.recorded = True
     # Do not publish values from the inputs that an earlier object retained.
     digest = "" if retained_by(scope.ledger.secrets, other_than=scope.uid) else scope.ledger.pinned_digest
@@ -62,22 +66,28 @@ def record_finished_jobs(scope: Scope) -> Outcome | None:
     return Outcome(delays.LAG) if scope.must_retry else None
 
 
-def _delete_run_secrets(scope: Scope) -> None:
-    """Delete the per-run Secret of each newly finished Job, and emit its events and metrics.
+def _delete_run_secrets(
+    leases: Leases, jobs: History, events: Events, metrics: Metrics, logger: Logger
+) -> str:
+    """Delete the per-run Secret of each newly finished Job, release its leases, and emit its events and metrics.
+
+    Return the name of the Job whose run lease was released, or "".
 
     Only one reconcile can delete a Secret, so the events and metrics of a Job are emitted at most once.
     """
-    for job in scope.jobs.finished:
-        if not job.is_new or not delete_run_secret(scope.client, job.job):
+    kind, released = leases.owner.kind, ""
+    for job in jobs.finished:
+        if not job.is_new or not delete_run_secret(leases.client, job.job):
             continue
-        scope.log_job("Job finished", job.op, job=job.name, succeeded=job.succeeded)
-        if scope.leases.release(job):
-            scope.finished.released_lease = job.name
-        scope.env.metrics.job_finished(scope.kind.kind, sample_of(job, scope.jobs.finished))
+        log_job(logger, "Job finished", job.op, job=job.name, succeeded=job.succeeded)
+        if leases.release(job):
+            released = job.name
+        metrics.job_finished(kind, sample_of(job, jobs.finished))
         for event in _events_of(job):
-            scope.emit(event.type, event.reason, event.note, job.job.reference)
+            events.emit(event.type, event.reason, event.note, job=job.job.reference)
         if job.op == "restore":
-            scope.env.metrics.restore(scope.kind.kind, "succeeded" if job.succeeded else "failed")
+            metrics.restore(kind, "succeeded" if job.succeeded else "failed")
+    return released
 
 
 def _events_of(job: FinishedJob) -> Iterator[EventSpec]:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
@@ -13,14 +15,15 @@ from captf_controllers.api.kinds import role_of
 from captf_controllers.api.workspace import Operation
 from captf_controllers.approvals.changes import empty_plan_hash, is_superseded
 from captf_controllers.approvals.plans import PlanView, live_plan
-from captf_controllers.identity.credentials import Credentials
-from captf_controllers.images.registry import ImageQuery
+from captf_controllers.images.registry import ImageQuery, Registry
 from captf_controllers.images.schema import rejection_message, variable_problems
+from captf_controllers.inputs.build import Inputs, InputsResult
 from captf_controllers.inputs.contract import contract_inputs
 from captf_controllers.jobs.operations import UNCHECKED_POLICY
-from captf_controllers.jobs.policy import policy_problem
-from captf_controllers.observe.evidence import Blocker
+from captf_controllers.jobs.policy import EffectivePolicy, policy_problem
+from captf_controllers.observe.evidence import Blocker, Evidence
 from captf_controllers.reconcile import plans, run_requests, state
+from captf_controllers.reconcile.config import EffectiveConfig
 from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.next_job import (
     STATE_HELD,
@@ -34,10 +37,11 @@ from captf_controllers.reconcile.next_job import (
     decide,
 )
 from captf_controllers.reconcile.results import Results, StartRequest
-from captf_controllers.reconcile.scope import Outcome, Scope
-from captf_controllers.state.lock import LockKind
+from captf_controllers.reconcile.scope import Adapter, Outcome, Scope
 
 _OPERATIONS_WITH_BACKOFF: tuple[Operation, ...] = ("apply", "plan", "refresh", "drift")
+#: The operations that run with the current spec.
+_USE_SPEC = ("apply", "plan")
 #: The reasons of blockers that only a change of the spec can resolve.
 _SPEC_ERRORS = (
     reasons.JOB_POLICY_INVALID,
@@ -51,121 +55,128 @@ def reconcile_normal(scope: Scope) -> Outcome:
     """Choose and start the next Job of a non-terminating object that has no active Job."""
     if scope.retained_by:
         # Retained state is not used or changed unless the spec asks to adopt it.
-        return state.adopt_retained(scope) if scope.spec.adopt_retained_state else Outcome(delays.STATE)
+        if scope.spec.adopt_retained_state:
+            return state.adopt_retained(scope.client, scope.emitter, scope)
+        return Outcome(delays.STATE)
     credentials = start.ensure_credentials(scope)
     state.repair_secrets(scope)
-    _build_inputs(scope)
-    scope.normal.decision = _decide(scope)
-    outcome = _execute(scope, scope.normal.decision, credentials)
-    return replace(outcome, error=(scope.start.credentials or credentials).error)
-
-
-def _execute(scope: Scope, decision: Decision, credentials: Credentials) -> Outcome:
-    if decision.operation is None:
-        gate = (
-            scope.normal.inputs.gate
-            if scope.normal.inputs is not None and decision is not STATE_HELD
-            else None
-        )
-        if gate is not None and gate.reason == reasons.VARIABLES_SOURCE_NOT_FOUND:
-            # Poll, because a source that is created without the variables label triggers no watch event.
-            return Outcome(delays.shortest((decision.requeue_after, delays.GATE)))
-        if scope.lock is not None and scope.lock.kind is LockKind.FOREIGN:
-            # Poll, because the release of the lock does not enqueue the object.
-            return Outcome(delays.shortest((decision.requeue_after, delays.STATE)))
-        return Outcome(decision.requeue_after)
-    if not credentials.ready:
-        return Outcome(delays.GATE)
-    result = _check_before_start(scope, decision.operation) or start.start_job(
-        scope, StartRequest(decision.operation, decision.reason)
-    )
-    if scope.start.error is not None:
-        raise scope.start.error
-    if isinstance(result, Blocker) and result.reason in _SPEC_ERRORS:
-        scope.normal.spec_error = result
-    if (decision.operation, decision.reason) == ("apply", "InputsChanged") and scope.status.active_job:
-        scope.env.metrics.inputs_changed(scope.kind.kind)
-    return Outcome(result.requeue_after)
-
-
-def _build_inputs(scope: Scope) -> None:
     if not scope.mutable and scope.provisioned and scope.state is not None:
         scope.normal.inputs_lost = not scope.state_hash and scope.ledger.to_reapply is None
     scope.normal.inputs = job_inputs.current(scope)
     if scope.rendered is not None and (source := scope.rendered.endpoint_record):
         scope.annotate(keys.ENDPOINT_SOURCE, None if source == "remove" else source)
+    scope.normal.decision = decision = _choose_job(scope)
+    if decision.operation is None:
+        outcome = Outcome(_idle_delay(decision, scope.normal.inputs, locked=scope.foreign_lock is not None))
+    elif not credentials.ready:
+        outcome = Outcome(delays.GATE)
+    else:
+        outcome = _check_and_start_job(scope, StartRequest(decision.operation, decision.reason))
+    return replace(outcome, error=(scope.start.credentials or credentials).error)
 
 
-def _decide(scope: Scope) -> Decision:
+def _idle_delay(decision: Decision, inputs: Inputs | None, *, locked: bool) -> float:
+    """Return the seconds until the next reconcile of an object that starts no Job."""
+    gate = inputs.gate if inputs is not None and decision is not STATE_HELD else None
+    if gate is not None and gate.reason == reasons.VARIABLES_SOURCE_NOT_FOUND:
+        # Poll, because a source that is created without the variables label triggers no watch event.
+        return delays.shortest((decision.requeue_after, delays.GATE))
+    if locked:
+        # Poll, because the release of the lock does not enqueue the object.
+        return delays.shortest((decision.requeue_after, delays.STATE))
+    return decision.requeue_after
+
+
+def _check_and_start_job(scope: Scope, request: StartRequest) -> Outcome:
+    """Validate the inputs, the Job settings and the module image, and start the Job if all pass."""
+    result = _check_settings(request.operation, scope.normal.inputs, scope.config.jobs)
+    if result is None and request.operation in _USE_SPEC:
+        result, scope.normal.variables_match_schema = _check_image(
+            scope.env.registries, scope, scope.config.jobs, scope.rendered
+        )
+    result = result or start.start_job(scope, request)
+    if scope.start.error is not None:
+        raise scope.start.error
+    if isinstance(result, Blocker) and result.reason in _SPEC_ERRORS:
+        scope.normal.spec_error = result
+    if (request.operation, request.reason) == ("apply", "InputsChanged") and scope.status.active_job:
+        scope.env.metrics.inputs_changed(scope.kind.kind)
+    return Outcome(result.requeue_after)
+
+
+def _choose_job(scope: Scope) -> Decision:
+    """Supersede obsolete TerraformPlans, and return the decision of `next_job.decide`."""
     state.evaluate_restore_request(scope)
     if (
         scope.normal.inputs_lost or scope.push_pending or scope.hold is not None
     ) and scope.restore.start is None:
         return STATE_HELD
-    snapshot = _snapshot(scope)
+    remaining = partial(job_inputs.backoff, scope.client, scope.env, scope, scope.config)
+    backoff = {op: remaining(op, scope.normal.inputs) for op in _OPERATIONS_WITH_BACKOFF}
+    snapshot = _snapshot(scope, backoff, _schedule(scope, scope.config, scope.adapter, scope.health))
     if scope.rendered is not None:
         scope.normal.apply_due = apply_reason(snapshot) is not None
         plans.supersede_obsolete_plans(scope, scope.rendered)
     scope.update_status(pending_plan_ref=plans.pending_plan_ref(scope.plans.items))
-    decision = decide(replace(snapshot, approval=_approval(scope)))
+    approval = _approval(scope, scope.config, scope.rendered, scope.plans.items)
+    decision = decide(replace(snapshot, approval=approval))
     scope.env.metrics.decision(scope.kind.kind, decision.operation or "none", decision.reason)
     return decision
 
 
-def _snapshot(scope: Scope) -> Snapshot:
+def _snapshot(results: Results, backoff: Mapping[Operation, float], schedule: Schedule) -> Snapshot:
     """Collect the facts from which `next_job.decide` chooses the next Job.
 
     The facts about approval are added later, after obsolete TerraformPlans have been superseded.
     """
-    result, drift = scope.rendered, scope.drift
-    limit = scope.config.jobs.failed_limit
-    backoff = {op: job_inputs.backoff(scope, op, scope.normal.inputs) for op in _OPERATIONS_WITH_BACKOFF}
+    result, drift = results.rendered, results.drift
+    limit = results.config.jobs.failed_limit
     return Snapshot(
-        now=scope.now,
-        uid=scope.uid,
-        created=scope.created,
-        mutable=scope.mutable,
-        held=scope.hold is not None,
-        has_state=scope.state is not None,
-        state_hash=scope.state_hash,
+        now=results.now,
+        uid=results.uid,
+        created=results.created,
+        mutable=results.mutable,
+        held=results.hold is not None,
+        has_state=results.state is not None,
+        state_hash=results.state_hash,
         current_hash=result.hash if result is not None else None,
-        restore=scope.restore.start is not None,
-        last_apply_failed=scope.apply_stays_due or scope.children.apply_due,
+        restore=results.restore.start is not None,
+        last_apply_failed=results.apply_stays_due or results.children.apply_due,
         backoff=backoff,
-        schedule=_schedule(scope),
+        schedule=schedule,
         remediation=Remediation(
-            enabled=scope.config.drift_action == "Remediate" and scope.mutable,
+            enabled=results.config.drift_action == "Remediate" and results.mutable,
             drift_detected=drift is not None and drift.detected,
             # A retry request allows one more attempt after the limit has been reached.
             failures=0
-            if run_requests.served_by(scope, "apply")
-            else scope.jobs.remediation_failures(scope.status.last_drift_check),
+            if run_requests.served_by(results, "apply")
+            else results.jobs.remediation_failures(results.status.last_drift_check),
             limit=limit,
         ),
     )
 
 
-def _approval(results: Results) -> Approval:
+def _approval(
+    evidence: Evidence, config: EffectiveConfig, result: InputsResult | None, items: Sequence[PlanView]
+) -> Approval:
     """Collect the plans and blocked applies that determine whether the next apply needs approval."""
-    result, plan = results.rendered, live_plan(results.plans.items)
+    plan = live_plan(items)
     wanted = None
     if result is not None:
         wanted = result.hash if result.held_exports else result.hash_for(plan.inputs_hash if plan else "")
-    elif not results.mutable and (record := results.ledger.to_reapply):
+    elif not evidence.mutable and (record := evidence.ledger.to_reapply):
         wanted = record.inputs_hash
-    newest = results.jobs.newest("apply", "restore")
+    newest = evidence.jobs.newest("apply", "restore")
     blocked = newest if newest is not None and newest.blocked else None
     blocked_hash = None
     # A plan with missing resources is superseded when they are explained, and the apply then runs again at once.
-    if blocked is not None and not (
-        blocked.unverified and is_superseded(blocked, results.name, results.plans.items)
-    ):
+    if blocked is not None and not (blocked.unverified and is_superseded(blocked, evidence.name, items)):
         blocked_hash = blocked.job.annotations.get(storage_keys.APPROVAL_HASH) or blocked.job.inputs_hash
     return Approval(
-        policy=results.config.apply_policy,
+        policy=config.apply_policy,
         wanted_hash=wanted,
         plan=_live(plan) if plan else None,
-        empty_plan_hash=empty_plan_hash(results.jobs.finished, result.hash) if result is not None else None,
+        empty_plan_hash=empty_plan_hash(evidence.jobs.finished, result.hash) if result is not None else None,
         blocked_hash=blocked_hash,
         blocked_at=blocked.finished_at if blocked is not None else None,
     )
@@ -176,64 +187,71 @@ def _live(plan: PlanView) -> LivePlan:
     return LivePlan(plan.name, plan.reason, plan.plan_hash, plan.inputs_hash, plan.approved, missing_since)
 
 
-def _schedule(scope: Scope) -> Schedule:
+def _schedule(evidence: Evidence, config: EffectiveConfig, adapter: Adapter, health: str) -> Schedule:
     """Collect the facts that determine when the next refresh or drift check is due."""
-    apply, refresh = scope.jobs.newest_success("apply"), scope.jobs.newest("refresh")
+    apply, refresh = evidence.jobs.newest_success("apply"), evidence.jobs.newest("refresh")
     finished = apply.finished_at if apply is not None else None
-    last_refresh = scope.status.last_refresh
+    last_refresh = evidence.status.last_refresh
     due = finished is not None and (last_refresh is None or last_refresh < finished)
-    if scope.provisioned:
-        pending = scope.health == reasons.INSTANCE_PENDING
+    if evidence.provisioned:
+        pending = health == reasons.INSTANCE_PENDING
     else:
         # The object was applied but its outputs are incomplete. Refresh until they are complete.
-        pending = scope.state is not None and not scope.state_locked
+        pending = evidence.state is not None and not evidence.state_locked
     return Schedule(
-        requested=run_requests.requested_check(scope),
-        refresh_after_apply=due and scope.adapter.refresh_after_apply,
+        requested=run_requests.requested_check(evidence),
+        refresh_after_apply=due and adapter.refresh_after_apply,
         resources_missing=refresh is not None and refresh.unverified,
-        converging=scope.adapter.is_converging(scope),
+        converging=adapter.is_converging(evidence),
         health_pending=pending,
-        pending_refreshes=scope.status.pending_refreshes or 0,
-        node_unhealthy_since=scope.adapter.node_unhealthy_since(scope),
-        membership_interval=scope.config.membership_refresh_interval,
-        health_interval=scope.config.health_check_interval if scope.provisioned else 0.0,
-        drift_interval=scope.config.drift_interval,
+        pending_refreshes=evidence.status.pending_refreshes or 0,
+        node_unhealthy_since=adapter.node_unhealthy_since(evidence, health),
+        membership_interval=config.membership_refresh_interval,
+        health_interval=config.health_check_interval if evidence.provisioned else 0.0,
+        drift_interval=config.drift_interval,
         last_refresh=last_refresh,
-        last_drift_check=scope.status.last_drift_check,
+        last_drift_check=evidence.status.last_drift_check,
         newest_successful_apply=finished,
     )
 
 
-def _check_before_start(scope: Scope, operation: Operation) -> Blocker | Outcome | None:
-    """Validate the inputs, the Job settings and the module image before a Job starts. Return None if all pass."""
-    uses_spec = operation in ("apply", "plan")
-    if uses_spec and scope.normal.inputs is not None and scope.rendered is None:
+def _check_settings(
+    operation: Operation, inputs: Inputs | None, policy: EffectivePolicy
+) -> Blocker | Outcome | None:
+    """Check that the inputs are available and that the Job settings are valid. Return None if both hold."""
+    if operation in _USE_SPEC and inputs is not None and inputs.result is None:
         return Outcome(delays.GATE)
-    if operation not in UNCHECKED_POLICY and (problem := policy_problem(scope.config.jobs)):
+    if operation not in UNCHECKED_POLICY and (problem := policy_problem(policy)):
         return Blocker(reasons.JOB_POLICY_INVALID, problem, delays.RETRY.cap)
-    return _check_image(scope) if uses_spec else None
+    return None
 
 
-def _check_image(scope: Scope) -> Blocker | Outcome | None:
+def _check_image(
+    registries: Mapping[str, Registry],
+    evidence: Evidence,
+    policy: EffectivePolicy,
+    rendered: InputsResult | None,
+) -> tuple[Blocker | Outcome | None, bool]:
     """Block the apply if the image's labels name another contract or role, or its schema rejects the variables.
 
-    Without labels, for example because the registry is unreachable, nothing is blocked.
+    Without labels, for example because the registry is unreachable, nothing is blocked. The second value is True if
+    the variables were checked against a schema and match it.
     """
-    image = scope.spec.source.image
-    registry = scope.env.registries.get(split_reference(image)[0])
+    image = evidence.spec.source.image
+    registry = registries.get(split_reference(image)[0])
     if registry is None or not is_image_reference(image):
-        return None
-    labels = registry.labels(ImageQuery(image, scope.namespace, scope.config.jobs.image_pull_secrets))
+        return None, False
+    labels = registry.labels(ImageQuery(image, evidence.namespace, policy.image_pull_secrets))
     if labels is None:
-        return Outcome(delays.SHORT)
-    role = role_of(scope.kind.kind)
+        return Outcome(delays.SHORT), False
+    role = role_of(evidence.kind.kind)
     if problem := label_problem(labels, role):
-        return Blocker(reasons.IMAGE_INVALID, f"Image {image} {problem}")
-    if SCHEMA_LABEL not in labels or scope.rendered is None:
-        return None
-    values = json.loads(scope.rendered.files.tfvars)
+        return Blocker(reasons.IMAGE_INVALID, f"Image {image} {problem}"), False
+    if SCHEMA_LABEL not in labels or rendered is None:
+        return None, False
+    values = json.loads(rendered.files.tfvars)
     contract = contract_inputs(role, values)
     variables = {name: value for name, value in values.items() if name not in contract}
-    problems = variable_problems(labels[SCHEMA_LABEL], variables)
-    scope.normal.variables_match_schema = problems == []
-    return Blocker(reasons.VARIABLES_REJECTED, rejection_message(image, problems)) if problems else None
+    if problems := variable_problems(labels[SCHEMA_LABEL], variables):
+        return Blocker(reasons.VARIABLES_REJECTED, rejection_message(image, problems)), False
+    return None, problems == []

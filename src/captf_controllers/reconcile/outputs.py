@@ -64,24 +64,33 @@ def reconcile_outputs(scope: Scope) -> None:
         mapped, scope.ledger, lambda: _credentials(scope.client, scope.namespace, scope.identity)
     )
     scope.outputs.mapped = outputs
-    scope.adapter.publish_outputs(scope, outputs)
+    changes = scope.adapter.publication(scope, outputs, new_serial=scope.state_check.new_serial)
+    scope.update_status(**changes.status)
+    if changes.spec is not None:
+        scope.replace_spec(scope.obj["spec"] | changes.spec_fields, changes.spec)
+    for key, value in changes.annotations.items():
+        scope.annotate(key, value)
+    scope.events.extend(changes.events)
     if not scope.provisioned and scope.state_hash and outputs.provisions:  # This flag is never cleared.
         scope.update_status(initialization=Initialization(provisioned=True))
-        scope.adapter.on_provisioned(scope)
+        scope.update_status(**scope.adapter.status_when_provisioned())
         scope.emit_after_patch("Normal", reasons.EVENT_PROVISIONED, "The infrastructure is provisioned")
     if scope.provisioned:
-        health = scope.adapter.health(scope, outputs)
+        apply, stored = scope.jobs.newest_success("apply"), scope.stored_status.last_refresh
+        checked = scope.status.last_refresh not in (None, stored)
+        health = scope.adapter.health(outputs, scope.previous.health, refreshed=checked)
         health = _keep_redactions(health, scope.previous, new_serial=scope.state_check.new_serial)
         scope.outputs.health = health
-        apply, stored = scope.jobs.newest_success("apply"), scope.stored_status.last_refresh
         refreshed = _last_sample(scope.status.last_refresh, apply, outputs, health)
         sample = refreshed is not None and _later(refreshed, stored)
         pending = _count_pending(scope.status.pending_refreshes, apply, stored, health if sample else None)
         scope.update_status(last_refresh=refreshed, pending_refreshes=pending)
         if sample:
-            scope.adapter.on_health_sample(scope, health)
+            scope.update_status(**scope.adapter.status_after_sample(scope.status, health))
     if scope.state_hash and not scope.deleting:
-        _write_published(scope, state.outputs)
+        scope.outputs.published = _write_published(
+            scope.client, scope.owner, state.outputs, was_published=scope.previous.outputs_published
+        )
 
 
 def _redacted(
@@ -159,17 +168,19 @@ def _count_pending(
     return None if sample is not None or (applied_since and apply is not None and apply.is_new) else count
 
 
-def _write_published(scope: Scope, outputs: Mapping[str, Output]) -> None:
+def _write_published(
+    client: Verbs, owner: Owner, outputs: Mapping[str, Output], *, was_published: bool
+) -> Published | None:
     """Synchronize the Secret and the ConfigMap of `spec.outputs` with the state.
 
     No request is made for an object that publishes nothing. A rejected write is reported and does not fail the
     reconcile.
     """
     wanted = {kind: published_data(kind, outputs) for kind in (SECRET, CONFIG_MAP)}
-    name = names.published_outputs(scope.kind.kind, scope.name)
+    name = names.published_outputs(owner.kind, owner.name)
     targets = [f"{kind.kind} {name}" for kind, data in wanted.items() if data]
-    if not targets and not scope.previous.outputs_published:
-        return
+    if not targets and not was_published:
+        return None
     problems = []
     for kind, data in wanted.items():
         if sum(len(text.encode()) for text in data.values()) > MAX_PUBLISHED_BYTES:
@@ -179,7 +190,7 @@ def _write_published(scope: Scope, outputs: Mapping[str, Output]) -> None:
             )
             continue
         try:
-            if not _sync_output_object(scope.client, scope.owner, kind, name, data):
+            if not _sync_output_object(client, owner, kind, name, data):
                 problems.append(
                     f"{kind.kind} {name} exists but is not owned by this object; delete it to publish the outputs"
                 )
@@ -187,7 +198,7 @@ def _write_published(scope: Scope, outputs: Mapping[str, Output]) -> None:
             if not is_rejection(error):
                 raise
             problems.append(f"The write to {kind.kind} {name} was rejected: {safe_message(error)}")
-    scope.outputs.published = Published(targets, problems)
+    return Published(targets, problems)
 
 
 def _sync_output_object(client: Verbs, owner: Owner, kind: Kind, name: str, data: dict[str, str]) -> bool:

@@ -88,7 +88,9 @@ def supersede_obsolete_plans(scope: Scope, inputs: InputsResult) -> None:
     if (
         apply is not None
         and apply.unverified
-        and apply.job.uses.credentials_changed(job_inputs.uses(scope, scope.normal.inputs))
+        and apply.job.uses.credentials_changed(
+            job_inputs.uses(scope.client, scope.env, scope, scope.config, scope.normal.inputs)
+        )
     ):
         _apply_transitions(scope, changes.plans_with_replaced_credentials(scope.plans.items))
     store.prune_plans(scope.client, scope.namespace, scope.plans.items)

@@ -9,14 +9,15 @@ from dataclasses import replace
 
 from captf_controllers import delays
 from captf_controllers.api import finalizers, labels, reasons
-from captf_controllers.api.annotations import DELETE_FOR_MOVE, MANAGED_BY
+from captf_controllers.api.annotations import DELETE_FOR_MOVE
 from captf_controllers.api.kinds import OWNER_KINDS
+from captf_controllers.cache.reads import CacheReader
 from captf_controllers.deletion.cleanup import KeptSecrets, clean_up, state_chunks
 from captf_controllers.jobs.policy import restrict
 from captf_controllers.jobs.views import active_job, list_jobs
 from captf_controllers.observe import observer, waits
 from captf_controllers.observe.deletion_cause import was_reconciled
-from captf_controllers.observe.evidence import retained_by
+from captf_controllers.observe.evidence import Evidence, retained_by
 from captf_controllers.observe.observer import find_dependents, find_hold
 from captf_controllers.observe.owners import Owners, find_owners
 from captf_controllers.reconcile import running_job, writes
@@ -26,6 +27,7 @@ from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.status.transitions import EventSpec
 from captf_runtime.client.errors import ApiError, Conflict, NotFound
 from captf_runtime.client.patches import add_finalizer
+from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (
     annotations_of,
     has_finalizer,
@@ -48,10 +50,10 @@ def run_preflight_checks(scope: Scope) -> Outcome | None:
             "Removed the foregroundDeletion finalizer, because the garbage collector would otherwise delete the "
             "Jobs and the state before the destroy. The deletion continues in the background"
         )
-        scope.emit("Normal", reasons.EVENT_FOREGROUND_DELETION_CONVERTED, note)
-    if MANAGED_BY in annotations_of(scope.obj):
+        scope.emitter.emit("Normal", reasons.EVENT_FOREGROUND_DELETION_CONVERTED, note)
+    if scope.external:
         return _release_externally_managed(scope) if scope.deleting else Outcome()
-    scope.owners = owners = _find_owners(scope)
+    scope.owners = owners = _find_owners(scope.client, scope.env.cache, scope)
     scope.preflight.paused = scope.paused
     if scope.deleting:
         if not owners.has_reference and _nothing_to_destroy(scope):
@@ -61,26 +63,26 @@ def run_preflight_checks(scope: Scope) -> Outcome | None:
         scope.preflight.skip_reason = "owner-gate"
         return Outcome(owners.recheck)
     elif not has_finalizer(scope.obj, scope.owner.finalizer):
-        return _add_finalizer(scope)
+        return _add_finalizer(scope.client, scope)
     return _check_pause(scope)
 
 
-def _find_owners(scope: Scope) -> Owners:
+def _find_owners(client: Verbs, cache: CacheReader, evidence: Evidence) -> Owners:
     """Look up the owners in the cache, and on the API server if the object is deleted while its owner seems to live.
 
     That looks like a direct `kubectl delete`, but the cache may not yet show that the owner was deleted or replaced.
     """
-    owners = find_owners(scope.env.cache, scope.kind, scope.obj)
-    first_reconcile = scope.deleting and scope.previous.deleting_since is None
+    owners = find_owners(cache, evidence.kind, evidence.obj)
+    first_reconcile = evidence.deleting and evidence.previous.deleting_since is None
     if first_reconcile and owners.owner is not None and not is_deleting(owners.owner):
         try:
-            live = scope.client.get(
-                OWNER_KINDS[scope.kind.kind], name_of(owners.owner), scope.namespace, metadata_only=True
+            live = client.get(
+                OWNER_KINDS[evidence.kind.kind], name_of(owners.owner), evidence.namespace, metadata_only=True
             )
         except NotFound:
             live = None
         if live is None or is_deleting(live) or uid_of(live) != uid_of(owners.owner):
-            return find_owners(scope.client, scope.kind, scope.obj)
+            return find_owners(client, evidence.kind, evidence.obj)
     return owners
 
 
@@ -97,15 +99,15 @@ def load_config(scope: Scope) -> None:
     scope.update_status(state_secret_suffix=scope.owner.suffix)
 
 
-def _add_finalizer(scope: Scope) -> Outcome:
+def _add_finalizer(client: Verbs, evidence: Evidence) -> Outcome:
     """Add the finalizer, unless `clusterctl move` has just removed it to delete the source object.
 
     Adding it again would keep that object on the source cluster. Once clusterctl deletes the Cluster, nothing would
     pause the object, and it would destroy the infrastructure that the target cluster now manages.
     """
-    if not (scope.preflight.paused and DELETE_FOR_MOVE in annotations_of(scope.obj)):
+    if not (evidence.paused and DELETE_FOR_MOVE in annotations_of(evidence.obj)):
         try:
-            add_finalizer(scope.client, scope.kind, scope.obj, scope.owner.finalizer)
+            add_finalizer(client, evidence.kind, evidence.obj, evidence.owner.finalizer)
         except Conflict:
             return Outcome(delays.SHORT)
     return Outcome()
@@ -145,7 +147,11 @@ def _nothing_to_destroy(scope: Scope) -> bool:
     """
     views = list_jobs(scope.env.cache, scope.namespace, scope.kind.kind, scope.name, uid=scope.uid)
     # A Job that the status names but that no longer exists may have applied. The phases record that.
-    if active_job(views) or scope.status.active_job or running_job.check_cache_lag(scope, views):
+    if (
+        active_job(views)
+        or scope.status.active_job
+        or running_job.check_cache_lag(scope.leases, scope.emitter, scope, views)
+    ):
         return False
     if scope.leases.live() is not None:
         return False
@@ -171,8 +177,8 @@ def _release_externally_managed(scope: Scope) -> Outcome:
     A running Job finishes first. The object's state and inputs Secrets are then retained.
     """
     views = list_jobs(scope.env.cache, scope.namespace, scope.kind.kind, scope.name, uid=scope.uid)
-    job = active_job(views) or running_job.check_cache_lag(scope, views)
-    if not job and start.is_decision_stale(scope):
+    job = active_job(views) or running_job.check_cache_lag(scope.leases, scope.emitter, scope, views)
+    if not job and start.is_decision_stale(scope.client, scope, scope.before):
         return Outcome(delays.LAG)
     if (
         not job

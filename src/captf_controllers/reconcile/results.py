@@ -26,11 +26,8 @@ from captf_controllers.observe.evidence import Blocker, Evidence
 from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile.config import EffectiveConfig, job_access
 from captf_controllers.reconcile.next_job import Decision
-from captf_controllers.state.lock import LockKind
 from captf_controllers.state.outputs import OutputsResult
-from captf_controllers.status.events import EventType
 from captf_controllers.status.observation import Observation, stored_observations
-from captf_controllers.status.transitions import EventSpec
 from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import Object
 
@@ -198,7 +195,7 @@ class Write:
 class Results(Evidence):
     """The object being reconciled, what was read about it, its configuration, and the result of each phase.
 
-    It has no client, so a function that takes it cannot make a request. It can change the object only in memory.
+    It has no client and no method that changes the object. A function that takes it only reads it.
     """
 
     config: EffectiveConfig = field(init=False)
@@ -224,8 +221,6 @@ class Results(Evidence):
         self.before, self.stored_status = msgspec.to_builtins(self.obj), self.status
         #: The conditions of `stored_status`. Only `report` reads them. Decisions use `previous`.
         self.recorded_conditions = stored_observations(self.status)
-        #: The events to emit after the status patch has succeeded.
-        self.events: list[EventSpec] = []
 
     @property
     def identity(self) -> IdentityRef | None:
@@ -277,35 +272,6 @@ class Results(Evidence):
         return find_drift(self.jobs, self.previous.drift, action, last_check)
 
     @property
-    def state_locked(self) -> bool:
-        """True if a state exists and is locked by a process that is not a Job of the object."""
-        return self.state is not None and self.lock is not None and self.lock.kind is LockKind.FOREIGN
-
-    @property
     def rendered(self) -> InputsResult | None:
         """The current inputs of a non-terminating object, or None if they are not needed or cannot be built yet."""
         return self.normal.inputs.result if self.normal.inputs is not None else None
-
-    @property
-    def apply_stays_due(self) -> bool:
-        """True if an earlier apply was incomplete, so that one is due even if the inputs match the state."""
-        has_job = self.jobs.newest("apply") is not None
-        return self.jobs.last_apply_failed or self.ledger.needs_another_apply(
-            self.state_hash, has_apply_job=has_job
-        )
-
-    def annotate(self, key: str, value: str | None) -> None:
-        """Set an annotation in memory, or remove it if `value` is None. The final patch stores the change."""
-        if value is None:
-            # Keep an empty map. Removing it would also remove annotations that were added concurrently.
-            (self.obj["metadata"].get("annotations") or {}).pop(key, None)
-        else:
-            self.obj["metadata"].setdefault("annotations", {})[key] = value
-
-    def update_status(self, **fields: object) -> None:
-        """Set status fields in memory. The final patch stores them."""
-        self.status = msgspec.structs.replace(self.status, **fields)
-
-    def emit_after_patch(self, type_: EventType, reason: str, note: str, job: str = "") -> None:
-        """Queue an event for an in-memory change. It is emitted only if the final patch succeeds."""
-        self.events.append(EventSpec(type_, reason, note, job))

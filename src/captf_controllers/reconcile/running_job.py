@@ -15,6 +15,7 @@ from captf_controllers.api import names, reasons
 from captf_controllers.api.annotations import BLOCK_MOVE
 from captf_controllers.api.workspace import ActiveJob
 from captf_controllers.jobs import stuck
+from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.operations import FALLBACK_OPS, next_image
 from captf_controllers.jobs.uncached import (
     delete_stuck,
@@ -25,9 +26,13 @@ from captf_controllers.jobs.uncached import (
 )
 from captf_controllers.jobs.views import SOURCE_CONTAINER, JobView, PodFacts, Stop, list_pods
 from captf_controllers.ledger import transitions
+from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.launch import job_inputs, start
+from captf_controllers.reconcile.report.emission import log_job
 from captf_controllers.reconcile.scope import Outcome, Scope
+from captf_controllers.status.events import Events
 from captf_controllers.status.throttling import with_progress
+from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import annotations_of
 
 
@@ -38,12 +43,14 @@ def reconcile_active_job(scope: Scope) -> Outcome | None:
     """
     if job := scope.jobs.active:
         if not _check_active_job(scope, job):
-            return _wait_for(scope, job)
+            return _wait_for_job(scope, job)
         scope.active.deleted_job = job.name
         scope.update_status(active_job=None)
         if not scope.preflight.paused:
             return Outcome(delays.SHORT)
-    scope.active.uncached = check_cache_lag(scope, scope.jobs.views)
+    scope.active.uncached = check_cache_lag(
+        scope.leases, scope.emitter, scope, scope.jobs.views, scope.finished.released_lease
+    )
     if scope.active.uncached is not None:
         return Outcome(delays.LAG)
     _record_vanished(scope)
@@ -53,7 +60,7 @@ def reconcile_active_job(scope: Scope) -> Outcome | None:
     return Outcome() if scope.preflight.paused else None
 
 
-def _wait_for(scope: Scope, job: JobView) -> Outcome:
+def _wait_for_job(scope: Scope, job: JobView) -> Outcome:
     step = scope.ledger.step_of(job.name)
     scope.update_status(active_job=_active_job_status(job, scope.status.active_job, step, scope.now))
     if not scope.preflight.paused:
@@ -100,67 +107,74 @@ def _check_active_job(scope: Scope, job: JobView) -> bool:
         delete_stuck(scope.client, scope.owner, job)
         secret = names.per_run_secret(job.name)
         note = f"Deleted Job {job.name}, which could never start: Secret {secret} does not exist"
-        scope.emit("Warning", reasons.EVENT_STUCK_JOB_DELETED, note, job.reference)
+        scope.emitter.emit("Warning", reasons.EVENT_STUCK_JOB_DELETED, note, job=job.reference)
         return True
     blocker = stuck.find_start_blocker(job, pods, scope.now)
     if blocker is not None and job.op == "destroy":
         scope.record(job_inputs.with_baseline(scope.client, scope))
     if not scope.preflight.paused and stuck.never_started(job, pods):
         inputs = None if scope.deleting else job_inputs.current(scope)
-        signals = replace(signals, changed=job.uses.needs_new_job(job_inputs.uses(scope, inputs)))
+        wanted = job_inputs.uses(scope.client, scope.env, scope, scope.config, inputs)
+        signals = replace(signals, changed=job.uses.needs_new_job(wanted))
     why = stuck.decide_stop(job, pods, scope.now, signals)
-    if (why is None or why.could_not_start) and not signals.abandon and _fall_back(scope, job, pods):
+    may_fall_back = (why is None or why.could_not_start) and not signals.abandon
+    if may_fall_back and (fallback := _fallback_image(scope, job, pods)):
+        scope.record(transitions.image_unpullable(scope.ledger, job.image))
+        _stop_for_fallback(scope.client, scope.emitter, job, fallback)
         return False
     if why is not None and stuck.stop(scope.client, job, why):
-        scope.log_job("Job stopped", job.op, job=job.name, cause=why.cause)
+        log_job(scope.ctx.logger, "Job stopped", job.op, job=job.name, cause=why.cause)
     scope.active.pod_blocker = blocker
     if blocker is None and (job.ready or scope.now - job.created >= stuck.STUCK_JOB_AGE):
         scope.active.pod_unblocked = True
     return False
 
 
-def _fall_back(scope: Scope, job: JobView, pods: Sequence[PodFacts]) -> bool:
-    """Stop a Job whose image cannot be pulled, if a fallback image exists. Return whether one exists."""
+def _fallback_image(evidence: Evidence, job: JobView, pods: Sequence[PodFacts]) -> str:
+    """Return the image for the next Job if this Job's image cannot be pulled, or "" if there is no such image."""
     if (
         job.op not in FALLBACK_OPS
-        or scope.ledger.durable is None
-        or scope.now - job.created < stuck.FALLBACK_AGE
+        or evidence.ledger.durable is None
+        or evidence.now - job.created < stuck.FALLBACK_AGE
     ):
-        return False
+        return ""
     if not any(pod.pull_failure and pod.pull_failure.name == SOURCE_CONTAINER for pod in pods):
-        return False
-    spec_image = job_inputs.fallback_image(scope, job.op)
-    fallback = next_image(job, spec_image, scope.ledger.unpullable_images)
-    if not fallback:
-        return False
-    scope.record(transitions.image_unpullable(scope.ledger, job.image))
+        return ""
+    return next_image(job, job_inputs.fallback_image(evidence, job.op), evidence.ledger.unpullable_images)
+
+
+def _stop_for_fallback(client: Verbs, events: Events, job: JobView, fallback: str) -> None:
     detail = f"image {job.image} cannot be pulled; the next Job runs {fallback}"
-    if stuck.stop(scope.client, job, Stop("Unwanted", detail)):
+    if stuck.stop(client, job, Stop("Unwanted", detail)):
         note = f"Stopped Job {job.name}: {detail}"
-        scope.emit("Warning", reasons.EVENT_IMAGE_PULL_FALLBACK, note, job.reference)
-    return True
+        events.emit("Warning", reasons.EVENT_IMAGE_PULL_FALLBACK, note, job=job.reference)
 
 
-def check_cache_lag(scope: Scope, views: Sequence[JobView]) -> JobView | None:
+def check_cache_lag(
+    leases: Leases, events: Events, evidence: Evidence, views: Sequence[JobView], released_lease: str = ""
+) -> JobView | None:
     """Return a Job that exists on the API server but not in the cache, or None if the cache is up to date.
 
     An idle non-terminating object makes no request: the run lease is read only if the object has the block-move
     annotation, names an active Job, or is terminating. If the Job is missing from the cache because it lost its owner
     reference or labels, they are restored.
+
+    Args:
+        released_lease: the name of the Job whose run lease this reconcile released.
     """
-    active = scope.status.active_job.name if scope.status.active_job else ""
-    if not (active or scope.deleting or BLOCK_MOVE in annotations_of(scope.obj)):
+    active = evidence.status.active_job.name if evidence.status.active_job else ""
+    if not (active or evidence.deleting or BLOCK_MOVE in annotations_of(evidence.obj)):
         return None
-    if active and active == scope.finished.released_lease:
+    if active and active == released_lease:
         return None  # That Job held the run lease until this reconcile, so no other Job can have started.
-    job = find_uncached_job(scope.leases, views, scope.created, active)
+    job = find_uncached_job(leases, views, evidence.created, active)
     if (
         job
-        and is_orphaned(job, scope.owner, scope.created)
-        and readopt_job(scope.client, scope.owner, job.name)
+        and is_orphaned(job, evidence.owner, evidence.created)
+        and readopt_job(leases.client, evidence.owner, job.name)
     ):
         note = f"Repaired the owner reference and labels of Job {job.name}"
-        scope.emit("Normal", reasons.EVENT_OWNER_REFERENCES_REPAIRED, note, job.reference)
+        events.emit("Normal", reasons.EVENT_OWNER_REFERENCES_REPAIRED, note, job=job.reference)
     return job
 
 

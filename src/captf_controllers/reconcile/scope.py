@@ -1,29 +1,31 @@
 """The working state of one reconcile, and the interface through which the three kinds customize it.
 
 Phases change the object in memory, and `writes.finish_reconcile` patches it once at the end. A phase records what it
-observed in its own result object and never sets a condition. Code that makes no request takes the base class
-`results.Results`, which has no client.
+observed in its own result object and never sets a condition. Only the phases and their steps take the `Scope`.
+Every other function takes the values that it reads, and returns its result.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 
+import msgspec
+
+from captf_controllers.api.workspace import WorkspaceSpec, WorkspaceStatus
 from captf_controllers.cache.revalidation import RevalidatingClient
 from captf_controllers.inputs.build import InputsRequest
 from captf_controllers.jobs.leases import Leases
-from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.ledger import storage
 from captf_controllers.ledger.encoding import Annotations
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.observe.evidence import Blocker
+from captf_controllers.observe.evidence import Blocker, Evidence
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.results import Children, Results
 from captf_controllers.state.outputs import OutputFacts, OutputsResult, health_observation
-from captf_controllers.status.events import RECONCILE, Action, Events, EventType
+from captf_controllers.status.events import Events, EventType
 from captf_controllers.status.observation import Observation
 from captf_controllers.status.transitions import EventSpec
 from captf_runtime.client.verbs import Verbs
@@ -43,9 +45,21 @@ class Outcome:
     error: Exception | None = None
 
 
+@dataclass(slots=True)
+class Publication:
+    """The changes to an object that its module's outputs cause. `reconcile_outputs` applies them."""
+
+    status: dict[str, object] = field(default_factory=dict)
+    #: The changed fields of the spec as JSON, and the whole spec with these changes if there are any.
+    spec_fields: Object = field(default_factory=dict)
+    spec: WorkspaceSpec | None = None
+    annotations: dict[str, str] = field(default_factory=dict)
+    events: list[EventSpec] = field(default_factory=list)
+
+
 @dataclass(kw_only=True)
 class Scope(Results):
-    """The results of a reconcile so far, together with the clients and the adapter. Only a phase needs all of it."""
+    """The results of a reconcile so far, with the clients, the adapter and the methods that change the object."""
 
     env: Environment
     ctx: Context
@@ -54,6 +68,13 @@ class Scope(Results):
     adapter: Adapter
     #: The time of this manager's first reconcile of the kind.
     reconciling_since: datetime
+    #: The events to emit after the status patch has succeeded.
+    events: list[EventSpec] = field(default_factory=list)
+
+    @property
+    def emitter(self) -> Events:
+        """Emits an event at once, for a change that is already stored on the API server. It never raises."""
+        return Events(self.env.recorder, self.obj)
 
     @property
     def leases(self) -> Leases:
@@ -71,20 +92,32 @@ class Scope(Results):
         for key, value in changes.items():
             self.annotate(key, value)
 
-    def emit(
-        self, type_: EventType, reason: str, note: str, job: Object | None = None, action: Action = RECONCILE
-    ) -> None:
-        """Emit an event now, for a change that is already stored on the API server. This never raises."""
-        Events(self.env.recorder, self.obj).emit(type_, reason, note, job=job, action=action)
+    def annotate(self, key: str, value: str | None) -> None:
+        """Set an annotation in memory, or remove it if `value` is None. The final patch stores the change."""
+        if value is None:
+            # Keep an empty map. Removing it would also remove annotations that were added concurrently.
+            (self.obj["metadata"].get("annotations") or {}).pop(key, None)
+        else:
+            self.obj["metadata"].setdefault("annotations", {})[key] = value
 
-    def log_job(self, message: str, op: str, **fields: object) -> None:
-        """Log a message about a Job. Periodic refreshes and drift checks are logged at debug level."""
-        log = self.ctx.logger.debug if op in BACKGROUND else self.ctx.logger.info
-        log(message, op=op, **fields)
+    def update_status(self, **fields: object) -> None:
+        """Set status fields in memory. The final patch stores them."""
+        self.status = msgspec.structs.replace(self.status, **fields)
+
+    def replace_spec(self, fields: Object, spec: WorkspaceSpec) -> None:
+        """Replace the spec in memory, as JSON and as a typed value. The final patch stores it."""
+        self.obj["spec"], self.spec = fields, spec
+
+    def emit_after_patch(self, type_: EventType, reason: str, note: str, job: str = "") -> None:
+        """Queue an event for an in-memory change. It is emitted only if the final patch succeeds."""
+        self.events.append(EventSpec(type_, reason, note, job))
 
 
 class Adapter:
-    """The kind-specific hooks of a reconcile. A subclass overrides the hooks that it needs and keeps no state."""
+    """The kind-specific hooks of a reconcile. A subclass overrides the hooks that it needs and keeps no state.
+
+    A hook that takes the `Scope` is a step of the phase that calls it. The other hooks only return a result.
+    """
 
     kind: Kind
     #: If True, a refresh follows each apply whose outputs did not report a definite health.
@@ -102,26 +135,38 @@ class Adapter:
         """Return the ledger with what only this kind records about an apply Job that disappeared while it ran."""
         return ledger
 
-    def output_facts(self, results: Results) -> OutputFacts:
+    def output_facts(self, evidence: Evidence) -> OutputFacts:
         """Return the facts about the object, such as its provider ID, that module outputs are validated against.
 
         A partly failed apply may omit outputs.
         """
-        attempt = results.ledger.durable
-        return OutputFacts(applied=bool(results.state_hash) and not (attempt and attempt.may_have_applied))
+        attempt = evidence.ledger.durable
+        return OutputFacts(applied=bool(evidence.state_hash) and not (attempt and attempt.may_have_applied))
 
-    def publish_outputs(self, results: Results, outputs: OutputsResult) -> None:
-        """Copy valid outputs into the status and spec in memory, and queue events for the changes."""
+    def publication(self, evidence: Evidence, outputs: OutputsResult, *, new_serial: bool) -> Publication:
+        """Return the changes that copy valid outputs into the status and spec.
 
-    def on_provisioned(self, results: Results) -> None:
-        """React to the object becoming provisioned in this reconcile."""
+        Args:
+            new_serial: whether the state has changed since the previous reconcile.
+        """
+        return Publication()
 
-    def health(self, results: Results, outputs: OutputsResult) -> Observation:
-        """Return the `InfrastructureHealthy` condition for the outputs of a provisioned object."""
+    def status_when_provisioned(self) -> Mapping[str, object]:
+        """Return the status fields to set in the reconcile in which the object becomes provisioned."""
+        return {}
+
+    def health(self, outputs: OutputsResult, previous: str, *, refreshed: bool) -> Observation:
+        """Return the `InfrastructureHealthy` condition for the outputs of a provisioned object.
+
+        Args:
+            previous: the health that the previous reconcile recorded.
+            refreshed: whether a refresh or drift check has succeeded since then.
+        """
         return health_observation(outputs.health)
 
-    def on_health_sample(self, results: Results, health: Observation) -> None:
-        """React to a new reading of the module's `health` output, which a refresh or an apply has produced."""
+    def status_after_sample(self, status: WorkspaceStatus, health: Observation) -> Mapping[str, object]:
+        """Return the status fields to set after a refresh or an apply has read the module's `health` output."""
+        return {}
 
     def reconcile_children(self, scope: Scope) -> Children:
         """Update the objects that only this kind owns. No Job is active, and the outputs have been published."""
@@ -142,10 +187,10 @@ class Adapter:
     def after_reconcile(self, scope: Scope) -> None:
         """Update other objects after the status has been written. Not called for a paused or terminating object."""
 
-    def node_unhealthy_since(self, results: Results) -> datetime | None:
+    def node_unhealthy_since(self, evidence: Evidence, health: str) -> datetime | None:
         """Return the time from which an unhealthy Node is a reason to refresh, or None if it is no reason."""
         return None
 
-    def is_converging(self, results: Results) -> bool:
+    def is_converging(self, evidence: Evidence) -> bool:
         """Return whether the number of instances still differs from the number of replicas."""
         return False

@@ -18,25 +18,27 @@ from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.marks import generated_spec_fields
+from captf_controllers.ledger.model import Ledger
 from captf_controllers.observe import observer
 from captf_controllers.observe.evidence import Evidence, retained_by
 from captf_controllers.observe.holds import Hold
 from captf_controllers.observe.observer import find_hold, find_restore
 from captf_controllers.reconcile import writes
 from captf_controllers.reconcile.environment import Environment
-from captf_controllers.reconcile.results import Results
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.adoption import Writer, adopt, hash_to_record
-from captf_controllers.state.backups import list_backups, status_backups, take_backup
+from captf_controllers.state.backups import BackupOutcome, list_backups, status_backups, take_backup
 from captf_controllers.state.lock import read_lock
 from captf_controllers.state.ownership import chunk_repairs, metadata_changes, relabel, repair_owners
 from captf_controllers.state.parsing import MAX_SECRETS, State, StateProblem, StateReading
 from captf_controllers.state.protection import is_held, unprotect
 from captf_controllers.state.reader import StateCache
 from captf_controllers.state.restore import requested_serial
+from captf_controllers.status.events import Events
 from captf_runtime.client.errors import ApiError
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import Logger
+from captf_runtime.objects import Object
 from captf_runtime.resources import spec_of
 
 
@@ -56,7 +58,14 @@ def reconcile_state(scope: Scope) -> None:
         reading = _fetch(scope.client, scope, scope.env.states)
     check_hold = partial(find_hold, scope.client, scope, reading)
     hold = check_hold()
-    scope.hold = hold = check_hold() if hold and hold.job and _consume_confirmation(scope, hold) else hold
+    confirmed = _confirmed_ledger(scope, hold, scope.ctx.logger) if hold and hold.job else None
+    # One patch removes the confirmation together with the annotations that it refers to. Removed earlier, it would be
+    # lost in a crash. Left in place, it would confirm a later Job of the same name.
+    if confirmed is not None and writes.consume_annotations(
+        scope, keys.CONFIRM_NO_RESOURCES, ledger=confirmed
+    ):
+        hold = check_hold()
+    scope.hold = hold
     if hold:
         scope.record(transitions.state_held(scope.ledger, hold.job))
     if hold and not scope.status.state_backups and (scope.backup_secrets or scope.state):
@@ -66,25 +75,25 @@ def reconcile_state(scope: Scope) -> None:
     scope.state_check.done = True
     if hold is None:
         _accept_state(scope)
-        _clear_stale_outputs(scope)
+        if (fields := _spec_without_stale_outputs(scope)) is not None:
+            scope.replace_spec(fields, spec_of(scope.obj | {"spec": fields}, type(scope.spec)))
 
 
-def _clear_stale_outputs(evidence: Evidence) -> None:
-    """Remove the provider IDs and endpoint that an exported manifest brought along, before a first apply.
+def _spec_without_stale_outputs(evidence: Evidence) -> Object | None:
+    """Return the spec without the provider IDs and endpoint of an exported manifest, or None to leave it unchanged.
 
-    These fields cannot be changed once they are set, so the object would keep pointing at the old infrastructure.
+    These fields cannot be changed once they are set, so they are removed before a first apply. The object would
+    otherwise keep pointing at the old infrastructure.
     """
     if (
         evidence.deleting
         or evidence.provisioned
         or (evidence.state is not None and not evidence.state.is_empty)
     ):
-        return
-    if fields := generated_spec_fields(evidence.obj):
-        evidence.obj["spec"] = {
-            name: value for name, value in evidence.obj["spec"].items() if name not in fields
-        }
-        evidence.spec = spec_of(evidence.obj, type(evidence.spec))
+        return None
+    if not (stale := generated_spec_fields(evidence.obj)):
+        return None
+    return {name: value for name, value in evidence.obj["spec"].items() if name not in stale}
 
 
 def _fetch(client: Verbs, evidence: Evidence, cache: StateCache) -> StateReading:
@@ -96,32 +105,28 @@ def _fetch(client: Verbs, evidence: Evidence, cache: StateCache) -> StateReading
     return reading
 
 
-def adopt_retained(scope: Scope) -> Outcome:
+def adopt_retained(client: Verbs, events: Events, evidence: Evidence) -> Outcome:
     """Adopt the Secrets that an earlier object retained. The next reconcile reads them as the object's own."""
-    count = adopt_secrets(scope.client, scope.owner)
+    count = adopt_secrets(client, evidence.owner)
     note = (
-        f"Adopted {count} Secrets that an earlier object with this name retained (UID {scope.retained_by}), "
+        f"Adopted {count} Secrets that an earlier object with this name retained (UID {evidence.retained_by}), "
         "because spec.adoptRetainedState is true"
     )
-    scope.emit("Normal", reasons.EVENT_RETAINED_STATE_ADOPTED, note)
+    events.normal(reasons.EVENT_RETAINED_STATE_ADOPTED, note)
     return Outcome(delays.LAG)
 
 
-def _consume_confirmation(scope: Scope, hold: Hold) -> bool:
-    """Unblock the object if a user has confirmed that an apply of unknown outcome left no untracked resources.
+def _confirmed_ledger(evidence: Evidence, hold: Hold, logger: Logger) -> Ledger | None:
+    """Return the ledger after a user's confirmation that an apply of unknown outcome left no untracked resources.
 
-    Return whether the confirmation annotation was accepted and removed.
-
-    One patch removes the confirmation together with the annotations that it refers to. Removed earlier, it would be
-    lost in a crash. Left in place, it would confirm a later Job of the same name.
+    Return None if there is no such confirmation for the Job of `hold`.
     """
-    if scope.annotation(keys.CONFIRM_NO_RESOURCES) and not scope.confirms(hold):
+    if evidence.annotation(keys.CONFIRM_NO_RESOURCES) and not evidence.confirms(hold):
         ignored = "the confirmation that no resources exist names another Job and is ignored"
-        scope.ctx.logger.warning(ignored, job=hold.job)
-    if not scope.confirms(hold) or not transitions.can_confirm(scope.ledger, hold.job):
-        return False
-    confirmed = transitions.outcome_confirmed(scope.ledger, hold.job)
-    return writes.consume_annotations(scope, keys.CONFIRM_NO_RESOURCES, ledger=confirmed)
+        logger.warning(ignored, job=hold.job)
+    if not evidence.confirms(hold) or not transitions.can_confirm(evidence.ledger, hold.job):
+        return None
+    return transitions.outcome_confirmed(evidence.ledger, hold.job)
 
 
 def _accept_state(scope: Scope) -> None:
@@ -138,7 +143,11 @@ def _accept_state(scope: Scope) -> None:
     refreshed = bool(scope.jobs.finished) and scope.jobs.finished[0].op in BACKGROUND
     scope.record(transitions.state_accepted(scope.ledger, scope.state, refreshed=refreshed))
     if scope.state_check.new_serial and not scope.deleting and scope.env.options.state_backups > 0:
-        _back_up(scope.client, scope.env, scope.ctx.logger, scope, previous)
+        outcome = _back_up(scope.client, scope.env, scope.ctx.logger, scope)
+        if outcome.retry:
+            scope.update_status(observed_state_serial=previous or None)
+        if outcome.backups is not None:
+            scope.update_status(state_backups=outcome.backups or None)
 
 
 def _inputs_hash_of(state: State, jobs: History) -> str:
@@ -152,29 +161,26 @@ def _inputs_hash_of(state: State, jobs: History) -> str:
     return "" if state.pushed else hash_to_record(writers, state.inputs_hash)
 
 
-def _back_up(client: Verbs, env: Environment, logger: Logger, results: Results, previous: int) -> None:
-    newest = results.jobs.finished[0].name if results.jobs.finished else ""
+def _back_up(client: Verbs, env: Environment, logger: Logger, evidence: Evidence) -> BackupOutcome:
+    newest = evidence.jobs.finished[0].name if evidence.jobs.finished else ""
     outcome = take_backup(
         client,
-        results.owner,
+        evidence.owner,
         keep=env.options.state_backups,
-        cluster_name=results.cluster_name,
+        cluster_name=evidence.cluster_name,
         source_job=newest,
-        pending_restore=requested_serial(results.annotation(keys.RESTORE_STATE) or ""),
-        now=results.now,
+        pending_restore=requested_serial(evidence.annotation(keys.RESTORE_STATE) or ""),
+        now=evidence.now,
     )
-    metrics, kind = env.metrics, results.kind.kind
-    if outcome.retry:
-        results.update_status(observed_state_serial=previous or None)
+    metrics, kind = env.metrics, evidence.kind.kind
     if outcome.skipped:
         metrics.backups(kind, "skipped")
         logger.warning("state backup skipped", why=outcome.skipped)
     if outcome.pruned:
         metrics.backups(kind, "pruned", outcome.pruned)
-    if outcome.backups is not None:
-        results.update_status(state_backups=outcome.backups or None)
     if outcome.taken is not None:
         metrics.backups(kind, "taken")
+    return outcome
 
 
 def evaluate_restore_request(scope: Scope) -> None:

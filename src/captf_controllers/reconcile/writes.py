@@ -16,6 +16,7 @@ from captf_controllers import delays
 from captf_controllers.api.annotations import BLOCK_MOVE, RESTORE_STATE
 from captf_controllers.api.definitions import to_object
 from captf_controllers.api.finalizers import finalizer_of
+from captf_controllers.api.storage_keys import HANDLED_REQUESTS
 from captf_controllers.cache.reads import CacheReader
 from captf_controllers.jobs.outcomes import FinishedJob, annotate_outcome
 from captf_controllers.ledger.encoding import Annotations, needed_before_job
@@ -65,7 +66,10 @@ def finish_reconcile(scope: Scope, outcome: Outcome) -> Outcome:
     generation = generation_of(scope.obj)
     if scope.obj.get("spec") != scope.before.get("spec"):
         generation += 1  # This patch increments the generation. Recording that now saves one status write.
-    request_status.update_requests(scope, desired)
+    if (report := request_status.report_requests(scope, desired)) is not None:
+        scope.update_status(run_requests=report.requests or None)
+        scope.events.extend(report.events)
+        scope.annotate(HANDLED_REQUESTS, report.handled)
     written = kstatus.with_progress(scope, desired, conditions.with_ready(scope, desired))
     scope.update_status(
         conditions=prepare_for_write(written, generation),
@@ -86,7 +90,7 @@ def finish_reconcile(scope: Scope, outcome: Outcome) -> Outcome:
         emission.update_gauges(scope.env.metrics, scope, written)
     after = {**scope.obj, "status": to_object(scope.status)}
     scope.write.stored = patch_object(scope.client, scope.kind, scope.before, after)
-    emission.changes(scope, desired)
+    emission.changes(scope, desired, scope.events, scope.emitter, scope.env.metrics, scope.ctx.logger)
     _mark_jobs(scope.client, scope.ctx.logger, scope.jobs_to_mark)
     return outcome
 
@@ -101,7 +105,7 @@ def _write_status_and_remove_finalizer(scope: Scope, desired: Observations, outc
     others = [name for name in finalizers_of(scope.obj) if name != scope.owner.finalizer]
     try:
         _track_resource_version(scope.before, write({**scope.before, "status": to_object(scope.status)}))
-        emission.changes(scope, desired)
+        emission.changes(scope, desired, scope.events, scope.emitter, scope.env.metrics, scope.ctx.logger)
         scope.write.stored = write({**scope.obj, "metadata": {**scope.obj["metadata"], "finalizers": others}})
     except Conflict:
         return Outcome(delays.SHORT)
@@ -122,7 +126,7 @@ def after_finalizer_removed(scope: Scope, events: Iterable[EventSpec]) -> None:
     scope.write.finalizer_removed = True
     scope.env.metrics.remove_object(scope.kind.kind, scope.namespace, scope.name)
     for event in events:
-        scope.emit(event.type, event.reason, event.note, action=DELETE)
+        scope.emitter.emit(event.type, event.reason, event.note, action=DELETE)
     try:
         sweep_namespace(scope.env.api, scope.namespace)
     except (ApiError, ExceptionGroup) as error:

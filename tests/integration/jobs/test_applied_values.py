@@ -299,10 +299,10 @@ class TestCorrections:
         provision(case, variables={"region": "north"})
         case.delete()
 
-        def edit_first(scope: Any) -> bool:
+        def edit_first(*arguments: Any) -> bool:
             monkeypatch.undo()
             case.spec(variables={"region": "south"})
-            return start.is_decision_stale(scope)
+            return start.is_decision_stale(*arguments)
 
         monkeypatch.setattr(start, "is_decision_stale", edit_first)
         case.reconcile()

@@ -45,7 +45,6 @@ def test_no_decision_reads_or_computes_a_condition() -> None:
 
 
 def test_conditions_and_events_are_computed_without_a_client() -> None:
-    takers = {
+    assert not [
         path.name for path in (PROVIDER / "reconcile/report").glob("*.py") if ": Scope" in path.read_text()
-    }
-    assert takers == {"emission.py"}
+    ]

@@ -38,7 +38,8 @@ from captf_controllers.ledger.values import (
 )
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile import run_requests
-from captf_controllers.reconcile.config import situation_of
+from captf_controllers.reconcile.config import EffectiveConfig, job_access, situation_of
+from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.scope import Scope
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
@@ -80,23 +81,32 @@ def current(scope: Scope) -> Inputs | None:
     return gather(scope.client, scope.adapter.complete_inputs(scope, request), scope.env.states)
 
 
-def values_for(scope: Scope, operation: Operation) -> JobValues | None:
+def destroys_with_spec(evidence: Evidence, operation: Operation) -> bool:
+    """Return whether the Job is a destroy without applied values, for which the spec must be rendered."""
+    return (
+        operation == "destroy"
+        and evidence.mutable
+        and find_applied_values(evidence.ledger, evidence.state_hash) is None
+    )
+
+
+def values_for(
+    client: Verbs, evidence: Evidence, access: Access, operation: Operation, inputs: Inputs | None
+) -> JobValues | None:
     """Return the values for a Job of the given operation, or None if they are lost.
 
-    The spec is rendered for a destroy only if it has no applied values.
+    Args:
+        access: the identity and Job environment in the spec.
+        inputs: the current inputs. A destroy needs them only if `destroys_with_spec` is True.
     """
-    situation, inputs = situation_of(scope), scope.normal.inputs
-    spec = SpecValues(image=scope.spec.source.image, access=scope.config.access)
-    if operation == "destroy" and scope.mutable:
-        if find_applied_values(scope.ledger, scope.state_hash) is None:
-            inputs = current(scope)
-        else:
-            spec = replace(spec, sources=read_variable_sources(scope.client, scope))
+    spec = SpecValues(image=evidence.spec.source.image, access=access)
+    if operation == "destroy" and evidence.mutable and not destroys_with_spec(evidence, operation):
+        spec = replace(spec, sources=read_variable_sources(client, evidence))
     if inputs is not None and inputs.result is not None:
         spec = replace(spec, files=inputs.result.files, inputs_hash=inputs.result.hash)
-    values = choose_values(operation, scope.ledger, spec, situation)
-    if operation == "restore" and values is not None and scope.restore.start is not None:
-        return replace(values, inputs_hash=scope.restore.start.backup.inputs_hash)
+    values = choose_values(operation, evidence.ledger, spec, situation_of(evidence))
+    if operation == "restore" and values is not None and evidence.restore.start is not None:
+        return replace(values, inputs_hash=evidence.restore.start.backup.inputs_hash)
     return values
 
 
@@ -110,7 +120,14 @@ def fallback_image(evidence: Evidence, operation: str) -> str:
 
 
 def uses(
-    scope: Scope, inputs: Inputs | None, *, upgrade_image: bool = False, waiting: bool = False
+    client: Verbs,
+    env: Environment,
+    evidence: Evidence,
+    config: EffectiveConfig,
+    inputs: Inputs | None,
+    *,
+    upgrade_image: bool = False,
+    waiting: bool = False,
 ) -> JobFingerprints:
     """Return fingerprints of the settings that a user can change to end a backoff or replace a pending Job.
 
@@ -119,57 +136,70 @@ def uses(
         upgrade_image: see `JobValues.upgrade_image`.
         waiting: whether the operation is in backoff.
     """
-    spec = scope.spec
+    spec = evidence.spec
     read = ""
-    if not scope.deleting:
+    if not evidence.deleting:
         read = inputs.result.hash if inputs is not None and inputs.result is not None else ""
-    elif scope.mutable:
-        sources = read_variable_sources(scope.client, scope)
+    elif evidence.mutable:
+        sources = read_variable_sources(client, evidence)
         complete = all(found is not None for _, found in sources)
         read = canonical(merged_variables(sources).values) if complete else ""
-    module = [spec.source.image, spec.variables, spec.variables_from, destroy_image(scope.obj)]
-    if requested := scope.annotation(keys.USE_CURRENT):
+    module = [spec.source.image, spec.variables, spec.variables_from, destroy_image(evidence.obj)]
+    if requested := evidence.annotation(keys.USE_CURRENT):
         module.append(requested)
-    if scope.deleting and scope.missing_allowed:
+    if evidence.deleting and evidence.missing_allowed:
         module.append(keys.DESTROY_INFRASTRUCTURE)
-    policy = replace(scope.config.jobs, successful_limit=0, failed_limit=0)
+    policy = replace(config.jobs, successful_limit=0, failed_limit=0)
     return JobFingerprints(
         pod=fingerprint(
             policy,
-            scope.config.identity,
+            config.identity,
             spec.source.image_pull_policy,
-            scope.env.options.runner_image,
-            may_forget(scope.obj),
+            env.options.runner_image,
+            may_forget(evidence.obj),
         ),
         module=fingerprint(*module),
-        inputs=read and fingerprint(scope.uid, read),
+        inputs=read and fingerprint(evidence.uid, read),
         key=_credentials_fingerprint(
-            scope.client, scope.env.cache, scope.owner, scope.identity, at_source=waiting and scope.deleting
+            client,
+            env.cache,
+            evidence.owner,
+            job_access(evidence, config).identity,
+            at_source=waiting and evidence.deleting,
         ),
         corrected=upgrade_image,
     )
 
 
-def backoff(scope: Scope, op: str, inputs: Inputs | None) -> float:
+def backoff(
+    client: Verbs,
+    env: Environment,
+    evidence: Evidence,
+    config: EffectiveConfig,
+    op: str,
+    inputs: Inputs | None,
+) -> float:
     """Return the seconds until the operation may start, which is 0 if a user has requested it.
 
     No API request is made unless the operation is in backoff.
     """
-    failures, limit = scope.jobs.failures(op), scope.config.jobs.failed_limit
-    if failures.n and run_requests.served_by(scope, op):
+    failures, limit = evidence.jobs.failures(op), config.jobs.failed_limit
+    if failures.n and run_requests.served_by(evidence, op):
         return 0.0
-    left = backoff_for(failures, limit, scope.now, lambda: uses(scope, inputs, waiting=True))
-    return left and left + scope.env.retry_jitter.extra_delay(scope.uid, failures, limit)
+    left = backoff_for(
+        failures, limit, evidence.now, lambda: uses(client, env, evidence, config, inputs, waiting=True)
+    )
+    return left and left + env.retry_jitter.extra_delay(evidence.uid, failures, limit)
 
 
-def destroy_backoff(scope: Scope) -> float:
+def destroy_backoff(client: Verbs, env: Environment, evidence: Evidence, config: EffectiveConfig) -> float:
     """Return the seconds until a destroy may start. The switch to the image of an upgrade does not wait."""
-    remaining = backoff(scope, "destroy", None)
-    last = scope.jobs.newest("destroy")
+    remaining = backoff(client, env, evidence, config, "destroy", None)
+    last = evidence.jobs.newest("destroy")
     switches = (
         last is not None
         and not last.job.uses.corrected
-        and needs_upgrade_image(scope.ledger, situation_of(scope))
+        and needs_upgrade_image(evidence.ledger, situation_of(evidence))
     )
     return 0.0 if switches else remaining
 

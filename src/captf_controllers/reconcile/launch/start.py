@@ -26,6 +26,7 @@ from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import ActiveJob, Operation
 from captf_controllers.cache.reads import CacheReader
+from captf_controllers.cache.revalidation import RevalidatingClient
 from captf_controllers.identity.credentials import (
     Credentials,
     CredentialsRequest,
@@ -62,6 +63,7 @@ from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.launch import job_inputs
 from captf_controllers.reconcile.launch.verification import prepare_verification
 from captf_controllers.reconcile.next_job import Decision
+from captf_controllers.reconcile.report.emission import log_job
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Adapter, Outcome, Scope
 from captf_controllers.state.lock import lock_version
@@ -92,7 +94,16 @@ def ensure_credentials(scope: Scope) -> Credentials:
     This runs in every reconcile of a non-terminating object, and for a terminating object only when a Job is about to
     start. Failures are returned, not raised: they block new Jobs and nothing else.
     """
-    prepare = partial(_prepare_credentials, scope, job_access(scope, scope.config))
+    access, running = job_access(scope, scope.config), scope.active.running is not None
+    prepare = partial(
+        _prepare_credentials,
+        scope.client,
+        scope.env,
+        scope,
+        access,
+        scope.config.access,
+        keep_mirrors=running,
+    )
     found = scope.client.read_cached(prepare)
     scope.start.credentials_are_current = found is None
     if found is None:
@@ -103,28 +114,31 @@ def ensure_credentials(scope: Scope) -> Credentials:
     return scope.start.credentials
 
 
-def _prepare_credentials(scope: Scope, access: Access, *, keep_mirrors: bool = False) -> Credentials:
+def _prepare_credentials(
+    client: Verbs, env: Environment, evidence: Evidence, access: Access, wanted: Access, *, keep_mirrors: bool
+) -> Credentials:
+    """Prepare the credentials of `access`. A failure also names the fields in which the spec (`wanted`) differs."""
     prepared = prepare_credentials(
-        scope.client,
+        client,
         CredentialsRequest(
-            owner=scope.owner,
+            owner=evidence.owner,
             reference=access.identity,
             service_account=access.environment.service_account_name,
-            job_running=keep_mirrors or scope.active.running is not None,
-            deleting=scope.deleting,
-            allowed_while_deleting=scope.deleting
-            and scope.previous.deleting_since is not None
-            and not scope.previous.identity_denied,
-            mirrors=tuple(scope.env.cache.list(SECRET, scope.namespace, label_selector=job_inputs.MIRRORS)),
+            job_running=keep_mirrors,
+            deleting=evidence.deleting,
+            allowed_while_deleting=evidence.deleting
+            and evidence.previous.deleting_since is not None
+            and not evidence.previous.identity_denied,
+            mirrors=tuple(env.cache.list(SECRET, evidence.namespace, label_selector=job_inputs.MIRRORS)),
         ),
-        Events(scope.env.recorder, scope.obj),
-        clock=scope.env.clock,
+        Events(env.recorder, evidence.obj),
+        clock=env.clock,
     )
     failed = prepared.first_not_true
-    ignored = job_inputs.ignored_access_fields(access, scope.config.access)
-    if failed is not None and ignored and (scope.deleting or not scope.mutable):
+    ignored = job_inputs.ignored_access_fields(access, wanted)
+    if failed is not None and ignored and (evidence.deleting or not evidence.mutable):
         explained = failed._replace(
-            message=f"{failed.message}; the Job {_explain_ignored_fields(scope, ignored)}"
+            message=f"{failed.message}; the Job {_explain_ignored_fields(evidence, ignored)}"
         )
         observations = tuple(explained if item is failed else item for item in prepared.observations)
         return replace(prepared, observations=observations)
@@ -154,10 +168,12 @@ def start_job(scope: Scope, start_request: StartRequest) -> Outcome | Blocker:
             namespace is returned as a blocker instead.
     """
     scope.start.request = start_request
-    values = job_inputs.values_for(scope, start_request.operation)
+    op = start_request.operation
+    inputs = job_inputs.current(scope) if job_inputs.destroys_with_spec(scope, op) else scope.normal.inputs
+    values = job_inputs.values_for(scope.client, scope, scope.config.access, op, inputs)
     try:
-        no_slot = _request_slot(scope.env, scope, scope.config, start_request.operation)
-        result = no_slot or _start(scope, start_request, values)
+        no_slot = _request_slot(scope.env, scope, scope.config, op)
+        result = no_slot or _claim_and_create(scope, start_request, values)
     except ApiError as error:
         scope.start.error = error
         raise
@@ -168,7 +184,10 @@ def start_job(scope: Scope, start_request: StartRequest) -> Outcome | Blocker:
     return result
 
 
-def _start(scope: Scope, start_request: StartRequest, values: JobValues | None) -> Outcome | Blocker:
+def _claim_and_create(
+    scope: Scope, start_request: StartRequest, values: JobValues | None
+) -> Outcome | Blocker:
+    """Check the inputs and credentials, acquire the leases, block a move, and create the Job."""
     if values is None:
         return missing_inputs_blocker(scope.owner)
     size = values.files.size
@@ -184,7 +203,10 @@ def _start(scope: Scope, start_request: StartRequest, values: JobValues | None) 
     # A check of a cluster or pool runs with the applied identity while a change of the identity waits.
     differs = values.access != job_access(scope, scope.config)
     if differs or scope.start.credentials is None or not scope.start.credentials_are_current:
-        scope.start.credentials = _prepare_credentials(scope, values.access, keep_mirrors=differs)
+        keep = differs or scope.active.running is not None
+        scope.start.credentials = _prepare_credentials(
+            scope.client, scope.env, scope, values.access, scope.config.access, keep_mirrors=keep
+        )
     if not scope.start.credentials.ready:
         return Outcome(delays.GATE if differs else delays.LAG)
     verification = prepare_verification(scope.env.cache, scope, start_request, values.run_inputs(""))
@@ -194,14 +216,16 @@ def _start(scope: Scope, start_request: StartRequest, values: JobValues | None) 
     try:
         wait = claim.acquire()
     except Forbidden as error:
-        return _blocker_if_terminating(scope, error)
+        blocker = _blocker_if_terminating(scope.client, scope, error)
+        scope.start.error = error
+        return blocker
     if wait:
         return Blocker(wait.reason, wait.message, _clear_gate(scope.client, scope.env.cache, scope, wait))
     before = announced = scope.ledger
     if start_request.operation == "apply":
         announced = transitions.apply_announced(before, job_request.name)
     writes.block_move(scope, announced, blocked=True)
-    if is_decision_stale(scope):
+    if is_decision_stale(scope.client, scope, scope.before):
         writes.block_move(scope, before, blocked=False)
         claim.withdraw()
         return Outcome(delays.LAG)
@@ -233,6 +257,7 @@ def _request_slot(
 
 
 def _job_request(scope: Scope, start_request: StartRequest, values: JobValues) -> JobRequest:
+    """Describe the Job to create. The plan key Secret is created if the Job needs it."""
     op, credentials = start_request.operation, scope.start.credentials
     assert credentials is not None
     remediation = start_request.reason == "DriftRemediation"
@@ -270,7 +295,12 @@ def _job_request(scope: Scope, start_request: StartRequest, values: JobValues) -
         after_interrupted_apply=scope.ledger.unfinished.unconfirmed_job if apply else "",
         cluster_outputs_hash=inputs.exports_hash if apply and inputs is not None else "",
         uses=job_inputs.uses(
-            scope, scope.normal.inputs if op != "restore" else None, upgrade_image=values.upgrade_image
+            scope.client,
+            scope.env,
+            scope,
+            scope.config,
+            scope.normal.inputs if op != "restore" else None,
+            upgrade_image=values.upgrade_image,
         ),
         state_lineage=scope.state.lineage if scope.state is not None else "",
         serves_requests=run_requests.job_annotation(scope, op),
@@ -354,7 +384,9 @@ def _create(
             scope.record(transitions.apply_started(scope.ledger, inputs, makes_state=first))
         create_per_run(scope.client, job, inputs, verification)
     except Forbidden as error:
-        return _blocker_if_terminating(scope, error)
+        blocker = _blocker_if_terminating(scope.client, scope, error)
+        scope.start.error = error
+        return blocker
     finally:
         if not scope.start.created_job:
             scope.env.slots.cancel(scope.namespace, name)
@@ -362,24 +394,23 @@ def _create(
     active = ActiveJob(name=name, operation=op, attempt=number, start_time=began.replace(microsecond=0))
     scope.update_status(active_job=active)
     if not launched.adopted:
-        scope.log_job("Job created", op, job=name, attempt=number, reason=start_request.reason)
+        log_job(scope.ctx.logger, "Job created", op, job=name, attempt=number, reason=start_request.reason)
         if op not in BACKGROUND:
             note = f"Created {op} Job {name} (attempt {number}, image {values.image}): {start_request.reason}"
-            scope.emit("Normal", reasons.EVENT_JOB_CREATED, note, launched.job.reference)
+            scope.emitter.emit("Normal", reasons.EVENT_JOB_CREATED, note, job=launched.job.reference)
         for reason, detail in _warnings(scope.client, scope, scope.config, values, job_request):
-            scope.emit("Warning", reason, f"Job {name} {detail}", launched.job.reference)
+            scope.emitter.emit("Warning", reason, f"Job {name} {detail}", job=launched.job.reference)
         if job_request.force_unlock:
             scope.env.metrics.force_unlock(scope.kind.kind)
             scope.ctx.logger.warning("the Job removes a stale state lock", job=name)
     return Outcome(delays.ACTIVE)
 
 
-def _blocker_if_terminating(scope: Scope, error: Forbidden) -> Blocker:
+def _blocker_if_terminating(client: Verbs, evidence: Evidence, error: Forbidden) -> Blocker:
     """Return a blocker if a terminating namespace rejected a create. Raise any other rejection."""
     if isinstance(error, NamespaceTerminating) or (
-        scope.deleting and is_namespace_terminating(scope.client, scope.namespace)
+        evidence.deleting and is_namespace_terminating(client, evidence.namespace)
     ):
-        scope.start.error = error
         return Blocker(TERMINATING, safe_message(error))
     raise error
 
@@ -409,7 +440,7 @@ def _warnings(
         yield reasons.EVENT_RESERVED_ENV_DROPPED, detail
 
 
-def is_decision_stale(scope: Scope) -> bool:
+def is_decision_stale(client: RevalidatingClient, evidence: Evidence, before: Object) -> bool:
     """Return whether the object or its cluster changed on the API server after the reconcile made its decision.
 
     Decisions are made from caches, which lag behind the API server and each other. Call this immediately before an
@@ -418,25 +449,26 @@ def is_decision_stale(scope: Scope) -> bool:
     This also prevents a race with `clusterctl move`. clusterctl sets the pause and then reads the block-move
     annotation. The controller sets that annotation and then reads the pause here. At least one of them sees the other's
     write.
+
+    Args:
+        before: the object as this reconcile knows it to be stored, without its changes in memory.
     """
-    scope.client.discard_reads()
-    live = scope.client.get(scope.kind, scope.name, scope.namespace, metadata_only=True)
-    if _user_intent(live) != _user_intent(scope.before):
+    client.discard_reads()
+    live = client.get(evidence.kind, evidence.name, evidence.namespace, metadata_only=True)
+    if _user_intent(live) != _user_intent(before):
         return True
-    if MANAGED_BY in annotations_of(scope.obj):
+    if evidence.external:
         return False
     with suppress(NotFound):
-        if scope.cluster_name and is_cluster_paused(
-            scope.client.get(CLUSTER, scope.cluster_name, scope.namespace)
+        if evidence.cluster_name and is_cluster_paused(
+            client.get(CLUSTER, evidence.cluster_name, evidence.namespace)
         ):
             return True
     # The cache may show a machine's deletion before it shows a change of the deletion policy that it inherits.
-    inherited = scope.owners.terraform_cluster if scope.kind != TERRAFORM_CLUSTER else None
-    if scope.deleting and scope.spec.deletion_policy is None and inherited is not None:
+    inherited = evidence.owners.terraform_cluster if evidence.kind != TERRAFORM_CLUSTER else None
+    if evidence.deleting and evidence.spec.deletion_policy is None and inherited is not None:
         with suppress(NotFound):
-            live = scope.client.get(
-                TERRAFORM_CLUSTER, name_of(inherited), scope.namespace, metadata_only=True
-            )
+            live = client.get(TERRAFORM_CLUSTER, name_of(inherited), evidence.namespace, metadata_only=True)
             return generation_of(live) != generation_of(inherited)
     return False
 

@@ -18,7 +18,7 @@ gets `status.failure.retryTime`, and the pool applies again at once without it.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -28,12 +28,13 @@ from captf_controllers.api import conditions as types
 from captf_controllers.api import labels, names, reasons
 from captf_controllers.api.kinds import MACHINE, TERRAFORM_MACHINE_POOL_MACHINE
 from captf_controllers.api.machinepool import TerraformMachinePoolSpec
-from captf_controllers.inputs.build import InputsRequest, gather
+from captf_controllers.inputs.build import Inputs, InputsRequest, gather
 from captf_controllers.inputs.contract import at, desired_replicas, replicas_problem
 from captf_controllers.inputs.gate import Gate
 from captf_controllers.observe.crds import read_crd
-from captf_controllers.observe.evidence import BLOCKED_DRAIN_MINUTES, DRAIN_BLOCKED, Blocker
+from captf_controllers.observe.evidence import BLOCKED_DRAIN_MINUTES, DRAIN_BLOCKED, Blocker, Evidence
 from captf_controllers.observe.node_health import is_machine_drained, waiting_for_drain
+from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.pool import member_facts, next_members
 from captf_controllers.reconcile.pool.machines import is_owned
@@ -43,11 +44,13 @@ from captf_controllers.reconcile.pool.member_status import due_retries, facts_of
 from captf_controllers.reconcile.pool.member_view import MemberView
 from captf_controllers.reconcile.results import Children
 from captf_controllers.reconcile.scope import Scope
+from captf_controllers.state.outputs import OutputsResult
 from captf_controllers.state.reader import read_addresses
 from captf_controllers.status.events import Events
 from captf_controllers.status.observation import Observation
 from captf_controllers.status.rejections import safe_message
 from captf_runtime.client.errors import AlreadyExists, ApiError, Conflict
+from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import Object, deletion_timestamp_of, is_deleting, labels_of, name_of
 from captf_runtime.resources import narrow
 
@@ -60,7 +63,7 @@ def reconcile_members(scope: Scope) -> Children:
     A failed request is reported and does not end the reconcile, so that the pool still renews its bootstrap data.
     """
     result = Children()
-    if scope.deleting or not (pool := _pool_facts(scope)).has_members:
+    if scope.deleting or not (pool := _pool_facts(scope.client, scope, scope.outputs.mapped)).has_members:
         return result
     scope.update_status(infrastructure_machine_kind=TERRAFORM_MACHINE_POOL_MACHINE.kind)
     cluster = scope.owners.cluster
@@ -71,7 +74,7 @@ def reconcile_members(scope: Scope) -> Children:
         text = "No member is added or removed until the state can be used; see StateReadable"
         return Children(_condition(types.UNKNOWN, reasons.MEMBERS_UNKNOWN, text))
     try:
-        _reconcile(scope, pool, result)
+        _update_members(scope, pool, result)
     except (AlreadyExists, Conflict):
         result.requeue_after = delays.GATE
     except ApiError as error:
@@ -81,21 +84,33 @@ def reconcile_members(scope: Scope) -> Children:
     return result
 
 
-def add_members_input(scope: Scope, request: InputsRequest) -> InputsRequest:
-    """Add the module input `captf_members` to the request, or the reason why the members are unknown."""
-    pool = _pool_facts(scope)
-    if not scope.deleting:
+def add_members_input(
+    client: Verbs,
+    env: Environment,
+    evidence: Evidence,
+    request: InputsRequest,
+    outputs: OutputsResult | None,
+    listed: dict[str, Object] | None,
+) -> InputsRequest:
+    """Add the module input `captf_members` to the request, or the reason why the members are unknown.
+
+    Args:
+        listed: the members by name, or None if they must be read.
+    """
+    pool = _pool_facts(client, evidence, outputs)
+    if not evidence.deleting:
         request = replace(request, owner_gate=request.owner_gate or member_facts.converted_pool(pool))
     if not pool.has_members:
         return request
-    listed = _client(scope).list_members() if scope.children.unchanged is None else scope.children.unchanged
+    if listed is None:
+        listed = _client(client, env, evidence).list_members()
     request = replace(
         request, members=member_facts.unknown_members(pool) or member_facts.members_input(pool, listed)
     )
-    if not scope.deleting and (gate := member_facts.unknown_settings(pool, listed)):
+    if not evidence.deleting and (gate := member_facts.unknown_settings(pool, listed)):
         # The guess is right if it gives the inputs that produced the state. It cannot harm a destroy.
-        guess = gather(scope.client, request, scope.env.states).result
-        if guess is None or guess.hash != scope.state_hash:
+        guess = gather(client, request, env.states).result
+        if guess is None or guess.hash != evidence.state_hash:
             return replace(request, members=gate)
     return request
 
@@ -106,7 +121,10 @@ def drain_before_destroy(scope: Scope) -> Blocker | None:
     There is no wait without a Cluster, because Cluster API then no longer reconciles the Machines. There is none in a
     terminating namespace either, where no destroy can start.
     """
-    pool, client = _pool_facts(scope), _client(scope)
+    pool, client = (
+        _pool_facts(scope.client, scope, scope.outputs.mapped),
+        _client(scope.client, scope.env, scope),
+    )
     if not pool.has_members or scope.owners.cluster is None or scope.namespace_terminating:
         return None
     if pool.machine_pool:
@@ -120,7 +138,7 @@ def drain_before_destroy(scope: Scope) -> Blocker | None:
     if pool.machine_pool:
         waiting = [client.copy_timeouts(machine, pool.machine_spec) for machine in waiting]
     live = [machine for machine in waiting if not is_deleting(machine)]
-    if live and not start.is_decision_stale(scope):
+    if live and not start.is_decision_stale(scope.client, scope, scope.before):
         for machine in live:
             client.delete_machine(machine, "the pool is being deleted")
     began = min(deletion_timestamp_of(machine) or scope.now for machine in waiting)
@@ -131,49 +149,52 @@ def drain_before_destroy(scope: Scope) -> Blocker | None:
     )
 
 
-def _pool_facts(scope: Scope) -> PoolFacts:
-    outputs = scope.outputs.mapped
-    has_members = bool(narrow(scope.spec, TerraformMachinePoolSpec).machine_pool_machines)
-    incomplete = has_members and scope.apply_stays_due
-    addresses = read_addresses(scope.client, scope.namespace, scope.owner.suffix) if incomplete else None
-    if not addresses and scope.state is not None and scope.state.managed_resources:
+def _pool_facts(client: Verbs, evidence: Evidence, outputs: OutputsResult | None) -> PoolFacts:
+    has_members = bool(narrow(evidence.spec, TerraformMachinePoolSpec).machine_pool_machines)
+    incomplete = has_members and evidence.apply_stays_due
+    addresses = read_addresses(client, evidence.namespace, evidence.owner.suffix) if incomplete else None
+    if not addresses and evidence.state is not None and evidence.state.managed_resources:
         addresses = None  # The resources are malformed.
-    domains = at(scope.owners.terraform_cluster or {}, "status", "failureDomains") or ()
+    domains = at(evidence.owners.terraform_cluster or {}, "status", "failureDomains") or ()
     return PoolFacts(
-        name=scope.name,
+        name=evidence.name,
         has_members=has_members,
-        machine_pool=scope.owners.owner or {},
+        machine_pool=evidence.owners.owner or {},
         cluster_domains=[domain["name"] for domain in domains],
-        applied=scope.ledger.applied,
-        attempted=scope.ledger.durable,
-        has_applied_state=bool(scope.state_hash),
+        applied=evidence.ledger.applied,
+        attempted=evidence.ledger.durable,
+        has_applied_state=bool(evidence.state_hash),
         apply_incomplete=incomplete,
         instances=outputs.pool.members if outputs is not None and outputs.pool is not None else None,
-        failed_apply=member_facts.failed_apply(scope.jobs, scope.ledger.durable, scope.status.last_run),
+        failed_apply=member_facts.failed_apply(
+            evidence.jobs, evidence.ledger.durable, evidence.status.last_run
+        ),
         addresses=addresses,
     )
 
 
-def _client(scope: Scope) -> MemberClient:
-    events = Events(scope.env.recorder, scope.obj)
-    return MemberClient(scope.client, scope.owner, scope.cluster_name, events, scope.env.metrics)
+def _client(client: Verbs, env: Environment, evidence: Evidence) -> MemberClient:
+    events = Events(env.recorder, evidence.obj)
+    return MemberClient(client, evidence.owner, evidence.cluster_name, events, env.metrics)
 
 
-def _unknown_members(scope: Scope, pool: PoolFacts, listed: Mapping[str, Object]) -> Gate | None:
+def _unknown_members(
+    pool: PoolFacts, listed: Mapping[str, Object], build_inputs: Callable[[], Inputs | None]
+) -> Gate | None:
     """Return the reason why no member may be changed or created again, or None."""
     if gate := member_facts.converted_pool(pool) or member_facts.unknown_members(pool):
         return gate
     if gate := member_facts.unknown_settings(pool, listed):
-        inputs = job_inputs.current(scope)  # `add_members_input` verifies the guess.
+        inputs = build_inputs()  # `add_members_input` verifies the guess.
         return None if inputs is not None and inputs.result is not None else gate
     return None
 
 
-def _reconcile(scope: Scope, pool: PoolFacts, result: Children) -> None:
+def _update_members(scope: Scope, pool: PoolFacts, result: Children) -> None:
     """Create lost member objects again, update all of them, and execute the changes of `next_members.decide`."""
-    client, owner = _client(scope), pool.machine_pool
+    client, owner = _client(scope.client, scope.env, scope), pool.machine_pool
     listed = client.list_members()
-    if gate := _unknown_members(scope, pool, listed):
+    if gate := _unknown_members(pool, listed, lambda: job_inputs.current(scope)):
         result.condition = _condition(types.UNKNOWN, gate.reason, gate.message)
         return
     machines = {
@@ -234,7 +255,7 @@ def _reconcile(scope: Scope, pool: PoolFacts, result: Children) -> None:
     if not (changes.add or changes.retry or removable or orphans):
         result.unchanged = None if written else objects
         return
-    if start.is_decision_stale(scope):
+    if start.is_decision_stale(scope.client, scope, scope.before):
         result.requeue_after = delays.GATE
         return
     for machine in orphans:

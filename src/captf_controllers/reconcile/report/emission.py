@@ -2,48 +2,63 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.workspace import Condition
+from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.summaries import last_successes
 from captf_controllers.metrics import Metrics, ObjectGauges
 from captf_controllers.reconcile.config import EffectiveConfig
 from captf_controllers.reconcile.report.job_events import job_events
 from captf_controllers.reconcile.results import Results
-from captf_controllers.reconcile.scope import Scope
 from captf_controllers.status.conditions import Conditions, changed
+from captf_controllers.status.events import Events
 from captf_controllers.status.observation import Observations
 from captf_controllers.status.transitions import EventSpec, is_abnormal, transition_events
+from captf_runtime.log import Logger
 
 
-def changes(scope: Scope, desired: Observations) -> None:
+def changes(
+    results: Results,
+    desired: Observations,
+    queued: Sequence[EventSpec],
+    events: Events,
+    metrics: Metrics,
+    logger: Logger,
+) -> None:
     """Log, count and emit events for the conditions that changed, then emit the queued events."""
-    for condition in scope.status.conditions or ():
-        before = scope.recorded_conditions.get(condition.type)
+    for condition in results.status.conditions or ():
+        before = results.recorded_conditions.get(condition.type)
         if changed(before, condition):
-            _count_transition(scope.env.metrics, scope.kind.kind, condition)
-            log = scope.ctx.logger.debug if _is_routine(before is None, condition) else scope.ctx.logger.info
+            _count_transition(metrics, results.kind.kind, condition)
+            log = logger.debug if _is_routine(before is None, condition) else logger.info
             log("condition changed", type=condition.type, status=condition.status, reason=condition.reason)
     restored = types.RESTORE_JOB_SUCCEEDED
-    if scope.restore.not_found and desired.get(restored) != scope.recorded_conditions.get(restored):
-        scope.env.metrics.restore(scope.kind.kind, "not_found")
-    finished = {job.name for job in scope.jobs.finished}
+    if results.restore.not_found and desired.get(restored) != results.recorded_conditions.get(restored):
+        metrics.restore(results.kind.kind, "not_found")
+    finished = {job.name for job in results.jobs.finished}
     of_jobs: Iterable[EventSpec] = ()
-    if scope.jobs_to_mark:
-        limit, ineffective = scope.config.jobs.failed_limit, scope.ineffective_destroy
+    if results.jobs_to_mark:
+        limit, ineffective = results.config.jobs.failed_limit, results.ineffective_destroy
         of_jobs = job_events(
-            scope.jobs, scope.stored_status, failed_limit=limit, ineffective_destroy=ineffective
+            results.jobs, results.stored_status, failed_limit=limit, ineffective_destroy=ineffective
         )
     for event in (
         *of_jobs,
-        *transition_events(scope.recorded_conditions, desired, finished, scope.owner.details),
-        *scope.events,
+        *transition_events(results.recorded_conditions, desired, finished, results.owner.details),
+        *queued,
     ):
-        metadata = {"namespace": scope.namespace, "name": event.job}
+        metadata = {"namespace": results.namespace, "name": event.job}
         job = {"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata} if event.job else None
-        scope.emit(event.type, event.reason, event.note, job)
+        events.emit(event.type, event.reason, event.note, job=job)
+
+
+def log_job(logger: Logger, message: str, op: str, **fields: object) -> None:
+    """Log a message about a Job. Periodic refreshes and drift checks are logged at debug level."""
+    log = logger.debug if op in BACKGROUND else logger.info
+    log(message, op=op, **fields)
 
 
 def _is_routine(first: bool, condition: Condition) -> bool:

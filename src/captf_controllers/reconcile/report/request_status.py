@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from captf_controllers.api import conditions as types
-from captf_controllers.api import reasons, storage_keys
+from captf_controllers.api import reasons
 from captf_controllers.api.workspace import MAX_REQUEST_MESSAGE, ActiveJob, RequestPhase, RunRequest
 from captf_controllers.jobs import summaries
 from captf_controllers.jobs.history import History
@@ -25,24 +26,30 @@ from captf_controllers.status.rejections import is_rejection
 from captf_controllers.status.transitions import EventSpec, is_abnormal
 
 
-def update_requests(results: Results, conditions: Observations) -> None:
-    """Update the requests in the status, remember the handled ones in an annotation, and queue their events.
+class RequestReport(NamedTuple):
+    """The new `status.runRequests`, the events for its changes, and the annotation with the handled requests."""
 
-    `conditions` are the conditions that this reconcile is about to write. This function makes no API request.
+    requests: tuple[RunRequest, ...]
+    events: Sequence[EventSpec]
+    handled: str | None
+
+
+def report_requests(results: Results, conditions: Observations) -> RequestReport | None:
+    """Return what became of the requests, or None if this reconcile did not consider them. This function is pure.
+
+    `conditions` are the conditions that this reconcile is about to write.
     """
     if results.preflight.skip_reason not in (None, "owner-gate"):
-        return
+        return None
     stored = results.stored_status.run_requests or ()
     requests = [_advance(results, request, conditions) for request in run_requests.current(results)]
-    results.update_status(run_requests=tuple(requests) or None)
     known = {(request.type, request.requested_at, request.phase) for request in stored}
     changed = [one for one in requests if (one.type, one.requested_at, one.phase) not in known]
-    for request in changed:
-        results.events += _events(request)
+    events = [event for request in changed for event in _events(request)]
     # The annotation is patched before the status. If only the first patch succeeded, the request would count as
     # handled and never be reported. A start or a rejection is therefore remembered by the following reconcile.
     reported = (one for one in requests if one not in changed or one.phase not in ("Running", "Rejected"))
-    results.annotate(storage_keys.HANDLED_REQUESTS, run_requests.handled_annotation(results, reported))
+    return RequestReport(tuple(requests), events, run_requests.handled_annotation(results, reported))
 
 
 def _events(request: RunRequest) -> Iterator[EventSpec]:
