@@ -19,8 +19,9 @@ from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.inventory import Inventory, of_state
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.watching import ConfirmOptions, ask, patch_inspected, poll_until
-from captf_controllers.cli.why import PARTIAL_DESTROY, next_step
+from captf_controllers.cli.why import next_step
 from captf_controllers.deletion.decision import Cleanup, Start
+from captf_controllers.observe.descriptions import PARTIAL_DESTROY
 from captf_controllers.observe.waits import AWAITING_RESCUE, Wait
 from captf_runtime.objects import Object
 

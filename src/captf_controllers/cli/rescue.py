@@ -20,10 +20,10 @@ from captf_controllers.api.finalizers import STATE_PROTECTION, finalizer_of
 from captf_controllers.api.kinds import CLUSTER, WORKLOAD_KINDS, workload_kind
 from captf_controllers.api.owner import Owner
 from captf_controllers.cli.watching import ask
-from captf_controllers.deletion.cleanup import find_kept
 from captf_controllers.ledger.marks import START_FRESH
 from captf_controllers.observe.crds import read_crd
 from captf_controllers.observe.evidence import retained_by
+from captf_controllers.observe.kept import find_kept
 from captf_controllers.state.ownership import relabel
 from captf_controllers.state.protection import discard
 from captf_runtime.client import AlreadyExists, Client, NotFound, retry_on_conflict

@@ -1,7 +1,7 @@
 """``captf why``: explain what an object waits for, since when, and which commands unblock it.
 
 For a deleting object, this module runs the controller's decision function on the same facts, but does not execute the
-step. For a live object, it explains the conditions and adds details from the Jobs, the Leases and the state lock.
+step. For a live object, it explains the conditions. The package `observe` reads the object and describes its waits.
 """
 
 from __future__ import annotations
@@ -14,18 +14,18 @@ from msgspec.structs import replace
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
-from captf_controllers.api import labels, names, reasons
+from captf_controllers.api import labels, reasons
 from captf_controllers.api.conditions import FALSE, TRUE
-from captf_controllers.cli import recovery_options
+from captf_controllers.api.workspace import OPERATIONS
 from captf_controllers.cli.diagnosis import Diagnosis, Finding, age, when
-from captf_controllers.cli.explanations import options_for, problem_conditions
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.owner_health import owner_findings
+from captf_controllers.cli.problems import problem_conditions
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step, decide, decide_blocked
-from captf_controllers.jobs.history import retry_time
-from captf_controllers.jobs.operations import condition_type
+from captf_controllers.jobs.operations import BACKGROUND, condition_type
 from captf_controllers.jobs.views import JobView
-from captf_controllers.observe import messages, recovery, waits
+from captf_controllers.observe import descriptions, messages, recovery, suggestions, waits
+from captf_controllers.observe.descriptions import Description
 from captf_controllers.observe.evidence import (
     NO_CREDENTIALS,
     TERMINATING,
@@ -33,18 +33,13 @@ from captf_controllers.observe.evidence import (
 )
 from captf_controllers.observe.recovery import RecoveryOption
 from captf_controllers.observe.waits import AWAITING_RESCUE, Wait
-from captf_controllers.state.lock import LockKind
 from captf_controllers.status.conditions import CONSEQUENCES
 from captf_controllers.status.observation import Observation
-from captf_runtime.client.errors import Forbidden
 from captf_runtime.objects import (
-    LEASE,
     deletion_timestamp_of,
     finalizers_of,
-    format_time,
     generation_of,
     labels_of,
-    name_of,
     parse_time,
 )
 
@@ -55,11 +50,8 @@ DUE_STEP_TIMEOUT = timedelta(minutes=3)
 #: A leader that has not renewed its election Lease for this long is reported as inactive.
 LEASE_AGE = timedelta(seconds=30)
 
-#: The consequence of stopping a destroy Job.
-PARTIAL_DESTROY = "the infrastructure is left partly destroyed: destroyed resources are not created again"
-
 #: The operations whose Job the object waits for. Refresh and drift Jobs run in the background.
-_AWAITED = frozenset({"apply", "plan", "destroy", "restore"})
+_AWAITED = frozenset(OPERATIONS) - BACKGROUND
 
 
 def diagnose(inspection: Inspection) -> Diagnosis:
@@ -92,7 +84,7 @@ def _deleting(inspection: Inspection) -> Iterator[Finding]:
             "waiting for the finalizers of other controllers",
             f"CAPTF has removed its finalizer. Remaining finalizers: {left}.",
             ends="their controllers remove them",
-            options=tuple(recovery_options.remaining_finalizers(inspection)),
+            options=tuple(suggestions.remaining_finalizers(inspection)),
         )
     elif inspection.paused and not inspection.external:
         yield _paused(inspection)
@@ -122,7 +114,7 @@ def _deleting(inspection: Inspection) -> Iterator[Finding]:
         if rejected := _deleting_condition(inspection, messages.STEP_REJECTED):
             ends = "the error above is fixed; every reconcile retries the step"
             yield Finding("Deleting", "a step of the deletion failed", rejected.message, ends=ends)
-        if (lock := inspection.lock) and lock.kind is LockKind.FOREIGN and inspection.state:
+        if (lock := inspection.foreign_lock) and inspection.state:
             yield _explained(
                 inspection, Observation(types.STATE_READABLE, FALSE, reasons.STATE_LOCKED, lock.message)
             )
@@ -175,7 +167,7 @@ def _decided(inspection: Inspection, facts: Facts) -> Iterator[Finding]:
                 f"a {operation} Job is due",
                 message,
                 ends="the next reconcile starts the Job",
-                options=recovery_options.with_details(inspection, step.options),
+                options=suggestions.with_details(inspection, step.options),
                 due=True,
             )
         case Wait():
@@ -188,7 +180,9 @@ def _waiting(inspection: Inspection, wait: Wait) -> Iterator[Finding]:
     suggested = (
         ()
         if first.type == types.STATE_READABLE
-        else options_for(inspection, first.cause if first.type == types.DELETING else first.reason)
+        else suggestions.options_for(
+            inspection, first.cause if first.type == types.DELETING else first.reason
+        )
     )
     yield Finding(
         wait.code,
@@ -196,8 +190,8 @@ def _waiting(inspection: Inspection, wait: Wait) -> Iterator[Finding]:
         wait.cause,
         since=_since(inspection, first),
         ends=wait.ends,
-        next_attempt=_retry_time(inspection, "destroy") if wait.reason == "DeletingBackoff" else None,
-        options=(*suggested, *recovery_options.with_details(inspection, wait.options)),
+        next_attempt=inspection.retry_at("destroy") if wait.reason == "DeletingBackoff" else None,
+        options=(*suggested, *suggestions.with_details(inspection, wait.options)),
     )
     yield from (_explained(inspection, other) for other in others)
 
@@ -224,7 +218,7 @@ def _cleanup(inspection: Inspection, step: Cleanup) -> Finding:
             titles[step.mode],
             message,
             ends=ends,
-            options=tuple(recovery_options.show_lease(inspection)),
+            options=tuple(suggestions.show_lease(inspection)),
         )
     code = step.mode.title().replace("-", "")
     return Finding(
@@ -276,7 +270,7 @@ def _deletion_from_conditions(inspection: Inspection) -> Iterator[Finding]:
         if apply:
             abandonable = apply.status == FALSE or apply.cause == reasons.DESTROY_FAILED
             options = recovery.without_destroy(assumed, abandonable=abandonable)
-            retry_at = _retry_time(inspection, "destroy")
+            retry_at = inspection.retry_at("destroy")
             if apply.status == FALSE and apply.job and retry_at is not None and not inspection.active:
                 options = (recovery.retry(subject), *options)
             yield _with_options(inspection, apply, options)
@@ -288,7 +282,7 @@ def _with_options(
     return replace(
         _explained(inspection, condition),
         next_attempt=None,
-        options=recovery_options.with_details(inspection, options),
+        options=suggestions.with_details(inspection, options),
     )
 
 
@@ -298,18 +292,7 @@ def _with_options(
 def _live(inspection: Inspection) -> Iterator[Finding]:
     """Yield the findings of an object that is not being deleted: its own, then those of its owner."""
     if inspection.external:
-        yield Finding(
-            "ExternallyManaged",
-            "the object is externally managed, so CAPTF does not reconcile it",
-            f"The annotation {keys.MANAGED_BY} is set.",
-            ends="that annotation is removed",
-            options=(
-                RecoveryOption(
-                    "let CAPTF apply the module, which creates every resource that is not in the state",
-                    (inspection.subject.command("annotate", f"{keys.MANAGED_BY}-"),),
-                ),
-            ),
-        )
+        yield _described("ExternallyManaged", descriptions.externally_managed(inspection))
         return
     if inspection.paused:
         yield _paused(inspection)
@@ -330,7 +313,7 @@ def _live(inspection: Inspection) -> Iterator[Finding]:
 
 def _explained(inspection: Inspection, condition: Observation) -> Finding:
     title, ends = waits.title_and_end(condition)
-    next_attempt = _next_attempt(inspection, condition)
+    next_attempt = descriptions.next_attempt(inspection, condition)
     retry = (recovery.retry(inspection.subject),) if next_attempt is not None else ()
     return Finding(
         condition.reason,
@@ -339,89 +322,24 @@ def _explained(inspection: Inspection, condition: Observation) -> Finding:
         since=_since(inspection, condition),
         ends=ends,
         next_attempt=next_attempt,
-        options=(*options_for(inspection, condition.reason), *retry),
+        options=(*suggestions.options_for(inspection, condition.reason), *retry),
     )
-
-
-def _next_attempt(inspection: Inspection, condition: Observation) -> datetime | None:
-    """Return when the backoff after the condition's failed Job ends, or None if the object waits for something else."""
-    if (
-        condition.status != FALSE
-        or inspection.active
-        or inspection.paused
-        or condition.reason == reasons.JOB_CANNOT_START
-    ):
-        return None
-    if not inspection.deleting and inspection.conditions.reason(types.STATE_READABLE) in reasons.STATE_HOLDS:
-        return None
-    if any(job.name == condition.job and not job.counts_as_failure for job in inspection.jobs.finished):
-        return None
-    op = names.job_op(inspection.kind.kind, inspection.name, condition.job)
-    return _retry_time(inspection, op) if op and op != "restore" else None
-
-
-def _retry_time(inspection: Inspection, op: str) -> datetime | None:
-    return retry_time(inspection.jobs.failures(op), inspection.config.jobs.failed_limit)
 
 
 # Live and deleting objects---------------------------------------------------------------------------
 
 
+def _described(code: str, found: Description, since: datetime | None = None) -> Finding:
+    return Finding(code, found.title, found.cause, since=since, ends=found.ends, options=found.options)
+
+
 def _paused(inspection: Inspection) -> Finding:
-    cluster = inspection.owners.pausing_cluster
-    sources = [f"Cluster {name_of(cluster)} has spec.paused: true"] if cluster else []
-    if inspection.annotation(keys.PAUSED) is not None:
-        sources.append(f"the annotation {keys.PAUSED} is set")
-    cause = " and ".join(sources)
-    title = "the deletion is waiting: the object is paused" if inspection.deleting else "the object is paused"
-    return Finding(
-        reasons.PAUSED,
-        title,
-        f"{cause[:1].upper()}{cause[1:]}. A paused object starts no Job"
-        + (" and is neither destroyed, retained nor abandoned." if inspection.deleting else "."),
-        since=_since(inspection, Observation(types.PAUSED, TRUE, reasons.PAUSED)),
-        ends="the object is unpaused",
-        options=tuple(recovery_options.unpause(inspection)),
-    )
+    since = _since(inspection, Observation(types.PAUSED, TRUE, reasons.PAUSED))
+    return _described(reasons.PAUSED, descriptions.paused(inspection), since)
 
 
 def _job_running(inspection: Inspection, job: JobView) -> Finding:
-    started = job.started or job.created
-    deadline = started + timedelta(seconds=inspection.config.jobs.deadline_seconds)
-    message = f"Job {job.name} (attempt {job.attempt or 1})"
-    if inspection.pod is None:
-        message += " has no pod yet."
-    else:
-        message += f", pod {inspection.pod.name} is {inspection.pod.phase}."
-        for container in inspection.pod.waiting:
-            detail = f": {container.message}" if container.message else ""
-            message += f" Container {container.name} is waiting: {container.reason}{detail}."
-    if inspection.pod and inspection.pod.phase == "Running" and (step := inspection.ledger.step_of(job.name)):
-        message += f" Progress: {step}."
-    if last := inspection.latest_progress_line(job):
-        message += f" Latest output: {last}."
-    if inspection.lock is not None and inspection.lock.kind is LockKind.FOREIGN:
-        message += f" The state is locked by {inspection.lock.holder}, and the Job waits for that lock."
-    if inspection.deleting:
-        message += f" {_effect_on_job(inspection)}"
-    return Finding(
-        "JobRunning",
-        f"the {job.op} Job is running",
-        message,
-        since=started,
-        ends=f"the Job finishes, or reaches its deadline at {format_time(deadline)}",
-        options=tuple(recovery_options.follow_job(inspection, job.name)),
-    )
-
-
-def _effect_on_job(inspection: Inspection) -> str:
-    """Describe what Retain and abandon do to the active Job of a terminating object."""
-    if not inspection.stops_active_job("retain"):
-        return "Retain and abandon take effect after the Job has finished."
-    text = "Retain and abandon stop the Job."
-    if not inspection.stops_active_job("abandon"):
-        text = "Retain stops the Job, and abandon takes effect only if the Job fails."
-    return f"{text} If the Job is stopped, {PARTIAL_DESTROY}." if inspection.destroy_has_begun else text
+    return _described("JobRunning", descriptions.job_running(inspection, job), job.started or job.created)
 
 
 def _not_reconciled(inspection: Inspection, findings: list[Finding]) -> Finding | None:
@@ -460,7 +378,7 @@ def _not_reconciled(inspection: Inspection, findings: list[Finding]) -> Finding 
         title,
         message,
         ends="a manager reconciles the object",
-        options=(recovery_options.FIND_MANAGER,),
+        options=(suggestions.FIND_MANAGER,),
     )
 
 
@@ -472,14 +390,12 @@ def _due_since(inspection: Inspection, deleted: datetime) -> datetime:
     fields = (inspection.obj.get("metadata") or {}).get("managedFields") or []
     times = [deleted, *(parse_time(entry["time"]) for entry in fields if entry.get("time"))]
     times += [job.finished_at for job in inspection.jobs.finished]
-    return max(*times, _retry_time(inspection, "destroy") or deleted)
+    return max(*times, inspection.retry_at("destroy") or deleted)
 
 
 def _managers(inspection: Inspection) -> str:
     """Describe the running managers, based on their leader election Leases."""
-    try:
-        leases = inspection.client.list(LEASE, field_selector=f"metadata.name={names.ELECTION_LEASE}")
-    except Forbidden:
+    if (leases := inspection.election_leases()) is None:
         return "You may not list Leases, so it is unknown whether a manager is running."
     statuses = []
     for lease in leases:

@@ -1,4 +1,4 @@
-"""Find, delete or retain the Secrets and Leases that CAPTF stores for an object.
+"""Delete or retain the Secrets and Leases that CAPTF stores for an object.
 
 The cleanup is idempotent. Every step ignores objects that are already deleted, and any other error ends the reconcile
 with the finalizer still set, so the cleanup can be repeated after a crash at any point. Secrets are deleted one at a
@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 
 from captf_controllers.api import names, reasons
@@ -24,10 +23,10 @@ from captf_controllers.deletion.decision import Cleanup, CleanupMode
 from captf_controllers.jobs.leases import Leases, LiveLease
 from captf_controllers.observe import messages
 from captf_controllers.observe.evidence import Facts, record_names, retained_by
+from captf_controllers.observe.kept import KeptSecrets, find_kept, state_chunks
 from captf_controllers.state.backups import backup_chunks
 from captf_controllers.state.ownership import repair_owners
 from captf_controllers.state.protection import discard, unprotect
-from captf_controllers.state.reader import list_state
 from captf_controllers.status.transitions import EventSpec
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.patches import patch_object
@@ -43,32 +42,6 @@ from captf_runtime.objects import (
     metadata,
     name_of,
 )
-
-
-@dataclass(frozen=True, slots=True)
-class KeptSecrets:
-    """The metadata of an object's state, backup and inputs Secrets, which `deletionPolicy: Retain` keeps."""
-
-    states: Sequence[Object] = ()
-    backups: Sequence[Object] = ()
-    inputs: Sequence[Object] = ()
-
-    def __str__(self) -> str:
-        return f"{len(self.states)} state, {len(self.backups)} backup and {len(self.inputs)} inputs Secrets"
-
-
-def state_chunks(client: Verbs, owner: Owner) -> list[Object]:
-    """Return the metadata of every Secret that holds a chunk of the object's state, ordered by name."""
-    return list_state(client, owner.namespace, owner.suffix)
-
-
-def find_kept(client: Verbs, owner: Owner) -> KeptSecrets:
-    """Return the Secrets that Retain keeps and that a later object can adopt."""
-    states, backups, inputs = state_chunks(client, owner), backup_chunks(client, owner), []
-    for name in record_names(owner):
-        with suppress(NotFound):
-            inputs.append(client.get(SECRET, name, owner.namespace, metadata_only=True))
-    return KeptSecrets(states, backups, inputs)
 
 
 def clean_up(leases: Leases, mode: CleanupMode) -> KeptSecrets | LiveLease:

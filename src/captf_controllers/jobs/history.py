@@ -65,6 +65,10 @@ class History:
         )
         return Failures(count, later.newest_finish or recorded.last_failure_time, used)
 
+    def retry_at(self, op: str, limit: int) -> datetime | None:
+        """Return when the backoff of an operation ends, or None if it has no failures. A restore is never retried."""
+        return retry_time(self.failures(op), limit) if op != "restore" else None
+
     def to_record(self) -> tuple[OperationFailures, ...]:
         """Return the new value of `status.failures`. Recording the same Jobs again changes nothing."""
         return tuple(filter(None, map(self._to_record, OPERATIONS)))

@@ -28,7 +28,7 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import DeletionPolicy, WorkspaceSpec, WorkspaceStatus
 from captf_controllers.identity.credentials import REFUSALS
 from captf_controllers.jobs import summaries
-from captf_controllers.jobs.history import History, backoff_remaining, retry_time
+from captf_controllers.jobs.history import History, backoff_remaining
 from captf_controllers.jobs.stuck import StopSignals
 from captf_controllers.ledger import storage
 from captf_controllers.ledger.encoding import annotations_to_remove
@@ -329,7 +329,7 @@ def gather_facts(evidence: Evidence, policy: DeletionPolicy, failed_limit: int) 
     """Build the facts of a deletion from the evidence. Pure."""
     failures, has_state = evidence.jobs.failures("destroy"), may_list_resources(evidence.state, evidence.lock)
     newest = evidence.jobs.newest("apply", "destroy")
-    due = retry_time(failures, failed_limit)
+    due = evidence.jobs.retry_at("destroy", failed_limit)
     # A state that a user pushed and that was never applied here is not destroyed. The user still has the file.
     pushed = evidence.push_pending or (evidence.state is not None and evidence.state.pushed)
     worth_keeping = not pushed and (has_state or (evidence.hold is not None and bool(evidence.secrets)))

@@ -1,4 +1,4 @@
-"""The sentences that describe a deletion in conditions and events. `waits` adds the recovery options."""
+"""The sentences that describe a deletion or a pause in conditions and events. `waits` adds the recovery options."""
 
 from __future__ import annotations
 
@@ -9,11 +9,13 @@ from captf_controllers.api.kinds import TERRAFORM_MACHINE, TERRAFORM_MACHINE_POO
 from captf_controllers.observe.evidence import Dependent, Subject
 from captf_controllers.status.conditions import MAX_NOTE_BYTES, clamp
 from captf_controllers.status.observation import Observation
+from captf_runtime.objects import Object, name_of
 
 NAMES_SHOWN = 3
 #: Causes of the `Deleting` condition, in addition to the reasons of blockers and side effects.
 NOT_STARTED = "NotStarted"
 STEP_REJECTED = "StepRefused"
+PAUSED_BY_ANNOTATION = f"the annotation {keys.PAUSED} is set"
 
 
 def adoption_procedure(subject: Subject, *, reinstall: bool = False) -> str:
@@ -51,6 +53,11 @@ def waiting_for_run_lease(holder: str) -> Observation:
 def step_failed(why: str) -> Observation:
     """Return the `Deleting` condition for a request that the API server rejected, so that users see the error."""
     return deleting(f"A step of the deletion failed and will be retried: {why}", STEP_REJECTED)
+
+
+def paused_by_cluster(cluster: Object) -> str:
+    """Return the cause of a pause that the Cluster has requested. The other cause is `PAUSED_BY_ANNOTATION`."""
+    return f"Cluster {name_of(cluster)} has spec.paused: true"
 
 
 def paused() -> Observation:

@@ -11,7 +11,7 @@ from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import IdentityRef
-from captf_controllers.deletion.cleanup import KeptSecrets, clean_up, release_events
+from captf_controllers.deletion.cleanup import clean_up, release_events
 from captf_controllers.deletion.decision import (
     AdoptRetained,
     Cleanup,
@@ -26,6 +26,7 @@ from captf_controllers.identity.credentials import Credentials, leave_mirror
 from captf_controllers.identity.mirror import MirrorResult
 from captf_controllers.ledger import transitions
 from captf_controllers.observe import observer
+from captf_controllers.observe.config import EffectiveConfig
 from captf_controllers.observe.evidence import (
     TERMINATING,
     Blocker,
@@ -34,9 +35,9 @@ from captf_controllers.observe.evidence import (
     credentials_blocker,
     gather_facts,
 )
+from captf_controllers.observe.kept import KeptSecrets
 from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile import state
-from captf_controllers.reconcile.config import EffectiveConfig
 from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope

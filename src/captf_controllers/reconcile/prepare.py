@@ -12,16 +12,17 @@ from captf_controllers.api import finalizers, labels, reasons
 from captf_controllers.api.annotations import DELETE_FOR_MOVE
 from captf_controllers.api.kinds import OWNER_KINDS
 from captf_controllers.cache.reads import CacheReader
-from captf_controllers.deletion.cleanup import KeptSecrets, clean_up, state_chunks
+from captf_controllers.deletion.cleanup import clean_up
 from captf_controllers.jobs.policy import restrict
 from captf_controllers.jobs.views import active_job, list_jobs
 from captf_controllers.observe import observer, waits
+from captf_controllers.observe.config import read_accepted, resolve_config
 from captf_controllers.observe.deletion_cause import was_reconciled
 from captf_controllers.observe.evidence import Evidence, retained_by
+from captf_controllers.observe.kept import KeptSecrets, state_chunks
 from captf_controllers.observe.observer import find_dependents, find_hold
 from captf_controllers.observe.owners import Owners, find_owners
 from captf_controllers.reconcile import running_job, writes
-from captf_controllers.reconcile.config import read_accepted, resolve_config
 from captf_controllers.reconcile.launch import start
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.status.transitions import EventSpec

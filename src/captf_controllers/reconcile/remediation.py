@@ -6,7 +6,7 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.metrics import Metrics
-from captf_controllers.reconcile.config import Remediation
+from captf_controllers.observe.config import Remediation
 from captf_controllers.status.events import Events
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (

@@ -16,7 +16,7 @@ from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.workspace import Condition, WorkspaceStatus
-from captf_controllers.cli.explanations import problem_conditions
+from captf_controllers.cli.problems import problem_conditions
 from captf_controllers.cli.screens.canvas import Tone
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.status.conditions import Conditions

@@ -48,6 +48,7 @@ from captf_controllers.ledger.corrections import requested_paths
 from captf_controllers.ledger.per_run import create_per_run
 from captf_controllers.ledger.values import JobValues
 from captf_controllers.ledger.verified import VerificationRequest
+from captf_controllers.observe.config import EffectiveConfig, job_access
 from captf_controllers.observe.evidence import (
     TERMINATING,
     TOO_LARGE,
@@ -58,7 +59,6 @@ from captf_controllers.observe.evidence import (
 from captf_controllers.observe.observer import is_namespace_terminating
 from captf_controllers.observe.owners import is_cluster_paused
 from captf_controllers.reconcile import run_requests, writes
-from captf_controllers.reconcile.config import EffectiveConfig, job_access
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.launch import job_inputs
 from captf_controllers.reconcile.launch.verification import prepare_verification

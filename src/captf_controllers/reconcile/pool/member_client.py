@@ -14,7 +14,7 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.api.references import pool_member_of
 from captf_controllers.inputs.contract import at
 from captf_controllers.metrics import Metrics
-from captf_controllers.reconcile.config import Remediation
+from captf_controllers.observe.config import Remediation
 from captf_controllers.reconcile.pool.machines import deletion_timeouts
 from captf_controllers.reconcile.pool.member_status import (
     desired_status,

@@ -50,7 +50,7 @@ from captf_controllers.status.conditions import (
 from captf_controllers.status.observation import Observation, Observations
 from captf_controllers.status.rejections import REJECTION_ADVICE, is_rejection, safe_message
 from captf_runtime.client.errors import ApiError
-from captf_runtime.objects import generation_of, name_of
+from captf_runtime.objects import generation_of
 
 MaybeCondition = Observation | None
 Rule = Callable[[Results, MaybeCondition], MaybeCondition]
@@ -137,12 +137,12 @@ def _paused(
     if not paused:
         return _condition(FALSE, reasons.NOT_PAUSED)
     if cluster := owners.pausing_cluster:
-        text = f"Cluster {name_of(cluster)} has spec.paused: true. No Job starts until it is unpaused"
+        text = f"{messages.paused_by_cluster(cluster)}. No Job starts until it is unpaused"
         return _condition(TRUE, reasons.PAUSED, text, cause=CLUSTER.kind)
     if current and current.cause == CLUSTER.kind:
         return current
     return _condition(
-        TRUE, reasons.PAUSED, f"The annotation {keys.PAUSED} is set. No Job starts until it is removed"
+        TRUE, reasons.PAUSED, f"{sentence(messages.PAUSED_BY_ANNOTATION)}. No Job starts until it is removed"
     )
 
 

@@ -10,7 +10,7 @@ from captf_controllers.api.workspace import Condition
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.summaries import last_successes
 from captf_controllers.metrics import Metrics, ObjectGauges
-from captf_controllers.reconcile.config import EffectiveConfig
+from captf_controllers.observe.config import EffectiveConfig
 from captf_controllers.reconcile.report.job_events import job_events
 from captf_controllers.reconcile.results import Results
 from captf_controllers.status.conditions import Conditions, changed

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from captf_controllers.api.workspace import SourceStatus, WorkspaceStatus
-from captf_controllers.jobs.history import History, retry_time
+from captf_controllers.jobs.history import History
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.summaries import last_run
 
@@ -32,7 +32,7 @@ def status_after_jobs(
         known is None or (newest.is_new and (known.job != newest.name or newest.result is not None))
     ):
         run = last_run(newest)
-        retry = retry_time(jobs.failures(newest.op), failed_limit) if newest.op != "restore" else None
+        retry = jobs.retry_at(newest.op, failed_limit)
         fields["last_run"] = run and replace(run, retry_time=retry and retry.replace(microsecond=0))
         version = newest.result.runtime_version if newest.result is not None else ""
         source = replace(
