@@ -72,7 +72,7 @@ def reconcile_delete_before_state(scope: Scope) -> Outcome | None:
         scope.namespace_terminating = observer.is_namespace_terminating(scope.client, scope.namespace)
     facts = _facts(scope, scope.config)
     step = decide_before_state(facts)
-    return _execute(scope, facts, step) if step else None
+    return _execute_decision(scope, facts, step) if step else None
 
 
 def reconcile_delete(scope: Scope) -> Outcome:
@@ -89,14 +89,14 @@ def reconcile_delete(scope: Scope) -> Outcome:
     facts = replace(_facts(scope, scope.config), destroy_backoff=backoff)
     if facts.failed_destroy is not None:
         scope.record(job_inputs.with_baseline(scope.client, scope))
-    return _execute(scope, facts, decide(facts))
+    return _execute_decision(scope, facts, decide(facts))
 
 
 def _facts(evidence: Evidence, config: EffectiveConfig) -> Facts:
     return gather_facts(evidence, config.deletion_policy, config.jobs.failed_limit)
 
 
-def _execute(scope: Scope, facts: Facts, step: Step) -> Outcome:
+def _execute_decision(scope: Scope, facts: Facts, step: Step) -> Outcome:
     """Execute the step that `deletion.decision` chose."""
     record_decision = partial(scope.env.metrics.decision, scope.kind.kind)
     match step:
@@ -122,7 +122,7 @@ def _execute(scope: Scope, facts: Facts, step: Step) -> Outcome:
             if isinstance(result, Blocker):
                 following = decide_blocked(facts, operation, result)
                 if isinstance(following, Cleanup):
-                    return _execute(scope, facts, following)
+                    return _execute_decision(scope, facts, following)
                 scope.deletion.steps = (step, following)
                 result = Outcome(following.requeue_after, error=scope.start.error)
             record_decision(operation, reason)

@@ -57,7 +57,7 @@ def run_preflight_checks(scope: Scope) -> Outcome | None:
     scope.owners = owners = _find_owners(scope.client, scope.env.cache, scope)
     scope.preflight.paused = scope.paused
     if scope.deleting:
-        if not owners.has_reference and _nothing_to_destroy(scope):
+        if not owners.has_reference and _check_nothing_to_destroy(scope):
             why = ": the object has no owner and nothing to destroy"
             return _remove_finalizer(scope, reasons.EVENT_FINALIZER_REMOVED, why)
     elif owners.gate is not None and not (owners.owner_gone and was_reconciled(scope)):
@@ -135,7 +135,7 @@ def _check_pause(scope: Scope) -> Outcome | None:
 # Deletions that skip the phases
 
 
-def _nothing_to_destroy(scope: Scope) -> bool:
+def _check_nothing_to_destroy(scope: Scope) -> bool:
     """Return whether the finalizer of an object that Cluster API never owned can be removed immediately.
 
     That requires all of the following. Otherwise the normal deletion steps decide.

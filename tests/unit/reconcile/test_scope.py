@@ -48,3 +48,34 @@ def test_conditions_and_events_are_computed_without_a_client() -> None:
     assert not [
         path.name for path in (PROVIDER / "reconcile/report").glob("*.py") if ": Scope" in path.read_text()
     ]
+
+
+def functions_that_take(annotation: str) -> list[ast.FunctionDef]:
+    return [
+        node
+        for package in ("reconcile", "controllers")
+        for path in (PROVIDER / package).rglob("*.py")
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.FunctionDef)
+        and any(one.annotation and ast.unparse(one.annotation) == annotation for one in node.args.args)
+    ]
+
+
+def test_only_the_documented_phases_and_steps_take_the_scope() -> None:
+    text = (Path(__file__).parents[3] / "docs/architecture.md").read_text()
+    phases = text.split("| Phase | Module")[1].split("\n\n")[0]
+    steps = text.split("| Phase | Its steps |")[1].split("\n\n")[0]
+    documented = {*re.findall(r"^\| `(\w+)`", phases, re.MULTILINE), *re.findall(r"`(\w+)`", steps)}
+    assert {function.name for function in functions_that_take("Scope")} == documented
+
+
+def test_functions_that_take_evidence_or_results_do_not_assign_to_them() -> None:
+    assignments = [
+        f"{function.name}: {ast.unparse(node)}"
+        for function in (*functions_that_take("Evidence"), *functions_that_take("Results"))
+        for node in ast.walk(function)
+        if isinstance(node, ast.Attribute | ast.Subscript)
+        and isinstance(node.ctx, ast.Store | ast.Del)
+        and ast.unparse(node).startswith(("evidence.", "results."))
+    ]
+    assert assignments == []

@@ -210,7 +210,7 @@ def _claim_and_create(
     if not scope.start.credentials.ready:
         return Outcome(delays.GATE if differs else delays.LAG)
     verification = prepare_verification(scope.env.cache, scope, start_request, values.run_inputs(""))
-    job_request = _job_request(scope, start_request, values)
+    job_request = _prepare_job_request(scope, start_request, values)
     deadline, gate = scope.config.jobs.deadline_seconds, scope.env.options.cluster_operation_gate
     claim = Claim(scope.leases, start_request.operation, job_request.name, deadline, gate=gate)
     try:
@@ -229,7 +229,7 @@ def _claim_and_create(
         writes.block_move(scope, before, blocked=False)
         claim.withdraw()
         return Outcome(delays.LAG)
-    return _create(scope, start_request, values, job_request, claim, verification)
+    return _create_job(scope, start_request, values, job_request, claim, verification)
 
 
 def _clear_gate(client: Verbs, cache: CacheReader, evidence: Evidence, wait: Wait) -> float:
@@ -256,7 +256,7 @@ def _request_slot(
     return Blocker(reasons.WAITING_FOR_JOB_SLOT, wait.message, wait.seconds) if wait else None
 
 
-def _job_request(scope: Scope, start_request: StartRequest, values: JobValues) -> JobRequest:
+def _prepare_job_request(scope: Scope, start_request: StartRequest, values: JobValues) -> JobRequest:
     """Describe the Job to create. The plan key Secret is created if the Job needs it."""
     op, credentials = start_request.operation, scope.start.credentials
     assert credentials is not None
@@ -358,7 +358,7 @@ def _approval(decision: Decision | None) -> Approval | None:
     return Approval(decision.expect_plan, decision.plan or "")
 
 
-def _create(
+def _create_job(
     scope: Scope,
     start_request: StartRequest,
     values: JobValues,

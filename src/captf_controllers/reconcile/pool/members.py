@@ -121,10 +121,8 @@ def drain_before_destroy(scope: Scope) -> Blocker | None:
     There is no wait without a Cluster, because Cluster API then no longer reconciles the Machines. There is none in a
     terminating namespace either, where no destroy can start.
     """
-    pool, client = (
-        _pool_facts(scope.client, scope, scope.outputs.mapped),
-        _client(scope.client, scope.env, scope),
-    )
+    pool = _pool_facts(scope.client, scope, scope.outputs.mapped)
+    client = _client(scope.client, scope.env, scope)
     if not pool.has_members or scope.owners.cluster is None or scope.namespace_terminating:
         return None
     if pool.machine_pool:
