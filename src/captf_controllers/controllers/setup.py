@@ -59,7 +59,17 @@ from captf_runtime.controller import (
     enqueue_owner,
     predicates,
 )
-from captf_runtime.objects import CONFIG_MAP, JOB, NAMESPACE, SECRET, Kind, Object, is_deleting, namespace_of
+from captf_runtime.objects import (
+    CONFIG_MAP,
+    JOB,
+    LIMIT_RANGE,
+    NAMESPACE,
+    SECRET,
+    Kind,
+    Object,
+    is_deleting,
+    namespace_of,
+)
 from captf_runtime.queue import LOW
 
 MANAGED_SELECTOR = f"{labels.MANAGED}=true"
@@ -120,6 +130,7 @@ def workload_controllers(env: Environment, caches: Caches, concurrency: dict[Kin
 
     `concurrency` is the number of workers for each kind.
     """
+    caches.main.informer(LIMIT_RANGE, **caches.options(LIMIT_RANGE))  # Read when a Job is built.
     built = {kind.kind: _controller(env, caches, kind, concurrency[kind]) for kind in ADAPTERS}
     env.slots.enqueue = lambda kind, namespace, name: built[kind].enqueue(Request(namespace, name))
     return list(built.values())

@@ -55,7 +55,7 @@ from captf_runtime.manager import (
     serving_certificate,
 )
 from captf_runtime.metrics import Metrics as RuntimeMetrics
-from captf_runtime.objects import LIMIT_RANGE, POD, Object
+from captf_runtime.objects import POD, Object
 from captf_runtime.serving import HttpServer, parse_bind_address
 from captf_runtime.webhook import WebhookServer
 
@@ -173,7 +173,6 @@ def build_manager(options: ManagerOptions, *, clock: Clock = SYSTEM_CLOCK) -> Ma
     metrics.active_jobs = lambda: slots.active() if caches.main.has_synced() else {}
     metrics.build_info(__version__, commit(), CONTRACT)
     connect_job_slots(slots, caches)
-    caches.main.informer(LIMIT_RANGE, **caches.options(LIMIT_RANGE))  # Read when a Job is built.
     # This cache reports no metrics: its Secret informer would overwrite the series of the managed Secrets.
     versions = VersionInformers(Cache(client, resync_period=0, clock=clock, name="versions"))
     env = Environment(

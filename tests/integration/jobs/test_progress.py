@@ -19,7 +19,7 @@ from captf_controllers.ledger.encoding import decode_durable
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.report import apply_progress as runner_progress
-from captf_controllers.runner.service_account import ServiceAccount
+from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.runner.terraform.diagnostics import UiReader
 from captf_runtime.objects import SECRET, name_of
 from captf_runtime.testing.faults import Match, forbidden
@@ -61,7 +61,7 @@ def test_runner_writes_the_count_with_other_updates_or_every_30_seconds(
 
     now = 100
     monkeypatch.setattr(runner_progress, "time", SimpleNamespace(monotonic=lambda: now))
-    progress = runner_progress.Progress(ServiceAccount.of(pod.image.environ), TEAM, RECORD, JOB, Log())
+    progress = runner_progress.Progress(Sidecar.of(pod.image.environ), RECORD, JOB, Log())
     progress.begin()
     for seconds, done, writes in ((29, 1, 0), (1, 1, 1), (29, 2, 0), (1, 3, 1), (600, 3, 0)):
         now += seconds
@@ -90,7 +90,10 @@ def test_destroy_progress_is_written_every_30_seconds_and_errors_are_ignored(
     record(pod)
     now, of_apply = 100, recorded_progress(pod)
     monkeypatch.setattr(runner_progress, "time", SimpleNamespace(monotonic=lambda: now))
-    progress = runner_progress.DestroyProgress(pod.image.environ, RECORD, "destroy-a1", Log())
+    pod.image.environ["CAPTF_PROGRESS_RECORD"] = RECORD
+    pod.image.start_sidecar("destroy", "--job-name=destroy-a1")
+    Sidecar.of(pod.image.environ, wait=120)
+    progress = runner_progress.DestroyProgress(pod.image.environ, Log())
     pod.server.faults.add(Match(verb="update", resource="secrets"), forbidden("no"), times=1)
     for seconds, done, requests, shown in (
         (29, 1, 0, 0),

@@ -157,7 +157,7 @@ def test_identity_and_plan_accept_empty_lists(admission: AdmissionEnvironment) -
 
 @each_workload
 def test_all_violations_are_reported_at_once(admission: AdmissionEnvironment, kind: Kind) -> None:
-    jobs = {"securityContext": {"privileged": True}, "env": [{"name": "TF_LOG"}]}
+    jobs = {"securityContext": {"privileged": True}, "env": [{"name": "TF_WORKSPACE"}]}
     bad = spec(source={"image": "NOT VALID"}, jobs=jobs, variables={"captf_x": 1})
     paths = ("source.image", "jobs.securityContext.privileged", "jobs.env[0].name", "variables[captf_x]")
     with denied(*(f"spec.{path}" for path in paths), message="holds cloud credentials"):

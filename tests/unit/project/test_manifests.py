@@ -85,6 +85,7 @@ controlplane.cluster.x-k8s.io | kubeadmcontrolplanes | get
 coordination.k8s.io | leases | create, delete, get, list, update, watch
 events.k8s.io | events | create, patch
 core | events | create, patch
+core | limitranges | list, watch
 infrastructure.cluster.x-k8s.io | terraformclusters, terraformmachines, terraformmachinepools | get, list, patch, watch
 infrastructure.cluster.x-k8s.io | terraformplans | create, delete, get, list, patch, watch
 infrastructure.cluster.x-k8s.io | terraformmachinetemplates, terraformclusteridentities | get, list, watch
