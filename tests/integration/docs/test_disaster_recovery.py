@@ -19,8 +19,8 @@ from tests.support.paths import REPOSITORY
 from tests.support.runbooks import runbooks_of
 from tests.support.uninstall import delete_crd, reinstall_crds, wait_until_crd_is_gone
 
-from captf_controllers.api.annotations import APPLIED_AS
 from captf_controllers.api.kinds import ALL_KINDS, CLUSTER, GROUP, MACHINE, OWNER_KINDS
+from captf_controllers.api.ledger_keys import APPLIED_AS
 from captf_runtime.objects import SECRET, Object, annotations_of, name_of, uid_of
 from captf_runtime.testing.programs import require
 
