@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from captf_runtime import log
 from captf_runtime.testing import programs, pytest_plugin
 
 # The duration of an example depends on the machine's load, so no deadline applies. The profile extends the current
@@ -26,6 +27,14 @@ settings.load_profile("any speed")
 
 #: The fixtures that repeat a test for TerraformCluster, TerraformMachine and TerraformMachinePool.
 _KIND_FIXTURES = {"case", "member_case", "mutable_case"}
+
+
+@pytest.fixture(autouse=True)
+def default_log_level() -> Iterator[None]:
+    """Undo a test's change of the process-wide log level, which would add log lines to the output of later tests."""
+    yield
+    if log.get_level() != "warning":
+        log.configure("warning", "text")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

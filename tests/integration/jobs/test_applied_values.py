@@ -830,7 +830,9 @@ class TestEditsWithoutAdmission:
 
 def test_sidecar_shares_the_resources_of_the_job_under_a_limit_range(case: Case) -> None:
     limits = {"limits": [{"type": "Container", "min": {"cpu": "250m"}}]}
+    case.provision(jobs={"resources": {"requests": {"cpu": "1"}}})
     case.harness.create(LIMIT_RANGE, {"metadata": {"name": "minimum"}, "spec": limits}, TEAM)
-    case.destroying(jobs={"resources": {"requests": {"cpu": "1"}}})
+    case.delete()
+    case.settle()
     (sidecar,), (module,) = pod_of(case)["initContainers"], pod_of(case)["containers"]
     assert [one["resources"]["requests"]["cpu"] for one in (sidecar, module)] == ["250m", "750m"]

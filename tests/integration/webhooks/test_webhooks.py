@@ -321,14 +321,17 @@ def test_deeply_nested_object_is_denied_and_does_not_affect_identities_if_it_is_
     deep = admission.create(TERRAFORM_CLUSTER, spec(identityRef={"name": name_of(used)}), finalizers=[KEEP])
     admission.delete(deep)
     variables = {"v": msgspec.Raw(b"[" * 2000 + b"]" * 2000)}
-    with pytest.raises(ApiError, match=r"denied the request: .* nested too deeply"):
+    # Python 3.11 cannot decode this object. Newer versions can, and reach the rule for variables.
+    with pytest.raises(ApiError, match=r"denied the request: .* nested (too deeply|deeper than)"):
         admission.patch(deep, ALICE, spec={"variables": variables})
     admission.stop()
     try:
-        with pytest.raises(TransportError):  # The patch is stored, but the client cannot decode the response.
+        with suppress(TransportError):  # The patch is stored, but the client may not decode the response.
             admission.patch(deep, ALICE, spec={"variables": variables})
     finally:
         admission.start()
+    path = f"/apis/{TERRAFORM_CLUSTER.api_version}/namespaces/default/terraformclusters/{name_of(deep)}"
+    assert b"[" * 2000 in admission.admin.raw("GET", path).data
     admission.delete(unused)
     with denied("metadata", message=f"TerraformCluster default/{name_of(deep)}"):
         admission.delete(used)
