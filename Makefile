@@ -51,7 +51,7 @@ runner: ## Build the runner as a static executable (dist/captf-runner)
 
 test: $(STAMP) ## Run every test that this machine supports (ARGS=... goes to pytest)
 	@$(BIN)/python -m captf_runtime.testing.programs >/dev/null || echo "Tests that need the missing binaries will be skipped." >&2
-	@$(BIN)/python -m pytest --numprocesses=$(WORKERS) --dist=worksteal $(if $(CI),,--rotate-kinds) $(ARGS)
+	@$(BIN)/python -m pytest --numprocesses=$(WORKERS) --dist=worksteal $(ARGS)
 
 test-quick: $(STAMP) ## Run the unit tests and the main reconcile tests in a minute (ARGS=... goes to pytest)
 	@CAPTF_EXAMPLES=10 $(BIN)/python -m pytest --numprocesses=auto --maxprocesses=4 --dist=worksteal --rotate-kinds \

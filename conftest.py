@@ -38,7 +38,7 @@ def default_log_level() -> Iterator[None]:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the option with which `make test` and `make test-quick` save time."""
+    """Add the option with which `make test-quick` saves time."""
     parser.addoption(
         "--rotate-kinds",
         action="store_true",
