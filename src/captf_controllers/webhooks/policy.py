@@ -31,13 +31,21 @@ forbidden = partial(Violation, "FieldValueForbidden")
 
 def same_json(one: Any, other: Any) -> bool:
     """Return whether two JSON values are equal. Unlike `==`, this distinguishes true from 1 and false from 0."""
-    if isinstance(one, bool) or isinstance(other, bool):
-        return one is other
-    if isinstance(one, dict) and isinstance(other, dict):
-        return one.keys() == other.keys() and all(same_json(one[key], other[key]) for key in one)
-    if isinstance(one, list) and isinstance(other, list):
-        return len(one) == len(other) and all(map(same_json, one, other))
-    return bool(one == other)
+    # There is no recursion, because a stored object may be nested more deeply than Python's stack allows.
+    pending = [(one, other)]
+    while pending:
+        one, other = pending.pop()
+        if isinstance(one, dict) and isinstance(other, dict):
+            if one.keys() != other.keys():
+                return False
+            pending += ((one[key], other[key]) for key in one)
+        elif isinstance(one, list) and isinstance(other, list):
+            if len(one) != len(other):
+                return False
+            pending += zip(one, other, strict=True)
+        elif one != other or isinstance(one, bool) != isinstance(other, bool):
+            return False
+    return True
 
 
 def check_content(role: Role, spec: Object, before: Object, path: str) -> Iterator[Violation]:
