@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 from contextlib import suppress
-from typing import Final
 
 import msgspec
 
@@ -14,6 +13,7 @@ from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.storage import without_none
 from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.ledger.verified import VerificationRequest
+from captf_controllers.runner.origin import JOB_UID_FILE, SECRET_NAME_FILE
 from captf_controllers.runner.plan.verification import REQUEST_FILE
 from captf_controllers.state.parsing import data_of
 from captf_runtime.client.errors import AlreadyExists, NotFound
@@ -28,11 +28,6 @@ from captf_runtime.objects import (
     owner_references,
     uid_of,
 )
-
-#: Data key of a per-run Secret: the UID of its Job. The runner does not run in a Job with another UID.
-JOB_UID_FILE: Final = "job-uid"
-#: Data key of a per-run Secret: its own name. The runner reads the Secret to detect a restored pod.
-SECRET_NAME_FILE: Final = "secret-name"
 
 
 def create_per_run(
