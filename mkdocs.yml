@@ -62,7 +62,6 @@ nav:
       - applied-values.md
       - state-storage.md
       - security.md
-      - architecture.md
       - glossary.md
   - How-to guides:
       - operate.md
@@ -91,8 +90,6 @@ nav:
       - reference/metrics.md
       - created-objects.md
       - limits.md
-      - benchmarks.md
-      - Changelog: repository/CHANGELOG.md
   - Library:
       - first-controller.md
       - operator.md
@@ -122,3 +119,7 @@ nav:
           - api/testing.clock.md
           - api/testing.faults.md
           - api/testing.waiting.md
+  - Project:
+      - Changelog: repository/CHANGELOG.md
+      - architecture.md
+      - benchmarks.md

@@ -20,6 +20,7 @@ OWN_TEST = {
 ELSEWHERE = {
     r"make (test|lint|e2e)": ".ci/run",
     r"make run|captf tour": "tests/system/test_tour.py",
+    r"\. \.venv/bin/activate|.*kubectl .* -n tour ": "not run: needs the tour in another terminal",
     r"make quickstart": "tests/unit/quickstart/test_quickstart.py, and make e2e",
     r"kubectl --kubeconfig dist/quickstart/": "not run: needs the clusters of the quick start",
     r"make image release": "tests/e2e/releases.py",
