@@ -246,7 +246,7 @@ class Cloud:
         assert run.values is not None
         elsewhere = [name for name in self._listed(run) if name not in self.visible(run)]
         # The documented limit: objects that were created with one identity are assumed to be in one account.
-        split = run.verification.witnessed and any(
+        split = run.verification.seen_by_peers and any(
             (other, run.values.account) in self.accounts for other in ALL_REFS if other != run.ref
         )
         if run.approved or split:

@@ -150,7 +150,7 @@ def test_destroy_is_verified_after_the_stored_inputs_are_lost(env: CheckedEnviro
     assert (env.has_finalizer(CLUSTER_REF), env.cloud.existing) == (False, {})
 
 
-def test_machine_created_with_a_wrong_key_is_no_witness_for_that_key(env: CheckedEnvironment) -> None:
+def test_machine_created_with_a_wrong_key_does_not_confirm_that_key(env: CheckedEnvironment) -> None:
     env.provisioned(*POOL_REF)
     actions.pause_object(env, CLUSTER_REF, True)
     actions.replace_key(env, CLUSTER_REF, OTHER_ACCOUNT)
@@ -172,11 +172,11 @@ def test_key_rotation_starts_no_job(ready: CheckedEnvironment) -> None:
     assert len(ready.cloud.runs) == known
 
 
-@pytest.mark.parametrize("witness", [CLUSTER_REF, POOL_REF], ids=lambda ref: ref.kind)
+@pytest.mark.parametrize("peer", [CLUSTER_REF, POOL_REF], ids=lambda ref: ref.kind)
 def test_terminated_machine_is_reported_and_deleted_after_key_rotations(
-    ready: CheckedEnvironment, witness: ObjectRef
+    ready: CheckedEnvironment, peer: ObjectRef
 ) -> None:
-    actions.pause_object(ready, POOL_REF if witness == CLUSTER_REF else CLUSTER_REF, True)
+    actions.pause_object(ready, POOL_REF if peer == CLUSTER_REF else CLUSTER_REF, True)
     actions.replace_key(ready, CLUSTER_REF, HOME_ACCOUNT)
     actions.delete_by_hand(ready, MACHINE_REF)
     request_refresh(ready, MACHINE_REF)

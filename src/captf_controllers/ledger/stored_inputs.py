@@ -88,7 +88,7 @@ class VerifiedValues(msgspec.Struct, frozen=True, omit_defaults=True, rename="ca
     Attributes:
         settings: the fingerprint of each setting, by its name for users.
         credentials: the fingerprint of the credentials data, or "" if it is unknown.
-        seen: the providers for which the object is a witness of these credentials.
+        seen: the providers for which the object confirms these credentials to its peers.
         apply_job: the latest apply that these values account for.
         relocated: when a user last approved an apply whose new credentials could not find the resources.
     """

@@ -32,8 +32,8 @@ _JOBS: Final = "jobs"
 _UNRECORDED_JOBS: Final = "jobs (not recorded)"
 
 
-class Witness(msgspec.Struct, frozen=True):
-    """Credentials that have seen resources of these providers in another object of the cluster."""
+class PeerCredentials(msgspec.Struct, frozen=True):
+    """Credentials that have seen resources of these providers in a peer: another object of the cluster."""
 
     salt: str
     credentials: str
@@ -57,11 +57,11 @@ class VerificationRequest(msgspec.Struct, frozen=True, omit_defaults=True, renam
     changed: tuple[str, ...] = ()
     allow_missing: bool = False
     observe: bool = False
-    witnesses: tuple[Witness, ...] = ()
+    peers: tuple[PeerCredentials, ...] = ()
 
     @property
-    def accepts_witnesses(self) -> bool:
-        """Whether no setting is known to have changed, so that another object can vouch for the Job's values."""
+    def accepts_peers(self) -> bool:
+        """Whether no setting is known to have changed, so that a peer can confirm the Job's credentials."""
         return self.changed in ((), (_UNRECORDED_JOBS,))
 
 
@@ -85,7 +85,7 @@ def request_verification(ledger: Ledger, inputs: RunInputs, new_salt: str) -> Ve
     return VerificationRequest(verified.salt, settings, verified.credentials, tuple(sorted(changed)))
 
 
-def with_witnesses(
+def with_peers(
     request: VerificationRequest,
     inputs: RunInputs,
     others: Iterable[VerifiedValues | None],
@@ -93,24 +93,24 @@ def with_witnesses(
 ) -> VerificationRequest:
     """Add the credentials that other objects of the cluster have verified. `created` is the object's creation time.
 
-    A Job environment that was never recorded counts as unchanged if a witness has verified the same one.
+    A Job environment that was never recorded counts as unchanged if a peer has verified the same one.
     """
-    if not request.accepts_witnesses:
+    if not request.accepts_peers:
         return request
-    witnesses = tuple(
-        Witness(other.salt, other.credentials, other.seen)
+    peers = tuple(
+        PeerCredentials(other.salt, other.credentials, other.seen)
         for other in others
         if other is not None
-        and _is_witness(other, created)
+        and _can_confirm(other, created)
         and (
             not request.changed
             or other.settings.get(_JOBS) == _fingerprint(other.salt, _JOBS, inputs.environment)
         )
     )
-    return msgspec.structs.replace(request, changed=(), witnesses=witnesses) if witnesses else request
+    return msgspec.structs.replace(request, changed=(), peers=peers) if peers else request
 
 
-def _is_witness(other: VerifiedValues, created: datetime) -> bool:
+def _can_confirm(other: VerifiedValues, created: datetime) -> bool:
     """An object that a user has moved to another account shows nothing about the older objects that stayed behind."""
     return bool(other.seen) and not (other.relocated and other.relocated >= created)
 
@@ -145,7 +145,7 @@ def values_verified(
 ) -> Ledger:
     """Record the values of a Job that has passed its check and has acted on the resources.
 
-    A machine or pool is a witness only for credentials that have replaced earlier ones. It may have been created with
+    A machine or pool confirms only credentials that have replaced earlier ones. It may have been created with
     a key of the wrong account, and must not confirm that key for the older objects of its cluster.
 
     Args:
@@ -156,12 +156,12 @@ def values_verified(
     """
     before = ledger.verified or VerifiedValues(request.salt, request.settings)
     replaced = credentials != before.credentials
-    is_witness = replaced or (bool(seen) and ledger.owner.role == "cluster")
+    can_confirm = replaced or (bool(seen) and ledger.owner.role == "cluster")
     verified = VerifiedValues(
         salt=request.salt,
         settings=request.settings,
         credentials=credentials,
-        seen=tuple(seen) if is_witness else before.seen,
+        seen=tuple(seen) if can_confirm else before.seen,
         apply_job=apply_job or before.apply_job,
         relocated=(relocated if replaced else None) or before.relocated,
     )

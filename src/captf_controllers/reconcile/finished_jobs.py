@@ -30,7 +30,7 @@ from captf_controllers.metrics import Metrics
 from captf_controllers.observe import observer
 from captf_controllers.observe.evidence import retained_by
 from captf_controllers.reconcile import writes
-from captf_controllers.reconcile.launch.verification import request_witnesses
+from captf_controllers.reconcile.launch.verification import request_peer_refreshes
 from captf_controllers.reconcile.outcome_recorder import OutcomeRecorder
 from captf_controllers.reconcile.report.emission import log_job
 from captf_controllers.reconcile.report.job_status import status_after_jobs
@@ -52,7 +52,7 @@ def record_finished_jobs(scope: Scope) -> Outcome | None:
     if (apply := scope.jobs.newest("apply")) and apply.is_new:
         scope.record(scope.adapter.apply_finished(scope.client, scope.ledger, apply))
     if not scope.preflight.paused and (inputs := _blocked_by_credentials(scope.client, scope.jobs)):
-        request_witnesses(scope.client, scope.env.cache, scope.ctx.logger, scope, inputs)
+        request_peer_refreshes(scope.client, scope.env.cache, scope.ctx.logger, scope, inputs)
     scope.finished.released_lease = _delete_run_secrets(
         scope.leases, scope.jobs, scope.emitter, scope.env.metrics, scope.ctx.logger
     )
@@ -109,12 +109,12 @@ def _events_of(job: FinishedJob) -> Iterator[EventSpec]:
 
 
 def _blocked_by_credentials(client: Verbs, jobs: History) -> RunInputs | None:
-    """Return the inputs of a Job that just failed to find its resources, if a witness can explain that."""
+    """Return the inputs of a Job that just failed to find its resources, if a peer can confirm its credentials."""
     job = jobs.finished[0] if jobs.finished else None
     if job is None or not (job.is_new and job.result is not None and job.unverified):
         return None
     found = read_verification(client, job.job.reference)
-    return found[0] if found and found[1].accepts_witnesses else None
+    return found[0] if found and found[1].accepts_peers else None
 
 
 def _prune(client: Verbs, jobs: History, policy: EffectivePolicy) -> History:

@@ -72,7 +72,7 @@ class Schedule:
     #: The refresh or drift check that a user has requested. It is due now, even if its interval is 0.
     requested: Operation | None = None
     refresh_after_apply: bool = False
-    #: The last refresh could not find the resources. It is repeated, because a witness or a corrected key may help.
+    #: The last refresh could not find the resources. It is repeated, because a peer may have confirmed the key since.
     resources_missing: bool = False
     converging: bool = False
     health_pending: bool = False

@@ -15,7 +15,12 @@ from captf_controllers.inputs.rendering import Files
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import RunInputs
-from captf_controllers.ledger.verified import Witness, request_verification, values_verified, with_witnesses
+from captf_controllers.ledger.verified import (
+    PeerCredentials,
+    request_verification,
+    values_verified,
+    with_peers,
+)
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -37,9 +42,9 @@ def verified(ledger: Ledger, key: str, *seen: str, **more: Any) -> Ledger:
     return values_verified(ledger, request_verification(ledger, inputs(), "salt"), key, seen, **more)
 
 
-def witness_for(other: Ledger, created: datetime) -> Witness | None:
+def peer_for(other: Ledger, created: datetime) -> PeerCredentials | None:
     request = request_verification(applied(inputs()), inputs(), "salt")
-    return next(iter(with_witnesses(request, inputs(), [other.verified], created).witnesses), None)
+    return next(iter(with_peers(request, inputs(), [other.verified], created).peers), None)
 
 
 @pytest.mark.parametrize(
@@ -71,14 +76,14 @@ def test_applied_inputs_of_an_earlier_release_are_verified_except_for_their_cred
         (inputs(region="west"), ("jobs (not recorded)", "variables.region")),
     ],
 )
-def test_unrecorded_job_environment_is_unchanged_if_a_witness_has_verified_it(
+def test_unrecorded_job_environment_is_unchanged_if_a_peer_has_verified_it(
     run: RunInputs, changed: tuple[str, ...]
 ) -> None:
     request = request_verification(applied(replace(inputs(), environment="")), run, "own salt")
-    assert "jobs (not recorded)" in with_witnesses(request, run, [None], NOW).changed
+    assert "jobs (not recorded)" in with_peers(request, run, [None], NOW).changed
     cluster = verified(applied(inputs(), kind="TerraformCluster"), "key", "aws")
-    request = with_witnesses(request, run, [cluster.verified], NOW)
-    assert (request.changed, bool(request.witnesses)) == (changed, not changed)
+    request = with_peers(request, run, [cluster.verified], NOW)
+    assert (request.changed, bool(request.peers)) == (changed, not changed)
 
 
 def test_inputs_of_an_apply_that_never_ran_are_not_verified() -> None:
@@ -101,15 +106,15 @@ def test_fingerprints_of_many_variables_fit_in_an_annotation() -> None:
 
 
 @pytest.mark.parametrize("kind", ["TerraformCluster", "TerraformMachinePool"])
-def test_only_a_cluster_is_a_witness_for_the_key_that_created_it(kind: str) -> None:
+def test_only_a_cluster_confirms_the_key_that_created_it(kind: str) -> None:
     ledger = verified(verified(applied(inputs(), kind=kind), "key"), "key", "aws")
-    assert (witness_for(ledger, NOW) is not None) == (kind == "TerraformCluster")
-    witness = witness_for(verified(ledger, "rotated", "aws"), NOW)
-    assert (witness.credentials, witness.providers) == ("rotated", ("aws",))
+    assert (peer_for(ledger, NOW) is not None) == (kind == "TerraformCluster")
+    peer = peer_for(verified(ledger, "rotated", "aws"), NOW)
+    assert (peer.credentials, peer.providers) == ("rotated", ("aws",))
 
 
-def test_cluster_that_was_moved_to_another_account_is_no_witness_for_older_machines() -> None:
+def test_cluster_that_was_moved_to_another_account_confirms_no_key_for_older_machines() -> None:
     ledger = verified(applied(inputs(), kind="TerraformCluster"), "key", "aws")
     ledger = verified(verified(ledger, "other account", relocated=NOW), "rotated", "aws")
-    assert witness_for(ledger, NOW - timedelta(days=1)) is None
-    assert witness_for(ledger, NOW + timedelta(days=1)) is not None
+    assert peer_for(ledger, NOW - timedelta(days=1)) is None
+    assert peer_for(ledger, NOW + timedelta(days=1)) is not None

@@ -21,7 +21,7 @@ def pod(key: str, *, variable: str = "", **request: Any) -> Verification:
 
 
 VERIFIED = pod("old").credentials
-WITNESS = {"salt": "other", "credentials": pod("new", salt="other").credentials, "providers": ["aws"]}
+PEER = {"salt": "other", "credentials": pod("new", salt="other").credentials, "providers": ["aws"]}
 
 
 @pytest.mark.parametrize(
@@ -33,10 +33,10 @@ WITNESS = {"salt": "other", "credentials": pod("new", salt="other").credentials,
         ("new", {}, ["aws"], False),
         ("new", {}, ["random"], True),
         ("new", {"changed": ["unknown"]}, ["aws"], True),
-        ("new", {"witnesses": [WITNESS]}, [], False),
-        ("newer", {"witnesses": [WITNESS]}, [], True),
-        ("new", {"witnesses": [WITNESS | {"providers": ["random"]}]}, [], True),
-        ("new", {"witnesses": [WITNESS], "changed": ["jobs"]}, [], True),
+        ("new", {"peers": [PEER]}, [], False),
+        ("newer", {"peers": [PEER]}, [], True),
+        ("new", {"peers": [PEER | {"providers": ["random"]}]}, [], True),
+        ("new", {"peers": [PEER], "changed": ["jobs"]}, [], True),
         ("new", {"allowMissing": True, "changed": ["jobs"]}, [], False),
     ],
 )

@@ -1,8 +1,8 @@
-"""Prepares the check with which a Job verifies that it can see the infrastructure, and finds witnesses for it.
+"""Prepares the check with which a Job verifies that it can see the infrastructure, and finds its peers.
 
 A machine whose only instance was terminated sees nothing, exactly like a machine with a key of the wrong account. If
-its credentials have changed, a *witness* decides: another object of the cluster that sees its own resources with the
-same credentials.
+its credentials have changed, a *peer* must confirm them: another object of the cluster that sees its own resources
+with the same credentials.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from captf_controllers.inputs.contract import at
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.ledger.encoding import decode_durable
 from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs
-from captf_controllers.ledger.verified import VerificationRequest, request_verification, with_witnesses
+from captf_controllers.ledger.verified import VerificationRequest, request_verification, with_peers
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.next_job import RESOURCES_MISSING
 from captf_controllers.reconcile.results import StartRequest
@@ -46,7 +46,7 @@ from captf_runtime.objects import (
     uid_of,
 )
 
-_MAX_WITNESSES: Final = 3
+_MAX_PEERS: Final = 3
 
 
 def prepare_verification(
@@ -62,13 +62,13 @@ def prepare_verification(
     others = _candidates(cache, evidence, inputs, retry=evidence.jobs.failures(op).n > 0)
     requested = evidence.kind == TERRAFORM_CLUSTER and start.reason == "RefreshRequested"
     return replace(
-        with_witnesses(request, inputs, (durable.verified for _, durable in others), evidence.created),
+        with_peers(request, inputs, (durable.verified for _, durable in others), evidence.created),
         allow_missing=op == "destroy" and evidence.missing_allowed,
         observe=requested or start.reason == RESOURCES_MISSING,
     )
 
 
-def request_witnesses(
+def request_peer_refreshes(
     client: Verbs, cache: CacheReader, logger: Logger, evidence: Evidence, inputs: RunInputs
 ) -> None:
     """Request a refresh of other objects with the same identity, so that they verify the current credentials.
@@ -89,7 +89,7 @@ def request_witnesses(
 def _candidates(
     cache: CacheReader, evidence: Evidence, inputs: RunInputs, *, retry: bool
 ) -> Iterator[tuple[Object, DurableInputs]]:
-    """Yield the objects that can be witnesses for the identity in `inputs`, each with its durable inputs.
+    """Yield the peers that use the identity in `inputs`, each with its durable inputs.
 
     The TerraformCluster is normally enough. Its machines and pools are listed only after a Job has failed.
     """
@@ -102,13 +102,13 @@ def _candidates(
                 if (durable.identity_kind, durable.identity) == (inputs.identity_kind, inputs.identity):
                     yield obj, durable
 
-    return islice(with_same_identity(), _MAX_WITNESSES)
+    return islice(with_same_identity(), _MAX_PEERS)
 
 
 def _other_objects(cache: CacheReader, evidence: Evidence, *, with_members: bool) -> Iterator[Object]:
     """Yield the TerraformCluster, and then the machines and pools that can run a refresh.
 
-    The oldest come first, because a machine or pool is no witness for the credentials that it was created with.
+    The oldest come first, because a machine or pool cannot confirm the credentials that it was created with.
     """
     cluster = evidence.owners.terraform_cluster if evidence.kind != TERRAFORM_CLUSTER else None
     if cluster is not None:

@@ -61,14 +61,14 @@ class Verification:
         changed: the settings that differ from the verified values. It is empty if the Job has those values.
         allow_missing: whether a user has accepted that missing resources count as deleted.
         observe: whether the manager wants the observation even if nothing has changed.
-        witnessed: the providers whose resources these credentials have seen in another object of the cluster.
+        seen_by_peers: the providers whose resources these credentials have seen in another object of the cluster.
     """
 
     credentials: str = ""
     changed: tuple[str, ...] = ()
     allow_missing: bool = False
     observe: bool = False
-    witnessed: frozenset[str] = frozenset()
+    seen_by_peers: frozenset[str] = frozenset()
 
     @property
     def wanted(self) -> bool:
@@ -80,7 +80,7 @@ class Verification:
         if not self.changed or self.allow_missing:
             return []
         # Credentials that see one resource of a provider belong to the right account.
-        trusted = observation.seen | self.witnessed if self.changed == (CREDENTIALS,) else frozenset()
+        trusted = observation.seen | self.seen_by_peers if self.changed == (CREDENTIALS,) else frozenset()
         return sorted(address for address, provider in observation.missing.items() if provider not in trusted)
 
     def report(self, observation: Observation | None = None) -> dict[str, Any] | None:
@@ -145,13 +145,13 @@ def parse_verification(
         return fingerprint(values) == text_at(values, "credentials")
 
     changed = tuple(map(str, list_at(request, "changed")))
-    witnesses = filter(matches, list_at(request, "witnesses"))
+    peers = filter(matches, list_at(request, "peers"))
     return Verification(
         credentials=fingerprint(request),
         changed=changed if matches(request) or UNKNOWN in changed else (*changed, CREDENTIALS),
         allow_missing=request.get("allowMissing") is True,
         observe=request.get("observe") is True,
-        witnessed=frozenset(str(name) for witness in witnesses for name in list_at(witness, "providers")),
+        seen_by_peers=frozenset(str(name) for peer in peers for name in list_at(peer, "providers")),
     )
 
 
