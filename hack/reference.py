@@ -18,7 +18,7 @@ from captf_controllers.api import conditions, finalizers, reasons
 from captf_controllers.api.annotations import ANNOTATIONS
 from captf_controllers.api.catalog import Catalog, Entry
 from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL_MACHINE, WORKLOAD_KINDS
-from captf_controllers.api.labels import IDENTITY_SOURCE, LABELS, LOCAL_CREDENTIALS
+from captf_controllers.api.labels import IDENTITY_SOURCE, LABELS, REFERENCE_COPY
 from captf_controllers.api.ledger_keys import LEDGER_KEYS
 from captf_controllers.api.storage_keys import STORAGE_KEYS
 from captf_controllers.manager.main import SECTIONS, SectionedOption
@@ -152,7 +152,7 @@ def annotation_page() -> str:
         [TERRAFORM_MACHINE_POOL_MACHINE.kind, code(finalizers.POOL_MACHINE)],
         ["Secrets of state, backups and inputs", code(finalizers.STATE_PROTECTION)],
         ["The Secret of an identity that is in use", code(IDENTITY_SOURCE)],
-        ["A credentials Secret that an object uses directly", code(LOCAL_CREDENTIALS)],
+        ["The copy of a Secret or ConfigMap that a Job references", code(REFERENCE_COPY)],
     ]
     parts.append("## Finalizers\n\n" + table(["Kind", "Finalizer"], [*rows, *others]))
     return "\n".join(parts)

@@ -75,7 +75,11 @@ IDENTITY_SOURCE: Final = _label(
 )
 LOCAL_CREDENTIALS: Final = _label(
     "captf.io/local-credentials",
-    "`true` on a Secret that an object uses directly. A finalizer with the same name protects it.",
+    "Set with a finalizer on credentials Secrets before v0.4.0. The sweep removes both once the Secret has a copy.",
+)
+REFERENCE_COPY: Final = _label(
+    "captf.io/reference-copy",
+    "`true` on the copy of a Secret or ConfigMap that a Job references. A finalizer with the same name protects it.",
 )
 
 MIRRORED: Final = _label(

@@ -13,7 +13,7 @@ from functools import lru_cache
 from hashlib import sha256
 
 from captf_controllers.api import labels
-from captf_controllers.api.kinds import KindShort, kind_short
+from captf_controllers.api.kinds import kind_short
 from captf_controllers.api.workspace import OPERATIONS, Operation
 
 MAX_LABEL_VALUE = 63
@@ -54,7 +54,7 @@ def label_value(name: str) -> str:
     return name if len(name.encode()) <= MAX_LABEL_VALUE else digest(name)[:16]
 
 
-def bounded(prefix: str, short: KindShort, name: str) -> str:
+def bounded(prefix: str, short: str, name: str) -> str:
     """Return `<prefix><short>-<name>`, truncated and suffixed with a hash of the name if it exceeds 253 characters.
 
     A name that fits but looks like a truncated name is hashed too. Otherwise a user could choose a name that makes
@@ -139,6 +139,11 @@ def credential_mirror(identity: str) -> str:
     """Return the name of the Secret that mirrors an identity's credentials into a namespace."""
     full = f"captf-creds-{identity}"
     return full if len(full) <= MAX_OBJECT_NAME else f"captf-creds-{digest(identity)[:16]}"
+
+
+def reference_copy(kind: str, name: str) -> str:
+    """Return the name of the Secret that holds the copy of a Secret or ConfigMap that a Job's pod references."""
+    return bounded("captf-copy-", kind.lower(), name)
 
 
 ELECTION_LEASE = "controller-leader-election-captf"

@@ -41,6 +41,10 @@ IDENTITY: Final = _key(
 SOURCE_HASH: Final = _key(
     "captf.io/source-hash", "The hash of the credentials that were copied into the mirror."
 )
+COPY_OF: Final = _key(
+    "captf.io/copy-of", "The kind and name of the Secret or ConfigMap that a copy was made from."
+)
+SOURCE_VERSION: Final = _key("captf.io/source-version", "The UID and resourceVersion of that original.")
 
 _key = STORAGE_KEYS.section("On Leases")
 LEASE_OP: Final = _key("captf.io/lease-op", "The operation of the Job that holds the Lease.")

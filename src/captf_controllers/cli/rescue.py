@@ -20,6 +20,7 @@ from captf_controllers.api.finalizers import STATE_PROTECTION, finalizer_of
 from captf_controllers.api.kinds import CLUSTER, WORKLOAD_KINDS, workload_kind
 from captf_controllers.api.owner import Owner
 from captf_controllers.cli.watching import ask
+from captf_controllers.identity.copies import copied_data, original_of
 from captf_controllers.ledger.marks import START_FRESH
 from captf_controllers.observe.crds import read_crd
 from captf_controllers.observe.evidence import retained_by
@@ -77,7 +78,7 @@ class Rescue:
             self._copy_with_secrets(Owner.of(obj), None if obj["kind"] in uninstalled else copy)
             for obj, copy in zip(originals, copies, strict=True)
         ]
-        self._copy_credentials()
+        self._copy_pod_references()
         for obj, secrets in zip(originals, copied, strict=True):
             self._release_original(Owner.of(obj), secrets)
         for obj in self._pending_copies():
@@ -135,9 +136,14 @@ class Rescue:
         ]
         for copy in copies:
             existing += self._kept(Owner(copy["kind"], self.target, name_of(copy), uid=""))
-        for secret in self._credentials():
+        for secret in self._pod_references():
             found = self._find(SECRET, name_of(secret), self.target)
             if found is not None and found.get("data") != secret.get("data"):
+                raise self._conflict_error(found)
+            # The manager would replace a copy with the data of an unrelated original that has the same name.
+            original = original_of(secret)
+            found = self._find(original.kind, original.name, self.target) if original else None
+            if found is not None and copied_data(found) != (secret.get("data") or {}):
                 raise self._conflict_error(found)
         for found in existing:
             if found is not None and not self._is_copy(found) and retained_by([found]) not in original_uids:
@@ -206,11 +212,17 @@ class Rescue:
             self._create(SECRET, {**secret, "metadata": meta})
         return copied
 
-    def _copy_credentials(self) -> None:
-        """Copy the namespace's own credentials Secrets. They are garbage collected with the last copied object."""
+    def _copy_pod_references(self) -> None:
+        """Copy the Secrets that the pod of a destroy references.
+
+        The sweep deletes CAPTF's copies. Any other Secret is garbage collected with the last copied object.
+        """
         owners = [Owner.of(obj).reference().to_dict() for obj in self._pending_copies()]
-        for secret in self._credentials():
-            meta = {"name": name_of(secret), "ownerReferences": owners}
+        for secret in self._pod_references():
+            meta: Object = {"name": name_of(secret), "ownerReferences": owners}
+            if labels.REFERENCE_COPY in labels_of(secret):
+                kept = {"labels": labels_of(secret), "annotations": annotations_of(secret)}
+                meta = {"name": name_of(secret), "finalizers": [labels.REFERENCE_COPY], **kept}
             with suppress(AlreadyExists):
                 self.client.create(SECRET, {**secret, "metadata": meta}, self.target)
 
@@ -259,8 +271,10 @@ class Rescue:
         kept = find_kept(self.client, of)
         return [{**item, "kind": SECRET.kind} for item in (*kept.states, *kept.backups, *kept.inputs)]
 
-    def _credentials(self) -> list[Object]:
-        return self.client.list(SECRET, self.source, label_selector=labels.LOCAL_CREDENTIALS).items
+    def _pod_references(self) -> list[Object]:
+        """List CAPTF's copies of referenced Secrets and ConfigMaps, and the credentials that have no copy yet."""
+        selectors = (labels.REFERENCE_COPY, labels.LOCAL_CREDENTIALS)
+        return [item for by in selectors for item in self.client.list(SECRET, self.source, label_selector=by)]
 
     def _find(self, kind: Kind, name: str, namespace: str = "") -> Object | None:
         try:

@@ -6,16 +6,17 @@ errors are returned with the conditions instead of being raised, so that the rec
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 
 from captf_controllers.api import conditions as types
-from captf_controllers.api import labels, names, reasons
+from captf_controllers.api import names, reasons
 from captf_controllers.api.conditions import FALSE, TRUE, UNKNOWN
 from captf_controllers.api.identity import TerraformClusterIdentitySpec, TerraformClusterIdentityStatus
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import IdentityRef
 from captf_controllers.identity.allowed import namespace_allowed
+from captf_controllers.identity.copies import keep_copies
 from captf_controllers.identity.mirror import (
     MirrorConflict,
     MirrorResult,
@@ -26,7 +27,8 @@ from captf_controllers.identity.mirror import (
     remove_mirror,
     secret_bytes,
 )
-from captf_controllers.identity.protection import deleted_message, protect
+from captf_controllers.identity.pod_references import Copies, Reference, secret_or_copy
+from captf_controllers.identity.protection import deleted_message
 from captf_controllers.identity.reference import is_local_secret
 from captf_controllers.rbac.runner_access import ForeignBinding, ensure_runner_access
 from captf_controllers.status.events import Events
@@ -56,7 +58,8 @@ class CredentialsRequest:
         job_running: whether one of its Jobs is running. If so, a denial is reported but no access is revoked.
         mirrors: cached metadata of the namespace's mirrors. The object is removed from the owners of those that it no
             longer uses.
-        deleting: whether the object is terminating. If so, it may use a terminating Secret.
+        references: the Secrets and ConfigMaps of the namespace that its Jobs reference, of which copies are kept.
+        deleting: whether the object is terminating. If so, it uses the copies and may use a terminating Secret.
         allowed_while_deleting: whether an earlier reconcile observed the deletion and the identity has not been denied
             since. If so, the object may use its mirror after the identity is deleted.
     """
@@ -66,6 +69,7 @@ class CredentialsRequest:
     service_account: str
     job_running: bool = False
     mirrors: tuple[Object, ...] = ()
+    references: frozenset[Reference] = frozenset()
     deleting: bool = False
     allowed_while_deleting: bool = False
 
@@ -79,12 +83,14 @@ class Credentials:
         secret_name: the Secret that Jobs mount, or "" if the credentials are not ready.
         service_account: the ServiceAccount that Jobs run as, or "" if the credentials are not ready.
         error: an error for the reconcile to raise after it has written the status.
+        copies: the copies that Jobs reference in place of the originals. Only a terminating object has any.
     """
 
     observations: tuple[Observation, ...]
     secret_name: str = ""
     service_account: str = ""
     error: Exception | None = None
+    copies: Copies = field(default_factory=dict)
 
     @property
     def ready(self) -> bool:
@@ -100,25 +106,27 @@ class Credentials:
 def prepare_credentials(
     client: Verbs, request: CredentialsRequest, events: Events, *, clock: Clock = SYSTEM_CLOCK
 ) -> Credentials:
-    """Check the identity, and create or update the credential mirror and the runner's RBAC objects.
+    """Check the identity, and create or update the copies, the credential mirror and the runner's RBAC objects.
 
-    API errors are returned in the result. While the identity is denied, the only writes are removals of mirrors. The
-    identity's source Secret is never modified.
+    API errors are returned in the result. While the identity is denied, its mirror is removed and no RBAC object is
+    written. The identity's source Secret is never modified.
     """
+    kept = keep_copies(client, request.owner.namespace, request.references)
+    copies = kept if request.deleting else {}
     if is_local_secret(request.reference):
-        credentials = _prepare_local_secret(client, request)
+        credentials = _prepare_local_secret(client, request, copies)
     else:
         credentials = _prepare_mirror(client, request, events, clock)
     if request.mirrors and not request.job_running and credentials.error is None:
         _leave_other_mirrors(client, request, events)
     if credentials.first_not_true is not None:
         return credentials
-    return _with_runner_access(client, request, credentials, clock)
+    return replace(_with_runner_access(client, request, credentials, clock), copies=copies)
 
 
-def _prepare_local_secret(client: Verbs, request: CredentialsRequest) -> Credentials:
+def _prepare_local_secret(client: Verbs, request: CredentialsRequest, copies: Copies) -> Credentials:
     assert request.reference is not None
-    name, namespace = request.reference.name, request.owner.namespace
+    name, namespace = secret_or_copy(request.reference.name, copies), request.owner.namespace
     absent = _not_allowed(FALSE, reasons.SECRET_NOT_FOUND, f"Secret {namespace}/{name} does not exist")
     if not names.is_valid_object_name(name):
         return absent
@@ -130,7 +138,6 @@ def _prepare_local_secret(client: Verbs, request: CredentialsRequest) -> Credent
         return _not_allowed(UNKNOWN, reasons.IDENTITY_CHECK_FAILED, str(error), error)
     if is_deleting(secret) and not request.deleting:
         return _not_allowed(FALSE, reasons.SECRET_NOT_FOUND, deleted_message(secret))
-    protect(client, secret, labels.LOCAL_CREDENTIALS)
     return Credentials(
         (
             Observation(types.IDENTITY_ALLOWED, TRUE, reasons.LOCAL_SECRET),

@@ -1,4 +1,4 @@
-"""Protect credential Secrets from deletion while they are in use, because a destroy needs them.
+"""Protect the Secret of an identity from deletion while it is in use, because a destroy needs it.
 
 A protected Secret has a finalizer and a label with the same key. The label makes it possible to list these Secrets.
 Both are removed as soon as no object uses the Secret, whether or not it is terminating.
@@ -11,8 +11,6 @@ from functools import partial
 
 from captf_controllers.api import labels
 from captf_controllers.api.commands import kubectl
-from captf_controllers.api.kinds import WORKLOAD_KINDS
-from captf_controllers.ledger.storage import inputs_in_secret
 from captf_runtime.client import ApiError, Conflict, NotFound, retry_on_conflict
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import get_logger
@@ -24,9 +22,7 @@ from captf_runtime.objects import (
     labels_of,
     name_of,
     namespace_of,
-    owner_references,
     resource_version_of,
-    uid_of,
 )
 
 logger = get_logger(__name__)
@@ -51,38 +47,13 @@ def protect(client: Verbs, secret: Object, mark: str) -> None:
 
 
 def release(client: Verbs, secret: Object, mark: str) -> None:
-    """Allow a credentials Secret to be deleted again, by removing the finalizer and the label whose key is `mark`.
+    """Allow a Secret to be deleted again, by removing the finalizer and the label whose key is `mark`.
 
     Conflicts are retried.
     """
     read = partial(client.get, SECRET, name_of(secret), namespace_of(secret), metadata_only=True)
     with suppress(NotFound):
         retry_on_conflict(lambda: _set_protection(client, read(), mark, protected=False))
-
-
-def release_local(client: Verbs, namespace: str) -> None:
-    """Remove the protection finalizer from the namespace's credential Secrets that are no longer used.
-
-    A Secret is in use if an object's spec, or the stored inputs of its applies, refer to it.
-    """
-    marked = client.list(SECRET, namespace, label_selector=labels.LOCAL_CREDENTIALS, metadata_only=True)
-    unused = {name_of(secret): secret for secret in marked}
-    users: set[str] = set()
-    for kind in WORKLOAD_KINDS:
-        for obj in client.list(kind, namespace) if unused else ():
-            users.add(uid_of(obj))
-            spec = obj.get("spec") or {}
-            for reference in (spec.get("identityRef"), (spec.get("defaults") or {}).get("identityRef")):
-                if reference and reference.get("kind") == SECRET.kind:
-                    unused.pop(reference.get("name"), None)
-    if unused and users:
-        for record in client.list(SECRET, namespace, label_selector=labels.OWNER_KIND, metadata_only=True):
-            if any(owner.uid in users for owner in owner_references(record)):
-                for inputs in inputs_in_secret(client, record):
-                    if inputs.identity_kind == SECRET.kind:
-                        unused.pop(inputs.identity, None)
-    for secret in unused.values():
-        release(client, secret, labels.LOCAL_CREDENTIALS)
 
 
 def deleted_message(secret: Object) -> str:

@@ -1,4 +1,4 @@
-"""The sweep deletes CAPTF's ServiceAccount, RoleBinding and Leases from namespaces that no longer need them.
+"""The sweep deletes CAPTF's ServiceAccount, RoleBinding, Leases and copies from namespaces that no longer need them.
 
 The sweep reads from the API server and ignores the watch filter, because the objects of another manager need these
 resources too. It runs for one namespace when its last object is deleted, and periodically for all namespaces, which
@@ -20,7 +20,7 @@ from captf_controllers.api.kinds import (
     WORKLOAD_KINDS,
 )
 from captf_controllers.api.workspace import DEFAULT_SERVICE_ACCOUNT_NAME
-from captf_controllers.identity.protection import release_local
+from captf_controllers.identity.copies import delete_unused_copies
 from captf_controllers.inputs.contract import at
 from captf_controllers.ledger.access import JobEnvironment
 from captf_controllers.ledger.storage import inputs_in_secret
@@ -49,7 +49,7 @@ _MANAGED: Final = f"{labels.MANAGED}={labels.TRUE}"
 
 
 def sweep_all(client: Verbs, namespace: str = "") -> None:
-    """Delete CAPTF's unused ServiceAccounts, RoleBindings and Leases in one namespace, or in all that have any.
+    """Delete CAPTF's unused ServiceAccounts, RoleBindings, Leases and copies in one namespace, or in all that have any.
 
     A failure in one namespace does not stop the sweep of the others.
 
@@ -57,16 +57,18 @@ def sweep_all(client: Verbs, namespace: str = "") -> None:
         ApiError: the namespaces could not be listed.
         ExceptionGroup: the sweep of one or more namespaces failed.
     """
-    selectors = dict.fromkeys(_SWEPT, _MANAGED) | {SECRET: labels.LOCAL_CREDENTIALS}
+    selectors = [(kind, _MANAGED) for kind in _SWEPT]
+    selectors += [(SECRET, labels.REFERENCE_COPY), (SECRET, labels.LOCAL_CREDENTIALS)]
     # Use paginated lists, because every Terraform object has a Lease.
     pages = chain.from_iterable(
-        client.pages(kind, label_selector=by, metadata_only=True) for kind, by in selectors.items()
+        client.pages(kind, label_selector=by, metadata_only=True) for kind, by in selectors
     )
     namespaces = {namespace} if namespace else {namespace_of(obj) for page in pages for obj in page}
     errors: list[Exception] = []
     for name in sorted(namespaces):
         try:
             sweep_namespace(client, name)
+            delete_unused_copies(client, name)
         except (ApiError, ExceptionGroup) as error:
             errors.append(error)
     if errors:
@@ -79,16 +81,17 @@ def sweep_namespace(client: Verbs, namespace: str) -> list[str]:
     Return the deleted resources as `<kind>/<name>`.
 
     If the namespace still has Terraform objects, only unused ServiceAccounts are removed from the RoleBinding.
-    In either case, the protection finalizer is removed from unused credential Secrets.
+    Otherwise the copies of referenced Secrets and ConfigMaps are deleted too. Finding the unused copies of a namespace
+    with objects may read all of them, so only `sweep_all` does that.
 
     Raises:
         ApiError: a read failed. Nothing was deleted after it.
         ExceptionGroup: one or more deletions failed.
     """
-    release_local(client, namespace)
     if _has_objects(client, namespace):
         _prune(client, namespace)
         return []
+    delete_unused_copies(client, namespace)
     found = [
         (kind, obj)
         for kind in _SWEPT

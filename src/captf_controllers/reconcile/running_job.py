@@ -67,7 +67,9 @@ def _wait_for_job(scope: Scope, job: JobView) -> Outcome:
         scope.active.running = job
         scope.env.metrics.decision(scope.kind.kind, "none", "JobActive")
         scope.annotate(BLOCK_MOVE, "")
-        if not scope.deleting:
+        if scope.deleting:
+            start.update_copies(scope.client, scope, scope.config)
+        else:
             start.ensure_credentials(scope)
     if job.unready:
         # Pod events do not trigger a reconcile, so poll to find out why the pod does not start.

@@ -148,7 +148,8 @@ def test_destroy_waits_for_a_local_secret_without_a_mirror_or_namespace_check(ca
     case.harness.create(SECRET, secret("mine", {"TOKEN": "t"}), TEAM)
     run_steps(case, do.settle, do.succeed_job, do.settle, do.disallow_namespace)
     case.remove_secret("mine")
-    case.harness.client.patch(SECRET, "mine", {"metadata": {"finalizers": None}}, TEAM)
+    case.remove_secret(copy := "captf-copy-secret-mine")
+    case.harness.client.patch(SECRET, copy, {"metadata": {"finalizers": None}}, TEAM)
     run_steps(
         case,
         do.delete,
@@ -157,7 +158,7 @@ def test_destroy_waits_for_a_local_secret_without_a_mirror_or_namespace_check(ca
     )
     case.harness.create(SECRET, secret("mine", {"TOKEN": "t"}), TEAM)
     run_steps(case, reconcile.starts("destroy"))
-    assert credentials_of(case.job()) == "mine"
+    assert credentials_of(case.job()) == copy
     run_steps(case, do.succeed_job, reconcile.finishes_destroy)
     assert case.has_secret("mine")
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from tests.chaos.profile import lags
 from tests.support import state_secrets
 from tests.support.command_line import CommandLine, CommandResult
-from tests.support.deletion_case import KINDS, Case
+from tests.support.deletion_case import KINDS, Case, credentials_of
 from tests.support.environment import IDENTITY, OPERATOR, OUTPUTS, TEAM, Crash, Harness
 from tests.support.examples import examples
 from tests.support.owned_objects import protected_secrets
@@ -168,12 +168,9 @@ def test_destroy_uses_the_mirror_after_the_credentials_are_deleted(case: Case) -
 
 
 @pytest.mark.parametrize("deleted", [True, False])
-@pytest.mark.parametrize("local", [True, False])
-def test_credentials_are_kept_as_long_as_they_are_used(
-    cluster_case: Case, local: bool, deleted: bool
-) -> None:
+def test_secret_of_an_identity_is_kept_as_long_as_it_is_used(cluster_case: Case, deleted: bool) -> None:
     case, harness = cluster_case, cluster_case.harness
-    name, namespace = f"{IDENTITY}-credentials", TEAM if local else OPERATOR
+    name, namespace = f"{IDENTITY}-credentials", OPERATOR
     identities = IdentityReconciler(lambda _: harness.client, harness.cache, None, harness.clock)
 
     def settle() -> None:
@@ -181,8 +178,7 @@ def test_credentials_are_kept_as_long_as_they_are_used(
         identities.reconcile(None, Request("", IDENTITY))
         sweep_all(harness.client)
 
-    harness.create(SECRET, {"metadata": {"name": name}}, TEAM)
-    case.add(identityRef={"kind": "Secret", "name": name} if local else {"name": IDENTITY})
+    case.add(identityRef={"name": IDENTITY})
     harness.provision(case.kind, case.name)
     settle()
     if deleted:
@@ -249,10 +245,14 @@ def test_rescue_copies_the_local_credentials(cluster_case: Case) -> None:
     case.add(identityRef={"kind": "Secret", "name": "mine"})
     harness.provision(case.kind, case.name)
     delete_namespace(case)
+    harness.create(SECRET, {"metadata": {"name": "mine"}, "data": {"TOKEN": "dQ=="}}, OTHER)
+    assert f"Secret mine already exists in namespace {OTHER}" in rescue(harness, "--yes").text
+    delete(harness, "mine", OTHER)
     rescue(harness, "--yes")
     harness.settle(case.kind, case.name, OTHER)
-    assert harness.client.get(SECRET, "mine", OTHER)["data"] == {"TOKEN": "dA=="}
-    harness.finish_job(harness.jobs(namespace=OTHER)[0])
+    (job,) = harness.jobs(namespace=OTHER)
+    assert harness.client.get(SECRET, credentials_of(job), OTHER)["data"] == {"TOKEN": "dA=="}
+    harness.finish_job(job)
     harness.settle(case.kind, case.name, OTHER)
     sweep_all(harness.client)
     harness.step()

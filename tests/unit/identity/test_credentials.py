@@ -270,9 +270,7 @@ class TestLocalSecret:
         ]
         assert credentials.secret_name == "mine"
         assert api.get(SECRET, "mine", "team-a").get("data") == secret.get("data")
-        assert [name for _, kind, name in api.writes if kind == "secrets"] == ["mine"], (
-            "protected, not copied"
-        )
+        assert [name for _, kind, name in api.writes if kind == "secrets"] == []
 
     def test_missing_local_secret_is_reported(self, api):
         credentials = prepare(api, reference="mine", kind="Secret")

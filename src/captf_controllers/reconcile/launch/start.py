@@ -27,11 +27,13 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import ActiveJob, Operation
 from captf_controllers.cache.reads import CacheReader
 from captf_controllers.cache.revalidation import RevalidatingClient
+from captf_controllers.identity.copies import keep_copies
 from captf_controllers.identity.credentials import (
     Credentials,
     CredentialsRequest,
     prepare_credentials,
 )
+from captf_controllers.identity.pod_references import Reference, references_of, secret_or_copy, with_copies
 from captf_controllers.inputs.build import InputsResult
 from captf_controllers.inputs.plan_key import ensure_plan_key
 from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES, too_large
@@ -46,9 +48,9 @@ from captf_controllers.ledger import transitions
 from captf_controllers.ledger.access import Access
 from captf_controllers.ledger.corrections import requested_paths
 from captf_controllers.ledger.per_run import create_per_run
-from captf_controllers.ledger.values import JobValues
+from captf_controllers.ledger.values import JobValues, choose_access
 from captf_controllers.ledger.verified import VerificationRequest
-from captf_controllers.observe.config import EffectiveConfig, job_access
+from captf_controllers.observe.config import EffectiveConfig, job_access, situation_of
 from captf_controllers.observe.evidence import (
     TERMINATING,
     TOO_LARGE,
@@ -101,7 +103,7 @@ def ensure_credentials(scope: Scope) -> Credentials:
         scope.env,
         scope,
         access,
-        scope.config.access,
+        scope.config,
         keep_mirrors=running,
     )
     found = scope.client.read_cached(prepare)
@@ -115,9 +117,15 @@ def ensure_credentials(scope: Scope) -> Credentials:
 
 
 def _prepare_credentials(
-    client: Verbs, env: Environment, evidence: Evidence, access: Access, wanted: Access, *, keep_mirrors: bool
+    client: Verbs,
+    env: Environment,
+    evidence: Evidence,
+    access: Access,
+    config: EffectiveConfig,
+    *,
+    keep_mirrors: bool,
 ) -> Credentials:
-    """Prepare the credentials of `access`. A failure also names the fields in which the spec (`wanted`) differs."""
+    """Prepare the credentials of `access`. A failure also names the fields in which the spec differs."""
     prepared = prepare_credentials(
         client,
         CredentialsRequest(
@@ -125,6 +133,7 @@ def _prepare_credentials(
             reference=access.identity,
             service_account=access.environment.service_account_name,
             job_running=keep_mirrors,
+            references=_pod_references(evidence, config),
             deleting=evidence.deleting,
             allowed_while_deleting=evidence.deleting
             and evidence.previous.deleting_since is not None
@@ -135,7 +144,7 @@ def _prepare_credentials(
         clock=env.clock,
     )
     failed = prepared.first_not_true
-    ignored = job_inputs.ignored_access_fields(access, wanted)
+    ignored = job_inputs.ignored_access_fields(access, config.access)
     if failed is not None and ignored and (evidence.deleting or not evidence.mutable):
         explained = failed._replace(
             message=f"{failed.message}; the Job {_explain_ignored_fields(evidence, ignored)}"
@@ -143,6 +152,18 @@ def _prepare_credentials(
         observations = tuple(explained if item is failed else item for item in prepared.observations)
         return replace(prepared, observations=observations)
     return prepared
+
+
+def _pod_references(evidence: Evidence, config: EffectiveConfig) -> frozenset[Reference]:
+    """Return the Secrets and ConfigMaps that the object's next Job references, or that were applied."""
+    applied = choose_access("refresh", evidence.ledger, config.access, situation_of(evidence))
+    next_job = references_of(job_access(evidence, config), config.jobs.image_pull_secrets)
+    return frozenset(next_job | references_of(applied))
+
+
+def update_copies(client: Verbs, evidence: Evidence, config: EffectiveConfig) -> None:
+    """Pass changes of the originals on to the copies that the running Job of a terminating object references."""
+    keep_copies(client, evidence.namespace, _pod_references(evidence, config))
 
 
 def _explain_ignored_fields(evidence: Evidence, paths: Sequence[str]) -> str:
@@ -205,7 +226,7 @@ def _claim_and_create(
     if differs or scope.start.credentials is None or not scope.start.credentials_are_current:
         keep = differs or scope.active.running is not None
         scope.start.credentials = _prepare_credentials(
-            scope.client, scope.env, scope, values.access, scope.config.access, keep_mirrors=keep
+            scope.client, scope.env, scope, values.access, scope.config, keep_mirrors=keep
         )
     if not scope.start.credentials.ready:
         return Outcome(delays.GATE if differs else delays.LAG)
@@ -263,6 +284,8 @@ def _prepare_job_request(scope: Scope, start_request: StartRequest, values: JobV
     remediation = start_request.reason == "DriftRemediation"
     inputs, decision, apply = scope.rendered, scope.normal.decision, op == "apply"
     backup = scope.restore.start.backup if op == "restore" and scope.restore.start is not None else None
+    policy = with_environment(scope.config.jobs, with_copies(values.access.environment, credentials.copies))
+    pull_secrets = tuple(secret_or_copy(name, credentials.copies) for name in policy.image_pull_secrets)
     job_request = JobRequest(
         target=JobTarget(scope.kind.kind, scope.namespace, scope.name, scope.uid, scope.cluster_name),
         op=op,
@@ -275,7 +298,7 @@ def _prepare_job_request(scope: Scope, start_request: StartRequest, values: JobV
             backup=backup.name if backup is not None else "",
             remediation=remediation,
         ),
-        policy=with_environment(scope.config.jobs, values.access.environment),
+        policy=replace(policy, image_pull_secrets=pull_secrets),
         image=values.image,
         image_pull_policy=scope.spec.source.image_pull_policy,
         runner_image=scope.env.options.runner_image,
