@@ -49,8 +49,8 @@ def prune(harness: Harness, *names: str) -> None:
 
 
 def provision(case: Case) -> None:
-    create_originals(case.harness)
     case.add(**SPEC)
+    create_originals(case.harness)
     case.harness.provision(case.kind, case.name)
 
 
