@@ -1,4 +1,4 @@
-"""The kubectl commands of docs/disaster-recovery.md work as printed, on a real API server."""
+"""The kubectl and restore commands of docs/disaster-recovery.md work as printed, on a real API server."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from tests.support import backups
+from tests.support import backups, velero
 from tests.support.deletion_case import Case
 from tests.support.environment import KINDS, TEAM, Harness
 from tests.support.fake_server import definitions
@@ -19,9 +19,10 @@ from tests.support.paths import REPOSITORY
 from tests.support.runbooks import runbooks_of
 from tests.support.uninstall import delete_crd, reinstall_crds, wait_until_crd_is_gone
 
+from captf_controllers.api import names
 from captf_controllers.api.kinds import ALL_KINDS, CLUSTER, GROUP, MACHINE, OWNER_KINDS
 from captf_controllers.api.ledger_keys import APPLIED_AS
-from captf_runtime.objects import SECRET, Object, annotations_of, name_of, uid_of
+from captf_runtime.objects import JOB, POD, SECRET, Object, annotations_of, name_of, uid_of
 from captf_runtime.testing.programs import require
 
 PAGE = REPOSITORY / "docs" / "disaster-recovery.md"
@@ -33,7 +34,7 @@ NOT_RUN_HERE = {
     "mkdir -p backup\nclusterctl move": "tests/e2e/test_move.py",
     "clusterctl move --from-directory": "tests/e2e/test_move.py",
     "clusterctl delete": "tests/e2e/conftest.py",
-    "velero ": "needs a Velero server and object storage; tests/e2e/test_restore.py restores in the same way",
+    "velero ": "needs a Velero server and object storage; tests/support/velero.py reproduces a backup",
     "etcdctl ": "needs the etcd of a control plane node",
     "etcdutl ": "needs etcd 3.5 or newer",
 }
@@ -46,10 +47,17 @@ class Operator:
     harness: Harness
     shell: Shell
 
-    def run(self, *names: str) -> str:
-        ran = self.shell.run("".join(RUNBOOKS[name] for name in names))
+    def run(self, *runbooks: str) -> str:
+        ran = self.shell.run("".join(RUNBOOKS[name] for name in runbooks))
         assert ran.code == 0, ran.text
         return ran.text
+
+    def restore_with_velero(self, backup: velero.Backup, name: str) -> list[str]:
+        return velero.run_restore(self.harness, backup, RUNBOOKS[name])
+
+    def sync_flux(self) -> None:
+        for kind, name in ((CLUSTER, "prod"), *((KINDS[kind], name) for kind, name in OBJECTS)):
+            sync_like_flux(self.harness.client, kind, name, TEAM)
 
     def reconcile(self) -> None:
         for kind, name in OBJECTS:
@@ -96,7 +104,7 @@ def test_every_command_of_the_page_is_accounted_for() -> None:
     blocks = re.findall(r"^```sh\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)
     others = [block for block in blocks if block not in RUNBOOKS.values()]
     assert [block for block in others if not block.startswith(tuple(NOT_RUN_HERE))] == []
-    calls = re.findall(r"operator\.run\((.*?)\)", Path(__file__).read_text())
+    calls = re.findall(r"operator\.(?:run|restore_with_velero)\((.*?)\)", Path(__file__).read_text())
     assert set(re.findall(r'"([a-z-]+)"', " ".join(calls))) == set(RUNBOOKS)
 
 
@@ -114,6 +122,51 @@ def test_back_up_and_restore(operator: Operator) -> None:
     operator.reconcile()
     operator.run("resume")
     operator.assert_recovered(states)
+
+
+@pytest.mark.real_apiserver
+@pytest.mark.parametrize("applying", [False, True], ids=["idle", "during an apply"])
+def test_restore_a_scheduled_velero_backup(operator: Operator, applying: bool) -> None:
+    harness, states, cluster = operator.harness, operator.states(), OBJECTS[0]
+    if applying:
+        harness.patch(*cluster, {"spec": {"variables": {"size": 2}}})
+        harness.settle(*cluster)
+        harness.start_pod(harness.running_job("prod"))
+    backup = velero.back_up(harness)
+    backups.wipe(harness)
+    operator.restore_with_velero(backup, "velero-clusters")
+    operator.run("pause")
+    assert operator.restore_with_velero(backup, "velero-rest") == ["prod"]
+    operator.sync_flux()
+    harness.step()
+    operator.act_as_cluster_api()
+    operator.reconcile()
+    assert [harness.status_and_reason(*obj, "Paused") for obj in OBJECTS] == ["True/Paused"] * 2
+    assert harness.client.list(JOB, TEAM).items == harness.client.list(POD, TEAM).items == []
+    operator.run("resume")
+    if applying:
+        operator.reconcile()
+        assert harness.status_and_reason(*cluster, "StateReadable") == "False/ApplyOutcomeUnknown"
+        assert (harness.jobs(op="apply"), operator.states()) == ([], states)
+        return
+    operator.assert_recovered(states)
+    unowned = [
+        item for item in harness.client.list(SECRET, TEAM) if not item["metadata"].get("ownerReferences")
+    ]
+    assert [name_of(item) for item in unowned if name_of(item).startswith(("captf-", "tfstate-"))] == []
+
+
+@pytest.mark.real_apiserver
+def test_flux_before_the_restore_creates_the_cluster_again(operator: Operator) -> None:
+    """The reason for step 2 of "Restore after a loss"."""
+    harness, (kind, name) = operator.harness, OBJECTS[0]
+    backup = velero.back_up(harness)
+    backups.wipe(harness)
+    harness.add(kind, name, cluster=name)  # The manifest in Git has no record of an apply.
+    harness.settle(kind, name)
+    harness.finish_job(harness.running_job(name, op="apply"))
+    skipped = operator.restore_with_velero(backup, "velero-rest")
+    assert names.state_secret(names.state_suffix(TEAM, kind, name)) in skipped
 
 
 @pytest.mark.real_apiserver

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 
 import pytest
@@ -51,6 +52,8 @@ def test_velero_skips_everything_that_belongs_to_a_single_run(harness: Harness) 
     job = harness.running_job("x")
     assert excluded(job)
     assert excluded(job["spec"]["template"])
+    env = {item["name"]: item for item in job["spec"]["template"]["spec"]["containers"][0]["env"]}
+    assert excluded(json.loads(env["CAPTF_REPORTS"]["value"])), "the Secrets of logs and plan diffs"
     assert {
         excluded(lease) for lease in harness.client.list(LEASE, TEAM, label_selector="captf.io/lease")
     } == {True}

@@ -1,4 +1,7 @@
-"""Every command of the runbooks in docs/deletion-runbooks.md works as it is printed, with the real kubectl."""
+"""Every command of the runbooks in docs/deletion-runbooks.md works as it is printed, with the real kubectl.
+
+Velero has restored the object of each runbook, and Flux syncs it before every reconcile.
+"""
 
 from __future__ import annotations
 
@@ -6,17 +9,20 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import pytest
+from tests.support import backups, velero
 from tests.support.deletion_case import Case
-from tests.support.environment import IDENTITY, TEAM
+from tests.support.environment import IDENTITY, KINDS, TEAM, Harness
+from tests.support.flux import sync_like_flux
 from tests.support.kubectl import Shell
 from tests.support.runbooks import PAGE, RUNBOOKS
 from tests.support.situations import DELETIONS, LIVE, Situation, found_retained, paused_deletion
 from tests.support.steps import do, given, inject, reconcile, run_steps
 
-from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER_IDENTITY
-from captf_runtime.objects import LEASE, labels_of
+from captf_controllers.api.kinds import CLUSTER, OWNER_KINDS, TERRAFORM_CLUSTER_IDENTITY
+from captf_runtime.objects import LEASE, labels_of, owner_reference_to
 
 pytestmark = pytest.mark.real_apiserver
 
@@ -29,6 +35,31 @@ class Runbook:
 
     situation: Situation
     check: Callable[[Case, str], None]
+
+
+class RestoredCase(Case):
+    """An object that Velero restores after it was provisioned."""
+
+    def provision(self, **spec: Any) -> None:
+        def restore() -> None:
+            backup = velero.back_up(harness)
+            backups.wipe(harness)
+            velero.restore(harness, backup)
+            status = {"status": {"initialization": {"infrastructureProvisioned": True}}}
+            harness.client.patch(CLUSTER, self.cluster, status, TEAM, subresource="status")
+            for kind, name in (("TerraformCluster", self.cluster), (self.kind, self.name)):
+                owner = harness.client.get(OWNER_KINDS[kind], name, TEAM)
+                harness.patch(
+                    kind, name, {"metadata": {"ownerReferences": [owner_reference_to(owner).to_dict()]}}
+                )
+                harness.settle(kind, name)
+                for job in harness.jobs(name):
+                    harness.finish_job(job)
+                    harness.settle(kind, name)
+
+        harness = self.harness
+        super().provision(**spec)
+        harness.cached_setup(f"restored {self.kind} {spec}", restore)
 
 
 def released(case: Case, _: str) -> None:
@@ -116,6 +147,7 @@ def manage(case: Case) -> None:
     case.advance(2)
     if case.harness.find(case.kind, case.name) is None:
         return
+    sync_like_flux(case.harness.client, KINDS[case.kind], case.name, TEAM)
     case.reconcile()
     for job in case.jobs("restore"):
         if not (job.get("status") or {}).get("conditions"):
@@ -124,9 +156,9 @@ def manage(case: Case) -> None:
 
 @pytest.mark.acceptance("HD35")
 @pytest.mark.parametrize("name", sorted(WITH))
-def test_runbook(name: str, machine_case: Case, tmp_path: Path) -> None:
+def test_runbook(name: str, harness: Harness, tmp_path: Path) -> None:
     runbook = WITH[name]
-    case = machine_case
+    case = RestoredCase(harness, "TerraformMachine")
     shell = Shell(case.harness, tmp_path)
     shell.variables = {"kind": case.kind.lower(), "namespace": TEAM, "name": case.name, "suffix": case.suffix}
     if name == "bring-back":
