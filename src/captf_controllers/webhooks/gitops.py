@@ -24,13 +24,18 @@ def retain_warnings(new: Object, old: Object | None, requester: str) -> list[str
         return []
     marks = labels_of(new).keys() | annotations_of(new).keys()
     tool = next((tool for key, tool in _TOOLS.items() if key in marks), None)
-    if tool is None or _retains(old) or not _retains(new):
-        return []
+    before = _retain_fields(old)
     return [
-        f"{tool} manages this object and may undo this change. Set spec.deletionPolicy: Retain in Git, or a later "
+        f"{tool} manages this object and may undo this change. Set {field}: Retain in Git, or a later "
         "deletion may destroy the infrastructure."
+        for field in _retain_fields(new)
+        if tool is not None and field not in before
     ]
 
 
-def _retains(obj: Object) -> bool:
-    return (obj.get("spec") or {}).get("deletionPolicy") == "Retain"
+def _retain_fields(obj: Object) -> list[str]:
+    spec = obj.get("spec") or {}
+    levels = {"spec": spec, "spec.defaults": spec.get("defaults") or {}}
+    return [
+        f"{path}.deletionPolicy" for path, level in levels.items() if level.get("deletionPolicy") == "Retain"
+    ]

@@ -256,6 +256,16 @@ def test_manual_retain_on_an_object_from_git_warns(kind: Kind, metadata: Object,
     assert not review(kind, retained, plain).warnings
 
 
+def test_manual_retain_for_the_machines_of_a_cluster_from_git_warns() -> None:
+    kind, flux = (
+        kinds.TERRAFORM_CLUSTER,
+        {"metadata": {"labels": {"kustomize.toolkit.fluxcd.io/name": "fleet"}}},
+    )
+    old, new = workload(kind), workload(kind, defaults={"deletionPolicy": "Retain"})
+    (warning,) = review(kind, new | flux, old | flux).warnings
+    assert "Set spec.defaults.deletionPolicy: Retain in Git" in warning
+
+
 SHARED = {"secretRef": {"name": "keys", "namespace": "captf-system"}}
 BAD_SELECTORS = [
     {"matchExpressions": [{"key": "a", "operator": "In"}]},
