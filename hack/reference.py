@@ -104,9 +104,11 @@ def event_page() -> str:
         "# Events\n\nThe manager emits an event once per occurrence, not on every reconcile. Drift checks and\n"
         f"refreshes emit events only if they fail or detect a change.\n\n{_KINDS}\n\n"
         + table(["Reason", "Type", "On", "Meaning"], rows)
-        + "\n## Runner events\n\nThe runner in each Job emits these events, unless `--runner-events=false` is set:\n\n"
+        + "\n## Runner events\n\nThe runner emits these events, except in a refresh or drift check, or with\n"
+        "`--runner-events=false`:\n\n"
         "- `RunStarted`: the module image has started to run.\n"
         "- `EncryptionIgnored` (Warning): an apply ignores the `encryption` block of its module.\n"
+        "- `ReservedEnvDropped` (Warning): keys of the credentials Secret start with `TF_` or `KUBE_`.\n"
         "- `RunWaiting`: a resource has taken 2, 4, 8, … minutes, or the upload of the state is delayed. The\n"
         "  message has Terraform's progress line or the cause of the delay. `captf why` shows it too.\n"
     )

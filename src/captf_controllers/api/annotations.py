@@ -25,7 +25,8 @@ CONFIRM_NO_RESOURCES: Final = _annotation(
 DESTROY_INFRASTRUCTURE: Final = _annotation(
     "captf.io/destroy-infrastructure",
     "Set to the object's UID to run the destroy despite a move, a restore or an uninstall. With `<UID>/allow-missing`, "
-    "the destroy also treats resources that it cannot find as deleted.",
+    "the destroy also treats resources that it cannot find as deleted. On a TerraformMachinePoolMachine, its UID "
+    "confirms the held deletion of that member.",
 )
 ALLOW_FORGET: Final = _annotation(
     "captf.io/allow-forget",
@@ -39,7 +40,9 @@ USE_CURRENT: Final = _annotation(
     "Comma-separated spec fields for which Jobs, such as a destroy, use the current value instead of the applied one.",
 )
 REFRESH_REQUESTED_AT: Final = _annotation(
-    "captf.io/refresh-requested-at", "Each new value, such as the current time, starts one refresh."
+    "captf.io/refresh-requested-at",
+    "Each new value, such as the current time, starts one refresh. CAPTF also sets it, to confirm new credentials for "
+    "another object of the cluster.",
 )
 DRIFT_REQUESTED_AT: Final = _annotation(
     "captf.io/drift-requested-at", "Each new value, such as the current time, starts one drift check."

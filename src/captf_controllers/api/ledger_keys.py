@@ -43,10 +43,13 @@ JOB_ENVIRONMENT: Final = _key(
     "captf.io/job-environment", "The ServiceAccount, environment variables and volumes of the Job."
 )
 JOB: Final = _key("captf.io/job", "The Job that ran with the recorded inputs.")
-APPLIED: Final = _key("captf.io/applied", "Marks recorded inputs that were applied successfully.")
+APPLIED: Final = _key(
+    "captf.io/applied", "An apply or restore of the object has succeeded, possibly with earlier inputs."
+)
 UNCONFIRMED_APPLY: Final = _key(
     "captf.io/unconfirmed-apply",
-    "The apply Job whose outcome is unknown. Also set on the object if the Job holds it, or the Secret is lost.",
+    "The apply Job whose outcome is unknown. Also set on the object while it reports `ApplyOutcomeUnknown`, or if the "
+    "durable inputs Secret is lost.",
 )
 MADE_STATE: Final = _key(
     "captf.io/made-state",

@@ -200,7 +200,7 @@ JOB_POLICY_INVALID: Final = _reason(
     "JobPolicyInvalid",
     "the effective Job policy is invalid",
     ends="lockTimeoutSeconds is below activeDeadlineSeconds, the security contexts are allowed, and the manager's"
-    " --job-pod-keys allows every key",
+    " --job-pod-keys and --allow-module-token allow the settings",
 )
 JOB_CANNOT_START: Final = _reason(
     "JobCannotStart",
@@ -434,7 +434,7 @@ DRIFT_JOB_DEADLINE_EXCEEDED: Final = _reason(
     "the last drift check or refresh was stopped at its deadline",
     ends="a drift check or refresh succeeds; the controller retries",
 )
-DRIFT_JOB_RUNNING: Final = _reason("DriftJobRunning", "a drift check or refresh is running")
+DRIFT_JOB_RUNNING: Final = _reason("DriftJobRunning", "a drift check is running")
 DRIFT_NOT_CHECKED: Final = _reason("DriftNotChecked", "no drift check has finished yet")
 DURABLE_INPUTS_MISSING: Final = _reason(
     "DurableInputsMissing",
@@ -657,7 +657,7 @@ EVENT_STATE_NEAR_SIZE_LIMIT: Final = _event(
     "StateNearSizeLimit", "A new state has at least 900 KiB compressed or 12 MiB of JSON.", type="Warning"
 )
 EVENT_PLAN_READY: Final = _event(
-    "PlanReady", "A plan is waiting for approval, or contains no changes.", type="Normal"
+    "PlanReady", "A plan is waiting for approval because of applyPolicy Manual.", type="Normal", on="cluster"
 )
 EVENT_PLAN_APPROVED: Final = _event(
     "PlanApproved", "The controller observed the approval of a plan.", type="Normal"
@@ -808,9 +808,3 @@ _event(STATE_LOCKED, "Another process holds the state lock.", type="Warning")
 _event(INSTANCE_UNHEALTHY, "The instance is unhealthy, degraded, stopped or terminated.", type="Warning")
 _event(IDENTITY_NOT_ALLOWED, "The identity cannot be used.", type="Warning")
 _event(RETAINED_STATE_FOUND, "The state of an earlier object with this name still exists.", type="Warning")
-_event(
-    REPLICAS_MANAGED_EXTERNALLY,
-    "Another controller manages the MachinePool's replicas.",
-    type="Warning",
-    on="pool",
-)
