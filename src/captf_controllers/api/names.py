@@ -141,9 +141,12 @@ def credential_mirror(identity: str) -> str:
     return full if len(full) <= MAX_OBJECT_NAME else f"captf-creds-{digest(identity)[:16]}"
 
 
+REFERENCE_COPY_PREFIX = "captf-copy-"
+
+
 def reference_copy(kind: str, name: str) -> str:
     """Return the name of the Secret that holds the copy of a Secret or ConfigMap that a Job's pod references."""
-    return bounded("captf-copy-", kind.lower(), name)
+    return bounded(REFERENCE_COPY_PREFIX, kind.lower(), name)
 
 
 ELECTION_LEASE = "controller-leader-election-captf"

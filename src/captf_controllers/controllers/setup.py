@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from captf_controllers import delays
-from captf_controllers.api import labels
+from captf_controllers.api import labels, names
 from captf_controllers.api.kinds import (
     CLUSTER,
     MACHINE,
@@ -22,6 +22,8 @@ from captf_controllers.api.kinds import (
     TERRAFORM_PLAN,
 )
 from captf_controllers.api.owner import Owner
+from captf_controllers.cache.reads import Read
+from captf_controllers.cache.version_lookups import VersionInformers
 from captf_controllers.controllers import watches
 from captf_controllers.controllers.cluster import ClusterAdapter
 from captf_controllers.controllers.fairness import fairness_key
@@ -35,6 +37,7 @@ from captf_controllers.controllers.pool_machine import (
     pool_of_member,
     release_member,
 )
+from captf_controllers.identity.copies import update_copy
 from captf_controllers.identity.reconciler import IdentityReconciler, identity_requests, namespace_requests
 from captf_controllers.identity.sources import SourceWatches
 from captf_controllers.jobs.slots import JobSlots
@@ -284,6 +287,40 @@ def emptied_namespace_controller(env: Environment, caches: Caches) -> Controller
         watches=[caches.watch(kind, enqueue_mapped(emptied), watches.deleted) for kind in ADAPTERS],
         predicates=[lambda event: False],
     )
+
+
+def copy_controller(env: Environment, caches: Caches, versions: VersionInformers) -> Controller:
+    """Build the controller that updates the copy of a Secret or ConfigMap as soon as its original changes.
+
+    Otherwise a prune shortly after a rotation would leave the destroy with a revoked key. Call this after
+    `versions.register`.
+    """
+
+    def update(ctx: Context, request: Request) -> Result | None:
+        try:
+            update_copy(env.api.bind(ctx), request.namespace, request.name)
+        except (NotFound, Conflict):
+            return Result(requeue_after=delays.SHORT)
+        return None
+
+    def handle(event: Event) -> None:
+        kind, header = event.obj.kind, event.obj.header
+        if isinstance(event, Deleted):
+            return
+        # An event of the copy itself covers an original that changed while the copy was written.
+        if kind == SECRET and header.name.startswith(names.REFERENCE_COPY_PREFIX):
+            controller.enqueue(Request(header.namespace, header.name))
+        copy = names.reference_copy(kind.kind, header.name)
+        if watches.is_change(event) and versions.lookup(Read(True, SECRET, header.namespace, copy)):
+            controller.enqueue(Request(header.namespace, copy))
+
+    controller = caches.controller(
+        NAMESPACE, "reference-copy", reconciler=update, predicates=[lambda event: False]
+    )
+    for informer in versions.all_informers():
+        if informer.scope.kind in (SECRET, CONFIG_MAP):
+            informer.add_handler(handle, name="reference-copy")
+    return controller
 
 
 def protection_controller(env: Environment, caches: Caches) -> Controller:

@@ -21,7 +21,7 @@ from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.kinds import WORKLOAD_KINDS
 from captf_controllers.api.workspace import IdentityRef, JobPolicy
 from captf_controllers.identity.pod_references import Copies, Reference, references_of
-from captf_controllers.identity.protection import release
+from captf_controllers.identity.protection import protect, release
 from captf_controllers.inputs.contract import at
 from captf_controllers.ledger.access import Access, JobEnvironment, identity_of
 from captf_controllers.ledger.storage import inputs_in_secret
@@ -35,6 +35,7 @@ from captf_runtime.objects import (
     Kind,
     Object,
     annotations_of,
+    is_deleting,
     labels_of,
     name_of,
     namespace_of,
@@ -69,20 +70,51 @@ def keep_copies(client: Verbs, namespace: str, references: Iterable[Reference]) 
 
 
 def _keep_copy(client: Verbs, namespace: str, reference: Reference) -> bool:
-    original = _find_metadata(client, reference.kind, reference.name, namespace)
     copy = _find_metadata(client, SECRET, reference.copy_name, namespace)
-    if copy is not None and labels.REFERENCE_COPY not in labels_of(copy):
-        return False
-    if original is None:
-        return copy is not None
-    if copy is None or annotations_of(copy).get(storage_keys.SOURCE_VERSION) != _version(original):
-        try:
-            original = client.get(reference.kind, reference.name, namespace)
-        except NotFound:
-            return copy is not None
-        with suppress(AlreadyExists, Conflict):  # Another object that shares the copy has just written it.
-            _write_copy(client, _build_copy(reference, original), exists=copy is not None)
+    if copy is not None:
+        if labels.REFERENCE_COPY not in labels_of(copy):
+            return False
+        protect(
+            client, copy, labels.REFERENCE_COPY
+        )  # A restore from a backup may have removed the finalizer.
+    with suppress(AlreadyExists, Conflict):  # Another reconcile has just written the copy.
+        return _copy_original(client, namespace, reference, copy) or copy is not None
     return True
+
+
+def update_copy(client: Verbs, namespace: str, name: str) -> None:
+    """Update the copy with this name if its original has changed. A missing copy or original changes nothing.
+
+    Raises:
+        ApiError: a request failed, or the copy was modified concurrently.
+    """
+    copy = _find_metadata(client, SECRET, name, namespace)
+    if copy is None or labels.REFERENCE_COPY not in labels_of(copy):
+        return
+    reference = original_of(copy)
+    if reference is not None and reference.copy_name == name:
+        _copy_original(client, namespace, reference, copy)
+
+
+def _copy_original(client: Verbs, namespace: str, reference: Reference, copy: Object | None) -> bool:
+    """Write the copy unless it is current. Return False if the original does not exist."""
+    try:
+        original = client.get(reference.kind, reference.name, namespace, metadata_only=True)
+        if copy is not None and annotations_of(copy).get(storage_keys.SOURCE_VERSION) == _version(original):
+            return True
+        original = client.get(reference.kind, reference.name, namespace)
+    except NotFound:
+        return False
+    _write_copy(client, _build_copy(reference, original), exists=copy is not None)
+    return True
+
+
+def last_version(client: Verbs, namespace: str, reference: Reference) -> str:
+    """Return the resourceVersion of an original, or the copied one if it is deleted, or "" if it has no copy."""
+    if original := _find_metadata(client, reference.kind, reference.name, namespace):
+        return resource_version_of(original)
+    copy = _find_metadata(client, SECRET, reference.copy_name, namespace)
+    return annotations_of(copy).get(storage_keys.SOURCE_VERSION, "").rpartition("/")[2] if copy else ""
 
 
 def _write_copy(client: Verbs, wanted: Object, *, exists: bool) -> None:
@@ -140,8 +172,8 @@ def _find_metadata(client: Verbs, kind: Kind, name: str, namespace: str) -> Obje
 def delete_unused_copies(client: Verbs, namespace: str) -> None:
     """Delete the copies of a namespace that neither an object's spec nor the stored inputs of its applies reference.
 
-    Releases before v0.4.0 set a finalizer on the credentials Secret itself. It is removed if the Secret has a copy or
-    is unused.
+    Releases before v0.4.0 set a finalizer on the credentials Secret itself. It is removed if the Secret is unused or
+    has a copy. A terminating Secret keeps it while it is used, because a Job of that release may still reference it.
 
     Raises:
         ApiError: a request failed.
@@ -159,7 +191,7 @@ def delete_unused_copies(client: Verbs, namespace: str) -> None:
         if name_of(copy) in unused:
             _delete_copy(client, copy)
     for copy_name, secret in protected.items():
-        if copy_name in unused or copy_name in copied:
+        if copy_name in unused or (copy_name in copied and not is_deleting(secret)):
             release(client, secret, labels.LOCAL_CREDENTIALS)
 
 

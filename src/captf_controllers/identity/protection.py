@@ -1,4 +1,4 @@
-"""Protect the Secret of an identity from deletion while it is in use, because a destroy needs it.
+"""Protect an identity's Secret or a copy from deletion while it is in use, because a destroy needs it.
 
 A protected Secret has a finalizer and a label with the same key. The label makes it possible to list these Secrets.
 Both are removed as soon as no object uses the Secret, whether or not it is terminating.

@@ -21,6 +21,7 @@ from captf_controllers.controllers.job_exit import job_exit_controller
 from captf_controllers.controllers.setup import (
     Caches,
     connect_job_slots,
+    copy_controller,
     emptied_namespace_controller,
     identity_controller,
     machine_template_controller,
@@ -215,6 +216,7 @@ def build_manager(options: ManagerOptions, *, clock: Clock = SYSTEM_CLOCK) -> Ma
     manager.add(sources, name="identity-sources")
     versions.register(caches.main, caches.variables, sources, caches.namespace)
     manager.add(versions, name="version-informers")
+    manager.add(copy_controller(env, caches, versions))
     rollbacks = RollbackDetector(
         client,
         lambda: [*versions.all_informers(), *pods.informers],

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 
 from captf_controllers.api import names, reasons
 from captf_controllers.api.owner import Owner
@@ -128,14 +130,17 @@ def _keep_redactions(health: Observation, previous: Previous, *, new_serial: boo
 def _credentials(
     client: RevalidatingClient, namespace: str, identity: IdentityRef | None
 ) -> dict[str, bytes]:
-    """Return the data of the credentials Secret that the object's Jobs mount. It is read from the cache if possible."""
+    """Return the data of the credentials Secret that the object's Jobs mount. It is read from the cache if possible.
+
+    If the namespace's own Secret was deleted, its copy is read.
+    """
     if identity is None:
         return {}
-    name = identity.name if identity.kind == "Secret" else names.credential_mirror(identity.name)
-    try:
-        return secret_bytes(client.read_cached(lambda: client.get(SECRET, name, namespace)) or {})
-    except NotFound:
-        return {}
+    local = (identity.name, names.reference_copy(SECRET.kind, identity.name))
+    for name in local if identity.kind == "Secret" else (names.credential_mirror(identity.name),):
+        with suppress(NotFound):
+            return secret_bytes(client.read_cached(partial(client.get, SECRET, name, namespace)) or {})
+    return {}
 
 
 def _last_sample(

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import threading
 from base64 import b64encode
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from tests.support.deletion_case import Case, credentials_of
-from tests.support.environment import TEAM, Harness
+from tests.support.environment import HEALTHY, OUTPUTS, RUNNER_IMAGE, TEAM, Harness
 
-from captf_controllers.api import labels
+from captf_controllers.api import labels, names
+from captf_controllers.api.annotations import PAUSED
+from captf_controllers.api.kinds import ALL_KINDS
+from captf_controllers.manager.options import ManagerOptions
+from captf_controllers.manager.wiring import build_manager
 from captf_controllers.rbac.sweep import sweep_all
-from captf_runtime.objects import CONFIG_MAP, SECRET, Object, finalizers_of, labels_of, name_of
+from captf_runtime.objects import CONFIG_MAP, SECRET, Kind, Object, finalizers_of, labels_of, name_of
+from captf_runtime.testing.waiting import eventually
 
 PULL_TYPE = "kubernetes.io/dockerconfigjson"
 ORIGINALS = [(SECRET, name) for name in ("keys", "proxy", "pull")] + [(CONFIG_MAP, "roots")]
@@ -179,3 +186,85 @@ def test_finalizer_of_an_earlier_release_is_removed_once_the_secret_has_a_copy(c
     assert marks_after_sweep() == []
     case.settle()
     assert case.created_jobs() == jobs
+
+
+def test_terminating_secret_keeps_the_finalizer_of_an_earlier_release_until_the_destroy_ends(
+    cluster_case: Case,
+) -> None:
+    case, harness, mark = cluster_case, cluster_case.harness, labels.LOCAL_CREDENTIALS
+    provision(case)
+    harness.client.patch(SECRET, "keys", {"metadata": {"finalizers": [mark], "labels": {mark: "true"}}}, TEAM)
+    case.remove_secret("keys")
+    case.delete(keep=False)
+    case.settle()
+    sweep_all(harness.client)
+    assert case.has_secret("keys")
+    assert_destroy_can_start(case)
+    case.end()
+    case.settle()
+    assert not case.has_secret("keys")
+
+
+def test_finalizer_of_a_restored_copy_is_added_again(cluster_case: Case) -> None:
+    case, client, copy = cluster_case, cluster_case.harness.client, "captf-copy-secret-keys"
+    provision(case)
+    client.patch(SECRET, copy, {"metadata": {"finalizers": None}}, TEAM)
+    case.settle()
+    assert list(finalizers_of(client.get(SECRET, copy, TEAM))) == [labels.REFERENCE_COPY]
+
+
+def test_recreated_credentials_end_the_backoff_of_a_destroy_that_used_the_copy(cluster_case: Case) -> None:
+    case = cluster_case
+    provision(case)
+    prune(case.harness)
+    case.delete()
+    case.settle()
+    case.fail()
+    assert len(case.jobs("destroy")) == 1
+    create_secret(case.harness, "keys", {"TOKEN": "second"})
+    case.settle()
+    assert len(case.jobs("destroy")) == 2
+    assert case.files_of(credentials_of(case.job("destroy"))) == {"TOKEN": b"second"}
+
+
+def test_pruned_credentials_are_redacted_in_the_health_message(cluster_case: Case) -> None:
+    case, key = cluster_case, "marker-of-a-key"
+    case.add(identityRef=SPEC["identityRef"])
+    create_secret(case.harness, "keys", {"TOKEN": key})
+    case.settle()
+    prune(case.harness, "keys")
+    health = {**HEALTHY, "healthy": False, "message": f"login with {key}"}
+    case.end(state={**OUTPUTS[case.kind], "health": health})
+    case.settle()
+    assert case.message("InfrastructureHealthy") == "login with (sensitive)"
+
+
+@pytest.mark.real_apiserver
+def test_running_manager_copies_a_rotation_before_the_next_resync(cluster_case: Case) -> None:
+    case, harness = cluster_case, cluster_case.harness
+    provision(case)
+    case.patch({"metadata": {"annotations": {PAUSED: ""}}})  # No reconcile of the object updates the copies.
+    options = ManagerOptions(
+        kubeconfig=str(harness.server.kubeconfig()),
+        runner_image=RUNNER_IMAGE,
+        webhook_port=0,
+        concurrency=dict.fromkeys((kind.kind.lower() for kind in ALL_KINDS), 1),
+        health_addr="0",
+        diagnostics_address="0",
+    )
+
+    def rotate(kind: Kind, name: str, key: str, value: str) -> None:
+        harness.client.patch(kind, name, {"stringData" if kind == SECRET else "data": {key: value}}, TEAM)
+        copy = names.reference_copy(kind.kind, name)
+        eventually(lambda: case.files_of(copy)[key] == value.encode(), timeout=60)
+
+    stop = threading.Event()
+    with ThreadPoolExecutor(1) as threads:
+        exit_status = threads.submit(build_manager(options).run, stop)
+        try:
+            for value in ("during the start", "while it runs"):
+                rotate(SECRET, "keys", "TOKEN", value)
+                rotate(CONFIG_MAP, "roots", "pem", value)
+        finally:
+            stop.set()
+    assert exit_status.result() == 0

@@ -15,7 +15,9 @@ from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import IdentityRef, Operation
 from captf_controllers.cache.reads import CacheReader
+from captf_controllers.identity.copies import last_version
 from captf_controllers.identity.mirror import secret_bytes, source_hash
+from captf_controllers.identity.pod_references import Reference
 from captf_controllers.identity.sources import source_of
 from captf_controllers.inputs.build import Inputs, InputsRequest, gather
 from captf_controllers.inputs.gate import Gate
@@ -43,7 +45,7 @@ from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.scope import Scope
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.objects import CONFIG_MAP, SECRET, Object, annotations_of, name_of, resource_version_of
+from captf_runtime.objects import CONFIG_MAP, SECRET, Object, annotations_of, name_of
 
 #: The label selector for all credential mirrors.
 MIRRORS = f"{labels.MIRRORED}=true"
@@ -290,7 +292,7 @@ def _credentials_fingerprint(
     version = ""
     with suppress(NotFound):
         if identity.kind == "Secret":
-            version = resource_version_of(read(identity.name))
+            version = last_version(client, owner.namespace, Reference(SECRET, identity.name))
         elif not at_source:
             name = names.credential_mirror(identity.name)
             mirrors = cache.list(SECRET, owner.namespace, label_selector=MIRRORS)
