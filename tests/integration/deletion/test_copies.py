@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import threading
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
@@ -16,6 +17,7 @@ from captf_controllers.api.kinds import ALL_KINDS
 from captf_controllers.manager.options import ManagerOptions
 from captf_controllers.manager.wiring import build_manager
 from captf_controllers.rbac.sweep import sweep_all
+from captf_controllers.runner.plan.verification import REQUEST_FILE
 from captf_runtime.objects import CONFIG_MAP, SECRET, Kind, Object, finalizers_of, labels_of, name_of
 from captf_runtime.testing.waiting import eventually
 
@@ -108,6 +110,31 @@ def test_shared_copies_stay_for_a_machine_that_inherits_them(machine_case: Case)
     sweep_all(harness.client)
     case.settle()
     assert_destroy_can_start(case)
+
+
+def test_copies_do_not_change_the_verified_settings(cluster_case: Case) -> None:
+    case = cluster_case
+    provision(case)
+    prune(case.harness)
+    case.delete()
+    case.settle()
+    assert_destroy_can_start(case)
+    files = case.files_of(names.per_run_secret(name_of(case.job("destroy"))))
+    request = json.loads(files[REQUEST_FILE])
+    assert request["settings"].keys() >= {"identityRef", "jobs"}
+    assert not request.keys() & {"changed", "allowMissing"}
+
+
+@pytest.mark.real_apiserver
+def test_copy_of_a_service_account_token_is_an_opaque_secret(cluster_case: Case) -> None:
+    case = cluster_case
+    case.add(identityRef=SPEC["identityRef"])
+    metadata = {"name": "keys", "annotations": {"kubernetes.io/service-account.name": "builder"}}
+    token = {"metadata": metadata, "type": "kubernetes.io/service-account-token", "data": {"token": "dA=="}}
+    case.harness.create(SECRET, token, TEAM)
+    case.settle()
+    copy = case.harness.client.get(SECRET, "captf-copy-secret-keys", TEAM)
+    assert (copy["type"], copy["data"]) == ("Opaque", token["data"])
 
 
 def test_only_a_terminating_object_uses_the_copies(cluster_case: Case) -> None:
