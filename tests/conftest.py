@@ -18,5 +18,5 @@ def shared_harness() -> Iterator[Harness]:
 @pytest.fixture
 def harness(shared_harness: Harness) -> Harness:
     """Return a test environment that contains only the CRDs, two namespaces and an identity."""
-    shared_harness.cached_setup("initial state", lambda: None)
+    shared_harness.reset()
     return shared_harness

@@ -44,7 +44,7 @@ def metric_names() -> Iterator[str]:
 def json_fields() -> Iterator[str]:
     """Run each command that has `-o json` on a machine whose destroy failed, and yield the fields that it prints."""
     with Harness(seed=1) as harness, tempfile.TemporaryDirectory() as folder:
-        harness.cached_setup("initial state", lambda: None)
+        harness.reset()
         case = Case(harness, "TerraformMachine")
         situations.failed_destroy(case)
         command_line = CommandLine(harness, harness.server.kubeconfig(Path(folder) / "config"))

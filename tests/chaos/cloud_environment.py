@@ -69,7 +69,7 @@ class CloudEnvironment(Harness):
             self._saved_clouds[name] = copy.deepcopy(self.cloud)
 
         self.runner = SimulatedRunner(self)
-        self.cached_setup("empty", lambda: None)
+        self.reset()
         self.cached_setup(name, build_and_save)
         self.cloud = copy.deepcopy(self._saved_clouds[name])
 

@@ -87,7 +87,7 @@ def reset_to_provisioned(harness: Harness, kind: str) -> Harness:
         harness.create(SECRET, secret("secret", {"value": "theirs"}), OTHER_NAMESPACE)
         harness.provisioned(kind, NAMES[kind])
 
-    harness.cached_setup("initial state", lambda: None)
+    harness.reset()
     harness.cached_setup(f"{kind} and {OTHER_NAMESPACE}", build)
     return harness
 

@@ -58,7 +58,7 @@ def shared_real_harness() -> Iterator[RealHarness]:
 def real_harness(shared_real_harness: RealHarness) -> Iterator[Harness]:
     """Yield a fresh test environment on a real API server. Fail if the server rejected or pruned a manager's write."""
     shared_real_harness.server.rejections.clear()
-    shared_real_harness.begin()
+    shared_real_harness.reset()
     yield shared_real_harness
     assert shared_real_harness.server.rejections == []
 

@@ -61,11 +61,13 @@ class RealServer(ApiServer):
 
     Attributes:
         rejections: The errors and unknown-field warnings that the server returned to the manager.
+        write_count: The number of write requests so far.
     """
 
     def __init__(self) -> None:
         super().__init__(tls=True, rbac=True, controllers=False, crds=definitions())
         self.rejections: list[str] = []
+        self.write_count = 0
         self.objects = self
         # The cached list of each resource. A write to the resource invalidates it.
         self._listed: dict[str, list[Object]] = {}
@@ -88,6 +90,7 @@ class RealServer(ApiServer):
         response = super()._respond(call)
         if call.request.method != "GET":
             with self._listing:
+                self.write_count += 1
                 self._listed.pop(call.info.resource, None)
         if response is not None and call.user.name == MANAGER:
             self.rejections += [value for _, value in response.headers if "unknown field" in value]
@@ -169,24 +172,28 @@ class RealHarness(Harness):
     def __init__(self) -> None:
         super().__init__(shipped_role=True)
         self.server = RealServer()
-        self._built: dict[str, tuple[float, ServerSnapshot]] = {}
+        self._built: dict[tuple[str, ...], tuple[float, ServerSnapshot]] = {}
 
     def __enter__(self) -> Self:
         super().__enter__()
         self._beginning = self.server.snapshot()
         return self
 
-    def begin(self) -> None:
+    def reset(self) -> None:
         """Reset the test environment to its initial state."""
         self.server.restore(self._beginning)
         self.clock = OffsetClock()
         self._reset_manager()
+        self._setups, self._after_setups = (), self._fingerprint()
 
-    def cached_setup(self, name: str, build: Callable[[], object]) -> None:
-        stale_at, content = self._built.get(name, (0.0, None))
+    def _fingerprint(self) -> object:
+        return self.server.write_count, self.clock.monotonic()
+
+    def _restore_or_build(self, setups: tuple[str, ...], build: Callable[[], object]) -> None:
+        stale_at, content = self._built.get(setups, (0.0, None))
         if time.monotonic() < stale_at:
             self.server.restore(content)
         else:
             build()
-            self._built[name] = time.monotonic() + _SNAPSHOT_LIFETIME, self.server.snapshot()
+            self._built[setups] = time.monotonic() + _SNAPSHOT_LIFETIME, self.server.snapshot()
         self._reset_manager()

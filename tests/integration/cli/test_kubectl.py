@@ -53,9 +53,9 @@ def test_every_printed_command_runs(
         }
 
     for situation in SITUATIONS:
-        shared_harness.cached_setup("initial state", lambda: None)
+        shared_harness.reset()
         if expected := untried(CommandLine(shared_harness, shared_harness.server.kubeconfig()), situation):
-            harness.begin()
+            harness.reset()
             printed = untried(captf, situation)
             assert printed.keys() >= expected.keys(), situation
             for command in printed.values():

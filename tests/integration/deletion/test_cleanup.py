@@ -240,7 +240,7 @@ def restricted_harness() -> Iterator[Harness]:
 def test_shipped_role_permits_destroy_abandon_retain_and_adopt(
     restricted_harness: Harness, kind: str, scenario: Scenario
 ) -> None:
-    restricted_harness.cached_setup("initial state", lambda: None)
+    restricted_harness.reset()
     run_steps(
         Case(restricted_harness, kind),
         given.provisioned,

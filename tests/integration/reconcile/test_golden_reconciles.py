@@ -169,10 +169,10 @@ def record() -> dict[str, list[str]]:
     """Set up each situation, continue until the next Job succeeds, and return the lines of each golden file."""
     behaviour, messages = [], []
     with RecordingHarness(seed=1) as harness:
-        harness.cached_setup("initial state", lambda: None)
+        harness.reset()
         for kind in KINDS:
             for situation in dict.fromkeys((*OF_EVERY_KIND, *OF_ONE_KIND[kind])):
-                harness.cached_setup("initial state", lambda: None)
+                harness.reset()
                 case = Case(harness, kind)
                 situation(case)
                 case.settle()

@@ -25,14 +25,14 @@ BUDGET = "cannot evict pod as it would violate the pod's disruption budget"
 def restricted() -> Iterator[Harness]:
     with Harness(shipped_role=True) as harness:
         MemberPool(harness).create()
-        harness.cached_setup("pool", lambda: None)
+        harness.reset()
         yield harness
 
 
 @pytest.fixture
 def pool(restricted: Harness) -> MemberPool:
     """Return a pool with two ready members. Its manager has only the permissions of the shipped role."""
-    restricted.cached_setup("pool", lambda: None)
+    restricted.reset()
     return MemberPool(restricted)
 
 

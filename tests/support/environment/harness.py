@@ -107,7 +107,11 @@ class Harness(JobActions, LeaseActions):
         self._options = dict(options)
         self._stack = ExitStack()
         self._stop = threading.Event()
-        self._cached_setups: dict[str, Checkpoint] = {}
+        self._initial: Checkpoint | None = None
+        self._cached_setups: dict[tuple[str, ...], Checkpoint] = {}
+        # The names of the setups since the last reset, and the fingerprint after the last one.
+        self._setups: tuple[str, ...] = ()
+        self._after_setups: object = None
 
     def __enter__(self) -> Self:
         self._stack.enter_context(self.server)
@@ -176,15 +180,36 @@ class Harness(JobActions, LeaseActions):
         self.restart()
         self.forget_requests()
 
-    def cached_setup(self, name: str, build: Callable[[], object]) -> None:
-        """Run ``build`` and save the result under ``name``. A later call with that name restores the saved result.
+    def reset(self) -> None:
+        """Discard every change since the first call."""
+        self._initial = self._initial or self.checkpoint()
+        self.rewind(self._initial)
+        self._setups, self._after_setups = (), self._fingerprint()
 
-        The test environment must be in the same state before each call with a given name.
+    def cached_setup(self, name: str, build: Callable[[], object]) -> None:
+        """Run ``build``, then restart the manager and clear the faults, the request log and the events.
+
+        The result is saved, and restored when the same setups follow another ``reset``. If the test has changed an
+        object or the time by itself, ``build`` always runs, so the changes are kept.
         """
-        if name not in self._cached_setups:
+        if self._fingerprint() != self._after_setups:
             build()
-            self._cached_setups[name] = self.checkpoint()
-        self.rewind(self._cached_setups[name])
+            self._reset_manager()
+            self._after_setups = None
+            return
+        setups = (*self._setups, name)
+        self._restore_or_build(setups, build)
+        self._setups, self._after_setups = setups, self._fingerprint()
+
+    def _restore_or_build(self, setups: tuple[str, ...], build: Callable[[], object]) -> None:
+        if setups not in self._cached_setups:
+            build()
+            self._cached_setups[setups] = self.checkpoint()
+        self.rewind(self._cached_setups[setups])
+
+    def _fingerprint(self) -> object:
+        """Return a value that changes with every write and whenever the test advances the clock."""
+        return self.server.objects.version, self.clock.now()
 
     # Reconciles
 
