@@ -81,8 +81,12 @@ def find_runtime(name: str = "") -> Path:
 
 
 def write_runtime(path: Path, binary: Path) -> None:
-    """Write the `/captf/runtime` script of a local module image. The script runs `binary` regardless of the PATH."""
-    path.write_text(f'#!/bin/sh\nexec {shlex.quote(str(binary))} "$@"\n')
+    """Write the `/captf/runtime` script of a local module image.
+
+    The script runs `binary` regardless of the PATH. It passes on this process's `GOGC`, which a Job does not inherit.
+    """
+    tuning = f"export GOGC={shlex.quote(os.environ['GOGC'])}\n" if "GOGC" in os.environ else ""
+    path.write_text(f'#!/bin/sh\n{tuning}exec {shlex.quote(str(binary))} "$@"\n')
     path.chmod(0o755)
 
 
