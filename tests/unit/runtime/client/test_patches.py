@@ -1,10 +1,11 @@
 from __future__ import annotations
 
 import copy
+import json
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from captf_runtime.client import merge_from
@@ -40,14 +41,23 @@ def without_nulls(value: Any) -> Any:
     return {key: without_nulls(inner) for key, inner in value.items() if inner is not None}
 
 
+def as_json(value: Any) -> str:
+    """Encode a value for a comparison. Python's `==` would treat `False` and `0` as equal."""
+    return json.dumps(value, sort_keys=True)
+
+
 @given(objects, objects)
+@example({"spec": {"a": False}}, {"spec": {"a": 0}})
 def test_the_patch_turns_before_into_after(before: Object, after: Object) -> None:
-    kept = copy.deepcopy((before, after))
+    kept = as_json((before, after))
     patch = merge_from(before, after)
-    assert without_nulls(apply(before, patch)) == without_nulls(after)
-    assert (before, after) == kept
-    if without_nulls(before) == before and before == after:
-        assert patch == {}
+    assert as_json(without_nulls(apply(before, patch))) == as_json(without_nulls(after))
+    assert as_json((before, after)) == kept
+
+
+@given(objects.map(without_nulls))
+def test_the_patch_between_equal_objects_is_empty(before: Object) -> None:
+    assert merge_from(before, copy.deepcopy(before)) == {}
 
 
 def test_patch_is_minimal_and_nulls_removed_and_none_values() -> None:
