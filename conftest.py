@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from captf_runtime import log
 from captf_runtime.testing import programs, pytest_plugin
@@ -24,6 +25,10 @@ settings.register_profile(
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("any speed")
+# Hypothesis mixes the constants of all imported project modules into its examples. The imports depend on which tests
+# a worker ran before, so even a derandomized search would differ between runs of one commit. No setting turns this off.
+assert hasattr(providers, "_get_local_constants"), "this version of Hypothesis collects constants elsewhere"
+providers._get_local_constants = lambda: providers._local_constants
 
 #: The fixtures that repeat a test for TerraformCluster, TerraformMachine and TerraformMachinePool.
 _KIND_FIXTURES = {"case", "member_case", "mutable_case"}
