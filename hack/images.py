@@ -63,9 +63,14 @@ class Builder:
             options = ["--tls-verify=false"] if self.plain_http and self.engine != "docker" else []
             run(self.engine, "push", *options, reference, timeout=BUILD_TIMEOUT)
         else:
-            for cluster in kind_clusters:
-                run("kind", "load", "docker-image", reference, "--name", cluster)
+            load_into_kind([reference], kind_clusters)
         return reference
+
+
+def load_into_kind(references: Sequence[str], kind_clusters: Sequence[str]) -> None:
+    """Copy images from Docker to the nodes of kind clusters. Layers that the images share are copied once."""
+    for cluster in kind_clusters:
+        run("kind", "load", "docker-image", *references, "--name", cluster)
 
 
 def kind_cluster_of(kubeconfig: Path) -> str | None:

@@ -91,8 +91,12 @@ jobs:
       - uses: helm/kind-action@v1
         with:
           install_only: true
+          version: v0.30.0
       - run: kind create cluster --name e2e --kubeconfig "$RUNNER_TEMP/e2e.kubeconfig"
-      - run: make e2e PYTHON=python KUBECONFIG="$RUNNER_TEMP/e2e.kubeconfig" ARGS=--exitfirst
+      - run: make e2e PYTHON=python KUBECONFIG="$RUNNER_TEMP/e2e.kubeconfig" ARGS="--exitfirst -m 'not real_nodes'"
+      - run: kind delete cluster --name e2e
+      - run: sudo sysctl fs.inotify.max_user_instances=512 fs.inotify.max_user_watches=524288
+      - run: make e2e PYTHON=python QUICKSTART_ON_KIND=1 ARGS="--exitfirst -m real_nodes"
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from hack.commands import CommandError, run
-from hack.images import kind_cluster_of
+from hack.images import kind_cluster_of, load_into_kind
 from hack.quickstart import QuickstartError, prerequisites
 from hack.quickstart.kind import Kind
 from hack.quickstart.management import Management
@@ -45,7 +45,7 @@ def create(environment: Mapping[str, str]) -> None:
             print(warning, file=sys.stderr)
         report(f"Starting the management cluster {kind.name} with kind")
         kind.create()
-        credentials = kind.start_proxy()
+        credentials = kind.start_proxy(settings.docker_socket)
     else:
         tls = {name: environment[name] for name in TLS_VARIABLES if environment.get(name)}
         credentials = {"DOCKER_HOST": settings.docker_endpoint, **tls}
@@ -66,7 +66,8 @@ def create(environment: Mapping[str, str]) -> None:
         report("Installing Cluster API and CAPTF with clusterctl")
         management.install_captf(image, files.path("repository"), settings.clusterctl_config)
     report("Building the images of the Docker modules")
-    images = dict(build_modules(settings.builder, architecture, kind_clusters))
+    images = dict(build_modules(settings.builder, architecture))
+    load_into_kind(list(images.values()), kind_clusters)
     variables = template_variables(settings, images, environment)
     files.write("env", "".join(f"{name}={shlex.quote(value)}\n" for name, value in variables.items()))
     management.wait_for_providers()

@@ -13,8 +13,10 @@ from tempfile import TemporaryDirectory
 import trustme
 
 from hack.commands import run
-from hack.quickstart.settings import Files
+from hack.quickstart.settings import DEFAULT_VERSION, Files
 
+#: The workload cluster uses the same image by default, so only one is downloaded.
+NODE_IMAGE = f"kindest/node:{DEFAULT_VERSION}"
 PROXY_PORT = 2376
 PROXY_CONFIG = f"""\
 global
@@ -44,11 +46,12 @@ class Kind:
 
     def create(self) -> None:
         """Create the cluster unless it exists, and write its kubeconfig."""
-        command = ("export", "kubeconfig") if self.exists() else ("create", "cluster", "--wait=5m")
+        create = ("create", "cluster", f"--image={NODE_IMAGE}", "--wait=5m")
+        command = ("export", "kubeconfig") if self.exists() else create
         # Without --kubeconfig, kind changes the current context of the user.
         self._kind(*command, "--name", self.name, "--kubeconfig", self._files.management_kubeconfig)
 
-    def start_proxy(self, socket: str = "/var/run/docker.sock") -> dict[str, str]:
+    def start_proxy(self, socket: str) -> dict[str, str]:
         """Start the proxy for a socket on the engine's host, and return the environment of the Docker provider."""
         saved = self._files.path("engine.json")
         if not (saved.exists() and self._containers(f"name=^{self._proxy}$")):

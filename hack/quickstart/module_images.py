@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -46,9 +46,7 @@ USER 65532:65532
 """
 
 
-def build_modules(
-    builder: Builder, architecture: str, kind_clusters: Sequence[str]
-) -> Iterator[tuple[str, str]]:
+def build_modules(builder: Builder, architecture: str) -> Iterator[tuple[str, str]]:
     """Build the image of each module, and yield its template variable and its reference."""
     with TemporaryDirectory() as scratch:
         context, start = Path(scratch), FROM_REGISTRY
@@ -66,7 +64,7 @@ def build_modules(
             # Jobs run as another user, whatever the umask of this checkout is.
             for path in context.rglob("*"):
                 path.chmod(0o755 if path.stat().st_mode & 0o100 else 0o644)
-            yield variable, builder.build(context, f"captf-docker-{role}", kind_clusters)
+            yield variable, builder.build(context, f"captf-docker-{role}")
 
 
 def copy_provider(mirror: Path) -> None:
@@ -79,3 +77,10 @@ def copy_provider(mirror: Path) -> None:
 def _opentofu() -> Path:
     [build] = (build for spec, build in programs.locked()["linux-64"].items() if spec.startswith("opentofu"))
     return conda.extract("linux-64", build.file, build.sha256, "bin") / "tofu"
+
+
+if __name__ == "__main__":
+    # CI fills the download cache with this before it runs the quick start without a network.
+    with TemporaryDirectory() as mirror:
+        _opentofu()
+        copy_provider(Path(mirror))

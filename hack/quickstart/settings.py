@@ -13,6 +13,7 @@ from hack.quickstart import QuickstartError
 from hack.release import DIST, VERSION
 
 DEFAULT_NAME = "quickstart"
+DEFAULT_VERSION = "v1.34.3"
 
 
 @dataclass(frozen=True)
@@ -68,6 +69,7 @@ class Settings:
     workers: int
     management_kubeconfig: Path | None
     docker_endpoint: str
+    docker_socket: str
     clusterctl_config: Path | None
     builder: Builder
 
@@ -78,7 +80,7 @@ class Settings:
         Raises:
             QuickstartError: A variable is invalid.
         """
-        version = environment.get("KUBERNETES_VERSION") or "v1.34.3"
+        version = environment.get("KUBERNETES_VERSION") or DEFAULT_VERSION
         if not VERSION.fullmatch(version):
             raise QuickstartError(
                 f"KUBERNETES_VERSION={version}: must be a tag of kindest/node, like v1.34.3."
@@ -99,6 +101,11 @@ class Settings:
             raise QuickstartError(
                 f"DOCKER_ENDPOINT={endpoint}: must be tcp://HOST:PORT, at an address that pods can reach."
             )
+        socket = environment.get("DOCKER_SOCKET") or "/var/run/docker.sock"
+        if not re.fullmatch(r'/[^,"]+', socket):
+            raise QuickstartError(
+                f"DOCKER_SOCKET={socket}: must be an absolute path without commas or quotes, like /run/docker.sock."
+            )
         builder = Builder.from_environment(environment)
         if builder.engine != "docker" and not builder.pushes:
             raise QuickstartError(
@@ -111,6 +118,7 @@ class Settings:
             workers=_count(environment, "WORKER_MACHINE_COUNT"),
             management_kubeconfig=kubeconfig,
             docker_endpoint=endpoint,
+            docker_socket=socket,
             clusterctl_config=existing_file(environment, "CLUSTERCTL_CONFIG"),
             builder=builder,
         )

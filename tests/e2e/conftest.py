@@ -16,7 +16,7 @@ from tests.e2e.artifacts import Artifacts
 from tests.e2e.cluster import Cluster, Report, kubeconfig, run
 from tests.e2e.demo import Demo
 from tests.e2e.images import Images
-from tests.e2e.real_cluster import DOCKER_ENDPOINT, RealCluster
+from tests.e2e.real_cluster import DOCKER_ENDPOINT, ON_KIND, RealCluster
 from tests.e2e.repository import Repository
 from tests.e2e.simulated_nodes import E2E_LABEL, Workload
 from tests.support.paths import REPOSITORY
@@ -65,8 +65,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     """Skip the scenarios that were not requested or that have no Docker engine."""
     if item.get_closest_marker("on_request") and not os.environ.get("ON_REQUEST"):
         pytest.skip("this long scenario runs only with ON_REQUEST=1")
-    if item.get_closest_marker("real_nodes") and not DOCKER_ENDPOINT:
-        pytest.skip("DOCKER_ENDPOINT names no Docker engine for real nodes")
+    if item.get_closest_marker("real_nodes") and not (ON_KIND or DOCKER_ENDPOINT):
+        pytest.skip("real nodes need QUICKSTART_ON_KIND=1, or a Docker engine in DOCKER_ENDPOINT")
 
 
 @pytest.fixture(scope="session")
@@ -196,25 +196,30 @@ def demo(management: Cluster, workload: Workload, images: Images, report: Report
 
 @pytest.fixture(scope="session")
 def real(artifacts: Artifacts, report: Report) -> Iterator[RealCluster]:
-    """Create a cluster with real nodes by running `make quickstart` on the cluster in KUBECONFIG."""
-    config = kubeconfig("KUBECONFIG")
-    assert config is not None, "name a cluster that you can throw away: make e2e KUBECONFIG=FILE"
-    management = Cluster(config)
-    artifacts.follow(management, "management")
-    real = RealCluster(management, "e2e-real", found_captf_installed=is_installed(management))
+    """Create a cluster with real nodes by running `make quickstart`, on kind or on the cluster in KUBECONFIG."""
+    existing = None if ON_KIND else kubeconfig("KUBECONFIG")
+    assert ON_KIND or existing, "name a cluster that you can throw away: make e2e KUBECONFIG=FILE"
+    installed = existing is not None and is_installed(Cluster(existing))
+    real = RealCluster("e2e-real", existing, found_captf_installed=installed)
     try:
-        if not (KEEP and management.get("namespace", "", real.name)):
+        if existing:
+            artifacts.follow(real.management, "management")
+        if not (KEEP and real.management_kubeconfig.exists()):
             report("make quickstart")
             real.make("quickstart")
+        if not existing:
+            artifacts.follow(real.management, "kind")
         yield real
     finally:
-        if not KEEP and management.get("namespace", "", real.name):
+        if not KEEP and real.management_kubeconfig.exists():
             real.make("quickstart-clean")
 
 
 @pytest.fixture(scope="session")
 def pod_image(tmp_path_factory: pytest.TempPathFactory) -> str:
     """Return an image with bash and Perl that real nodes can pull."""
+    if named := os.environ.get("POD_IMAGE"):
+        return named
     base = "debian:bookworm-slim"
     if not (os.environ.get("REGISTRY") or os.environ.get("IMAGE_COMMAND")):
         return base

@@ -19,6 +19,8 @@ from captf_runtime.objects import Object, name_of
 
 #: The Docker engine that runs the nodes. Both this machine and the management cluster's pods must reach it.
 DOCKER_ENDPOINT = os.environ.get("DOCKER_ENDPOINT", "")
+#: Whether the quick start takes its default path instead: its own kind cluster, and the engine of the Docker client.
+ON_KIND = bool(os.environ.get("QUICKSTART_ON_KIND"))
 OLD_VERSION, NEW_VERSION = "v1.33.4", "v1.34.3"
 NEW_COREDNS_VERSION = "v1.12.1"
 #: The template's default is five minutes. One minute still lets CAPTF report a dead machine before it is replaced.
@@ -34,21 +36,23 @@ class RealCluster:
     """A Cluster in the namespace of the same name.
 
     Args:
-        management: The management cluster. A scenario that moves the Cluster replaces this attribute.
         name: The name of the Cluster.
+        existing: The kubeconfig of the management cluster. Without one, the quick start creates a kind cluster.
         found_captf_installed: Whether CAPTF was installed before the quick start ran.
     """
 
-    def __init__(self, management: Cluster, name: str, *, found_captf_installed: bool) -> None:
-        self.management = management
+    def __init__(self, name: str, existing: Path | None, *, found_captf_installed: bool) -> None:
         self.name = name
+        self.existing = existing
+        #: The quick start creates this file or link first, and removes it last.
+        self.management_kubeconfig = OUTPUT / f"{name}.management.kubeconfig"
         self.found_captf_installed = found_captf_installed
 
     def make(self, target: str) -> None:
         """Run `make quickstart` or `make quickstart-clean`, and let it print its progress."""
         variables = {
-            "MANAGEMENT_KUBECONFIG": self.management.kubeconfig,
-            "DOCKER_ENDPOINT": DOCKER_ENDPOINT,
+            "MANAGEMENT_KUBECONFIG": self.existing or "",
+            "DOCKER_ENDPOINT": DOCKER_ENDPOINT if self.existing else "",
             "CLUSTER_NAME": self.name,
             "KUBERNETES_VERSION": OLD_VERSION,
         }
@@ -59,6 +63,11 @@ class RealCluster:
             *(f"{key}={value}" for key, value in variables.items()),
         ]
         subprocess.run(command, cwd=REPOSITORY, env=os.environ | TEMPLATE_VARIABLES, check=True)
+
+    @cached_property
+    def management(self) -> Cluster:
+        """The management cluster. A scenario that moves the Cluster replaces this attribute."""
+        return Cluster(self.existing or self.management_kubeconfig)
 
     @cached_property
     def workload(self) -> Cluster:
@@ -133,4 +142,4 @@ def node_of(machine: Object) -> str:
 
 def docker(*args: str) -> str:
     """Run the Docker client against the engine under test."""
-    return run("docker", f"--host={DOCKER_ENDPOINT}", *args)
+    return run("docker", *([] if ON_KIND else [f"--host={DOCKER_ENDPOINT}"]), *args)

@@ -31,5 +31,9 @@ def test_deleted_cluster_leaves_no_container(real: RealCluster, artifacts: Artif
 def test_quickstart_clean_removes_what_the_quick_start_created(real: RealCluster, report: Report) -> None:
     report("make quickstart-clean")
     real.make("quickstart-clean")
-    assert real.management.get("namespace", "", real.name) is None
-    assert is_installed(real.management) == real.found_captf_installed
+    assert not real.management_kubeconfig.exists()
+    if real.existing:
+        assert real.management.get("namespace", "", real.name) is None
+        assert is_installed(real.management) == real.found_captf_installed
+    else:
+        assert docker("ps", "--all", "--quiet", f"--filter=name={real.name}") == ""

@@ -100,8 +100,8 @@ def test_default_creates_a_kind_cluster_and_never_uses_the_default_kubeconfig(st
     clean(stubs.variables)
 
     calls = stubs.take_calls()
-    for variable in ("CLUSTER_MODULE_IMAGE", "MACHINE_MODULE_IMAGE", "MACHINE_POOL_MODULE_IMAGE"):
-        assert f"kind load docker-image {variables[variable]} --name captf-quickstart" in calls
+    images = (variables[f"{role}_MODULE_IMAGE"] for role in ("CLUSTER", "MACHINE", "MACHINE_POOL"))
+    assert f"kind load docker-image {' '.join(images)} --name captf-quickstart" in calls
     for call in re.findall(
         r"^(?:kubectl (?!kustomize)|kind (?:create|export|delete)).*", calls, re.MULTILINE
     ):
@@ -204,6 +204,7 @@ def test_missing_prerequisite_is_reported_before_anything_is_created(
         {"DOCKER_ENDPOINT": "tcp://engine.invalid:2375"},
         {"DOCKER_ENDPOINT": "unix:///no/such/socket", "MANAGEMENT_KUBECONFIG": __file__},
         {"ENGINE": "podman"},
+        {"DOCKER_SOCKET": "unix:///no/such/socket"},
     ],
 )
 def test_error_names_the_invalid_variable(variables: dict[str, str]) -> None:
