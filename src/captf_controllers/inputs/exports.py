@@ -24,7 +24,7 @@ from captf_controllers.state.outputs import read_domain_names, read_exports
 from captf_controllers.state.reader import StateCache, read_state
 from captf_controllers.state.shapes import ContractError
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.objects import annotations_of, name_of, namespace_of
+from captf_runtime.objects import annotations_of, is_deleting, name_of, namespace_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,10 +47,13 @@ def read_cluster_exports(
     Return the reason to wait (a `Gate`) if the state or its outputs are missing, invalid or being written. An
     externally managed cluster has no exports, and its failure domains come from its status.
     """
+    namespace, name = namespace_of(terraform_cluster), name_of(terraform_cluster)
     if keys.MANAGED_BY in annotations_of(terraform_cluster):
+        if is_deleting(terraform_cluster):
+            # A user sets the annotation to replace the object. Machines and pools still need its exports.
+            return _wait(name, "it is terminating")
         domains = {item["name"] for item in at(terraform_cluster, "status", "failureDomains") or ()}
         return ClusterExports({}, tuple(sorted(domains)) if with_domains else ())
-    namespace, name = namespace_of(terraform_cluster), name_of(terraform_cluster)
     suffix = names.state_suffix(namespace, TERRAFORM_CLUSTER.kind, name)
     reading = read_state(client, namespace, suffix, cache)
     if reading.state is None:

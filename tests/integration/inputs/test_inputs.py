@@ -10,6 +10,7 @@ from tests.support.deletion_case import Case
 from tests.support.environment import TEAM, Harness, secret
 from tests.support.state_secrets import document, payload
 
+from captf_controllers.api.annotations import MANAGED_BY
 from captf_controllers.api.kinds import CLUSTER, MACHINE
 from captf_controllers.api.owner import Owner
 from captf_controllers.inputs.plan_key import ensure_plan_key
@@ -94,6 +95,18 @@ def test_externally_managed_cluster_has_no_exports(harness: Harness) -> None:
     given = rendered(pool)
     assert (given["captf_cluster_outputs"], given["cluster_failure_domains"]) == ({}, ["a", "b"])
     assert pool.status_and_reason("AutoscalingActive") == "False/AutoscalingDisabled"
+
+
+def test_no_apply_starts_while_an_externally_managed_cluster_is_terminating(harness: Harness) -> None:
+    """`captf why` advises the annotation to replace a TerraformCluster whose exports are still in use."""
+    pool, machine = Case(harness, "TerraformMachinePool"), Case(harness, "TerraformMachine")
+    pool.provision()
+    applies = pool.jobs("apply")
+    harness.delete("TerraformCluster", "prod")
+    harness.patch("TerraformCluster", "prod", {"metadata": {"annotations": {MANAGED_BY: "captf"}}})
+    harness.add(machine.kind, machine.name)
+    assert gate(pool) == gate(machine) == "Unknown/WaitingForClusterExports"
+    assert (pool.jobs("apply"), machine.jobs()) == (applies, [])
 
 
 def test_variables_are_updated_from_their_sources(harness: Harness, cluster_case: Case) -> None:
