@@ -259,6 +259,26 @@ def test_pool_reports_the_pending_plan_while_other_jobs_run(harness: Harness) ->
     assert harness.status_and_reason(KIND, NAME, "InputsApplied") == "True/InputsApplied"
 
 
+def test_pool_is_stalled_if_an_apply_fails_while_the_plan_is_pending(harness: Harness) -> None:
+    plan = name_of(blocked(harness))
+    harness.client.patch(SECRET, f"{NAME}-bootstrap", {"stringData": {"value": "#cloud-config new\n"}}, TEAM)
+    harness.advance(1)
+    harness.settle(KIND, NAME)
+    job = harness.running_job(NAME, op="apply")
+    harness.finish_job(job, "failed")
+    harness.settle(KIND, NAME)
+    assert harness.status_and_reason(KIND, NAME, "Stalled") == "True/ChangeFailed"
+    assert name_of(job) in harness.condition(KIND, NAME, "Stalled")["message"]
+    assert plan in harness.condition(KIND, NAME, "ApplyJobSucceeded")["message"]
+
+    harness.advance(120)
+    harness.settle(KIND, NAME)
+    assert harness.status_and_reason(KIND, NAME, "Reconciling") == "True/Progressing"
+    harness.finish_job(harness.running_job(NAME, op="apply"))
+    harness.settle(KIND, NAME)
+    assert harness.status_and_reason(KIND, NAME, "Reconciling") == "True/AwaitingApproval"
+
+
 def test_pool_uses_the_previous_exports_while_the_change_is_pending(harness: Harness) -> None:
     blocked(harness)
     rotated = base64.b64encode(b"#cloud-config rotated\n").decode()

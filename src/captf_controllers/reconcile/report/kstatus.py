@@ -87,6 +87,10 @@ def _failure(
     dependencies, apply = desired.get(types.DEPENDENCIES_READY), desired.get(types.APPLY_JOB_SUCCEEDED)
     if dependencies is not None and dependencies.reason == reasons.VARIABLES_INVALID:
         return dependencies
+    if apply is not None and apply.reason == reasons.DESTRUCTIVE_PLAN_BLOCKED:
+        # A pool keeps applying with the held exports. Only InputsApplied reports that such an apply has failed.
+        inputs = desired.get(types.INPUTS_APPLIED)
+        apply = inputs if inputs is not None and inputs.reason == reasons.INPUTS_APPLY_FAILED else None
     if apply is None or apply.status != types.FALSE or apply.reason in reasons.APPROVAL_WAITS:
         return None
     decision = normal.decision
