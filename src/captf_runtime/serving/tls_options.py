@@ -52,6 +52,10 @@ GROUPS: Final[Mapping[int, str]] = {
     30: "X448",
     4588: "X25519MLKEM768",
 }
+#: Debian 12's Python 3.11.2, for example, can select only the NIST curves, although its OpenSSL has X25519.
+_UNSUPPORTED_GROUP: Final = (
+    "cannot be selected with this version of Python and its TLS library: upgrade them, or use 23, 24 or 25"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +114,7 @@ class TlsOptions:
                 known_groups = ", ".join(map(str, GROUPS))
                 found.append(("curve-preferences", str(number), f"must be one of {known_groups}"))
             elif not TlsOptions(groups=(number,))._is_supported():
-                found.append(("curve-preferences", str(number), "is not built into this TLS library"))
+                found.append(("curve-preferences", str(number), _UNSUPPORTED_GROUP))
         if not found and len(self.groups) > 1 and not self._is_supported():
             listed = ",".join(map(str, self.groups))
             found.append(

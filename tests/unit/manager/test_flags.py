@@ -46,7 +46,7 @@ def start(*arguments: str, **environment: str) -> Result:
         (["--runner-events=false"], "runner_events", False),
         (["--sync-period", "1h30m"], "sync_period", 5400.0),
         (["--job-pod-keys=a,b", "--job_pod_keys", "c,"], "job_pod_keys", ("a", "b", "c")),
-        (["--tls-curve-preferences=29"], "tls_curve_preferences", (29,)),
+        (["--tls-curve-preferences=24"], "tls_curve_preferences", (24,)),
         (["--runner-image=example.com/other:v2"], "runner_image", "example.com/other:v2"),
         ([], "runner_image", "example.com/captf:v1"),
     ],

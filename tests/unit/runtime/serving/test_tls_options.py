@@ -43,10 +43,24 @@ def test_only_the_selected_tls12_suites_are_enabled(suite: str) -> None:
     assert older == [CIPHER_SUITES[suite]]
 
 
-@pytest.mark.parametrize("group", [23, 24, 25, 29])
+@pytest.mark.parametrize("group", [23, 24, 25])
 def test_single_group_can_be_selected(group: int) -> None:
     assert group in GROUPS
     assert TlsOptions(groups=(group,)).problems() == []
+
+
+@pytest.mark.parametrize(("group", "name"), [(29, "X25519"), (30, "X448"), (4588, "X25519MLKEM768")])
+def test_other_group_is_accepted_only_if_python_can_select_it(group: int, name: str) -> None:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    problems = TlsOptions(groups=(group,)).problems()
+    try:
+        getattr(context, "set_groups", context.set_ecdh_curve)(name)
+    except (ssl.SSLError, ValueError):
+        ((option, value, why),) = problems
+        assert (option, value) == ("curve-preferences", str(group))
+        assert "this version of Python" in why
+    else:
+        assert problems == []
 
 
 @pytest.mark.skipif(hasattr(ssl.SSLContext, "set_groups"), reason="this Python supports several groups")
