@@ -29,12 +29,12 @@ FAILING = {
 
 
 def test_documented_commands_that_set_a_field_name_a_field_manager() -> None:
-    sets_a_field = re.compile(r"^ *kubectl (?:patch|annotate|label) (?!job ).*", re.MULTILINE)
+    sets_a_field = re.compile(r"^[ $]*kubectl (?:patch|annotate|label) (?!job ).*", re.MULTILINE)
     only_removes = re.compile(r"""(?:-|"finalizers":null}}')$""")
     commands = [
         command
         for page in REPOSITORY.glob("docs/*.md")
-        for block in re.findall(r"```sh\n(.*?)```", page.read_text(), re.DOTALL)
+        for block in re.findall(r"```(?:sh|text)\n(.*?)```", page.read_text(), re.DOTALL)
         for command in sets_a_field.findall(block)
         if not only_removes.search(command)
     ]

@@ -1,4 +1,4 @@
-"""The health checks of the published cluster templates."""
+"""The health checks and the credentials Secret of the published cluster templates."""
 
 from __future__ import annotations
 
@@ -73,3 +73,9 @@ def test_terminated_instances_are_replaced_without_the_node_timeout(name: str) -
         kinds |= {obj["kind"]: obj["spec"] for obj in generate("clusterclass-terraform.yaml", {})}
     spec = kinds.get("TerraformCluster") or kinds["TerraformClusterTemplate"]["template"]["spec"]
     assert spec["defaults"]["remediation"]["annotateMachine"] is True
+
+
+@pytest.mark.parametrize("name", FLAVORS)
+def test_flux_does_not_replace_the_credentials_with_the_empty_secret(name: str) -> None:
+    (secret,) = [obj for obj in generate(name, {}) if obj["kind"] == "Secret"]
+    assert secret["metadata"]["annotations"]["kustomize.toolkit.fluxcd.io/ssa"] == "IfNotPresent"
