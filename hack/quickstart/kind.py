@@ -18,6 +18,8 @@ from hack.quickstart.settings import DEFAULT_VERSION, Files
 #: The workload cluster uses the same image by default, so only one is downloaded.
 NODE_IMAGE = f"kindest/node:{DEFAULT_VERSION}"
 PROXY_PORT = 2376
+#: Records the socket that a proxy mounts. A proxy for another socket is replaced.
+SOCKET_LABEL = "quickstart.captf.io/socket"
 PROXY_CONFIG = f"""\
 global
   maxconn 200
@@ -54,7 +56,9 @@ class Kind:
     def start_proxy(self, socket: str) -> dict[str, str]:
         """Start the proxy for a socket on the engine's host, and return the environment of the Docker provider."""
         saved = self._files.path("engine.json")
-        if not (saved.exists() and self._containers(f"name=^{self._proxy}$")):
+        if not (
+            saved.exists() and self._containers(f"name=^{self._proxy}$", f"label={SOCKET_LABEL}={socket}")
+        ):
             saved.unlink(missing_ok=True)
             self._files.write("engine.json", json.dumps(self._create_proxy(socket)))
         run("docker", "start", self._proxy)
@@ -81,6 +85,7 @@ class Kind:
         run(
             *("docker", "create", "--name", self._proxy, "--network=kind", "--restart=unless-stopped"),
             *("--user=0", "--userns=host", "--security-opt=label=disable"),
+            f"--label={SOCKET_LABEL}={socket}",
             f"--mount=type=bind,source={socket},target=/run/engine.sock",
             *("haproxy:lts", "haproxy", "-W", "-db", "-f", "/proxy/haproxy.cfg"),
         )

@@ -7,7 +7,8 @@ show() { [ ! -e "$STUB/$1" ] || cat "$STUB/$1"; }
 owned='{"metadata": {"labels": {"quickstart.captf.io/created": "true"}}}'
 case $call in
   "docker info"*) echo "[\"${SECURITY_OPTION:-name=seccomp}\"]" ;;
-  "docker create"*) echo proxy-id >"$STUB/proxy" ;;
+  "docker create"*) echo proxy-id >"$STUB/proxy"; echo "$call" >"$STUB/proxy-call" ;;
+  "docker ps"*name=*--filter=label=*) ! grep -qF -- "--label=${call##*--filter=label=} " "$STUB/proxy-call" || show proxy ;;
   "docker ps"*name=*) show proxy ;;
   "docker ps"*label=*) show leftover ;;
   "docker port"*) echo 127.0.0.1:32768 ;;

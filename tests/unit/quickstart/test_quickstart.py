@@ -129,6 +129,8 @@ def test_second_run_continues_after_a_failure_and_keeps_the_credentials(
     create(stubs.variables)
     assert not re.search("kind create|docker create|clusterctl init|captf-manager", stubs.take_calls())
     assert stubs.credentials() == credentials
+    create(stubs.variables | {"DOCKER_SOCKET": "/other/engine.sock"})
+    assert re.search("^docker create .*source=/other/engine.sock,", stubs.take_calls(), re.MULTILINE)
     with pytest.raises(QuickstartError, match="exists on another management cluster"):
         create(stubs.existing)
 
