@@ -67,22 +67,24 @@ def sweep_all(client: Verbs, namespace: str = "") -> None:
     errors: list[Exception] = []
     for name in sorted(namespaces):
         try:
-            sweep_namespace(client, name)
-            delete_unused_copies(client, name)
+            sweep_namespace(client, name, check_copies=True)
         except (ApiError, ExceptionGroup) as error:
             errors.append(error)
     if errors:
         raise ExceptionGroup("namespaces that could not be swept", errors)
 
 
-def sweep_namespace(client: Verbs, namespace: str) -> list[str]:
+def sweep_namespace(client: Verbs, namespace: str, *, check_copies: bool = False) -> list[str]:
     """Delete CAPTF's ServiceAccount, RoleBinding and Leases from a namespace that no longer needs them.
 
     Return the deleted resources as `<kind>/<name>`.
 
     If the namespace still has Terraform objects, only unused ServiceAccounts are removed from the RoleBinding.
-    Otherwise the copies of referenced Secrets and ConfigMaps are deleted too. Finding the unused copies of a namespace
-    with objects may read all of them, so only `sweep_all` does that.
+    Otherwise the copies of referenced Secrets and ConfigMaps are deleted too.
+
+    Args:
+        check_copies: whether to delete the unused copies of a namespace that still has objects. This may read all of
+            its objects.
 
     Raises:
         ApiError: a read failed. Nothing was deleted after it.
@@ -90,6 +92,8 @@ def sweep_namespace(client: Verbs, namespace: str) -> list[str]:
     """
     if _has_objects(client, namespace):
         _prune(client, namespace)
+        if check_copies:
+            delete_unused_copies(client, namespace)
         return []
     delete_unused_copies(client, namespace)
     found = [

@@ -183,6 +183,15 @@ def test_copy_of_a_removed_reference_stays_until_the_removal_is_applied(cluster_
     assert copies(harness) == ["keys"]
 
 
+def test_sweep_of_a_namespace_without_objects_lists_its_secrets_once(harness: Harness) -> None:
+    harness.server.requests.clear()
+    sweep_all(harness.manager_client, TEAM)
+    lists = harness.server.requests.select(verb="list", resource="secrets")
+    assert len(lists) == 2, (
+        "one list for the copies, and one for Secrets with the finalizer of earlier releases"
+    )
+
+
 def test_unrelated_secret_with_the_name_of_a_copy_is_neither_changed_nor_used(cluster_case: Case) -> None:
     case = cluster_case
     create_secret(case.harness, "captf-copy-secret-keys", {"TOKEN": "unrelated"})
