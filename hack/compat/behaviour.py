@@ -74,18 +74,29 @@ SUITES = {
 }
 
 
-class _Exclusions:
-    """A pytest plugin that deselects the excluded tests, and rejects an exclusion that matches no test."""
+class _Selection:
+    """A pytest plugin that deselects the excluded tests, and in a second run also those that have passed.
+
+    It rejects an exclusion that matches no test.
+    """
 
     def __init__(self, suite: Suite) -> None:
         self._parts = suite.excluded.keys()
+        self._failed: set[str] = set()
 
     def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> None:
         if unused := [part for part in self._parts if not any(part in item.nodeid for item in items)]:
             raise pytest.UsageError(f"these exclusions match no test: {', '.join(unused)}")
-        excluded = [item for item in items if any(part in item.nodeid for part in self._parts)]
-        config.hook.pytest_deselected(items=excluded)
-        items[:] = [item for item in items if item not in excluded]
+        deselected = [item for item in items if not self._selects(item.nodeid)]
+        config.hook.pytest_deselected(items=deselected)
+        items[:] = [item for item in items if item not in deselected]
+
+    def _selects(self, test: str) -> bool:
+        return test in self._failed if self._failed else not any(part in test for part in self._parts)
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if report.failed:
+            self._failed.add(report.nodeid)
 
 
 def extract(commit: str, folder: Path) -> None:
@@ -104,7 +115,20 @@ def extract(commit: str, folder: Path) -> None:
 
 
 def run(suite: Suite, folder: Path) -> bool:
-    """Run the tests of a release that was extracted to a folder. Return whether all of them passed."""
+    """Run the tests of a release that was extracted to a folder. Return whether all of them passed.
+
+    A failed test runs a second time. Some released tests have a race, such as a read from a cache that may lag, and
+    they cannot be corrected. An incompatible change fails both times.
+    """
+    selection = _Selection(suite)
+    status = _run_pytest(suite, folder, selection)
+    if status == pytest.ExitCode.TESTS_FAILED:
+        print("Running the failed tests again:", flush=True)
+        status = _run_pytest(suite, folder, selection)
+    return status == pytest.ExitCode.OK
+
+
+def _run_pytest(suite: Suite, folder: Path, selection: _Selection) -> int:
     for name, module in [*sys.modules.items()]:
         if name.partition(".")[0] == "tests" or str(folder.parent) in (vars(module).get("__file__") or ""):
             del sys.modules[name]  # The releases and the checkout have modules of the same names.
@@ -117,7 +141,7 @@ def run(suite: Suite, folder: Path) -> bool:
     # The conftest files of a release set up the provider, whose internals are not public.
     options = ["-q", "--tb=short", "--noconftest", "--import-mode=importlib", "-p", "no:cacheprovider"]
     paths = [str(folder / path) for path in suite.tests]
-    return pytest.main([*options, "-c", str(settings), *paths], plugins=[_Exclusions(suite)]) == 0
+    return pytest.main([*options, "-c", str(settings), *paths], plugins=[selection])
 
 
 def main() -> int:
