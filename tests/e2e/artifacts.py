@@ -29,6 +29,7 @@ RECORDS = {
     "events.txt": ["get", "events", "--all-namespaces", "--sort-by=.metadata.creationTimestamp"],
     "objects.yaml": ["get", KINDS, "--all-namespaces", "--output=yaml"],
     "secrets.txt": ["get", "secrets", "--all-namespaces", "--show-labels"],
+    "manager.log": ["logs", "--namespace=captf-system", f"--selector={OURS[0]}", "--tail=-1"],
     "cluster-api.log": ["logs", "--namespace=capi-system", "--selector=control-plane", "--tail=-1"],
     "control-plane.log": [
         "logs",
@@ -37,6 +38,8 @@ RECORDS = {
         "--tail=-1",
     ],
 }
+REPORTED_LOGS = ("cluster-api.log", "manager.log")
+REPORTED_LINES = 20
 
 
 class Artifacts:
@@ -84,11 +87,18 @@ class Artifacts:
     def pytest_runtest_makereport(
         self, item: pytest.Item
     ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-        """Dump the events and objects of a failed scenario before its fixtures clean up."""
+        """Dump the events and objects of a failed scenario before its fixtures clean up.
+
+        The end of each log is also part of the report, because a CI system may keep only the output.
+        """
         report = yield
         if report.failed:
             for name, cluster in self._clusters.items():
-                self._dump(cluster, self.failed / item.name / name)
+                folder = self.failed / item.name / name
+                self._dump(cluster, folder)
+                for log in REPORTED_LOGS:
+                    lines = (folder / log).read_text().splitlines()[-REPORTED_LINES:]
+                    report.sections.append((f"the end of {name}/{log}", "\n".join(lines)))
             print(f"\nevents and objects: {self.failed / item.name}\nlogs: {self.logs}", flush=True)
         return report
 

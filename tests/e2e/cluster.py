@@ -21,6 +21,10 @@ Report = Callable[[str], None]
 #: The timeout of each step in seconds. `PATIENCE` is the variable's earlier name.
 STEP_TIMEOUT = float(os.environ.get("STEP_TIMEOUT") or os.environ.get("PATIENCE") or 600)
 POLL_INTERVAL = 1.0
+_DESCRIBED_FIELDS = (
+    *("deletionTimestamp", "finalizers", "generation", "observedGeneration"),
+    *("phase", "replicas", "readyReplicas", "activeJob"),
+)
 
 
 class CommandFailed(AssertionError):
@@ -209,11 +213,9 @@ def is_true(obj: Object | None, type_: str) -> bool:
 
 
 def describe(obj: Object) -> str:
-    """Format the phase, the replica counts and the conditions of an object."""
-    shown = {
-        key: value for key, value in status(obj).items() if key in ("phase", "replicas", "readyReplicas")
-    }
-    lines = [f"\n    {key}: {value}" for key, value in shown.items()]
+    """Format the progress of an object: its deletion, its generation, its main status fields and its conditions."""
+    fields = obj.get("metadata", {}) | status(obj)
+    lines = [f"\n    {key}: {fields[key]}" for key in _DESCRIBED_FIELDS if key in fields]
     for item in status(obj).get("conditions") or []:
         lines.append(
             f"\n    {item['type']}={item['status']} {item.get('reason', '')} {item.get('message', '')}"

@@ -121,7 +121,7 @@ class UpgradeCase:
         self.cluster.until(f"{kind} {self.name}: {', '.join(expected)}", check)
 
     def until_gone(self) -> None:
-        self.cluster.until(f"{self.name} is gone", lambda: not self.find("Cluster") and not self.find())
+        self.cluster.until(f"{self.name} is gone", lambda: not any([self.find("Cluster"), self.find()]))
 
     def until_ran(self, *operations: str) -> None:
         """Wait until exactly these operations have run for the object."""
