@@ -13,8 +13,8 @@ HAS_PYTHON = test -n "$(PYTHON)" || { echo "captf needs Python 3.11 or newer; na
 WORKERS ?= $(shell n=$$(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 2); echo $$((n > 3 ? 4 : n + 1)))
 # Terraform, kubectl and the control plane are Go programs. With this GOGC they use more memory and less CPU time.
 TEST_GOGC := $(or $(GOGC),400)
-# The generated code of `kubernetes` is two thirds of the installed source. Compiling it would take 20 seconds.
-NEVER_IMPORTED := /kubernetes/(aio|client/api|client/models)/
+# Compiling these packages would take 25 seconds. They are generated, shipped as native code, rarely used, or rewritten by pytest.
+NOT_COMPILED := /(kubernetes/(aio|client/api|client/models)|mypyc?|pygments/lexers|aiohttp|hypothesis)/
 # The unit tests, and the reconcile tests that cover the most for their time.
 QUICK_TESTS := tests/unit --ignore=tests/unit/project tests/integration/reconcile/test_golden_reconciles.py \
   tests/integration/deletion/test_scenarios.py tests/integration/deletion/test_held_deletions.py tests/integration/ledger
@@ -31,11 +31,14 @@ setup: $(STAMP) ## Create the virtual environment
 
 $(STAMP): requirements.txt pyproject.toml $(VERSION_FILE)
 	@$(HAS_PYTHON)
-	@echo "Setting up $(VENV); this takes about a minute the first time." >&2
+	@echo "Setting up $(VENV); this takes about half a minute the first time." >&2
 	@test -x $(BIN)/python || "$(PYTHON)" -m venv $(VENV)
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r requirements.txt
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r hack/setup-requirements.txt
+	@# uv is several times faster than pip, but does not read pip's configuration, such as a private index.
+	@$(BIN)/uv pip install --quiet --python $(BIN)/python --require-hashes -r requirements.txt || { echo "Retrying with pip." >&2; \
+	  $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r requirements.txt; }
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation --editable .
-	@$(BIN)/python -m compileall -qq -j0 -x '$(NEVER_IMPORTED)' $(VENV)/lib || true
+	@$(BIN)/python -m compileall -qq -j0 -x '$(NOT_COMPILED)' $(VENV)/lib src tests/support || true
 	@touch $@
 
 run: $(STAMP) ## Run the tour: apply and destroy a cluster and two machines with real Terraform (ARGS=...)
@@ -144,6 +147,7 @@ lock: $(STAMP) ## Update the locked Python requirements (needs uv) and the locke
 	uv pip compile hack/docs-requirements.in --constraint requirements.txt --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header --quiet -o hack/docs-requirements.txt
 	uv pip compile hack/lowest-requirements.in --constraint requirements.txt --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header --quiet -o hack/lowest-requirements.txt
 	uv pip compile hack/runner-requirements.in --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header --quiet -o hack/runner-requirements.txt
+	uv pip compile hack/setup-requirements.in --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header --quiet -o hack/setup-requirements.txt
 	$(BIN)/python -m captf_runtime.testing.programs --lock
 
 clean: ## Remove the virtual environment and caches

@@ -30,6 +30,9 @@ settings.load_profile("any speed")
 assert hasattr(providers, "_get_local_constants"), "this version of Hypothesis collects constants elsewhere"
 providers._get_local_constants = lambda: providers._local_constants
 
+# With Python's default of 700, the garbage collector takes a quarter of the CPU time of the test collection.
+gc.set_threshold(20_000)
+
 #: The fixtures that repeat a test for TerraformCluster, TerraformMachine and TerraformMachinePool.
 _KIND_FIXTURES = {"case", "member_case", "mutable_case"}
 
@@ -132,5 +135,4 @@ def _balance_workers(items: list[pytest.Item]) -> None:
 
 def pytest_collection_finish() -> None:
     """Freeze the collected tests, which live until the end, so that the garbage collector does not scan them."""
-    gc.collect()
     gc.freeze()
