@@ -13,9 +13,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from tests.support.forked_runner import ForkedRunner
 from tests.support.paths import REPOSITORY
 
 SOURCE = REPOSITORY / "src"
+RUNNER = (sys.executable, "-Sm", "captf_controllers.runner")
+
+Process = ForkedRunner | subprocess.Popen[str]
 
 _SCRIPT = """#!/bin/sh
 name=$1
@@ -40,9 +44,10 @@ class FakeImage:
 
     directory: Path
     environ: dict[str, str] = field(default_factory=dict)
-    runner: Sequence[str] = (sys.executable, "-Sm", "captf_controllers.runner")
+    runner: Sequence[str] = RUNNER
     api_access: dict[str, str] = field(default_factory=dict)
-    sidecar: subprocess.Popen[bytes] | None = None
+    sidecar: Process | None = None
+    runs: int = 0
 
     def __post_init__(self) -> None:
         for name in ("fake", "module", "config"):
@@ -116,27 +121,31 @@ class FakeImage:
         self.environ["CAPTF_SIDECAR"] = str(address)
         arguments = self.arguments(op, *flags)
         arguments[len(self.runner)] = "sidecar"
-        self.sidecar = subprocess.Popen(
-            arguments, env={**self.environ, **self.api_access, "PYTHONPATH": str(SOURCE)}
-        )
+        self.sidecar = self._spawn(arguments, self.environ | self.api_access, capture=False)
 
     def stop_sidecar(self) -> None:
         if self.sidecar:
             self.sidecar.kill()
             self.sidecar.wait()
 
-    def start(self, op: str, *flags: str) -> subprocess.Popen[str]:
+    def start(self, op: str, *flags: str) -> Process:
+        self.runs += 1
         if self.api_access:
             self.start_sidecar(op, *flags)
         self.result_path.write_bytes(b"")
         shutil.rmtree(self.directory / "work", ignore_errors=True)
+        return self._spawn(self.arguments(op, *flags), self.environ, capture=True)
+
+    def _spawn(self, command: list[str], environ: Mapping[str, str], *, capture: bool) -> Process:
+        """Start the runner. It gets a new interpreter only if the test changes how the interpreter starts."""
+        variables = {**environ, "PYTHONPATH": str(SOURCE)}
+        if self.runner == RUNNER and not any(name.startswith(("PYTHON", "LANG", "LC_")) for name in environ):
+            # Consecutive runs use different servers, so that a result that depends on the order of a set differs.
+            arguments = command[len(RUNNER) :]
+            return ForkedRunner(arguments, variables, self.directory, capture=capture, server=self.runs % 2)
+        output = subprocess.PIPE if capture else None
         return subprocess.Popen(
-            self.arguments(op, *flags),
-            env={**self.environ, "PYTHONPATH": str(SOURCE)},
-            cwd=self.directory,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
+            command, env=variables, cwd=self.directory, stdout=output, stderr=output, text=True
         )
 
     def run(
@@ -192,7 +201,7 @@ class RunnerResult:
 
 
 def runner(*arguments: str, **environ: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-Sm", "captf_controllers.runner", *arguments]
+    command = [*RUNNER, *arguments]
     return subprocess.run(command, env={"PYTHONPATH": str(SOURCE), **environ}, capture_output=True, text=True)
 
 

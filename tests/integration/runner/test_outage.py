@@ -5,7 +5,6 @@ from __future__ import annotations
 import gzip
 import json
 import signal
-import subprocess
 from datetime import UTC, datetime
 from typing import Any
 
@@ -21,7 +20,7 @@ from tests.integration.runner.test_progress import (
     ui_line,
 )
 from tests.integration.runner.test_state import BASE, CONFIG, LINEAGE, STATE, TEAM, Pod, pod, state
-from tests.support.fake_runtime import change
+from tests.support.fake_runtime import Process, change
 
 from captf_controllers.api import ledger_keys, storage_keys
 from captf_controllers.runner.sidecar.client import Sidecar
@@ -37,7 +36,7 @@ SAVES_LOCALLY = f"echo '{json.dumps(NEW_STATE)}' >errored.tfstate; exit 1"
 POD_NAME = f"{JOB}-x7k2p"
 
 
-def start(pod: Pod, script: str, op: str = "apply") -> subprocess.Popen[str]:
+def start(pod: Pod, script: str, op: str = "apply") -> Process:
     """Start a run on an existing state. Its state-changing step waits for `proceed` and then runs `script`."""
     record(pod)
     pod.put(BASE, state())
@@ -55,7 +54,7 @@ def proceed(pod: Pod) -> None:
     (pod.image.directory / "fake" / "go").touch()
 
 
-def finish(pod: Pod, process: subprocess.Popen[str]) -> Any:
+def finish(pod: Pod, process: Process) -> Any:
     stdout, stderr = process.communicate(timeout=180)
     return pod.image.ran(process.returncode, stdout, stderr)
 

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import json
 import signal
-import subprocess
 
 import pytest
 from tests.integration.runner.test_state import TEAM, Pod, pod
-from tests.support.fake_runtime import failure, prints
+from tests.support.fake_runtime import Process, failure, prints
 
 from captf_controllers.api import ledger_keys
 from captf_controllers.ledger.unfinished import Progress, encode_progress, parse_progress
@@ -50,7 +49,7 @@ def ui_line(kind: str, address: str, action: str = "create", provider: str = "aw
     return f"echo '{line}'\n"
 
 
-def applying(pod: Pod) -> subprocess.Popen[str]:
+def applying(pod: Pod) -> Process:
     """Start a run and wait until its runtime executes `apply`."""
     process = pod.image.start("apply", *FLAGS)
     eventually(lambda: "apply" in pod.called())

@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import gzip
 import json
-import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,7 +12,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
-from tests.support.fake_runtime import FakeImage
+from tests.support.fake_runtime import FakeImage, Process
 
 from captf_controllers.api import names
 from captf_controllers.api.finalizers import STATE_PROTECTION
@@ -278,7 +277,7 @@ def test_only_destroy_fails_if_the_final_state_check_fails(pod: Pod, op: str) ->
     assert (process.returncode, bool(result.get("error"))) == ((1, True) if op == "destroy" else (0, False))
 
 
-def _started(pod: Pod, op: str, command: str) -> subprocess.Popen[str]:
+def _started(pod: Pod, op: str, command: str) -> Process:
     """Start a run and wait until it is blocked in the given step."""
     if op == "apply":
         pod.image.plan()
@@ -288,7 +287,7 @@ def _started(pod: Pod, op: str, command: str) -> subprocess.Popen[str]:
     return process
 
 
-def _ended(pod: Pod, process: subprocess.Popen[str]) -> Any:
+def _ended(pod: Pod, process: Process) -> Any:
     (pod.image.directory / "fake" / "go").touch()
     process.communicate(timeout=180)
     return json.loads(pod.image.result_path.read_bytes())
