@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tests.support.forked_runner import ForkedRunner
+from tests.support.forked import ForkedRunner
 from tests.support.paths import REPOSITORY
 
 SOURCE = REPOSITORY / "src"

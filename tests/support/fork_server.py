@@ -1,63 +1,107 @@
-"""The program behind `ForkedRunner`. It imports the runner once, and forks for each request on standard input.
+"""The programs behind `tests.support.forked`. They run in a new interpreter, and import as little as possible.
 
-A request carries three file descriptors: a channel, stdout and stderr. The client writes the runner's arguments,
-environment and directory to the channel. It receives the process ID, and later the exit status.
+`fork_server.py serve PROGRAM SOCKET` imports a program once and forks for each connection, until its stdin is closed.
+`fork_server.py run SOCKET ARGUMENT...` runs that program with the streams, environment and directory of the caller.
 """
 
-from __future__ import annotations
-
-import gc
-import importlib
-import json
+import marshal
 import os
 import socket
 import sys
-from contextlib import suppress
-
-from captf_controllers.runner.cli import main
 
 
-def accept() -> list[int]:
-    """Fork for each request, and return its file descriptors in the child. Exit when the client has exited."""
-    with socket.socket(fileno=os.dup(0)) as requests:
-        while descriptors := socket.recv_fds(requests, 1, 3)[1]:
+def request(
+    path: str, arguments: list[str], environ: dict[str, str], cwd: str, streams: list[int]
+) -> socket.socket:
+    """Start the program. The returned connection delivers its process ID and later its exit status."""
+    connection = socket.socket(socket.AF_UNIX)
+    connection.connect(path)
+    socket.send_fds(connection, [b"."], streams)
+    connection.sendall(marshal.dumps((arguments, environ, cwd)))
+    connection.shutdown(socket.SHUT_WR)
+    return connection
+
+
+def receive(connection: socket.socket) -> int:
+    message = connection.recv(4)
+    assert len(message) == 4, "the fork server has exited"
+    return int.from_bytes(message, signed=True)
+
+
+def load(program: str):
+    """Import the modules that a program imports when it runs, and return its main function."""
+    if program == "runner":
+        import captf_controllers.runner.run
+        import captf_controllers.runner.sidecar.server
+        from captf_controllers.runner.cli import main
+
+        return main
+    import importlib
+    import pkgutil
+
+    import kubernetes.config.kube_config  # noqa: F401
+
+    import captf_controllers.cli.captf
+
+    for module in pkgutil.walk_packages(captf_controllers.cli.__path__, "captf_controllers.cli."):
+        importlib.import_module(module.name)
+    return lambda arguments: captf_controllers.cli.captf.main(arguments, prog_name="captf")
+
+
+def accept(path: str) -> socket.socket:
+    """Fork for each connection, and return it in the child. The server itself never returns."""
+    import select
+    from contextlib import suppress
+
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(path)
+        listener.listen()
+        print("ready", flush=True)
+        while select.select([listener, 0], [], [])[0] == [listener]:
+            connection, _ = listener.accept()
             if os.fork() == 0:
-                return descriptors
-            for descriptor in descriptors:
-                os.close(descriptor)
+                return connection
+            connection.close()
             with suppress(ChildProcessError):
                 while os.waitpid(-1, os.WNOHANG)[0]:
                     pass
-    sys.exit()
-
-
-def supervise(channel: socket.socket, pid: int) -> None:
-    """Report a child's process ID, wait for it, report its exit status, and exit."""
-    os.closerange(0, 3)
-    with suppress(OSError):
-        channel.sendall(pid.to_bytes(4))
-        status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-        channel.sendall(status.to_bytes(4, signed=True))
     os._exit(0)
 
 
-def serve() -> list[str]:
-    """Serve requests. This function returns only in a new runner process, with the runner's arguments."""
-    for module in ("run", "sidecar.server"):
-        importlib.import_module(f"captf_controllers.runner.{module}")
+def supervise(connection: socket.socket, pid: int) -> None:
+    """Report a child's process ID, wait for it, report its exit status, and exit."""
+    try:
+        os.closerange(0, 3)
+        connection.sendall(pid.to_bytes(4))
+        status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+        connection.sendall(status.to_bytes(4, signed=True))
+    finally:
+        os._exit(0)
+
+
+def serve(program: str, path: str) -> int:
+    """Serve requests. This function returns only in a forked program, with its exit status."""
+    import gc
+
+    main = load(program)
     gc.freeze()
-    connection, stdout, stderr = accept()
-    for target, descriptor in enumerate((os.open(os.devnull, os.O_RDONLY), stdout, stderr)):
-        os.dup2(descriptor, target)
-        os.close(descriptor)
-    with socket.socket(fileno=connection) as channel, channel.makefile("rb") as request:
-        arguments, environ, directory = json.loads(request.readline())
+    with accept(path) as connection, connection.makefile("rb") as body:
+        for target, stream in enumerate(socket.recv_fds(connection, 1, 3)[1]):
+            os.dup2(stream, target)
+            os.close(stream)
+        arguments, environ, cwd = marshal.loads(body.read())
         if pid := os.fork():
-            supervise(channel, pid)
+            supervise(connection, pid)
     os.environ.update(environ)
-    os.chdir(directory)
-    return arguments
+    os.chdir(cwd)
+    return main(arguments)
+
+
+def run(path: str, *arguments: str) -> int:
+    with request(path, list(arguments), dict(os.environ), os.getcwd(), [0, 1, 2]) as connection:
+        receive(connection)
+        return receive(connection)
 
 
 if __name__ == "__main__":
-    sys.exit(main(serve()))
+    sys.exit({"serve": serve, "run": run}[sys.argv[1]](*sys.argv[2:]))

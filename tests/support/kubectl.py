@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import subprocess
 import sys
 from collections.abc import Callable, Mapping
@@ -11,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.environment import Harness
+from tests.support.forked import captf_command
 
 from captf_runtime.testing.programs import require
 
@@ -43,9 +45,10 @@ class Shell:
         self.home = self.directory.parent / "home-of-kubectl"
         commands = self.home / "bin"
         commands.mkdir(parents=True, exist_ok=True)
-        for name in ("captf", "kubectl-captf"):
+        plugin = [sys.executable, "-m", "captf_controllers.cli.captf"]
+        for name, words in (("captf", captf_command()), ("kubectl-captf", plugin)):
             command = commands / name
-            command.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m captf_controllers.cli.captf "$@"\n')
+            command.write_text(f'#!/bin/sh\nexec {shlex.join(words)} "$@"\n')
             command.chmod(0o755)
         self.kubeconfig = self.harness.server.kubeconfig(self.directory / "kubeconfig")
         self.environment = os.environ | {

@@ -1,37 +1,51 @@
-"""Starts the runner as a fork of a process that has already imported it, because imports dominate a short run."""
+"""Starts the runner or `captf` as a fork of a process that has imported it, because imports dominate a short run."""
 
 from __future__ import annotations
 
 import atexit
 import functools
-import json
 import os
+import shutil
 import signal
-import socket
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
+from tests.support import fork_server
 from tests.support.paths import REPOSITORY
 
 
 @functools.cache
-def _server(_number: int) -> socket.socket:
-    """Start a fork server and return its socket. Each server has its own hash seed."""
-    ours, theirs = socket.socketpair()
-    with theirs:
-        process = subprocess.Popen(
-            [sys.executable, "-SP", Path(__file__).with_name("fork_server.py")],
-            env={"PYTHONPATH": str(REPOSITORY / "src")},
-            stdin=theirs,
-            stdout=subprocess.PIPE,  # Python chooses the buffering of stdout at startup.
-        )
+def _server(program: str, _number: int = 0) -> str:
+    """Start a fork server and return the path of its socket. Each server has its own hash seed."""
+    folder = tempfile.mkdtemp(prefix="captf-fork-")
+    atexit.register(shutil.rmtree, folder)
+    path = os.path.join(folder, "socket")
+    process = subprocess.Popen(
+        # The runner must work without site-packages.
+        [
+            sys.executable,
+            "-SP" if program == "runner" else "-P",
+            fork_server.__file__,
+            "serve",
+            program,
+            path,
+        ],
+        env={"PYTHONPATH": str(REPOSITORY / "src")},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+    )
     atexit.register(process.communicate)
-    atexit.register(ours.close)
-    return ours
+    assert process.stdout.readline() == b"ready\n"
+    return path
+
+
+def captf_command() -> list[str]:
+    """Return a command line that runs `captf`. It does not forward signals."""
+    return [sys.executable, "-IS", fork_server.__file__, "run", _server("captf")]
 
 
 class ForkedRunner:
@@ -41,27 +55,21 @@ class ForkedRunner:
     """
 
     def __init__(
-        self, arguments: Sequence[str], environ: Mapping[str, str], cwd: Path, *, capture: bool, server: int
+        self, arguments: list[str], environ: dict[str, str], cwd: Path, *, capture: bool, server: int
     ) -> None:
         self.returncode: int | None = None
-        self._channel, theirs = socket.socketpair()
         if capture:
             readers, outputs = zip(os.pipe(), os.pipe(), strict=True)
             self.stdout, self.stderr = map(os.fdopen, readers)
         else:
             outputs = (os.dup(1), os.dup(2))
-        with theirs:
-            socket.send_fds(_server(server), [b"."], [theirs.fileno(), *outputs])
-        for descriptor in outputs:
-            os.close(descriptor)
-        self._channel.sendall(json.dumps([arguments, environ, str(cwd)]).encode() + b"\n")
-        self.pid = self._receive(timeout=None)
-
-    def _receive(self, timeout: float | None) -> int:
-        self._channel.settimeout(timeout)
-        message = self._channel.recv(4)
-        assert len(message) == 4, "the fork server has exited"
-        return int.from_bytes(message, signed=True)
+        streams = [os.open(os.devnull, os.O_RDONLY), *outputs]
+        self._connection = fork_server.request(
+            _server("runner", server), arguments, environ, str(cwd), streams
+        )
+        for stream in streams:
+            os.close(stream)
+        self.pid = fork_server.receive(self._connection)
 
     def poll(self) -> int | None:
         with suppress(BlockingIOError):
@@ -70,8 +78,9 @@ class ForkedRunner:
 
     def wait(self, timeout: float | None = None) -> int:
         if self.returncode is None:
-            self.returncode = self._receive(timeout)
-            self._channel.close()
+            self._connection.settimeout(timeout)
+            self.returncode = fork_server.receive(self._connection)
+            self._connection.close()
         return self.returncode
 
     def communicate(self, timeout: float | None = None) -> tuple[str, str]:
