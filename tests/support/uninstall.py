@@ -37,7 +37,11 @@ def reinstall_crds(harness: Harness) -> None:
         return harness.client.list(CUSTOM_RESOURCE_DEFINITION, metadata_only=True).items
 
     eventually(lambda: not any(map(is_deleting, installed())), timeout=60)
-    present = set(map(name_of, installed()))
+    install_missing_crds(harness)
+
+
+def install_missing_crds(harness: Harness) -> None:
+    present = set(map(name_of, harness.client.list(CUSTOM_RESOURCE_DEFINITION, metadata_only=True)))
     harness.server.apply_definition(*(crd for crd in definitions() if name_of(crd) not in present))
 
 

@@ -10,6 +10,7 @@ import base64
 import http.client
 import json
 import ssl
+import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, nullcontext
 from dataclasses import dataclass
@@ -37,11 +38,14 @@ _EVERYTHING = {
 }
 _NAMESPACE_PREFIX = b"/registry/namespaces/"
 _CRD_PREFIX = b"/registry/apiextensions.k8s.io/customresourcedefinitions/"
+#: The API server registers an APIService for each group and version of a CRD.
+_API_SERVICE_PREFIX = b"/registry/apiregistration.k8s.io/apiservices/"
 _TRANSACTION_LIMIT = 128
 #: The kind of the object that probes admission in a namespace. Tests are unlikely to define webhooks for it.
 _PROBE = Kind("", "v1", "PodTemplate", "podtemplates")
 
 _idle: list[SharedPlane] = []
+_idle_lock = threading.Lock()
 
 
 @dataclass(frozen=True, slots=True, init=False)
@@ -85,10 +89,12 @@ class SharedPlane(RealControlPlane):
     Attributes:
         proxy_context: The TLS context for connections that pass the user in request headers.
         initial_snapshot: The contents of etcd after startup.
+        kept_crds: The key of the CRDs that `reset` leaves installed. It is empty if there are none.
     """
 
     CONTROLLERS = "garbagecollector,namespace,serviceaccount,job,ttl-after-finished,clusterrole-aggregation"
     proxy_context: ssl.SSLContext
+    kept_crds = b""
 
     def _start(self) -> None:
         ca = new_ca()
@@ -99,7 +105,7 @@ class SharedPlane(RealControlPlane):
         ca.issue_cert("proxy.test").configure_cert(self.proxy_context)
         if "kube-controller-manager" in self._programs:
             self._wait("ClusterRole aggregation", self._aggregated)
-        self.initial_snapshot = self.snapshot()
+        self._baseline = self.initial_snapshot = self.snapshot()
 
     def _aggregated(self) -> bool:
         # This rule is aggregated from `view` into `edit` and then into `admin`, so it arrives last.
@@ -115,8 +121,7 @@ class SharedPlane(RealControlPlane):
 
     def restore(self, snapshot: ServerSnapshot) -> None:
         """Delete the keys that were created after the snapshot, and restore those that were changed or deleted."""
-        entries = self._etcd("range", {**_EVERYTHING, "keys_only": True})["kvs"]
-        present = {entry["key"]: entry["mod_revision"] for entry in entries}
+        present = self._revisions()
         created = [key for key in present if key not in snapshot.entries]
         changed = {
             key: entry for key, entry in snapshot.entries.items() if present.get(key) != entry["mod_revision"]
@@ -131,6 +136,34 @@ class SharedPlane(RealControlPlane):
             for key, entry in changed.items():
                 written = self._etcd("put", {"key": key, "value": entry["value"]})
                 entry["mod_revision"] = written["header"]["revision"]
+
+    def keep_crds(self, key: bytes) -> None:
+        """Leave the current CRDs installed for later borrowers that pass this key.
+
+        The API server needs seconds of CPU time to load large CRDs, and the controllers would have to restart.
+        """
+        definitions = {
+            name: entry
+            for name, entry in self.snapshot().entries.items()
+            if base64.b64decode(name).startswith((_CRD_PREFIX, _API_SERVICE_PREFIX))
+        }
+        self.kept_crds, self._baseline = key, ServerSnapshot(self.initial_snapshot.entries | definitions)
+
+    def reset(self, crds: bytes) -> None:
+        """Restore the contents of a new cluster. The kept CRDs stay if they have this key and no CRD has changed."""
+        kept = {key: entry["mod_revision"] for key, entry in self._baseline.entries.items()}
+        if crds != self.kept_crds or _only_crds(self._revisions()) != _only_crds(kept):
+            # A garbage collector that still knew the removed kinds would delete objects in the next test whose owner
+            # references name them.
+            if self.kept_crds or _only_crds(self._revisions()):
+                self.stop_controllers()
+            self.kept_crds, self._baseline = b"", self.initial_snapshot
+        self.restore(self._baseline)
+
+    def _revisions(self) -> dict[str, str]:
+        """Return the revision of the last write to each etcd key."""
+        entries = self._etcd("range", {**_EVERYTHING, "keys_only": True})["kvs"]
+        return {entry["key"]: entry["mod_revision"] for entry in entries}
 
     def read_crd(self, name: str) -> str:
         """Return a CRD as etcd stores it, for `write_crd`."""
@@ -170,6 +203,10 @@ def _crd_key(name: str) -> str:
     return base64.b64encode(_CRD_PREFIX + name.encode()).decode()
 
 
+def _only_crds(revisions: dict[str, str]) -> dict[str, str]:
+    return {key: value for key, value in revisions.items() if base64.b64decode(key).startswith(_CRD_PREFIX)}
+
+
 def _terminating_namespaces(admin: Client) -> set[str]:
     return {
         name_of(namespace)
@@ -189,24 +226,25 @@ def _is_rejected_as_terminating(admin: Client, namespace: str) -> bool:
 
 
 @contextmanager
-def borrow_plane(*, controllers: bool) -> Iterator[SharedPlane]:
+def borrow_plane(*, controllers: bool, crds: bytes = b"") -> Iterator[SharedPlane]:
     """Provide a control plane for exclusive use. A new one is started only if none is idle.
 
     A caller that needs no controllers also works without kube-controller-manager, which setup-envtest lacks.
+    The control plane has no CRDs, unless an earlier borrower passed the key `crds` to `keep_crds`.
     """
-    try:
-        plane = _idle.pop()
-    except IndexError:
-        plane = None
+    with _idle_lock:
+        _idle.sort(key=lambda idle: idle.kept_crds == crds)
+        plane = _idle.pop() if _idle else None
     if plane is None:
         only_envtest = find("kube-apiserver") is not None and find("kube-controller-manager") is None
         plane = SharedPlane(arguments=_ARGUMENTS, controllers=controllers or not only_envtest).__enter__()
         atexit.register(plane.close)
     else:
         # Restore again, because controllers may have finished writes after the previous restore.
-        plane.restore(plane.initial_snapshot)
+        plane.reset(crds)
     try:
         yield plane
     finally:
-        plane.restore(plane.initial_snapshot)
-        _idle.append(plane)
+        plane.reset(crds)
+        with _idle_lock:
+            _idle.append(plane)

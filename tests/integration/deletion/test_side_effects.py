@@ -12,7 +12,7 @@ from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import KINDS, TEAM, Harness
 from tests.support.fake_server import MANAGER, definitions, documents
-from tests.support.uninstall import delete_crd, reinstall_crds, wait_until_crd_is_gone
+from tests.support.uninstall import delete_crd, install_missing_crds, reinstall_crds, wait_until_crd_is_gone
 
 from captf_controllers.api.kinds import (
     ALL_KINDS,
@@ -106,7 +106,7 @@ def test_deleting_the_crd_holds_the_deletion_until_the_state_is_retained(
     case.spec(deletionPolicy="Retain")
     case.reconcile()
     wait_until_crd_is_gone(harness, kind)
-    harness.server.apply_definition(*definitions())
+    install_missing_crds(harness)
     harness.step()
     assert_adopted(case, state)
 
@@ -179,7 +179,7 @@ def test_an_object_that_reappears_with_a_reinstalled_crd_is_held(cluster_case: C
             > created
         )
     )
-    harness.server.apply_definition(*definitions())
+    install_missing_crds(harness)
     harness.server.forget_lists()
     assert_held(case, "CRDDeleted")
     assert "was deleted and installed again" in case.message("Paused")

@@ -10,8 +10,7 @@ from functools import partial
 import pytest
 from tests.support.deletion_case import Case
 from tests.support.environment import RUNNER_IMAGE, Harness
-from tests.support.fake_server import definitions
-from tests.support.uninstall import delete_crd, reinstall_crds, wait_until_crd_is_gone
+from tests.support.uninstall import delete_crd, install_missing_crds, reinstall_crds, wait_until_crd_is_gone
 
 from captf_controllers.api.kinds import ALL_KINDS, TERRAFORM_CLUSTER
 from captf_controllers.manager.options import ManagerOptions
@@ -57,7 +56,7 @@ def test_the_manager_holds_retains_and_adopts_across_a_reinstall(managed_cluster
     wait_for(lambda: "adoptRetainedState" in case.message("Deleting"))
     case.spec(deletionPolicy="Retain")
     wait_until_crd_is_gone(harness, TERRAFORM_CLUSTER)
-    harness.server.apply_definition(*definitions())
+    install_missing_crds(harness)
     harness.add(case.kind, case.name, cluster=case.cluster, adoptRetainedState=True)
     wait_for(lambda: case.status_and_reason("StateReadable") == "True/StateRead")
     assert case.states()[0]["data"] == state

@@ -43,11 +43,13 @@ _IGNORED_OPTIONS = {"mode", "history_bytes", "watch_buffer", "aggregated_discove
 _FAKE_OPTIONS = {"clock", "bookmark_interval", "history_limit"}
 #: The kind of the object that probes admission. Tests are unlikely to define policies for it.
 _PROBE = Kind("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses", namespaced=False)
+_API_SERVICE = Kind("apiregistration.k8s.io", "v1", "APIService", "apiservices", namespaced=False)
+_LONG_AGO = "2000-01-01T00:00:00Z"
 _JSON = "application/json"
 _REQUEST_HEADERS = ("accept", "content-type", "user-agent", "impersonate-user", "impersonate-uid")
 _RESPONSE_HEADERS = ("warning", "retry-after", "location", "audit-id")
 
-#: For each list of CRDs that this process has installed: all CRDs but the last by name, as etcd stored them.
+#: For each list of CRDs that this process has installed: the CRDs by name, as etcd stored them.
 _installed_crds: dict[bytes, dict[str, str]] = {}
 
 
@@ -141,44 +143,47 @@ class ApiServer(Front):
         self._log_providers: list[LogProvider] = []
 
     def _open(self, opened: ExitStack) -> None:
-        self._plane = opened.enter_context(borrow_plane(controllers=self._controllers))
+        key = msgspec.json.encode(sorted(self._crds, key=name_of), order="sorted") if self._crds else b""
+        self._plane = opened.enter_context(borrow_plane(controllers=self._controllers, crds=key))
         # This client lists every version of a new CRD. Warnings about deprecated ones are not caused by the caller.
         admin = Client.from_config(kubeconfig=self._plane.kubeconfig, on_warning=lambda _: None)
         self._admin = opened.enter_context(admin)
-        opened.callback(self._reset_garbage_collector)
         opened.callback(self._remove_webhooks)
         opened.callback(self._disconnect)
-        if self._crds or not self._controllers:
+        if self._plane.kept_crds != key:
             self._plane.stop_controllers()
-        self._install_crds()
+            self._install_crds(key)
         self._new_kinds = False
         if self._controllers:
             self._plane.start_controllers()
+        else:
+            self._plane.stop_controllers()
 
-    def _install_crds(self) -> None:
+    def _install_crds(self, key: bytes) -> None:
         """Install the CRDs. If an earlier server had the same ones, copy them into etcd, which is much faster.
 
         The last CRD is always created through the API. Its status then shows that the API server has observed the
         others too, because it observes changes in order.
         """
-        key = msgspec.json.encode(self._crds)
+        names = [name_of(crd) for crd in self._crds]
         if key in _installed_crds:
-            for name, stored in _installed_crds[key].items():
-                self._plane.write_crd(name, stored)
-            self.apply_definition(*self._crds[-1:])
+            for name in set(names) - {names[-1]}:
+                self._plane.write_crd(name, _installed_crds[key][name])
+            self.apply_definition(self._crds[-1])
         else:
             self.apply_definition(*self._crds)
-            others = set(map(name_of, self._crds)) - set(map(name_of, self._crds[-1:]))
-            _installed_crds[key] = {name: self._plane.read_crd(name) for name in sorted(others)}
-
-    def _reset_garbage_collector(self) -> None:
-        """Stop the controllers if the test installed CRDs.
-
-        A garbage collector that still knew those kinds would delete objects in the next test whose owner references
-        name them.
-        """
-        if self._admin.list(CUSTOM_RESOURCE_DEFINITION, metadata_only=True):
-            self._plane.stop_controllers()
+            _installed_crds[key] = {name: self._plane.read_crd(name) for name in names}
+        services = {
+            f"{version['name']}.{crd['spec']['group']}"
+            for crd in self._crds
+            for version in crd["spec"]["versions"]
+            if version["served"]
+        }
+        eventually(
+            lambda: services <= set(map(name_of, self._admin.list(_API_SERVICE, metadata_only=True))),
+            "the API server has registered the groups of the CRDs",
+        )
+        self._plane.keep_crds(key)
 
     def _remove_webhooks(self) -> None:
         """Delete all webhook configurations, and wait until the API server has stopped using them."""
@@ -239,8 +244,10 @@ class ApiServer(Front):
             conditions = found["status"].get("conditions") or []
             for condition in conditions:
                 if (condition["type"], condition["status"]) == ("Established", "True"):
+                    if condition["lastTransitionTime"] == _LONG_AGO:
+                        return found
                     # The API server delays each create by two seconds while a CRD is new. Backdating avoids that.
-                    condition["lastTransitionTime"] = "2000-01-01T00:00:00Z"
+                    condition["lastTransitionTime"] = _LONG_AGO
                     with suppress(Conflict):
                         return self._admin.update(CUSTOM_RESOURCE_DEFINITION, found, subresource="status")
             raise AssertionError(f"{name} is not established: {conditions}")

@@ -48,6 +48,18 @@ def test_new_server_has_no_objects_of_the_previous_one() -> None:
         assert not client.list(WIDGET)
 
 
+def test_next_server_with_the_same_crds_reuses_them_without_their_objects() -> None:
+    with ApiServer(crds=[WIDGETS]) as server, Client.from_config(kubeconfig=server.kubeconfig()) as client:
+        client.create(WIDGET, {"metadata": {"name": "old"}}, "default")
+        before = client.list(CUSTOM_RESOURCE_DEFINITION).items
+    with ApiServer(crds=[WIDGETS]) as server, Client.from_config(kubeconfig=server.kubeconfig()) as client:
+        assert client.list(CUSTOM_RESOURCE_DEFINITION).items == before
+        assert not client.list(WIDGET)
+        client.patch(CUSTOM_RESOURCE_DEFINITION, name_of(WIDGETS), {"metadata": {"labels": {"used": "yes"}}})
+    with ApiServer(crds=[WIDGETS]) as server, Client.from_config(kubeconfig=server.kubeconfig()) as client:
+        assert "used" not in labels_of(client.get(CUSTOM_RESOURCE_DEFINITION, name_of(WIDGETS)))
+
+
 def test_dependents_of_a_newly_installed_kind_are_garbage_collected(
     api_server: ApiServer, client: Client
 ) -> None:
