@@ -11,8 +11,8 @@ STAMP := $(VENV)/.installed
 HAS_PYTHON = test -n "$(PYTHON)" || { echo "captf needs Python 3.11 or newer; name one with make PYTHON=/path/to/python3" >&2; exit 2; }
 # The number of test processes: one per CPU plus one, because tests often wait, and at most four.
 WORKERS ?= $(shell n=$$(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 2); echo $$((n > 3 ? 4 : n + 1)))
-# Terraform, kubectl and the control plane are Go programs. With this GOGC they use more memory and less CPU time.
-TEST_GOGC := $(or $(GOGC),400)
+# Terraform, kubectl and the control plane are Go programs. With these settings they use more memory and less CPU time.
+TEST_GO := GOGC=$(or $(GOGC),400) GOMAXPROCS=$(or $(GOMAXPROCS),1)
 # Compiling these packages would take 25 seconds. They are generated, shipped as native code, rarely used, or rewritten by pytest.
 NOT_COMPILED := /(kubernetes/(aio|client/api|client/models)|mypyc?|pygments/lexers|aiohttp|hypothesis)/
 # The unit tests, and the reconcile tests that cover the most for their time.
@@ -56,7 +56,7 @@ runner: ## Build the runner as a static executable (dist/captf-runner)
 
 test: $(STAMP) ## Run every test that this machine supports (ARGS=... goes to pytest)
 	@$(BIN)/python -m captf_runtime.testing.programs >/dev/null || echo "Tests that need the missing binaries will be skipped." >&2
-	@GOGC=$(TEST_GOGC) $(BIN)/python -m pytest --numprocesses=$(WORKERS) --dist=worksteal $(ARGS)
+	@$(TEST_GO) $(BIN)/python -m pytest --numprocesses=$(WORKERS) --dist=worksteal $(ARGS)
 
 test-quick: $(STAMP) ## Run the unit tests and the main reconcile tests in a minute (ARGS=... goes to pytest)
 	@CAPTF_EXAMPLES=10 $(BIN)/python -m pytest --numprocesses=auto --maxprocesses=4 --dist=worksteal --rotate-kinds \

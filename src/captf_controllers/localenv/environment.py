@@ -83,10 +83,25 @@ def find_runtime(name: str = "") -> Path:
 def write_runtime(path: Path, binary: Path) -> None:
     """Write the `/captf/runtime` script of a local module image.
 
-    The script runs `binary` regardless of the PATH. It passes on this process's `GOGC`, which a Job does not inherit.
+    The script runs `binary` regardless of the PATH. It passes on this process's `GOGC` and `GOMAXPROCS`, which a Job
+    does not inherit.
     """
-    tuning = f"export GOGC={shlex.quote(os.environ['GOGC'])}\n" if "GOGC" in os.environ else ""
+    names = sorted(os.environ.keys() & {"GOGC", "GOMAXPROCS"})
+    tuning = "".join(f"export {name}={shlex.quote(os.environ[name])}\n" for name in names)
     path.write_text(f'#!/bin/sh\n{tuning}exec {shlex.quote(str(binary))} "$@"\n')
+    path.chmod(0o755)
+
+
+def _write_runner(path: Path) -> None:
+    """Write the `/runner` script of the local runner image. It copies itself without starting Python."""
+    start = (
+        f"import sys; sys.path.append({str(_IMPORT_PATH)!r}); import captf_controllers.runner.cli as cli; "
+    )
+    command = shlex.join([sys.executable, "-ISc", f"{start}sys.exit(cli.main(sys.argv[1:]))"])
+    # The PATH of a Job may be empty.
+    path.write_text(
+        f'#!/bin/sh\n[ "$1" = copy ] && {{ command -p cp -f "$0" "$2"; exit; }}\nexec {command} "$@"\n'
+    )
     path.chmod(0o755)
 
 
@@ -207,16 +222,10 @@ class LocalEnvironment:
             image = Image(self._image_root(reference, module), _digest(reference))
             # Register the repository name too, because a reference that is pinned to a digest has no tag.
             images[reference] = images[reference.rpartition(":")[0]] = image
-        runner = [
-            "/usr/bin/env",
-            f"PYTHONPATH={_IMPORT_PATH}",
-            sys.executable,
-            "-m",
-            "captf_controllers.runner",
-        ]
-        images[manifests.RUNNER_IMAGE] = Image(
-            None, _digest(manifests.RUNNER_IMAGE), executables={"/runner": runner}
-        )
+        root = self.folder / "runner-image"
+        root.mkdir()
+        _write_runner(root / "runner")
+        images[manifests.RUNNER_IMAGE] = Image(root, _digest(manifests.RUNNER_IMAGE))
         return images
 
     def module_directory(self, reference: str) -> Path:

@@ -33,6 +33,7 @@ from captf_runtime.objects import (
 from captf_runtime.testing.waiting import WaitTimeoutError, eventually
 
 TIMEOUT = 120.0
+_POLL_INTERVAL = 0.3
 
 
 class Scenario:
@@ -140,12 +141,19 @@ class Scenario:
             self._on_poll()
             return next((each["note"] for each in events if each["regarding"].get("uid") == uid_of(obj)), "")
 
-        return eventually(note, f"{obj['kind']} {name_of(obj)} has a {reason} event", timeout=self.timeout)
+        return eventually(
+            note,
+            f"{obj['kind']} {name_of(obj)} has a {reason} event",
+            timeout=self.timeout,
+            pause=_POLL_INTERVAL,
+        )
 
     def wait_for_cleanup(self) -> list[str]:
         """Wait until the namespace has no CAPTF objects. Return the objects that remain after the timeout."""
         with suppress(WaitTimeoutError):
-            eventually(lambda: not leftovers(self.client, self.namespace), timeout=self.timeout)
+            eventually(
+                lambda: not leftovers(self.client, self.namespace), timeout=self.timeout, pause=_POLL_INTERVAL
+            )
         return leftovers(self.client, self.namespace)
 
     def _wait(self, kind: Kind, name: str, check: Callable[[Object], object], description: str) -> Object:
@@ -160,7 +168,7 @@ class Scenario:
             self._on_poll()
             return check(obj)
 
-        eventually(poll, f"{kind.kind} {name} {description}", timeout=self.timeout)
+        eventually(poll, f"{kind.kind} {name} {description}", timeout=self.timeout, pause=_POLL_INTERVAL)
         return obj
 
     def _create(self, kind: Kind, obj: Object) -> Object:

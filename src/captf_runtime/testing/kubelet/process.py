@@ -23,9 +23,10 @@ MARK = "LOCAL_KUBELET_CONTAINER"
 """The environment variable whose value identifies one run of one container."""
 
 # On Linux, this script runs before the container's command. It asks the kernel to kill the process when the thread
-# that started it ends, and it sets the hostname if the process has its own UTS namespace.
+# that started it ends, and it sets the hostname if the process has its own UTS namespace. Importing `signal` and
+# `socket` instead of their C modules would double its start time.
 _ENTER = """
-import os, signal, sys
+import _signal as signal, os, sys
 name, executable, *arguments = sys.argv[1:]
 for ignored in (signal.SIGPIPE, signal.SIGXFSZ):
     signal.signal(ignored, signal.SIG_DFL)
@@ -36,8 +37,8 @@ except (ImportError, OSError, AttributeError):
     pass
 try:
     if name:
-        import socket
-        socket.sethostname(name)
+        import _socket
+        _socket.sethostname(name)
     os.execve(executable, arguments, os.environ)
 except OSError as error:
     sys.exit(f"exec: {executable}: {error.strerror}")
