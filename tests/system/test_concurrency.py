@@ -41,19 +41,20 @@ def change_concurrently(tenant: Tenant, history: History, disturb: Callable[[], 
     # Otherwise the machines' Jobs might finish before the cluster starts its apply.
     tenant.wait(wait_reasons_after_disturbance, "the cluster and its machines wait for each other")
     tenant.cloud.release("create")
-    wait_all(tenant, cluster, machines, disturb, deleted=False)
+    wait_all(tenant, cluster, machines, history, disturb, deleted=False)
     history.catch_up()
     assert len(history.ran("TerraformCluster", "apply")) == 2
     for machine in machines:
         machine.delete()
     cluster.set_variables(generation=2)
-    wait_all(tenant, cluster, machines, disturb, deleted=True)
+    wait_all(tenant, cluster, machines, history, disturb, deleted=True)
 
 
 def wait_all(
     tenant: Tenant,
     cluster: Workload,
     machines: Sequence[Workload],
+    history: History,
     disturb: Callable[[], None],
     *,
     deleted: bool,
@@ -63,8 +64,14 @@ def wait_all(
     Objects that wait for another Job are reconciled immediately, because more reconciles expose more races.
     """
 
+    seen, idle_polls = -1, 0
+
     def settled() -> bool:
+        nonlocal seen, idle_polls
         disturb()
+        seen, idle_polls = history.count, idle_polls + 1 if history.count == seen else 0
+        if idle_polls > 2 and idle_polls % 5:
+            return False  # No Job or pod is changing, so a reconcile has nothing to race with.
         found = {name_of(obj): obj for obj in tenant.client.list(TERRAFORM_MACHINE, tenant.namespace)}
         left = [machine for machine in machines if not done(found.get(machine.name), deleted)]
         waiting = [cluster] if current_status(cluster.object, "InputsApplied") != "True" else []

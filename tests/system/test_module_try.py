@@ -1,4 +1,4 @@
-"""`captf module try`, run as a process with a real API server and a real runtime."""
+"""`captf module try`, with a real API server and a real runtime."""
 
 from __future__ import annotations
 
@@ -28,6 +28,12 @@ resource "terraform_data" "real" {
 """
 
 
+@pytest.fixture(autouse=True)
+def state_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setenv("CHECKPOINT_DISABLE", "1")
+
+
 @pytest.mark.slow
 def test_ctrl_c_destroys_and_a_failed_destroy_keeps_its_state(tmp_path: Path) -> None:
     for role, create, destroy in (
@@ -37,12 +43,7 @@ def test_ctrl_c_destroys_and_a_failed_destroy_keeps_its_state(tmp_path: Path) ->
         module = shutil.copytree(MODULES / role, tmp_path / role)
         (module / "real.tf").write_text(RESOURCE % (tmp_path, create, tmp_path, destroy))
     command = ["module", "try", "machine", "cluster", "--env=TOY_*", "--var=health_message=all well"]
-    environment = {
-        "XDG_STATE_HOME": str(tmp_path),
-        "TOY_KEY": "key",
-        "UNASKED": "!",
-        "CHECKPOINT_DISABLE": "1",
-    }
+    environment = {"TOY_KEY": "key", "UNASKED": "!"}
     options = {"cwd": tmp_path, "env": os.environ | environment, "text": True}
     with subprocess.Popen(
         [Path(sys.executable).with_name("captf"), *command, f"--runtime={find_runtime()}"],
@@ -84,14 +85,8 @@ def test_tutorial_and_scaffolded_modules_become_ready(
     ):
         assert captf_module(f"init --role {role} {options} {role}").exit_code == 0
     write_files(".", {"cluster/override.tf": outputs, "vars.yaml": "cidr: 10.0.0.0/16".encode("utf-16")})
-    command = ["module", "try", "cluster", "machine", "machinepool", "--var-file=vars.yaml"]
-    done = subprocess.run(
-        [Path(sys.executable).with_name("captf"), *command],
-        env=os.environ | {"XDG_STATE_HOME": str(tmp_path), "CHECKPOINT_DISABLE": "1"},
-        capture_output=True,
-        text=True,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
+    done = captf_module("try cluster machine machinepool --var-file=vars.yaml")
+    assert done.exit_code == 0, done.stdout + done.stderr
     assert tutorial_blocks("text")[0] in done.stdout
     assert done.stdout.count("health: Healthy") == done.stdout.count("was destroyed") == 3
 
@@ -100,14 +95,9 @@ def test_tutorial_and_scaffolded_modules_become_ready(
 def test_write_to_the_module_directory_fails_the_trial(tmp_path: Path) -> None:
     module = shutil.copytree(MODULES / "cluster", tmp_path / "cluster")
     write_files(module, {"z.tf": RESOURCE % ("${path.module}", "touch kubeconfig", ".", "true")})
-    done = subprocess.run(
-        [Path(sys.executable).with_name("captf"), "module", "try", module],
-        env=os.environ | {"XDG_STATE_HOME": str(tmp_path), "CHECKPOINT_DISABLE": "1"},
-        capture_output=True,
-        text=True,
-    )
+    done = captf_module(f"try {module}")
     assert "The cluster module wrote kubeconfig below path.module" in done.stderr
-    assert (done.returncode, "The cluster was destroyed" in done.stdout) == (1, True)
+    assert (done.exit_code, "The cluster was destroyed" in done.stdout) == (1, True)
 
 
 def test_no_check_skips_the_check(tmp_path: Path) -> None:

@@ -1,20 +1,24 @@
-"""Runs `captf tour` as a process, with real Terraform and a real API server."""
+"""Runs `captf tour` with real Terraform and a real API server."""
 
 from __future__ import annotations
 
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner, Result
 from hatchling.builders.wheel import WheelBuilder
 from tests.support.paths import REPOSITORY
 
-from captf_controllers.localenv.environment import find_runtime
+from captf_controllers.cli.captf import main
+from captf_controllers.localenv.environment import find_runtime, load_crds
+from captf_runtime.testing.apiserver import ApiServer
 from captf_runtime.testing.programs import require
 
 pytestmark = pytest.mark.slow
@@ -34,12 +38,27 @@ def run_tour(*arguments: str | Path, **variables: str | Path) -> subprocess.Comp
     return result
 
 
+def run_tour_in_process(*arguments: str | Path) -> Result:
+    """Run the tour on this process's shared control plane, and assert that it leaves no temporary files."""
+    ApiServer(crds=load_crds()).start().stop()  # The files of the shared control plane outlive the tour.
+    with tempfile.TemporaryDirectory() as folder, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(tempfile, "tempdir", folder)
+        patch.setattr(signal, "signal", lambda *_: None)
+        result = CliRunner().invoke(main, ["tour", *map(str, arguments)], catch_exceptions=False)
+        assert os.listdir(folder) == []
+    return result
+
+
 def assert_in_order(output: str, *texts: str) -> None:
     assert re.search(".*".join(map(re.escape, texts)), output, re.DOTALL), f"expected {texts} in:\n{output}"
 
 
-def test_tour_recovers_a_held_deletion_and_prints_a_short_account() -> None:
-    result = run_tour()
+def test_tour_from_a_wheel_with_an_empty_path_recovers_a_held_deletion(tmp_path: Path) -> None:
+    for binary in (find_runtime(), *map(require, ("etcd", "kube-apiserver", "kube-controller-manager"))):
+        (tmp_path / binary.name).symlink_to(binary)
+    (wheel,) = WheelBuilder(str(REPOSITORY)).build(directory=str(tmp_path), versions=["standard"])
+    shutil.unpack_archive(wheel, tmp_path / "installed", "zip")
+    result = run_tour(KUBEBUILDER_ASSETS=tmp_path, PATH=tmp_path / "empty", PYTHONPATH=tmp_path / "installed")
     assert result.returncode == 0, result.stdout + result.stderr
     assert_in_order(
         result.stdout,
@@ -57,7 +76,7 @@ def test_tour_recovers_a_held_deletion_and_prints_a_short_account() -> None:
     assert len(result.stdout.splitlines()) <= 30
 
 
-def test_verbose_tour_runs_a_custom_module_from_a_wheel_with_an_empty_path(tmp_path: Path) -> None:
+def test_verbose_tour_runs_a_custom_module(tmp_path: Path) -> None:
     """The module's folder contains the files that a user's own `terraform init` and `apply` would leave."""
     module = tmp_path / "module"
     shutil.copytree(REPOSITORY / "examples" / "modules" / "machine", module)
@@ -66,13 +85,8 @@ def test_verbose_tour_runs_a_custom_module_from_a_wheel_with_an_empty_path(tmp_p
     (module / ".terraform").mkdir()
     (module / ".terraform" / "environment").write_text("elsewhere")
     (module / "terraform.tfstate").write_text("{}")
-    for binary in (find_runtime(), *map(require, ("etcd", "kube-apiserver", "kube-controller-manager"))):
-        (tmp_path / binary.name).symlink_to(binary)
-    (wheel,) = WheelBuilder(str(REPOSITORY)).build(directory=str(tmp_path), versions=["standard"])
-    shutil.unpack_archive(wheel, tmp_path / "installed", "zip")
-    paths = {"PATH": tmp_path / "empty", "PYTHONPATH": tmp_path / "installed"}
-    result = run_tour("--verbose", "--machine-module", module, KUBEBUILDER_ASSETS=tmp_path, **paths)
-    assert result.returncode == 0, result.stdout + result.stderr
+    result = run_tour_in_process("--verbose", "--machine-module", module)
+    assert result.exit_code == 0, result.output
     for name in ("demo-a", "demo-b"):
         assert_in_order(
             result.stdout,
@@ -85,12 +99,15 @@ def test_verbose_tour_runs_a_custom_module_from_a_wheel_with_an_empty_path(tmp_p
     assert "Force-deleted" not in result.stdout, "the state of a user's module must not be deleted"
 
 
-def test_tour_uses_the_named_runtime_and_exits_when_a_job_fails(tmp_path: Path) -> None:
+def test_tour_uses_the_named_runtime_and_exits_when_a_job_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for name in ("my tofu", "terraform"):
         (tmp_path / name).write_text(f"#!/bin/sh\necho '{name} is broken' >&2; exit 1\n")
         (tmp_path / name).chmod(0o755)
-    result = run_tour("--runtime", tmp_path / "my tofu", PATH=f"{tmp_path}{os.pathsep}{os.environ['PATH']}")
-    assert result.returncode == 1
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    result = run_tour_in_process("--runtime", tmp_path / "my tofu")
+    assert result.exit_code == 1
     assert "my tofu is broken" in result.stdout
     assert "Timed out" not in result.stdout
 
