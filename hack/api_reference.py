@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import re
 from collections.abc import Iterator, Mapping
@@ -59,8 +60,9 @@ class Field(NamedTuple):
         return names.get(self.path.rpartition(".")[2], "") if "properties" in self.element else ""
 
 
+@functools.cache
 def schemas() -> dict[str, Object]:
-    """Return the OpenAPI schema of each kind."""
+    """Return the OpenAPI schema of each kind. The result is cached and must not be modified."""
     return {
         kind: resource.crd()["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
         for kind, resource in RESOURCES.items()

@@ -1,7 +1,7 @@
 """A manager that is killed after any single write leaves enough for its successor to reach the same result.
 
-Each scenario first runs without a crash, which counts the manager's writes. It then runs once per write: the manager
-is killed as soon as the API server has committed that write, and a new manager takes over.
+Each scenario first runs without a crash. The objects are saved after every write of the manager, because they are all
+that a manager leaves behind if it is killed at that moment. A new manager then takes over from each saved state.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 from tests.chaos.invariants import TERMINAL_EVENTS
 from tests.support.deletion_case import Case, arguments_of
-from tests.support.environment import KINDS, TEAM, Crash, Harness
+from tests.support.environment import KINDS, TEAM, Harness
 from tests.support.owned_objects import mirror_owners
 from tests.support.steps import Step, do, given, inject, run_steps, scenario_id
 
@@ -142,22 +142,23 @@ def crash_at_each_write(case: Case, drive: Callable[[], None], stride: int = 1) 
     The first run has no crash and yields the number of writes before the finalizer was removed. Each later run
     yields the number of the write after which the manager was killed.
     """
-    harness, start, had_finalizer = case.harness, case.harness.checkpoint(), []
+    harness, had_finalizer, crashes = case.harness, [], []
 
-    def kill(write: int) -> None:
-        if write == last:
-            raise Crash
+    def save(write: int) -> None:
+        had_finalizer.append(not case.released)
+        crashes.append((write, harness.checkpoint(), list(harness.events.events)))
 
-    harness.rewind(start)
-    harness.write_watch.watch(lambda _: had_finalizer.append(not case.released))
+    harness.rewind(harness.checkpoint())
+    harness.write_watch.watch(save)
     drive()
+    harness.write_watch.watch(None)
     assert had_finalizer
     yield sum(had_finalizer)
-    for last in range(1, len(had_finalizer) + 1, stride):
-        harness.rewind(start)
-        harness.write_watch.watch(kill)
-        with pytest.raises(Crash):
-            drive()
+    for last, checkpoint, events in crashes[::stride]:
+        # An apply Job records the resourceVersion of the state lock, so the versions must not change.
+        harness.server.roll_back(checkpoint.content)
+        harness.clock.set(checkpoint.now)
+        harness.events.events[:] = events
         harness.restart()
         drive()
         yield last
@@ -235,7 +236,7 @@ def test_update_has_the_same_result_after_a_crash_at_any_write(
         idle = 0
         for _ in range(MAX_RECONCILES):
             requeue, jobs = case.reconcile(), case.unfinished_jobs()
-            for plan in harness.client.list(
+            for plan in harness.reader.list(
                 TERRAFORM_PLAN, TEAM, label_selector="captf.io/plan-phase=Pending"
             ):
                 approval = {"spec": {"approved": True, "approvedBy": "alice"}}
@@ -269,7 +270,7 @@ def snapshot_with_plans(case: Case) -> dict[str, Any]:
             plan["spec"]["reason"],
             json.dumps(plan["spec"]["summary"], sort_keys=True),
         )
-        for plan in case.harness.client.list(TERRAFORM_PLAN, TEAM)
+        for plan in case.harness.reader.list(TERRAFORM_PLAN, TEAM)
     )
     result = snapshot(case)
     # A Lease whose release was interrupted expires. A repeated apply or restore increments the serial again.
@@ -320,12 +321,12 @@ def snapshot(case: Case) -> dict[str, Any]:
         }
     return result | {
         "secrets": {
-            name_of(item): _describe_secret(case, item) for item in harness.client.list(SECRET, TEAM).items
+            name_of(item): _describe_secret(case, item) for item in harness.reader.list(SECRET, TEAM)
         },
         "leases": harness.leases(),
         "mirror": mirror_owners(harness),
-        "accounts": [name_of(item) for item in harness.client.list(SERVICE_ACCOUNT, TEAM).items],
-        "bindings": [name_of(item) for item in harness.client.list(ROLE_BINDING, TEAM).items],
+        "accounts": [name_of(item) for item in harness.reader.list(SERVICE_ACCOUNT, TEAM)],
+        "bindings": [name_of(item) for item in harness.reader.list(ROLE_BINDING, TEAM)],
         "jobs": sorted({labels_of(job)[labels.OP] for job in harness.jobs(case.name)}),
     }
 

@@ -16,7 +16,7 @@ from tests.support.paths import REPOSITORY
 from captf_runtime.client import Client
 from captf_runtime.client.transport import RawResponse
 from captf_runtime.objects import Kind, Object
-from captf_runtime.testing.fake import FakeApiServer
+from captf_runtime.testing.fake import FakeApiServer, ServerSnapshot
 from captf_runtime.testing.fake.store import Change
 from captf_runtime.testing.front.http_server import BODY_LIMIT, HttpRequest, Response
 from captf_runtime.testing.front.server import Call
@@ -76,16 +76,25 @@ class ValidatingApiServer(FakeApiServer):
                 return over_http(pool, request, authorization)
             if request.before_sending is not None:
                 request.before_sending()
-            path, _, query = request.target.partition("?")
+            path, query = _split_target(request.target)
             headers = {name.lower(): value for name, value in request.headers.items()}
             headers |= {"authorization": authorization, "user-agent": transport.agent}
-            exchange = _Exchange(HttpRequest(request.method, unquote(path), parse_qsl(query), headers, body))
+            exchange = _Exchange(HttpRequest(request.method, path, list(query), headers, body))
             self._handle(exchange)
             transport._observe(request, str(exchange.response.status), transport.clock.monotonic())
             return exchange.response
 
         transport._attempt = attempt
         return client
+
+    def roll_back(self, snapshot: ServerSnapshot) -> None:
+        """Restore a snapshot with its resourceVersions, which `restore` changes. Watchers are not notified."""
+        with self.objects.lock:
+            self.objects._content.clear()
+            self.objects._content.update({kind: dict(table) for kind, table in snapshot.content.items()})
+            self.objects.version += 1
+            self.compact()
+            self._due = True
 
     def _respond(self, call: Call) -> Response | None:
         info = call.info
@@ -98,6 +107,12 @@ class ValidatingApiServer(FakeApiServer):
         for part, schema in self._schemas.get(kind.kind, {}).items():
             if part in ("spec", "status"):
                 yield from schema_violations(schema, new.get(part), (old or {}).get(part), part)
+
+
+@functools.lru_cache(1024)
+def _split_target(target: str) -> tuple[str, tuple[tuple[str, str], ...]]:
+    path, _, query = target.partition("?")
+    return unquote(path), tuple(parse_qsl(query))
 
 
 class _Exchange:

@@ -9,7 +9,7 @@ from tests.support.fake_server import ValidatingApiServer
 
 from captf_controllers.cache.reads import Read, Versions, versions_of
 from captf_runtime.client.errors import NotFound
-from captf_runtime.objects import JOB, Kind, Object, ObjectKey, key_of, labels_of, parse_label_selector
+from captf_runtime.objects import JOB, Kind, Object, ObjectKey, key_of, name_of, parse_label_selector
 from captf_runtime.testing.clock import VirtualClock
 from captf_runtime.testing.fake.store import Change
 
@@ -46,18 +46,22 @@ class LaggingCache:
         return found
 
     def _find(self, kind: Kind, namespace: str, name: str = "", selector: str = "") -> list[Object]:
-        stored, wanted = self._server.objects, parse_label_selector(selector)
-        now = [stored.get(kind, namespace, name)] if name else stored.items(kind, namespace)
-        shown = {key_of(obj): obj for obj in now if obj}
-        for _, change in self._pending_changes(kind.kind):
-            key = key_of(change.before or change.after)
-            if namespace in ("", key.namespace) and name in ("", key.name):
-                shown[key] = change.before
-        return [
-            obj
-            for key, obj in sorted(shown.items())
-            if obj and wanted.matches(labels_of(obj)) and not (kind == JOB and key.name in self.hidden)
-        ]
+        stored = self._server.objects
+        found = [stored.get(kind, namespace, name)] if name else stored.items(kind, namespace)
+        if pending := self._pending_changes(kind.kind):
+            shown = {key_of(obj): obj for obj in found if obj}
+            for _, change in pending:
+                key = key_of(change.before or change.after)
+                if namespace in ("", key.namespace) and name in ("", key.name):
+                    shown[key] = change.before
+            found = [shown[key] for key in sorted(shown)]
+        found = [obj for obj in found if obj]
+        if selector:
+            matches = parse_label_selector(selector).matches
+            found = [obj for obj in found if matches(obj["metadata"].get("labels", {}))]
+        if self.hidden and kind == JOB:
+            found = [obj for obj in found if name_of(obj) not in self.hidden]
+        return found
 
     def get(self, kind: Kind, name: str, namespace: str = "") -> Object:
         if not name or not (found := self._find(kind, namespace, name)):

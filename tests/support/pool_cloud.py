@@ -54,7 +54,7 @@ class CloudPool(MemberPool):
 
     def start(self, replicas: int, zones: str, **template: Any) -> None:
         """Create the pool. Each letter of `zones` is a failure domain."""
-        self.harness.ensure_cluster()
+        self.harness.cached_setup("a cluster", self.harness.ensure_cluster)
         self.harness.add(POOL, NAME, machinePoolMachines=True)
         spec = {"version": "v1.33.0", **template}
         self.change(replicas=replicas, failureDomains=list(zones), template={"spec": spec})
@@ -126,7 +126,7 @@ class CloudPool(MemberPool):
         return False
 
     def _read_secret(self, name: str) -> dict[str, str]:
-        data = self.client.get(SECRET, name, TEAM)["data"]
+        data = self.harness.reader.get(SECRET, name, TEAM)["data"]
         return {key: base64.b64decode(value).decode() for key, value in data.items()}
 
     def _finish(self, job: Object, outcome: Outcome = "succeeded", **result: Any) -> None:

@@ -32,7 +32,7 @@ class MemberPool:
 
     def create(self, replicas: int = 2, **spec: Any) -> None:
         """Create the pool, and return when all of its members have a Ready Node."""
-        self.harness.ensure_cluster()
+        self.harness.cached_setup("a cluster", self.harness.ensure_cluster)
         self.harness.add(POOL, NAME, machinePoolMachines=True, **spec)
         self.change(replicas=replicas, template={"spec": {"version": "v1.33.0"}})
         self.converge()
@@ -67,11 +67,11 @@ class MemberPool:
 
     def members(self) -> dict[str, Object]:
         with suppress(NotFound):  # The CRD was deleted.
-            return {name_of(obj): obj for obj in self.client.list(MEMBER, TEAM).items}
+            return {name_of(obj): obj for obj in self.harness.reader.list(MEMBER, TEAM)}
         return {}
 
     def machines(self) -> dict[str, Object]:
-        return {name_of(obj): obj for obj in self.client.list(MACHINE, TEAM).items}
+        return {name_of(obj): obj for obj in self.harness.reader.list(MACHINE, TEAM)}
 
     def terminating(self) -> list[str]:
         """Return the names of the terminating Machines."""
@@ -91,7 +91,9 @@ class MemberPool:
 
     def inputs(self) -> Object:
         """Return the module inputs of the running Job."""
-        secret = self.client.get(SECRET, names.per_run_secret(name_of(self.harness.running_job(NAME))), TEAM)
+        secret = self.harness.reader.get(
+            SECRET, names.per_run_secret(name_of(self.harness.running_job(NAME))), TEAM
+        )
         return json.loads(base64.b64decode(secret["data"]["terraform.tfvars.json"]))
 
     # The module
@@ -111,7 +113,7 @@ class MemberPool:
 
     def create_machines(self) -> None:
         """Create a Machine for each member that has the labels of the MachinePool and no Machine."""
-        pool = self.client.get(MACHINE_POOL, NAME, TEAM)
+        pool = self.harness.reader.get(MACHINE_POOL, NAME, TEAM)
         owner = {"apiVersion": pool["apiVersion"], "kind": pool["kind"], "name": NAME, "uid": uid_of(pool)}
         selector = {labels.POOL_NAME: NAME, labels.CLUSTER_NAME: "prod"}
         existing = self.machines()

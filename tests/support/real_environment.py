@@ -166,6 +166,16 @@ class OffsetClock(VirtualClock):
         return datetime.now(UTC) + timedelta(seconds=self.monotonic() - self._start)
 
 
+class ClientReader:
+    """A `Reader` that sends a request for each read."""
+
+    def __init__(self, client: Client) -> None:
+        self.get, self._client = client.get, client
+
+    def list(self, kind: Kind, namespace: str = "", *, label_selector: str = "") -> list[Object]:
+        return self._client.list(kind, namespace, label_selector=label_selector).items
+
+
 class RealHarness(Harness):
     """A test environment on a real API server. Its time cannot be rewound, so old snapshots are built again."""
 
@@ -178,6 +188,9 @@ class RealHarness(Harness):
         super().__enter__()
         self._beginning = self.server.snapshot()
         return self
+
+    def _open_reader(self) -> ClientReader:
+        return ClientReader(self.client)
 
     def reset(self) -> None:
         """Reset the test environment to its initial state."""

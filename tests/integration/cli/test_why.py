@@ -68,7 +68,8 @@ def test_why_agrees_with_the_next_reconcile_and_prints_its_recovery_options(
     diagnosis = captf.why(case)
     assert {finding["code"] for finding in diagnosis["findings"]} <= known
     assert "s3cret" not in str(diagnosis)
-    for command in captf.commands(case):
+    answer = [command for finding in diagnosis["findings"] for command in commands(finding)]
+    for command in answer:
         if re.match(r"kubectl (patch|(annotate|label) .*=)", command):
             assert command.endswith(" --field-manager=captf"), "Flux would undo it"
     assert {one.verb for one in case.harness.server.requests if "captf-cli" in one.user_agent} == {
@@ -77,12 +78,11 @@ def test_why_agrees_with_the_next_reconcile_and_prints_its_recovery_options(
     }
     found = inspect(captf, case)
     if found.active is not None:
-        assert first(captf, case)["code"] == "JobRunning"
+        assert diagnosis["findings"][0]["code"] == "JobRunning"
         assert case.reconcile() == 60
         return
     assert found.facts is not None
     step = next_step(found, found.facts)
-    answer = [command for finding in diagnosis["findings"] for command in commands(finding)]
     requeue = case.reconcile()
     match step:
         case Wait():

@@ -91,9 +91,7 @@ def finish_running_jobs(case: Case) -> None:
 
 
 def provision(case: Case, **spec: Any) -> None:
-    if case.kind != "TerraformCluster":
-        case.harness.ensure_cluster()
-    case.harness.add(case.kind, case.name, cluster=case.cluster, **spec)
+    case.add(**spec)
     finish_running_jobs(case)
     assert case.status_and_reason("Ready").startswith("True")
 

@@ -34,6 +34,7 @@ from captf_controllers.reconcile.reconciler import WorkloadReconciler
 from captf_controllers.state.protection import is_held, release_if_orphaned
 from captf_controllers.state.reader import StateCache
 from captf_runtime import log
+from captf_runtime.client import Reader
 from captf_runtime.controller import Context, Request, Result
 from captf_runtime.election import Fence
 from captf_runtime.objects import (
@@ -68,6 +69,21 @@ class SkippingClock:
 
     def sleep(self, seconds: float, stop: threading.Event | None = None) -> bool:
         return self.wait(stop if stop is not None else threading.Event(), seconds)
+
+
+class DeferredMetrics(Metrics):
+    """Metrics whose zero-valued series are created when a test reads them. Most tests never do."""
+
+    _deferred = False
+
+    def _create_at_zero(self) -> None:
+        self._deferred = True
+
+    def completed(self) -> Metrics:
+        if self._deferred:
+            self._deferred = False
+            super()._create_at_zero()
+        return self
 
 
 @dataclass(frozen=True)
@@ -116,6 +132,7 @@ class Harness(JobActions, LeaseActions):
     def __enter__(self) -> Self:
         self._stack.enter_context(self.server)
         self.client = self._stack.enter_context(self.server.client())
+        self.reader = self._open_reader()
         self.write_watch = WriteWatch()
         #: The manager's client. Its user agent identifies it in faults and in the request log.
         self.manager_client = self._stack.enter_context(
@@ -130,6 +147,10 @@ class Harness(JobActions, LeaseActions):
     def __exit__(self, *_: object) -> None:
         self._stop.set()
         self._stack.close()
+
+    def _open_reader(self) -> Reader:
+        """Return a cache without lag, which reads the server's store at a fraction of the cost of a request."""
+        return LaggingCache(self.server, self.clock)
 
     def restart(self, **options: Any) -> None:
         """Simulate a restart of the manager with these options. It loses everything that it held in memory."""
@@ -146,7 +167,7 @@ class Harness(JobActions, LeaseActions):
             api=self.manager_client,
             cache=self.cache,
             recorder=self.events,  # type: ignore[arg-type]
-            metrics=Metrics(),
+            metrics=DeferredMetrics(),
             clock=SkippingClock(self.clock),
             options=Options(runner_image=RUNNER_IMAGE, **self._options),
             slots=JobSlots(self.clock),
@@ -156,7 +177,7 @@ class Harness(JobActions, LeaseActions):
 
     @property
     def metrics(self) -> Metrics:
-        return self.env.metrics
+        return self.env.metrics.completed()
 
     @cached_property
     def reconcilers(self) -> dict[str, WorkloadReconciler]:

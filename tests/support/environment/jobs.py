@@ -52,7 +52,7 @@ class JobActions(StateActions):
 
     def jobs(self, name: str | None = None, *, op: str | None = None, namespace: str = TEAM) -> list[Object]:
         """Return the Jobs of the named object, or of all objects, oldest first."""
-        items = self.client.list(JOB, namespace).items
+        items = self.reader.list(JOB, namespace)
         found = [
             item
             for item in items
@@ -126,7 +126,7 @@ class JobActions(StateActions):
             subresource="status",
         )
         self.record_progress(job, since=format_time(self.clock.now()))
-        return self.client.get(POD, name_of(pod), namespace)
+        return self.reader.get(POD, name_of(pod), namespace)
 
     def record_progress(self, job: Object, **progress: Any) -> None:
         """Record the progress of an apply on the durable inputs Secret, as the runner does."""
@@ -177,7 +177,7 @@ class JobActions(StateActions):
             self.record_progress(job, since=now, ended=True)
         succeeded = outcome == "succeeded"
         exit_code = 0 if succeeded else 1
-        pod = self.client.get(POD, pod_name, namespace)
+        pod = self.reader.get(POD, pod_name, namespace)
         statuses = pod["status"]["containerStatuses"]
         statuses[0]["ready"] = False
         statuses[0]["state"] = {
@@ -296,7 +296,7 @@ class JobActions(StateActions):
     def _push_backup(self, job: Object, kind: str, name: str, namespace: str) -> None:
         serial = annotations_of(job)[storage_keys.RESTORE_SERIAL]
         suffix = names.state_suffix(namespace, kind, name)
-        backup = self.client.get(SECRET, names.state_backup(suffix, int(serial)), namespace)
+        backup = self.reader.get(SECRET, names.state_backup(suffix, int(serial)), namespace)
         self.write_state(kind, name, payload=base64.b64decode(backup["data"]["tfstate"]), namespace=namespace)
 
 

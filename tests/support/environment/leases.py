@@ -22,7 +22,7 @@ class LeaseActions(ObjectActions):
     clock: VirtualClock
 
     def leases(self, namespace: str = TEAM) -> list[str]:
-        return [name_of(item) for item in self.client.list(LEASE, namespace).items]
+        return [name_of(item) for item in self.reader.list(LEASE, namespace)]
 
     def hold_run_lease(
         self,

@@ -25,7 +25,7 @@ from captf_controllers.api.kinds import (
     TERRAFORM_CLUSTER_IDENTITY,
 )
 from captf_controllers.state.protection import discard
-from captf_runtime.client import Client
+from captf_runtime.client import Client, Reader
 from captf_runtime.client.errors import AlreadyExists, NotFound
 from captf_runtime.objects import (
     SECRET,
@@ -40,6 +40,8 @@ class ObjectActions:
     """The methods of ``Harness`` for workload objects, their owners and identities."""
 
     client: Client
+    #: Reads the current objects for the test's assertions.
+    reader: Reader
 
     def create(self, kind: Kind, obj: Object, namespace: str = "") -> Object:
         obj = {"apiVersion": kind.api_version, "kind": kind.kind, **obj}
@@ -48,7 +50,7 @@ class ObjectActions:
         return self.client.create(kind, obj, namespace or obj["metadata"].get("namespace", ""))
 
     def get(self, kind: str, name: str, namespace: str = TEAM) -> Object:
-        return self.client.get(KINDS[kind], name, namespace)
+        return self.reader.get(KINDS[kind], name, namespace)
 
     def find(self, kind: str, name: str, namespace: str = TEAM) -> Object | None:
         try:
@@ -58,7 +60,7 @@ class ObjectActions:
 
     def exists(self, kind: Kind, name: str, namespace: str = TEAM) -> bool:
         try:
-            self.client.get(kind, name, namespace, metadata_only=True)
+            self.reader.get(kind, name, namespace)
         except NotFound:
             return False
         return True

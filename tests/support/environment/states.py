@@ -63,7 +63,7 @@ class StateActions(ObjectActions):
         """Return the serial of the stored state, or 0 if there is no readable state."""
         suffix = names.state_suffix(namespace, kind, name)
         try:
-            found = self.client.get(SECRET, names.state_secret(suffix), namespace)
+            found = self.reader.get(SECRET, names.state_secret(suffix), namespace)
         except NotFound:
             return 0
         data = base64.b64decode(found.get("data", {}).get("tfstate", ""))
@@ -74,8 +74,8 @@ class StateActions(ObjectActions):
 
     def state_secrets(self, kind: str, name: str, namespace: str = TEAM) -> list[Object]:
         suffix = names.state_suffix(namespace, kind, name)
-        return self.client.list(SECRET, namespace, label_selector=names.state_selector(suffix)).items
+        return self.reader.list(SECRET, namespace, label_selector=names.state_selector(suffix))
 
     def backups(self, kind: str, name: str, namespace: str = TEAM) -> list[Object]:
         suffix = names.state_suffix(namespace, kind, name)
-        return self.client.list(SECRET, namespace, label_selector=names.backup_selector(suffix)).items
+        return self.reader.list(SECRET, namespace, label_selector=names.backup_selector(suffix))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +23,7 @@ def test_check_reports_modified_and_stale_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(crds, "DIRECTORY", tmp_path)
+    monkeypatch.setattr(crds, "files", functools.cache(crds.files))
     assert crds.main([]) == 0
     assert crds.main(["--check"]) == 0
     next(iter(tmp_path.glob("*terraformplans.yaml"))).write_text("kind: x\n", encoding="utf-8")
