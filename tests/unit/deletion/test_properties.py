@@ -90,6 +90,10 @@ blockers = st.one_of(
 
 
 side_effects = st.builds(SideEffect, st.sampled_from(sorted(SIDE_EFFECTS)), texts)
+# Hypothesis validates each new strategy, so these are not built again for every example.
+backoffs = st.one_of(st.just(0.0), st.floats(0.001, 600))
+dependent_lists = st.one_of(st.just([]), st.lists(dependents, max_size=6))
+rare_side_effects = st.one_of(st.none(), st.none(), side_effects)
 
 
 @st.composite
@@ -99,12 +103,12 @@ def all_facts(draw: st.DrawFn) -> Facts:
     hold = draw(unreadable) if kind == "held" else draw(unknown_outcome) if kind == "unknown" else None
     foreign = draw(st.sampled_from(("", "", "", "another-uid")))
     failure = draw(failures)
-    backoff = draw(st.one_of(st.just(0.0), st.floats(0.001, 600))) if failure else 0.0
+    backoff = draw(backoffs) if failure else 0.0
     return Facts(
         subject=draw(subjects),
         destroy_succeeded=draw(st.integers(0, 9)) == 0,
         cluster_name=draw(names),
-        dependents=tuple(draw(st.one_of(st.just([]), st.lists(dependents, max_size=6)))),
+        dependents=tuple(draw(dependent_lists)),
         policy=draw(st.sampled_from(("Destroy", "Destroy", "Retain"))),
         adopt_retained=draw(st.booleans()),
         retained_by=foreign,
@@ -112,7 +116,7 @@ def all_facts(draw: st.DrawFn) -> Facts:
         hold=hold,
         abandon=draw(abandons),
         restore=draw(restores),
-        side_effect=draw(st.one_of(st.none(), st.none(), side_effects)),
+        side_effect=draw(rare_side_effects),
         failed_destroy=FAILED._replace(reason=failure, error=draw(texts)) if failure else None,
         destroy_backoff=backoff,
         next_attempt=draw(st.sampled_from(("", "2026-09-25T12:01:00Z"))),
