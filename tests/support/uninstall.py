@@ -47,5 +47,7 @@ def install_missing_crds(harness: Harness) -> None:
 
 def wait_until_crd_is_gone(harness: Harness, kind: Kind) -> None:
     """The API server checks every five seconds whether a terminating CRD still has objects."""
-    eventually(lambda: not harness.exists(CUSTOM_RESOURCE_DEFINITION, kind.resource, ""), timeout=60)
+    eventually(
+        lambda: not harness.exists(CUSTOM_RESOURCE_DEFINITION, kind.resource, ""), timeout=60, pause=0.3
+    )
     harness.server.forget_lists()

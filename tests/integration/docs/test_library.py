@@ -172,7 +172,7 @@ def test_the_examples_are_typed(tmp_path: Path) -> None:
     done = subprocess.run(
         [
             *(sys.executable, "-m", "mypy", "--strict", "--python-version", "3.11"),
-            *("--disable-error-code", "import-untyped", "--cache-dir", str(tmp_path / "cache")),
+            *("--disable-error-code", "import-untyped", "--cache-dir", os.devnull),
             *map(str, files),
         ],
         cwd=tmp_path,

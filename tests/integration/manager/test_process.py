@@ -34,7 +34,7 @@ from captf_runtime.testing.waiting import eventually
 
 NAMESPACE = "captf-system"
 ANY_PORTS = [f"--{flag}=127.0.0.1:0" for flag in ("health-addr", "diagnostics-address", "profiler-address")]
-until = partial(eventually, timeout=120)
+until = partial(eventually, timeout=120, pause=0.1)
 
 #: A module whose Jobs run until the test run ends.
 ENDLESS = "example.com/tests/endless:v1"
