@@ -11,7 +11,7 @@ import http.client
 import json
 import ssl
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, nullcontext
 from dataclasses import dataclass
 
@@ -137,15 +137,16 @@ class SharedPlane(RealControlPlane):
                 written = self._etcd("put", {"key": key, "value": entry["value"]})
                 entry["mod_revision"] = written["header"]["revision"]
 
-    def keep_crds(self, key: bytes) -> None:
-        """Leave the current CRDs installed for later borrowers that pass this key.
+    def keep_crds(self, key: bytes, api_services: Iterable[str]) -> None:
+        """Leave the current CRDs and their APIServices installed for later borrowers that pass this key.
 
         The API server needs seconds of CPU time to load large CRDs, and the controllers would have to restart.
         """
+        services = {_API_SERVICE_PREFIX + name.encode() for name in api_services}
         definitions = {
             name: entry
             for name, entry in self.snapshot().entries.items()
-            if base64.b64decode(name).startswith((_CRD_PREFIX, _API_SERVICE_PREFIX))
+            if (path := base64.b64decode(name)).startswith(_CRD_PREFIX) or path in services
         }
         self.kept_crds, self._baseline = key, ServerSnapshot(self.initial_snapshot.entries | definitions)
 
@@ -240,6 +241,8 @@ def borrow_plane(*, controllers: bool, crds: bytes = b"") -> Iterator[SharedPlan
         plane = SharedPlane(arguments=_ARGUMENTS, controllers=controllers or not only_envtest).__enter__()
         atexit.register(plane.close)
     else:
+        if not controllers:
+            plane.stop_controllers()
         # Restore again, because controllers may have finished writes after the previous restore.
         plane.reset(crds)
     try:

@@ -183,7 +183,7 @@ class ApiServer(Front):
             lambda: services <= set(map(name_of, self._admin.list(_API_SERVICE, metadata_only=True))),
             "the API server has registered the groups of the CRDs",
         )
-        self._plane.keep_crds(key)
+        self._plane.keep_crds(key, services)
 
     def _remove_webhooks(self) -> None:
         """Delete all webhook configurations, and wait until the API server has stopped using them."""
