@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import json
 import signal
+import sys
 from datetime import UTC, datetime
 from typing import Any
 
@@ -148,8 +149,19 @@ def test_upload_never_overwrites_a_newer_state(pod: Pod) -> None:
     assert set(recorded_progress(pod).untracked(())) == {"aws_a.x", "aws_b.y"}
 
 
-@pytest.mark.slow
+#: Starts the runner with a shorter time for the upload after SIGTERM.
+SHORT_GRACE = """
+import sys
+from captf_controllers.runner.state import state_upload
+assert state_upload.UPLOAD_GRACE <= 20
+state_upload.UPLOAD_GRACE = 1.0
+from captf_controllers.runner.cli import main
+sys.exit(main(sys.argv[1:]))
+"""
+
+
 def test_upload_ends_at_the_deadline_and_reports_the_cause(pod: Pod) -> None:
+    pod.image.runner = (sys.executable, "-Sc", SHORT_GRACE)
     process = start(pod, SAVES_LOCALLY)
     pod.server.faults.add(Match(verb="update", resource="secrets", name=BASE), forbidden())
     proceed(pod)
