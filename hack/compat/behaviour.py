@@ -74,29 +74,18 @@ SUITES = {
 }
 
 
-class _Selection:
-    """A pytest plugin that deselects the excluded tests, and in a second run also those that have passed.
-
-    It rejects an exclusion that matches no test.
-    """
+class _Exclusions:
+    """A pytest plugin that deselects the excluded tests, and rejects an exclusion that matches no test."""
 
     def __init__(self, suite: Suite) -> None:
         self._parts = suite.excluded.keys()
-        self._failed: set[str] = set()
 
     def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> None:
         if unused := [part for part in self._parts if not any(part in item.nodeid for item in items)]:
             raise pytest.UsageError(f"these exclusions match no test: {', '.join(unused)}")
-        deselected = [item for item in items if not self._selects(item.nodeid)]
-        config.hook.pytest_deselected(items=deselected)
-        items[:] = [item for item in items if item not in deselected]
-
-    def _selects(self, test: str) -> bool:
-        return test in self._failed if self._failed else not any(part in test for part in self._parts)
-
-    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        if report.failed:
-            self._failed.add(report.nodeid)
+        excluded = [item for item in items if any(part in item.nodeid for part in self._parts)]
+        config.hook.pytest_deselected(items=excluded)
+        items[:] = [item for item in items if item not in excluded]
 
 
 def extract(commit: str, folder: Path) -> None:
@@ -115,20 +104,7 @@ def extract(commit: str, folder: Path) -> None:
 
 
 def run(suite: Suite, folder: Path) -> bool:
-    """Run the tests of a release that was extracted to a folder. Return whether all of them passed.
-
-    A failed test runs a second time. Some released tests have a race, such as a read from a cache that may lag, and
-    they cannot be corrected. An incompatible change fails both times.
-    """
-    selection = _Selection(suite)
-    status = _run_pytest(suite, folder, selection)
-    if status == pytest.ExitCode.TESTS_FAILED:
-        print("Running the failed tests again:", flush=True)
-        status = _run_pytest(suite, folder, selection)
-    return status == pytest.ExitCode.OK
-
-
-def _run_pytest(suite: Suite, folder: Path, selection: _Selection) -> int:
+    """Run the tests of a release that was extracted to a folder. Return whether all of them passed."""
     for name, module in [*sys.modules.items()]:
         if name.partition(".")[0] == "tests" or str(folder.parent) in (vars(module).get("__file__") or ""):
             del sys.modules[name]  # The releases and the checkout have modules of the same names.
@@ -141,7 +117,7 @@ def _run_pytest(suite: Suite, folder: Path, selection: _Selection) -> int:
     # The conftest files of a release set up the provider, whose internals are not public.
     options = ["-q", "--tb=short", "--noconftest", "--import-mode=importlib", "-p", "no:cacheprovider"]
     paths = [str(folder / path) for path in suite.tests]
-    return pytest.main([*options, "-c", str(settings), *paths], plugins=[selection])
+    return pytest.main([*options, "-c", str(settings), *paths], plugins=[_Exclusions(suite)]) == 0
 
 
 def main() -> int:
@@ -152,9 +128,14 @@ def main() -> int:
     failed = []
     with tempfile.TemporaryDirectory() as temporary:
         for version in versions:
+            suite, folder = SUITES[version], Path(temporary, version)
             print(f"The tests of {version}:", flush=True)
-            extract(RELEASES[version], Path(temporary, version))
-            if not run(SUITES[version], Path(temporary, version)):
+            extract(RELEASES[version], folder)
+            if run(suite, folder):
+                continue
+            # Some released tests have a race, such as a read from a cache that may lag, and cannot be corrected.
+            print(f"The tests of {version}, for the second and last time:", flush=True)
+            if not run(suite, folder):
                 failed.append(version)
     if failed:
         print(f"Programs for {', '.join(failed)} no longer work. Restore the behaviour.", file=sys.stderr)

@@ -28,19 +28,15 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from captf_runtime.serving.self_signed import issue
 from captf_runtime.testing.programs import find, install, require
 
 _START_TIMEOUT = 180.0
 _POLL = 0.1
 _LOG_TAIL = 4096
-#: The names in the certificate that kube-apiserver would generate.
-_HOSTS = ("localhost", "127.0.0.1", "10.0.0.1", "kubernetes", "kubernetes.default", "kubernetes.default.svc")
 _LINUX = sys.platform == "linux"
 
 
@@ -215,6 +211,7 @@ class RealControlPlane:
             "--unsafe-no-fsync",
         )
         key = str(self.directory / "service-accounts.key")
+        certificates = self.directory / "certificates"
         self._run(
             "kube-apiserver",
             f"--etcd-servers={etcd_url}",
@@ -223,7 +220,7 @@ class RealControlPlane:
             "--advertise-address=127.0.0.1",
             "--endpoint-reconciler-type=none",
             f"--secure-port={self._port}",
-            f"--cert-dir={self.directory / 'certificates'}",
+            f"--cert-dir={certificates}",
             f"--service-account-key-file={key}",
             f"--service-account-signing-key-file={key}",
             "--service-account-issuer=https://kubernetes.default.svc",
@@ -233,6 +230,9 @@ class RealControlPlane:
             "--allow-privileged=true",
             *self._arguments,
         )
+        certificate = certificates / "apiserver.crt"
+        self._wait("certificate of kube-apiserver", certificate.with_suffix(".key").exists)
+        self.ca_pem = certificate.read_text()
         self._wait("kube-apiserver to be ready", lambda: self._get("/readyz")[0] == 200)
         self._write_kubeconfig()
         if "kube-controller-manager" in self._programs:
@@ -242,20 +242,15 @@ class RealControlPlane:
 
     def _write_credentials(self) -> None:
         from cryptography.hazmat.primitives import serialization
-        from cryptography.hazmat.primitives.asymmetric import ec
+        from cryptography.hazmat.primitives.asymmetric import rsa
 
-        # Elliptic curve keys are much faster to generate and to sign with than RSA keys.
-        pem = ec.generate_private_key(ec.SECP256R1()).private_bytes(
+        key = rsa.generate_private_key(public_exponent=65537, key_size=2048)
+        pem = key.private_bytes(
             serialization.Encoding.PEM,
             serialization.PrivateFormat.TraditionalOpenSSL,
             serialization.NoEncryption(),
         )
         self._write_private("service-accounts.key", pem)
-        key, begin, rest = issue(_HOSTS, datetime.now(UTC)).partition(b"-----BEGIN CERTIFICATE-----")
-        (self.directory / "certificates").mkdir()
-        self._write_private("certificates/apiserver.key", key)
-        self._write_private("certificates/apiserver.crt", begin + rest)
-        self.ca_pem = (begin + rest).decode()
         # An empty fourth column would be read as a group with an empty name.
         rows = [
             f"{user.token},{user.name},{user.name}" + (f',"{",".join(user.groups)}"' if user.groups else "")
