@@ -33,9 +33,9 @@ $(STAMP): requirements.txt pyproject.toml $(VERSION_FILE)
 	@$(HAS_PYTHON)
 	@echo "Setting up $(VENV); this takes about half a minute the first time." >&2
 	@test -x $(BIN)/python || "$(PYTHON)" -m venv $(VENV)
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r hack/setup-requirements.txt
 	@# uv is several times faster than pip, but does not read pip's configuration, such as a private index.
-	@$(BIN)/uv pip install --quiet --python $(BIN)/python --require-hashes -r requirements.txt || { echo "Retrying with pip." >&2; \
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r hack/setup-requirements.txt && \
+	  $(BIN)/uv pip install --quiet --python $(BIN)/python --require-hashes -r requirements.txt || { echo "Retrying with pip." >&2; \
 	  $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r requirements.txt; }
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation --editable .
 	@$(BIN)/python -m compileall -qq -j0 -x '$(NOT_COMPILED)' $(VENV)/lib src tests/support || true
