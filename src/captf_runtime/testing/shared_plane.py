@@ -10,7 +10,6 @@ import base64
 import http.client
 import json
 import ssl
-import threading
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, nullcontext
 from dataclasses import dataclass
@@ -45,7 +44,6 @@ _TRANSACTION_LIMIT = 128
 _PROBE = Kind("", "v1", "PodTemplate", "podtemplates")
 
 _idle: list[SharedPlane] = []
-_idle_lock = threading.Lock()
 
 
 @dataclass(frozen=True, slots=True, init=False)
@@ -233,9 +231,10 @@ def borrow_plane(*, controllers: bool, crds: bytes = b"") -> Iterator[SharedPlan
     A caller that needs no controllers also works without kube-controller-manager, which setup-envtest lacks.
     The control plane has no CRDs, unless an earlier borrower passed the key `crds` to `keep_crds`.
     """
-    with _idle_lock:
-        _idle.sort(key=lambda idle: idle.kept_crds == crds)
-        plane = _idle.pop() if _idle else None
+    try:
+        plane = _idle.pop()
+    except IndexError:
+        plane = None
     if plane is None:
         only_envtest = find("kube-apiserver") is not None and find("kube-controller-manager") is None
         plane = SharedPlane(arguments=_ARGUMENTS, controllers=controllers or not only_envtest).__enter__()
@@ -249,5 +248,4 @@ def borrow_plane(*, controllers: bool, crds: bytes = b"") -> Iterator[SharedPlan
         yield plane
     finally:
         plane.reset(crds)
-        with _idle_lock:
-            _idle.append(plane)
+        _idle.append(plane)

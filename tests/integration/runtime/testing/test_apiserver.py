@@ -143,7 +143,9 @@ def test_restoring_a_snapshot_produces_watch_events(api_server: ApiServer) -> No
     assert watch.events(2) == [("DELETED", "new"), ("ADDED", "old")]
 
 
-def test_crds_of_an_earlier_server_are_served_again_without_their_objects() -> None:
+@pytest.mark.parametrize("changed", [False, True])
+def test_crds_of_an_earlier_server_are_served_again_without_their_objects(changed: bool) -> None:
+    """Unchanged CRDs stay installed. After a change they are removed, and the next server copies them into etcd."""
     gadgets = json.loads(json.dumps(WIDGETS).replace("idget", "adget"))
     uids = set()
     for _ in range(3):
@@ -152,8 +154,14 @@ def test_crds_of_an_earlier_server_are_served_again_without_their_objects() -> N
             Client.from_config(kubeconfig=server.kubeconfig()) as client,
         ):
             client.create(WIDGET, {"metadata": {"name": "only"}}, "default")
-            uids.add(client.get(CUSTOM_RESOURCE_DEFINITION, name_of(WIDGETS))["metadata"]["uid"])
-    assert len(uids) == 1, "the CRD should be copied, not created again"
+            crd = client.get(CUSTOM_RESOURCE_DEFINITION, name_of(WIDGETS))
+            assert not labels_of(crd)
+            uids.add(crd["metadata"]["uid"])
+            if changed:
+                client.patch(
+                    CUSTOM_RESOURCE_DEFINITION, name_of(crd), {"metadata": {"labels": {"used": "yes"}}}
+                )
+    assert len(uids) == 1, "the CRD should not be created again"
 
 
 def test_terminating_namespace_accepts_objects_right_after_a_restore() -> None:
