@@ -136,9 +136,10 @@ class SharedPlane(RealControlPlane):
                 entry["mod_revision"] = written["header"]["revision"]
 
     def keep_crds(self, key: bytes, api_services: Iterable[str]) -> None:
-        """Leave the current CRDs and their APIServices installed for later borrowers that pass this key.
+        """Make `reset` leave the current CRDs and their APIServices installed while it is called with this key.
 
-        The API server needs seconds of CPU time to load large CRDs, and the controllers would have to restart.
+        The key identifies the list of CRDs. Reinstalling large CRDs would cost the API server seconds of CPU time, and
+        the controllers would have to restart.
         """
         services = {_API_SERVICE_PREFIX + name.encode() for name in api_services}
         definitions = {
@@ -151,10 +152,11 @@ class SharedPlane(RealControlPlane):
     def reset(self, crds: bytes) -> None:
         """Restore the contents of a new cluster. The kept CRDs stay if they have this key and no CRD has changed."""
         kept = {key: entry["mod_revision"] for key, entry in self._baseline.entries.items()}
-        if crds != self.kept_crds or _only_crds(self._revisions()) != _only_crds(kept):
+        installed = _only_crds(self._revisions())
+        if crds != self.kept_crds or installed != _only_crds(kept):
             # A garbage collector that still knew the removed kinds would delete objects in the next test whose owner
             # references name them.
-            if self.kept_crds or _only_crds(self._revisions()):
+            if self.kept_crds or installed:
                 self.stop_controllers()
             self.kept_crds, self._baseline = b"", self.initial_snapshot
         self.restore(self._baseline)
@@ -229,7 +231,7 @@ def borrow_plane(*, controllers: bool, crds: bytes = b"") -> Iterator[SharedPlan
     """Provide a control plane for exclusive use. A new one is started only if none is idle.
 
     A caller that needs no controllers also works without kube-controller-manager, which setup-envtest lacks.
-    The control plane has no CRDs, unless an earlier borrower passed the key `crds` to `keep_crds`.
+    The control plane has no CRDs, unless `keep_crds` was called on it with the key `crds`.
     """
     try:
         plane = _idle.pop()
