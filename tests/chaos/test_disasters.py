@@ -13,6 +13,7 @@ from tests.chaos.actions import run_normally
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
 from tests.support.cluster_backup import RestoreOptions, Tool
+from tests.support.environment import KINDS
 
 
 @pytest.mark.parametrize("ending", get_args(actions.OutageEnding))
@@ -41,6 +42,12 @@ def test_crd_deletion_destroys_nothing(env: CheckedEnvironment, ref: ObjectRef) 
     run_normally(env, 2)
     assert env.has_finalizer(ref)
     assert env.cloud.tracked(ref)
+    assert (env.status_and_reason(*ref, "Paused"), env.jobs(op="destroy")) == ("True/CRDDeleted", [])
+    message = env.condition(*ref, "Deleting")["message"]
+    assert f"the CRD {KINDS[ref.kind].resource} is terminating" in message
+    assert "spec.deletionPolicy: Retain" in message
+    assert "spec.adoptRetainedState: true" in message
+    assert len(env.events.of("CRDDeleted")) == 1
 
 
 def test_restore_with_old_owner_uids_destroys_nothing(env: CheckedEnvironment) -> None:

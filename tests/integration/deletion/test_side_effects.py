@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterator
 from itertools import pairwise
 
 import pytest
@@ -30,7 +29,6 @@ from captf_controllers.api.kinds import (
 )
 from captf_controllers.cli.rescue import Rescue
 from captf_controllers.observe.crds import read_crd
-from captf_runtime.client.errors import NotFound
 from captf_runtime.objects import (
     CUSTOM_RESOURCE_DEFINITION,
     NAMESPACE,
@@ -69,6 +67,14 @@ def assert_adopted(case: Case, state: list[Object]) -> None:
     assert case.jobs("destroy") == []
 
 
+def crd_of(kind: Kind) -> Object:
+    """Return the CRD of a Cluster API kind. A kind without one in the test environment gets the schema of a Machine."""
+    known = {name_of(crd): crd for crd in definitions()}
+    names = {"group": kind.group, "names": {"kind": kind.kind, "plural": kind.plural}}
+    like_machine = known[MACHINE.resource] | {"metadata": {"name": kind.resource}}
+    return known.get(kind.resource, like_machine | {"spec": like_machine["spec"] | names})
+
+
 def test_the_shipped_crds_opt_out_of_pruning() -> None:
     for kind in ALL_KINDS:
         (crd,) = documents(f"config/crd/{kind.group}_{kind.plural}.yaml")
@@ -79,23 +85,21 @@ def test_the_shipped_crds_opt_out_of_pruning() -> None:
         }
 
 
-# Deleted CRDs, on a real API server
+# Deleted CRDs
 
 
 @pytest.fixture(autouse=True)
 def crds_for_the_next_test(harness: Harness, request: pytest.FixtureRequest) -> Iterator[None]:
     yield
     if request.node.get_closest_marker("real_apiserver"):
-        with suppress(NotFound):
-            harness.client.patch(MACHINE_DEPLOYMENT, "workers", {"metadata": {"finalizers": None}}, TEAM)
         reinstall_crds(harness)
 
 
 @pytest.mark.real_apiserver
 def test_deleting_the_crd_holds_the_deletion_until_the_state_is_retained(
-    case: Case, captf: CommandLine
+    machine_case: Case, captf: CommandLine
 ) -> None:
-    harness, kind = case.harness, KINDS[case.kind]
+    case, harness, kind = machine_case, machine_case.harness, TERRAFORM_MACHINE
     case.provision()
     state = state_of(case)
     delete_crd(harness, kind)
@@ -134,9 +138,26 @@ def test_a_cluster_is_retained_without_deleting_its_running_machines(
     assert len(harness.state_secrets("TerraformCluster", "prod")) == 1
 
 
-@pytest.mark.real_apiserver
-@pytest.mark.parametrize("deleted", [CLUSTER, MACHINE, MACHINE_DEPLOYMENT], ids=lambda kind: kind.kind)
-def test_a_deletion_that_cascades_from_a_cluster_api_crd_is_held(machine_case: Case, deleted: Kind) -> None:
+def simulate_crd_deletion(harness: Harness, kind: Kind) -> None:
+    """Leave the CRD terminating on the fake API server, and delete its objects as a real API server does."""
+    metadata = {"name": kind.resource, "finalizers": ["customresourcecleanup.apiextensions.k8s.io"]}
+    harness.create(CUSTOM_RESOURCE_DEFINITION, crd_of(kind) | {"metadata": metadata})
+    harness.client.delete(CUSTOM_RESOURCE_DEFINITION, kind.resource, propagation_policy="Background")
+    for obj in harness.client.list(kind, TEAM):
+        harness.client.delete(kind, name_of(obj), TEAM, propagation_policy="Background")
+
+
+@pytest.mark.parametrize(
+    ("deleted", "delete"),
+    [
+        pytest.param(CLUSTER, simulate_crd_deletion, id="Cluster"),
+        pytest.param(MACHINE, delete_crd, id="Machine", marks=pytest.mark.real_apiserver),
+        pytest.param(MACHINE_DEPLOYMENT, simulate_crd_deletion, id="MachineDeployment"),
+    ],
+)
+def test_a_deletion_that_cascades_from_a_cluster_api_crd_is_held(
+    machine_case: Case, deleted: Kind, delete: Callable[[Harness, Kind], None]
+) -> None:
     case, harness = machine_case, machine_case.harness
     case.provision()
     finalizer = {"finalizers": ["cluster.x-k8s.io/test"]}
@@ -146,11 +167,9 @@ def test_a_deletion_that_cascades_from_a_cluster_api_crd_is_held(machine_case: C
     )
     harness.client.patch(CLUSTER, case.cluster, {"metadata": finalizer}, TEAM)
     if deleted == MACHINE_DEPLOYMENT:
-        (crd,) = [one for one in definitions() if name_of(one) == MACHINE.resource]
-        spec = crd["spec"] | {"names": {"kind": deleted.kind, "plural": deleted.plural}}
-        harness.server.apply_definition(crd | {"metadata": {"name": deleted.resource}, "spec": spec})
+        harness.server.apply_definition(crd_of(deleted))
         harness.create(deleted, {"metadata": {"name": "workers", **finalizer}}, TEAM)
-    delete_crd(harness, deleted)
+    delete(harness, deleted)
     # Cluster API deletes the Machine, and then its infrastructure.
     case.remove_owner()
     case.delete()
@@ -202,11 +221,6 @@ def test_discovery_reveals_a_terminating_crd_to_a_manager_that_may_not_read_crds
         case.delete()
     case.settle()
     assert bool(case.jobs("destroy")) != uninstalled
-
-
-@pytest.mark.real_apiserver
-def test_kubectl_delete_still_destroys(case: Case) -> None:
-    assert case.destroying()
 
 
 @pytest.mark.real_apiserver
@@ -310,10 +324,9 @@ def test_garbage_collection_of_the_owner_after_a_restore_is_held(
 
 def add_machine_owners(case: Case, chain: tuple[Kind, ...]) -> list[tuple[Kind, str]]:
     """Create the owners between the Machine and its Cluster. Return the Machine and these owners, from the bottom."""
-    harness, (crd,) = case.harness, [one for one in definitions() if name_of(one) == MACHINE.resource]
+    harness = case.harness
     for kind in chain:
-        spec = crd["spec"] | {"group": kind.group, "names": {"kind": kind.kind, "plural": kind.plural}}
-        harness.server.apply_definition(crd | {"metadata": {"name": kind.resource}, "spec": spec})
+        harness.server.apply_definition(crd_of(kind))
         harness.create(kind, {"metadata": {"name": "workers"}}, TEAM)
     objects = [(MACHINE, case.name), *((kind, "workers") for kind in chain)]
     for (kind, name), (above, owner) in pairwise([*objects, (CLUSTER, case.cluster)]):

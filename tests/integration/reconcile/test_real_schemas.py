@@ -15,27 +15,25 @@ from captf_controllers.api.kinds import TERRAFORM_MACHINE
 pytestmark = pytest.mark.real_apiserver
 
 
-def test_lifecycle_with_a_failed_destroy_is_accepted(case: Case) -> None:
-    case.provision()
+def test_lifecycle_with_an_adoption_and_a_failed_destroy_is_accepted(case: Case) -> None:
+    case.provision(deletionPolicy="Retain")
     assert case.status_and_reason("Ready").startswith("True/")
-    case.delete()
+    case.delete(keep=False)
     case.reconcile()
+
+    case.harness.add(case.kind, case.name, cluster=case.cluster, adoptRetainedState=True)
+    case.settle()
+    case.settle()
+    assert case.status_and_reason("StateReadable") == "True/StateRead"
+
+    case.delete()
+    assert case.reconcile() == 60
     case.advance(case.fail()[0])
     assert case.status_and_reason("ApplyJobSucceeded") == "False/DestroyFailed"
     case.reconcile()
     case.end()
     case.reconcile()
     assert case.released
-
-
-def test_retain_and_adopt_are_accepted(case: Case) -> None:
-    case.provision(deletionPolicy="Retain")
-    case.delete(keep=False)
-    case.reconcile()
-    case.harness.add(case.kind, case.name, cluster=case.cluster, adoptRetainedState=True)
-    case.settle()
-    case.settle()
-    assert case.status_and_reason("StateReadable") == "True/StateRead"
 
 
 def test_fixture_detects_a_pruned_field(machine_case: Case) -> None:
