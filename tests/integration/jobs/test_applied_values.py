@@ -91,8 +91,11 @@ def finish_running_jobs(case: Case) -> None:
 
 
 def provision(case: Case, **spec: Any) -> None:
-    case.add(**spec)
-    finish_running_jobs(case)
+    def build() -> None:
+        case.add(**spec)
+        finish_running_jobs(case)
+
+    case.harness.cached_setup(f"{case.kind} {spec} without a running Job", build)
     assert case.status_and_reason("Ready").startswith("True")
 
 

@@ -8,7 +8,7 @@ import pytest
 from tests.support import situations
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM
-from tests.support.steps import do, inject
+from tests.support.steps import do, inject, run_steps
 
 from captf_controllers.api import names
 from captf_controllers.cli.screens.object_status import status_summary
@@ -124,8 +124,7 @@ def finish_jobs(case: Case) -> None:
 def test_conditions_recover_once_their_cause_is_gone(machine_case: Case, kind: str, problem: str) -> None:
     case = Case(machine_case.harness, kind)
     case.provision()
-    drift_check()(case)
-    finish_jobs(case)
+    case.harness.cached_setup("a drift check", lambda: run_steps(case, drift_check(), finish_jobs))
     healthy = conditions(case)
     cure = (OF_EVERY_KIND | OF_CLUSTERS_AND_POOLS)[problem](case)
     case.settle()
