@@ -9,12 +9,10 @@ from __future__ import annotations
 
 import base64
 import copy
-import functools
 import gzip
 import json
 import time
 import tracemalloc
-import zlib
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -431,7 +429,7 @@ def test_forged_secrets_are_tolerated(
 @pytest.mark.parametrize("kind", sorted(KINDS))
 def test_gzip_bomb_is_rejected_with_bounded_memory(shared_environment: Harness, kind: str) -> None:
     harness, name = reset_to_provisioned(shared_environment, kind), NAMES[kind]
-    bomb = gzip_bomb(MAX_STATE_BYTES * 16)
+    bomb = state_secrets.gzip_bomb(MAX_STATE_BYTES * 16)
     assert len(bomb) < 1024 * 1024
     harness.write_state(kind, name, payload=bomb)
     harness.delete(kind, name)
@@ -443,15 +441,6 @@ def test_gzip_bomb_is_rejected_with_bounded_memory(shared_environment: Harness, 
         tracemalloc.stop()
     assert peak < 6 * MAX_STATE_BYTES, f"{peak / 2**20:.0f} MiB"
     assert harness.status_and_reason(kind, name, "StateReadable") == "False/StateCorrupt"
-
-
-@functools.cache
-def gzip_bomb(size: int) -> bytes:
-    """Return a gzip stream that decompresses to `size` bytes, without allocating that much memory."""
-    compressor = zlib.compressobj(9, zlib.DEFLATED, 31)
-    block = b"0" * (1 << 20)
-    parts = [compressor.compress(block) for _ in range(size >> 20)]
-    return b"".join([*parts, compressor.flush()])
 
 
 @pytest.mark.slow

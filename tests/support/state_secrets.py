@@ -5,6 +5,8 @@ from __future__ import annotations
 import base64
 import gzip
 import json
+import struct
+import zlib
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -44,6 +46,18 @@ def document(
 def payload(content: bytes) -> bytes:
     """Return the content as the backend compresses it."""
     return gzip.compress(content, mtime=0)
+
+
+def gzip_bomb(size: int) -> bytes:
+    """Return a valid gzip stream of `size` bytes, a multiple of 1 MiB. Only one block is allocated and compressed."""
+    block, checksum = b" " * (1 << 20), 0
+    compressor = zlib.compressobj(9, zlib.DEFLATED, -zlib.MAX_WBITS)
+    # After a full flush, the compressed block does not refer to earlier data and can be repeated.
+    compressed = compressor.compress(block) + compressor.flush(zlib.Z_FULL_FLUSH)
+    for _ in range(size >> 20):
+        checksum = zlib.crc32(block, checksum)
+    header, trailer = payload(b"")[:10], struct.pack("<II", checksum, size)
+    return header + compressed * (size >> 20) + compressor.flush() + trailer
 
 
 def chunks_of(data: bytes, size: int) -> list[bytes]:

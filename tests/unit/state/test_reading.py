@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.support.examples import examples
-from tests.support.state_secrets import SUFFIX, chunks_of, document, payload, secret, state_secrets
+from tests.support.state_secrets import SUFFIX, chunks_of, document, gzip_bomb, payload, secret, state_secrets
 
 from captf_controllers.state.parsing import (
     CHUNK_BYTES,
@@ -234,13 +234,13 @@ def test_the_limit_on_the_decompressed_size_is_inclusive() -> None:
 
 
 def test_a_decompression_bomb_costs_little() -> None:
-    stream = zlib.compressobj(9, zlib.DEFLATED, zlib.MAX_WBITS | 16)
-    bomb = b"".join(stream.compress(b" " * 1_000_000) for _ in range(150)) + stream.flush()
+    bomb = gzip_bomb(MAX_STATE_BYTES * 16)
     tracemalloc.start()
     reading = classify(SUFFIX, state_secrets([bomb]))
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert reading.problem is StateProblem.CORRUPT
+    assert str(MAX_STATE_BYTES) in reading.message
     assert peak < 4 * MAX_STATE_BYTES
 
 
