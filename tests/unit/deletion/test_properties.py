@@ -508,27 +508,27 @@ snapshots = st.builds(
 class TestLiveObjects:
     @settings(max_examples=examples(300))
     @given(snapshots)
-    def test_a_live_object_is_never_destroyed_and_a_held_one_never_applied(self, snapshot):
+    def test_every_decision_follows_the_rules(self, snapshot):
+        """The rules share their examples, because generating a snapshot takes much longer than checking it."""
         decided = live.decide(snapshot)
+        self.assert_never_destroyed_and_not_applied_while_held(snapshot, decided)
+        self.assert_deterministic_and_requeued_in_finite_time(snapshot, decided)
+        self.assert_nothing_runs_without_its_approval(snapshot, decided)
+
+    def assert_never_destroyed_and_not_applied_while_held(self, snapshot, decided):
         assert decided.operation != "destroy"
         if snapshot.held:
             assert decided.operation == ("restore" if snapshot.restore else None)
             assert decided.operation or decided.requeue_after == 60
 
-    @settings(max_examples=examples(300))
-    @given(snapshots)
-    def test_a_decision_is_deterministic_and_requeues_in_finite_time(self, snapshot):
-        decided = live.decide(snapshot)
+    def assert_deterministic_and_requeued_in_finite_time(self, snapshot, decided):
         assert decided == live.decide(copy.deepcopy(snapshot))
         assert 0 <= decided.requeue_after < 10**7
         if decided.operation is not None:
             assert decided.requeue_after == 0
             assert snapshot.restore or not snapshot.backoff.get(decided.operation)
 
-    @settings(max_examples=examples(300))
-    @given(snapshots)
-    def test_nothing_that_needs_an_approval_runs_without_it(self, snapshot):
-        decided = live.decide(snapshot)
+    def assert_nothing_runs_without_its_approval(self, snapshot, decided):
         plan = snapshot.approval.plan
         if decided.plan is not None or decided.allow_deletes:
             assert plan is not None
