@@ -36,10 +36,15 @@ def load(program: str):
         from captf_controllers.runner.cli import main
 
         return main
+    import kubernetes.config.kube_config  # noqa: F401
+
+    if program == "manager":
+        import captf_controllers.manager.wiring
+        from captf_controllers.manager.main import main
+
+        return lambda arguments: main(arguments, prog_name="captf-manager")
     import importlib
     import pkgutil
-
-    import kubernetes.config.kube_config  # noqa: F401
 
     import captf_controllers.cli.captf
 

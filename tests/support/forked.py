@@ -1,4 +1,4 @@
-"""Starts the runner or `captf` as a fork of a process that has imported it, because imports dominate a short run."""
+"""Starts the runner, the manager or `captf` as a fork of a process that has imported it, to save the imports."""
 
 from __future__ import annotations
 
@@ -10,18 +10,23 @@ import signal
 import subprocess
 import sys
 import tempfile
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from typing import IO
 
 from tests.support import fork_server
 from tests.support.paths import REPOSITORY
+
+#: A server outlives the test that starts it, and that test may have its own temporary directory.
+_TEMPORARY = tempfile.gettempdir()
 
 
 @functools.cache
 def _server(program: str, _number: int = 0) -> str:
     """Start a fork server and return the path of its socket. Each server has its own hash seed."""
-    folder = tempfile.mkdtemp(prefix="captf-fork-")
+    folder = tempfile.mkdtemp(prefix="captf-fork-", dir=_TEMPORARY)
     atexit.register(shutil.rmtree, folder)
     path = os.path.join(folder, "socket")
     process = subprocess.Popen(
@@ -48,27 +53,16 @@ def captf_command() -> list[str]:
     return [sys.executable, "-IS", fork_server.__file__, "run", _server("captf")]
 
 
-class ForkedRunner:
-    """A runner process, with the part of the interface of `subprocess.Popen` that the tests use.
-
-    With `capture`, `stdout` and `stderr` are pipes in text mode. Otherwise the runner writes to the test's output.
-    """
+class ForkedProcess:
+    """A forked program, with the part of the interface of `subprocess.Popen` that the tests use."""
 
     def __init__(
-        self, arguments: list[str], environ: dict[str, str], cwd: Path, *, capture: bool, server: int
+        self, server: str, arguments: list[str], environ: dict[str, str], cwd: Path, outputs: Sequence[int]
     ) -> None:
         self.returncode: int | None = None
-        if capture:
-            readers, outputs = zip(os.pipe(), os.pipe(), strict=True)
-            self.stdout, self.stderr = map(os.fdopen, readers)
-        else:
-            outputs = (os.dup(1), os.dup(2))
-        streams = [os.open(os.devnull, os.O_RDONLY), *outputs]
-        self._connection = fork_server.request(
-            _server("runner", server), arguments, environ, str(cwd), streams
-        )
-        for stream in streams:
-            os.close(stream)
+        with open(os.devnull, "rb") as stdin:
+            streams = [stdin.fileno(), *outputs]
+            self._connection = fork_server.request(server, arguments, environ, str(cwd), streams)
         self.pid = fork_server.receive(self._connection)
 
     def poll(self) -> int | None:
@@ -79,19 +73,12 @@ class ForkedRunner:
     def wait(self, timeout: float | None = None) -> int:
         if self.returncode is None:
             self._connection.settimeout(timeout)
-            self.returncode = fork_server.receive(self._connection)
+            try:
+                self.returncode = fork_server.receive(self._connection)
+            except TimeoutError:
+                raise subprocess.TimeoutExpired(f"process {self.pid}", timeout or 0) from None
             self._connection.close()
         return self.returncode
-
-    def communicate(self, timeout: float | None = None) -> tuple[str, str]:
-        """Return the remaining output. After the timeout, kill the runner and raise `TimeoutError`."""
-        with self.stdout, self.stderr, ThreadPoolExecutor(2) as threads:
-            stdout, stderr = threads.submit(self.stdout.read), threads.submit(self.stderr.read)
-            try:
-                self.wait(timeout)
-            finally:
-                self.kill()
-        return stdout.result(), stderr.result()
 
     def send_signal(self, number: int) -> None:
         if self.poll() is None:
@@ -103,3 +90,38 @@ class ForkedRunner:
 
     def kill(self) -> None:
         self.send_signal(signal.SIGKILL)
+
+
+class ForkedRunner(ForkedProcess):
+    """A runner process.
+
+    With `capture`, `stdout` and `stderr` are pipes in text mode. Otherwise the runner writes to the test's output.
+    """
+
+    def __init__(
+        self, arguments: list[str], environ: dict[str, str], cwd: Path, *, capture: bool, server: int
+    ) -> None:
+        if capture:
+            readers, outputs = zip(os.pipe(), os.pipe(), strict=True)
+            self.stdout, self.stderr = map(os.fdopen, readers)
+        else:
+            outputs = (os.dup(1), os.dup(2))
+        super().__init__(_server("runner", server), arguments, environ, cwd, outputs)
+        for output in outputs:
+            os.close(output)
+
+    def communicate(self, timeout: float | None = None) -> tuple[str, str]:
+        """Return the remaining output. After the timeout, kill the runner and raise `TimeoutExpired`."""
+        with self.stdout, self.stderr, ThreadPoolExecutor(2) as threads:
+            stdout, stderr = threads.submit(self.stdout.read), threads.submit(self.stderr.read)
+            try:
+                self.wait(timeout)
+            finally:
+                self.kill()
+        return stdout.result(), stderr.result()
+
+
+def fork_manager(command: list[str], *, stdout: IO[bytes], env: dict[str, str], **_: object) -> ForkedProcess:
+    """Start the manager with the arguments that `LocalEnvironment` passes to `subprocess.Popen`."""
+    assert command[:3] == [sys.executable, "-m", "captf_controllers.manager.main"]
+    return ForkedProcess(_server("manager"), command[3:], env, Path.cwd(), [stdout.fileno()] * 2)

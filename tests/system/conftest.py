@@ -4,21 +4,34 @@ from __future__ import annotations
 
 import re
 import shutil
+import subprocess
 from collections.abc import Iterator
 from hashlib import sha256
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+from tests.support.forked import fork_manager
 from tests.system import tenant as tenants
 from tests.system.cloud import Cloud
 from tests.system.tenant import Tenant
 
+from captf_controllers.localenv import environment
 from captf_controllers.localenv.environment import MODULES, LocalEnvironment, find_runtime
 
 ADDITIONS = Path(__file__).with_name("modules")
-LARGE_CLUSTER = "example.com/tests/large-cluster:v1"
 LEAKING_MACHINE = "example.com/tests/leaking-machine:v1"
 MEMBER_POOL = "example.com/tests/member-pool:v1"
+
+
+@pytest.fixture(scope="module", autouse=True)
+def forked_managers() -> Iterator[None]:
+    """Fork each manager that this process starts, which saves two CPU seconds of imports."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(
+            environment, "subprocess", SimpleNamespace(**vars(subprocess) | {"Popen": fork_manager})
+        )
+        yield
 
 
 @pytest.fixture(scope="module")
@@ -28,7 +41,6 @@ def images(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     for reference, role, additions in (
         (tenants.CLOUD_CLUSTER, "cluster", ["servers.tf"]),
         (tenants.CLOUD_MACHINE, "machine", ["servers.tf"]),
-        (LARGE_CLUSTER, "cluster", ["ballast.tf", "exports_override.tf"]),
         (LEAKING_MACHINE, "machine", ["leak.tf"]),
         (MEMBER_POOL, "machinepool", ["members.tf", "members_override.tf"]),
     ):
@@ -57,7 +69,7 @@ def rbac_denials(local_env: LocalEnvironment) -> list[str]:
 def tenant(local_env: LocalEnvironment, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Tenant]:
     """Create a namespace and a simulated cloud for the test, and start the manager if necessary."""
     if local_env.manager is None:
-        local_env.start_manager()
+        local_env.start_manager("--diagnostics-address=127.0.0.1:0")
     title = re.sub("[^a-z0-9]+", "-", request.node.name.removeprefix("test_"))[:40]
     namespace = f"{title}-{sha256(request.node.nodeid.encode()).hexdigest()[:6]}"
     tenant = Tenant(local_env, namespace, Cloud(tmp_path / "cloud"))

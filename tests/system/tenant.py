@@ -21,7 +21,7 @@ from click.testing import CliRunner
 from tests.system.cloud import Cloud
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names, storage_keys
+from captf_controllers.api import names
 from captf_controllers.api.kinds import (
     CLUSTER,
     MACHINE,
@@ -35,7 +35,6 @@ from captf_controllers.jobs.views import JobView, view_job
 from captf_controllers.localenv import manifests
 from captf_controllers.localenv.environment import LocalEnvironment
 from captf_controllers.localenv.status import condition, leftovers, provisioned
-from captf_controllers.state.protection import discard
 from captf_runtime.client.errors import AlreadyExists, NotFound
 from captf_runtime.objects import (
     EVENTS_V1,
@@ -288,9 +287,6 @@ class Workload:
         """Change some of the variables."""
         self.patch({"spec": {"variables": variables}})
 
-    def abandon(self) -> None:
-        self.annotate(keys.ABANDON_INFRASTRUCTURE, self.uid)
-
     def restore(self, serial: int) -> None:
         self.annotate(keys.RESTORE_STATE, str(serial))
 
@@ -343,9 +339,6 @@ class Workload:
             "is provisioned and Ready",
         )
 
-    def wait_observed(self) -> None:
-        self.wait(lambda obj: current_status(obj, "Ready"), "has observed its current generation")
-
     def wait_applied(self) -> None:
         self.wait(lambda obj: current_status(obj, "InputsApplied") == "True", "has applied its spec")
 
@@ -362,18 +355,6 @@ class Workload:
 
     # Stored data
 
-    def state_secrets(self) -> list[Object]:
-        selector = f"{labels.TFSTATE_SECRET_SUFFIX}={self.suffix}"
-        return self.tenant.client.list(SECRET, self.tenant.namespace, label_selector=selector).items
-
-    def backups(self) -> dict[int, list[Object]]:
-        """Return the backup Secrets by serial."""
-        selector = f"{labels.STATE_BACKUP_SUFFIX}={self.suffix}"
-        found: dict[int, list[Object]] = {}
-        for secret in self.tenant.client.list(SECRET, self.tenant.namespace, label_selector=selector).items:
-            found.setdefault(int(annotations_of(secret)[storage_keys.STATE_BACKUP_SERIAL]), []).append(secret)
-        return found
-
     def retainable_secrets(self) -> list[Object]:
         """Return the Secrets that Retain keeps: the state, the backups and the inputs."""
         namespace = self.tenant.namespace
@@ -386,8 +367,3 @@ class Workload:
             for secret in self.tenant.client.list(SECRET, namespace).items
             if self.suffix in labels_of(secret).values() or name_of(secret) in own
         ]
-
-    def delete_state(self) -> None:
-        """Delete the state Secrets, as a user might by mistake."""
-        for secret in self.state_secrets():
-            discard(self.tenant.client, self.tenant.namespace, name_of(secret))

@@ -1,4 +1,4 @@
-"""Tests of how failed, interrupted and killed runs are reported and retried."""
+"""Tests of how CAPTF reports and recovers from failed, interrupted and killed runs, and from mistakes with states."""
 
 from __future__ import annotations
 
@@ -8,13 +8,20 @@ import re
 from urllib.request import urlopen
 
 import pytest
-from tests.system.conftest import LEAKING_MACHINE
-from tests.system.tenant import Tenant
+from tests.system.conftest import LEAKING_MACHINE, MEMBER_POOL
+from tests.system.tenant import Tenant, Workload
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names, storage_keys
-from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY, WORKLOAD_KINDS
+from captf_controllers.api.kinds import (
+    MACHINE_POOL,
+    TERRAFORM_CLUSTER_IDENTITY,
+    TERRAFORM_MACHINE_POOL,
+    TERRAFORM_MACHINE_POOL_MACHINE,
+    WORKLOAD_KINDS,
+)
 from captf_controllers.localenv import manifests
+from captf_controllers.localenv.status import condition
 from captf_runtime.objects import (
     CONFIG_MAP,
     EVENTS_V1,
@@ -37,8 +44,8 @@ BOOTSTRAP = "marker-of-the-bootstrap-data-77b0"
 
 def test_module_error_is_reported_without_secrets(tenant: Tenant) -> None:
     """The module prints its credentials, its bootstrap data and a variable from a Secret."""
-    tenant.local_env.stop_manager()
-    manager = tenant.local_env.start_manager("--diagnostics-address=127.0.0.1:0")
+    manager = tenant.local_env.manager
+    assert manager is not None
     namespace = tenant.namespace
     tenant.ensure(SECRET, manifests.secret(namespace, manifests.SYSTEM_NAMESPACE, {"DEMO_TOKEN": TOKEN}))
     identity = manifests.identity()
@@ -91,8 +98,8 @@ def test_a_failed_plan_is_quoted_and_needs_no_destroy(tenant: Tenant) -> None:
     assert all(note.startswith("Created apply Job") for note in created)
 
 
-def test_tainted_resource_of_a_first_apply_is_replaced_without_approval(tenant: Tenant) -> None:
-    """The server whose creation failed is tainted in the state, so the retry has to replace it."""
+def test_failed_apply_and_failed_destroy_continue_after_their_backoff(tenant: Tenant) -> None:
+    """The server whose creation failed is tainted in the state, so the retry replaces it without approval."""
     tenant.cloud.reject("create", 1)
     cluster = tenant.cluster()
     cluster.wait_condition("ApplyJobSucceeded", "False/ApplyFailed")
@@ -100,6 +107,26 @@ def test_tainted_resource_of_a_first_apply_is_replaced_without_approval(tenant: 
     cluster.backdate_jobs(60)
     cluster.wait_ready()
     assert len(tenant.cloud.servers()) == 2
+
+    tenant.cloud.reject("destroy", 1, "the server is protected against deletion")
+    cluster.delete()
+    failed = cluster.wait_condition("ApplyJobSucceeded", "False/DestroyFailed")
+    assert "Error: local-exec provisioner error" in failed
+    assert "the server is protected against deletion" in failed
+    assert "terraform_data.server[1]" in failed
+    assert "spec.deletionPolicy: Retain" in failed
+    assert tenant.cloud.servers() == [f"{tenant.namespace}.demo.1"], "the other server must be destroyed"
+
+    tenant.cloud.allow("destroy", 1)
+    cluster.backdate_jobs(60)
+    cluster.wait_deleted()
+    assert tenant.cloud.servers() == []
+    destroyed = tenant.cloud.calls("destroy")
+    assert destroyed.count(f"{tenant.namespace}.demo.0") == 1, (
+        "a destroyed server must not be destroyed again"
+    )
+    assert destroyed.count(f"{tenant.namespace}.demo.1") == 2
+    tenant.wait_for_cleanup()
 
 
 def test_interrupted_destroy_is_retried_at_once_and_a_stale_lock_is_released(
@@ -140,50 +167,6 @@ def test_interrupted_destroy_is_retried_at_once_and_a_stale_lock_is_released(
     assert tenant.cloud.servers() == []
     tenant.wait(lambda: tenant.events("demo", "ForceUnlocked"), "a ForceUnlocked event exists")
     tenant.wait_for_cleanup()
-
-
-def test_a_destroy_that_exceeds_its_deadline_is_retried_after_a_minute(tenant: Tenant) -> None:
-    cluster = tenant.ready_cluster()
-    cluster.patch({"spec": {"jobs": {"activeDeadlineSeconds": 5, "lockTimeoutSeconds": 1}}})
-    tenant.cloud.hold("destroy")
-    cluster.delete()
-    message = cluster.wait_condition("ApplyJobSucceeded", "False/JobDeadlineExceeded")
-    assert "activeDeadlineSeconds" in message
-    assert "spec.deletionPolicy: Retain" in message
-    assert len(cluster.jobs("destroy")) == 1
-    tenant.cloud.release("destroy")
-    cluster.patch({"spec": {"jobs": {"activeDeadlineSeconds": 600}}})
-    cluster.wait_observed()
-    cluster.backdate_jobs(60)
-    cluster.wait_deleted()
-    assert tenant.cloud.servers() == []
-    tenant.wait_for_cleanup()
-
-
-def test_foreign_lock_is_reported_and_not_released(tenant: Tenant) -> None:
-    cluster = tenant.ready_cluster(jobs={"lockTimeoutSeconds": 0})
-    lock = names.state_lock_lease(cluster.suffix)
-    info = {"ID": "8f1f", "Operation": "OperationTypeApply", "Who": "alice@laptop", "Version": "1.11.4"}
-    patch = {
-        "metadata": {"annotations": {storage_keys.LOCK_INFO: json.dumps(info)}},
-        "spec": {"holderIdentity": "8f1f"},
-    }
-    tenant.client.patch(LEASE, lock, patch, tenant.namespace)
-    cluster.delete()
-    message = cluster.wait_condition("StateReadable", "False/StateLocked")
-    assert "alice@laptop" in message
-    cluster.wait_condition("ApplyJobSucceeded", "False/DestroyFailed")
-    assert tenant.client.get(LEASE, lock, tenant.namespace)["spec"]["holderIdentity"] == "8f1f"
-    assert tenant.events("demo", "ForceUnlocked") == []
-    assert len(tenant.cloud.servers()) == 2
-    (job,) = cluster.jobs("destroy")
-    assert "--force-unlock" not in str(tenant.client.get(JOB, job.name, tenant.namespace)["spec"])
-
-    released = {"metadata": {"annotations": {storage_keys.LOCK_INFO: None}}, "spec": {"holderIdentity": None}}
-    tenant.client.patch(LEASE, lock, released, tenant.namespace)
-    cluster.backdate_jobs(60)
-    cluster.wait_deleted()
-    assert tenant.cloud.servers() == []
 
 
 def test_killed_first_apply_is_held_until_a_user_confirms(tenant: Tenant) -> None:
@@ -236,24 +219,61 @@ def test_hold_names_the_resource_that_a_killed_apply_was_creating(tenant: Tenant
     assert len(tenant.cloud.calls("create")) == 3
 
 
-def test_failed_destroy_continues_after_its_backoff(tenant: Tenant) -> None:
-    cluster = tenant.ready_cluster()
-    tenant.cloud.reject("destroy", 1, "the server is protected against deletion")
-    cluster.delete()
-    failed = cluster.wait_condition("ApplyJobSucceeded", "False/DestroyFailed")
-    assert "Error: local-exec provisioner error" in failed
-    assert "the server is protected against deletion" in failed
-    assert "terraform_data.server[1]" in failed
-    assert "spec.deletionPolicy: Retain" in failed
-    assert tenant.cloud.servers() == [f"{tenant.namespace}.demo.1"], "the other server must be destroyed"
-
-    tenant.cloud.allow("destroy", 1)
-    cluster.backdate_jobs(60)
-    cluster.wait_deleted()
-    assert tenant.cloud.servers() == []
-    destroyed = tenant.cloud.calls("destroy")
-    assert destroyed.count(f"{tenant.namespace}.demo.0") == 1, (
-        "a destroyed server must not be destroyed again"
+def test_pool_becomes_ready_with_the_members_that_can_be_created(tenant: Tenant) -> None:
+    namespace = tenant.namespace
+    tenant.ready_cluster(image=manifests.CLUSTER_IMAGE)
+    tenant.cloud.reject("create", 2, "the zone has no capacity")
+    tenant.ensure(SECRET, manifests.secret("workers-bootstrap", namespace, {"value": "#cloud-config\n{}\n"}))
+    owner = manifests.machine_pool("workers", replicas=2, namespace=namespace)
+    owner["spec"]["failureDomains"] = ["1", "2"]
+    obj = manifests.terraform_machine_pool(
+        tenant.ensure(MACHINE_POOL, owner),
+        namespace,
+        source={"image": MEMBER_POOL},
+        machinePoolMachines=True,
+        variables={"cloud": str(tenant.cloud.folder)},
     )
-    assert destroyed.count(f"{tenant.namespace}.demo.1") == 2
-    tenant.wait_for_cleanup()
+    tenant.ensure(TERRAFORM_MACHINE_POOL, obj)
+    pool = Workload(tenant, TERRAFORM_MACHINE_POOL, "workers")
+    pool.wait_ready()
+
+    members = tenant.client.list(TERRAFORM_MACHINE_POOL_MACHINE, namespace).items
+    working, failed = sorted(members, key=lambda member: member["spec"]["failureDomain"])
+    assert pool.object["spec"]["providerIDList"] == [working["spec"]["providerID"]]
+    assert (tenant.cloud.servers(), tenant.cloud.calls("destroy")) == ([name_of(working)], [])
+    assert "providerID" not in failed["spec"], "Terraform keeps the failed server in the state as tainted"
+    assert condition(failed, "Ready")["reason"] == "ApplyFailed"
+    assert "the zone has no capacity" in condition(failed, "Ready")["message"]
+
+
+def newest_backup(workload: Workload) -> int:
+    return int(workload.status["stateBackups"][0]["serial"])
+
+
+def test_an_older_backup_replaces_a_state_and_the_current_spec_is_applied_again(tenant: Tenant) -> None:
+    cluster = tenant.ready_cluster(variables={"servers": 1})
+    first = newest_backup(cluster)
+    cluster.set_variables(servers=2)
+    cluster.wait_applied()
+    assert len(tenant.cloud.servers()) == 2
+    assert newest_backup(cluster) > first
+
+    # The older state does not list the second server, so the next apply creates it again.
+    (tenant.cloud.folder / "servers" / tenant.cloud.servers()[1]).unlink()
+    second = cluster.condition("ApplyJobSucceeded")["message"]
+    cluster.restore(first)
+    cluster.wait_event("StateRestored")
+    cluster.wait_condition("ApplyJobSucceeded", "True/ApplySucceeded", other_than=second)
+    assert len(tenant.cloud.servers()) == 2
+    assert "captf.io/restore-state" not in annotations_of(cluster.object)
+
+
+def test_finalizer_is_removed_from_a_deleted_state_without_an_object(tenant: Tenant) -> None:
+    name, wanted = names.state_secret("0-m"), names.state_labels("TerraformMachine", "gone", "demo")
+    state = {"metadata": {"name": name, "labels": wanted, "finalizers": ["captf.io/state-protection"]}}
+    tenant.client.create(SECRET, state, tenant.namespace)
+    tenant.client.delete(SECRET, name, tenant.namespace, propagation_policy="Background")
+    tenant.wait(
+        lambda: name not in map(name_of, tenant.client.list(SECRET, tenant.namespace)),
+        "the Secret is deleted",
+    )

@@ -39,7 +39,7 @@ def outage(local_env: LocalEnvironment) -> Iterator[None]:
 
 @pytest.mark.timeout(900 + OUTAGE)
 def test_manager_survives_an_outage_and_handles_the_changes_it_missed(tenant: Tenant) -> None:
-    cluster = tenant.ready_cluster(image=manifests.CLUSTER_IMAGE)
+    tenant.ready_cluster(image=manifests.CLUSTER_IMAGE)
     first = tenant.machine("m1", image=manifests.MACHINE_IMAGE)
     first.wait_ready()
     with outage(tenant.local_env):
@@ -49,10 +49,6 @@ def test_manager_survives_an_outage_and_handles_the_changes_it_missed(tenant: Te
         assert not first.jobs("destroy"), "the manager must not start a Job during the outage"
     first.wait_deleted()
     second.wait_ready()
-    cluster.delete()
-    second.delete()
-    cluster.wait_deleted()
-    tenant.wait_for_cleanup()
     assert tenant.local_env.stop_manager() == 0
 
 

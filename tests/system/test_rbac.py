@@ -104,23 +104,21 @@ def granted(*names: str) -> set[Grant]:
 
 
 def run_lifecycle(tenant: Tenant) -> None:
-    """Run the whole lifecycle: apply, change, approve, retain, adopt, restore, abandon and destroy."""
+    """Run the whole lifecycle: apply, change, approve, retain, adopt and destroy."""
     cluster = tenant.ready_cluster()
-    first, second, third = (tenant.machine(name) for name in ("m1", "m2", "m3"))
-    for machine in (first, second, third):
-        machine.wait_ready()
-    retain_and_adopt(tenant, first)
-    restore_lost_state(second)
-    abandon_lost_state(third)
+    machine = tenant.machine("m1")
+    machine.wait_ready()
+    retain_and_adopt(tenant, machine)
     approve_change(tenant, cluster)
     create_and_delete_pool(tenant)
     create_template(tenant)
-    first.delete()
-    first.wait_deleted()
+    machine.delete()
+    machine.wait_deleted()
+    machine.wait_event("Destroyed")
     cluster.delete()
     cluster.wait_deleted()
     tenant.wait_for_cleanup()
-    assert tenant.cloud.servers() == [f"{tenant.namespace}.{third.name}.{index}" for index in range(2)]
+    assert tenant.cloud.servers() == []
 
 
 def retain_and_adopt(tenant: Tenant, machine: Workload) -> None:
@@ -132,24 +130,6 @@ def retain_and_adopt(tenant: Tenant, machine: Workload) -> None:
     tenant.machine(machine.name, adoptRetainedState=True).wait_ready()
     assert machine.jobs("apply") == []
     assert len(machine.retainable_secrets()) == 4, "a state, a backup, two inputs"
-
-
-def restore_lost_state(machine: Workload) -> None:
-    machine.delete_state()
-    machine.delete()
-    machine.wait_condition("StateReadable", "False/StateLost")
-    machine.restore(machine.status["stateBackups"][0]["serial"])
-    machine.wait_deleted()
-    machine.wait_event("Destroyed")
-
-
-def abandon_lost_state(machine: Workload) -> None:
-    machine.delete_state()
-    machine.delete()
-    machine.wait_condition("StateReadable", "False/StateLost")
-    machine.abandon()
-    machine.wait_deleted()
-    machine.wait_event("InfrastructureAbandoned")
 
 
 def approve_change(tenant: Tenant, cluster: Workload) -> None:

@@ -27,6 +27,8 @@ from captf_controllers.ledger import storage, transitions
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.localenv.environment import find_runtime, write_runtime
+from captf_controllers.state.parsing import assemble
+from captf_controllers.state.reader import fetch_state
 from captf_runtime.client import Client
 from captf_runtime.objects import (
     EVENTS_V1,
@@ -128,8 +130,8 @@ class Node:
 
     def state(self) -> bytes:
         suffix = names.state_suffix(NAMESPACE_NAME, self.target.kind, self.target.name)
-        secret = self.client.get(SECRET, f"tfstate-default-{suffix}", NAMESPACE_NAME)
-        return base64.b64decode(secret["data"]["tfstate"])
+        secrets = fetch_state(self.client, NAMESPACE_NAME, suffix)
+        return b"".join(assemble(names.state_secret(suffix), secrets).chunks)
 
 
 @pytest.fixture
@@ -212,8 +214,11 @@ def test_every_operation_runs_within_its_request_budget(node: Node) -> None:
     assert [*requests[:2], requests[-1]] == ["create events", *["list secrets"] * 2], "two lineage checks"
     assert len(requests) <= 21 + periodic_saves(destroyed), requests
 
-    node.secret("backup-0", {"tfstate": backup})
-    restored = node.run("restore", BACKEND_ONLY, restore=Restore(1, ("backup-0",), 1))
+    # A backup in two chunks repairs a corrupt state.
+    node.client.patch(SECRET, state, {"stringData": {"tfstate": "noise"}}, NAMESPACE_NAME)
+    node.secret("backup-0", {"tfstate": backup[:100]})
+    node.secret("backup-1", {"tfstate": backup[100:]})
+    restored = node.run("restore", BACKEND_ONLY, restore=Restore(1, ("backup-0", "backup-1"), 1))
     assert restored.succeeded
     before, after = (json.loads(gzip.decompress(state)) for state in (backup, node.state()))
     assert all(before[part] == after[part] for part in ("lineage", "resources", "outputs"))
@@ -222,20 +227,6 @@ def test_every_operation_runs_within_its_request_budget(node: Node) -> None:
     from_job_controller = {"SuccessfulCreate", "Completed", "BackoffLimitExceeded"}
     # The per-run Secret is created after its Job, so the kubelet may see the pod first and report FailedMount.
     assert reasons - from_job_controller - {"FailedMount"} == {"RunStarted"}
-
-
-def test_long_destroy_reports_its_progress(node: Node, tmp_path: Path) -> None:
-    wait = {"when": "destroy", "command": f"until [ -e '{tmp_path}/go' ]; do sleep 0.2; done"}
-    slow = {"resource": {"terraform_data": {"slow": {"provisioner": {"local-exec": wait}}}}}
-    (tmp_path / "image" / "captf" / "module" / "slow.tf.json").write_text(json.dumps(slow))
-    files = render("cluster", contract_inputs("cluster"))
-    assert node.run("apply", files).succeeded
-    job = node.start("destroy", files)
-    eventually(
-        lambda: storage.load(node.client, Ledger(node.owner)).step_of(job) == "1 of 2 resources", timeout=180
-    )
-    (tmp_path / "go").touch()
-    assert node.finished(job).result.changes.destroy == 2
 
 
 def test_job_at_its_deadline_saves_its_state_and_frees_the_lock(node: Node) -> None:

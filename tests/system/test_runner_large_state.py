@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import random
+from datetime import UTC, datetime
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -11,14 +12,17 @@ import pytest
 from tests.system.module_image import ModuleImage
 
 from captf_controllers.api import names
+from captf_controllers.api.owner import Owner
+from captf_controllers.state.backups import take_backup
 from captf_controllers.state.parsing import assemble
 from captf_controllers.state.reader import fetch_state, read_addresses, read_state
 from captf_runtime.client import Client
-from captf_runtime.objects import LEASE, NAMESPACE
+from captf_runtime.objects import LEASE, NAMESPACE, SECRET
 from captf_runtime.testing.apiserver import ApiServer
 from captf_runtime.testing.programs import require
 
-NAMESPACE_NAME, SUFFIX = "team-a", "0123456789abcdef-c"
+OWNER = Owner("TerraformCluster", "team-a", "demo", "0000-1111")
+NAMESPACE_NAME, SUFFIX = OWNER.namespace, OWNER.suffix
 BACKEND = [
     f"--backend-config={item}"
     for item in (f"secret_suffix={SUFFIX}", f"namespace={NAMESPACE_NAME}", "in_cluster_config=true")
@@ -59,6 +63,17 @@ def test_opentofu_applies_restores_and_destroys_a_state_above_one_mebibyte(
         assert "ballast" in first
         backup = assemble(names.state_secret(SUFFIX), fetch_state(client, NAMESPACE_NAME, SUFFIX)).chunks
         assert len(backup) == 2
+        taken = take_backup(
+            client,
+            OWNER,
+            keep=1,
+            cluster_name="demo",
+            source_job="",
+            pending_restore=None,
+            now=datetime.now(UTC),
+        ).taken
+        copies = [client.get(SECRET, name, NAMESPACE_NAME)["data"]["tfstate"] for name in taken.chunks]
+        assert list(map(base64.b64decode, copies)) == list(backup)
         on_state = [*BACKEND, f"--state-lineage={read_state(client, NAMESPACE_NAME, SUFFIX).state.lineage}"]
 
         image.configure(extra_resources=1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -26,9 +27,12 @@ NEEDS_EXISTING_SERVER = (
 
 
 class AppliedModule(ModuleImage):
-    """A module that has created the servers `a` and `b` in the account `prod`, and a file on the Job's disk."""
+    """A module that has created the servers `a` and `b` in the account `prod`, and a file on the Job's disk.
 
-    def __init__(self, folder: Path, binary: Path) -> None:
+    With `original`, the state and the servers are copied from that module instead of being applied again.
+    """
+
+    def __init__(self, folder: Path, binary: Path, original: AppliedModule | None = None) -> None:
         (folder / "captf").mkdir()
         super().__init__(folder / "captf", runtime=binary)
         self.cloud = Places(folder / "cloud")
@@ -39,6 +43,11 @@ class AppliedModule(ModuleImage):
         self.configure(servers=["a", "b"])
         self.verified = ""
         self.use_key("prod:key-1")
+        if original:
+            shutil.copy(original.state_file, self.state_file)
+            shutil.copytree(original.cloud.folder, self.cloud.folder)
+            self.verified = original.verified
+            return
         applied = self.verify("apply", allowMissing=True)
         assert applied.steps == [("init", 0), ("apply", 0)]
         self.verified = applied.result["verification"]["credentials"]
@@ -62,9 +71,14 @@ class AppliedModule(ModuleImage):
         return ran
 
 
+@pytest.fixture(scope="module")
+def original(tmp_path_factory: pytest.TempPathFactory) -> AppliedModule:
+    return AppliedModule(tmp_path_factory.mktemp("original"), find_runtime())
+
+
 @pytest.fixture
-def module(tmp_path: Path) -> AppliedModule:
-    return AppliedModule(tmp_path, find_runtime())
+def module(tmp_path: Path, original: AppliedModule) -> AppliedModule:
+    return AppliedModule(tmp_path, find_runtime(), original)
 
 
 @pytest.mark.parametrize("runtime", ["default", "tofu"])

@@ -44,7 +44,8 @@ def test_each_manager_handles_its_own_objects_and_skips_idle_ones() -> None:
             cluster["metadata"]["labels"][labels.WATCH_FILTER] = team
             client.create(TERRAFORM_CLUSTER, cluster)
             flags = (f"--watch-filter={team}", "--sync-period=2s", f"--diagnostics-address=127.0.0.1:{port}")
-            process = stack.enter_context(local_env.start_manager(*flags).process)
+            process = local_env.start_manager(*flags).process
+            stack.callback(process.wait, 60)
             stack.callback(process.kill)
         for team, port in ports.items():
             eventually(lambda port=port: idle_reconciles(port), timeout=300)

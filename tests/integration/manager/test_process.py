@@ -176,37 +176,32 @@ def status_of(local_env: LocalEnvironment, kind: Kind, name: str) -> Object:
     return {} if status == {"observedGeneration": -1} else status
 
 
-def test_foreign_job_with_captf_labels_takes_no_slot(local_env: LocalEnvironment) -> None:
-    """A tenant who may create Jobs in one namespace must not stop those of all others."""
-    client, tenant = local_env.client, "tenant"
-    client.create(KUBERNETES_NAMESPACE, manifests.namespace(tenant))
-    pod = {"restartPolicy": "Never", "containers": [{"name": "source", "image": "example.com/idle:v1"}]}
-    forged = names.state_labels("TerraformMachine", "m1", manifests.CLUSTER_NAME) | {labels.OP: "apply"}
-    spec = {"suspend": True, "template": {"spec": pod}}
-    client.create(JOB, {"metadata": {"name": "forged", "labels": forged}, "spec": spec}, tenant)
-    local_env.start_manager("--max-active-jobs=1", "--diagnostics-address=127.0.0.1:0")
-    assert labels_of(endless_job(local_env, "slots"))[labels.OP] == "apply"
-    metrics = f"http://{address_of(local_env, 'metrics')}/metrics"
-    active = 'captf_jobs_active{kind="TerraformCluster",op="apply"} 1.0'
-    until(lambda: active in http_get(metrics)[1], "the gauge shows the one Job")
-    assert 'captf_jobs_active{kind="TerraformMachine"' not in http_get(metrics)[1]
-
-
-def test_runner_image_defaults_to_the_image_of_the_manager_pod(
+def test_first_job_has_the_image_of_the_manager_pod_and_no_foreign_job_takes_its_slot(
     local_env: LocalEnvironment, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """A tenant who may create Jobs in one namespace must not stop those of all others."""
+    client, tenant = local_env.client, "tenant"
     monkeypatch.setenv("POD_NAME", "manager-0")
     manager = local_env.start_manager("--runner-image=")
     assert manager.process.wait(timeout=180) == 1
     assert f"cannot read the manager's own pod {NAMESPACE}/manager-0" in manager.log.read_text()
     local_env.stop_manager()
     containers = [{"name": "injected", "image": "mesh:v1"}, {"name": "manager", "image": "mirror/captf:v2"}]
-    local_env.client.create(
-        POD, {"metadata": {"name": "manager-0"}, "spec": {"containers": containers}}, NAMESPACE
-    )
-    local_env.start_manager("--runner-image=")
-    job = endless_job(local_env, "own-image")
+    client.create(POD, {"metadata": {"name": "manager-0"}, "spec": {"containers": containers}}, NAMESPACE)
+
+    client.create(KUBERNETES_NAMESPACE, manifests.namespace(tenant))
+    pod = {"restartPolicy": "Never", "containers": [{"name": "source", "image": "example.com/idle:v1"}]}
+    forged = names.state_labels("TerraformMachine", "m1", manifests.CLUSTER_NAME) | {labels.OP: "apply"}
+    spec = {"suspend": True, "template": {"spec": pod}}
+    client.create(JOB, {"metadata": {"name": "forged", "labels": forged}, "spec": spec}, tenant)
+    local_env.start_manager("--runner-image=", "--max-active-jobs=1", "--diagnostics-address=127.0.0.1:0")
+    job = endless_job(local_env, "slots")
+    assert labels_of(job)[labels.OP] == "apply"
     assert job["spec"]["template"]["spec"]["initContainers"][0]["image"] == "mirror/captf:v2"
+    metrics = f"http://{address_of(local_env, 'metrics')}/metrics"
+    active = 'captf_jobs_active{kind="TerraformCluster",op="apply"} 1.0'
+    until(lambda: active in http_get(metrics)[1], "the gauge shows the one Job")
+    assert 'captf_jobs_active{kind="TerraformMachine"' not in http_get(metrics)[1]
 
 
 def mirror_value(local_env: LocalEnvironment) -> str:
@@ -218,67 +213,6 @@ def mirror_value(local_env: LocalEnvironment) -> str:
     except NotFound:
         return ""
     return base64.b64decode((found.get("data") or {}).get("TOKEN", "")).decode()
-
-
-def test_rotated_credentials_are_mirrored_without_a_resync(local_env: LocalEnvironment) -> None:
-    """The source Secret is watched, so a change arrives long before the resync after ten minutes."""
-    client = local_env.client
-    ensure_team(local_env)
-    local_env.start_manager()
-    until(lambda: mirror_value(local_env) == "x", "the credentials are mirrored")
-
-    def allowed() -> str:
-        shown = status_of(local_env, TERRAFORM_CLUSTER, manifests.CLUSTER_NAME).get("conditions", ())
-        return "".join(
-            f"{one['status']}/{one['reason']}" for one in shown if one["type"] == "IdentityAllowed"
-        )
-
-    encoded = {"TOKEN": base64.b64encode(b"rotated").decode()}
-    client.patch(SECRET, "cloud-credentials", {"data": encoded}, manifests.SYSTEM_NAMESPACE)
-    until(lambda: mirror_value(local_env) == "rotated", "the new key is mirrored")
-    source = partial(client.get, SECRET, "cloud-credentials", manifests.SYSTEM_NAMESPACE)
-    until(lambda: "finalizers" in source()["metadata"], "the Secret has the finalizer")
-    client.delete(SECRET, "cloud-credentials", manifests.SYSTEM_NAMESPACE, propagation_policy="Background")
-    until(lambda: allowed() == "False/SecretNotFound", "the condition reports the missing Secret")
-    client.patch(SECRET, "cloud-credentials", {"metadata": {"finalizers": None}}, manifests.SYSTEM_NAMESPACE)
-    client.create(
-        SECRET,
-        manifests.secret("cloud-credentials", manifests.SYSTEM_NAMESPACE, {"TOKEN": "third"}),
-        manifests.SYSTEM_NAMESPACE,
-    )
-    until(lambda: mirror_value(local_env) == "third", "the recreated Secret is mirrored")
-    until(lambda: allowed() == "True/IdentityAllowed", "the identity is allowed again")
-    # After secretRef changes, the new Secret is watched instead of the old one.
-    client.create(
-        SECRET,
-        manifests.secret("other", manifests.SYSTEM_NAMESPACE, {"TOKEN": "other"}),
-        manifests.SYSTEM_NAMESPACE,
-    )
-    named = {"spec": {"secretRef": {"name": "other"}}}
-    client.patch(TERRAFORM_CLUSTER_IDENTITY, manifests.IDENTITY, named)
-    until(lambda: mirror_value(local_env) == "other", "the other Secret is mirrored")
-    other = partial(client.get, SECRET, "other", manifests.SYSTEM_NAMESPACE)
-    until(lambda: "finalizers" in other()["metadata"], "the other Secret has the finalizer")
-    client.patch(SECRET, "other", {"data": encoded}, manifests.SYSTEM_NAMESPACE)
-    until(lambda: mirror_value(local_env) == "rotated", "a change of the other Secret is mirrored")
-    client.patch(
-        TERRAFORM_CLUSTER_IDENTITY, manifests.IDENTITY, {"spec": {"secretRef": {"name": "cloud-credentials"}}}
-    )
-    until(lambda: "finalizers" not in other()["metadata"], "the unused Secret has no finalizer")
-
-
-def test_the_capacity_of_a_machine_template_is_published(local_env: LocalEnvironment) -> None:
-    kind, capacity = TERRAFORM_MACHINE_TEMPLATE, {"cpu": "4", "memory": "16Gi"}
-    ensure_team(local_env)
-    spec = {"capacity": capacity, "template": {"spec": {"source": {"image": manifests.MACHINE_IMAGE}}}}
-    local_env.client.create(
-        kind, {"metadata": {"name": "workers"}, "spec": spec}, manifests.DEFAULT_NAMESPACE
-    )
-    local_env.start_manager("--terraformmachinetemplate-concurrency=1", "--diagnostics-address=127.0.0.1:0")
-    status = until(lambda: status_of(local_env, kind, "workers"), "the capacity is published")
-    assert (status["capacity"], status["capacitySource"]) == (capacity, {"source": "Spec"})
-    metrics = http_get(f"http://{address_of(local_env, 'metrics')}/metrics")[1]
-    assert 'max_concurrent_reconciles{controller="terraformmachinetemplate"} 1.0' in metrics
 
 
 #: Makes every file system read-only for one process tree, verifies that, and runs the command.
@@ -308,50 +242,129 @@ def test_manager_runs_on_a_read_only_file_system(local_env: LocalEnvironment) ->
     until(lambda: mirror_value(local_env) != "", "the manager reconciles")
 
 
-def test_switching_the_identity_deletes_the_old_mirror(local_env: LocalEnvironment) -> None:
-    client = local_env.client
-    ensure_team(local_env)
-    local_env.start_manager()
-    until(lambda: mirror_value(local_env) != "", "the credentials are mirrored")
-    other = manifests.identity(secret_name="second-credentials")
-    other["metadata"]["name"] = "second"
-    client.create(
-        SECRET,
-        manifests.secret("second-credentials", manifests.SYSTEM_NAMESPACE, {"TOKEN": "2"}),
-        manifests.SYSTEM_NAMESPACE,
-    )
-    client.create(TERRAFORM_CLUSTER_IDENTITY, other)
-    client.create(
-        SECRET,
-        manifests.secret("local", manifests.DEFAULT_NAMESPACE, {"TOKEN": "local"}),
-        manifests.DEFAULT_NAMESPACE,
-    )
+class TestWatches:
+    """These tests share one manager. The class's fixture replaces the one that stops it after each test."""
 
-    def mirrors() -> list[str]:
-        found = client.list(
-            SECRET, manifests.DEFAULT_NAMESPACE, label_selector=f"{labels.MIRRORED}=true"
-        ).items
-        return [name_of(secret) for secret in found]
+    @pytest.fixture(scope="class", autouse=True)
+    @classmethod
+    def no_manager_is_left(cls, local_env: LocalEnvironment) -> Iterator[None]:
+        ensure_team(local_env)
+        local_env.start_manager(
+            "--terraformmachinetemplate-concurrency=1", "--diagnostics-address=127.0.0.1:0"
+        )
+        yield
+        assert local_env.stop_manager() == 0
 
-    def users(identity: str) -> list[str]:
-        return status_of(local_env, TERRAFORM_CLUSTER_IDENTITY, identity).get("namespaces", [])
+    def test_rotated_credentials_are_mirrored_without_a_resync(self, local_env: LocalEnvironment) -> None:
+        """The source Secret is watched, so a change arrives long before the resync after ten minutes."""
+        client = local_env.client
+        until(lambda: mirror_value(local_env) == "x", "the credentials are mirrored")
 
-    def switch(**reference: str) -> None:
-        patch = {"spec": {"identityRef": {"kind": None, **reference}}}
-        client.patch(TERRAFORM_CLUSTER, manifests.CLUSTER_NAME, patch, manifests.DEFAULT_NAMESPACE)
+        def allowed() -> str:
+            shown = status_of(local_env, TERRAFORM_CLUSTER, manifests.CLUSTER_NAME).get("conditions", ())
+            return "".join(
+                f"{one['status']}/{one['reason']}" for one in shown if one["type"] == "IdentityAllowed"
+            )
 
-    until(
-        lambda: users(manifests.IDENTITY) == [manifests.DEFAULT_NAMESPACE], "the identity lists the namespace"
-    )
-    switch(name="second")
-    only_second = [names.credential_mirror("second")]
-    until(lambda: mirrors() == only_second, "only the new mirror is there")
-    until(lambda: users("second") == [manifests.DEFAULT_NAMESPACE], "the new identity lists the namespace")
-    until(lambda: users(manifests.IDENTITY) == [], "the old identity lists no namespace")
-    switch(name="local", kind="Secret")
-    until(lambda: mirrors() == [], "a Secret of the namespace needs no mirror")
-    assert client.get(SECRET, "local", manifests.DEFAULT_NAMESPACE)["metadata"].get("ownerReferences") is None
-    switch(name=manifests.IDENTITY)
-    until(
-        lambda: mirrors() == [names.credential_mirror(manifests.IDENTITY)], "the original mirror exists again"
-    )
+        encoded = {"TOKEN": base64.b64encode(b"rotated").decode()}
+        client.patch(SECRET, "cloud-credentials", {"data": encoded}, manifests.SYSTEM_NAMESPACE)
+        until(lambda: mirror_value(local_env) == "rotated", "the new key is mirrored")
+        source = partial(client.get, SECRET, "cloud-credentials", manifests.SYSTEM_NAMESPACE)
+        until(lambda: "finalizers" in source()["metadata"], "the Secret has the finalizer")
+        client.delete(
+            SECRET, "cloud-credentials", manifests.SYSTEM_NAMESPACE, propagation_policy="Background"
+        )
+        until(lambda: allowed() == "False/SecretNotFound", "the condition reports the missing Secret")
+        client.patch(
+            SECRET, "cloud-credentials", {"metadata": {"finalizers": None}}, manifests.SYSTEM_NAMESPACE
+        )
+        client.create(
+            SECRET,
+            manifests.secret("cloud-credentials", manifests.SYSTEM_NAMESPACE, {"TOKEN": "third"}),
+            manifests.SYSTEM_NAMESPACE,
+        )
+        until(lambda: mirror_value(local_env) == "third", "the recreated Secret is mirrored")
+        until(lambda: allowed() == "True/IdentityAllowed", "the identity is allowed again")
+        # After secretRef changes, the new Secret is watched instead of the old one.
+        client.create(
+            SECRET,
+            manifests.secret("other", manifests.SYSTEM_NAMESPACE, {"TOKEN": "other"}),
+            manifests.SYSTEM_NAMESPACE,
+        )
+        named = {"spec": {"secretRef": {"name": "other"}}}
+        client.patch(TERRAFORM_CLUSTER_IDENTITY, manifests.IDENTITY, named)
+        until(lambda: mirror_value(local_env) == "other", "the other Secret is mirrored")
+        other = partial(client.get, SECRET, "other", manifests.SYSTEM_NAMESPACE)
+        until(lambda: "finalizers" in other()["metadata"], "the other Secret has the finalizer")
+        client.patch(SECRET, "other", {"data": encoded}, manifests.SYSTEM_NAMESPACE)
+        until(lambda: mirror_value(local_env) == "rotated", "a change of the other Secret is mirrored")
+        client.patch(
+            TERRAFORM_CLUSTER_IDENTITY,
+            manifests.IDENTITY,
+            {"spec": {"secretRef": {"name": "cloud-credentials"}}},
+        )
+        until(lambda: "finalizers" not in other()["metadata"], "the unused Secret has no finalizer")
+
+    def test_switching_the_identity_deletes_the_old_mirror(self, local_env: LocalEnvironment) -> None:
+        client = local_env.client
+        until(lambda: mirror_value(local_env) != "", "the credentials are mirrored")
+        other = manifests.identity(secret_name="second-credentials")
+        other["metadata"]["name"] = "second"
+        client.create(
+            SECRET,
+            manifests.secret("second-credentials", manifests.SYSTEM_NAMESPACE, {"TOKEN": "2"}),
+            manifests.SYSTEM_NAMESPACE,
+        )
+        client.create(TERRAFORM_CLUSTER_IDENTITY, other)
+        client.create(
+            SECRET,
+            manifests.secret("local", manifests.DEFAULT_NAMESPACE, {"TOKEN": "local"}),
+            manifests.DEFAULT_NAMESPACE,
+        )
+
+        def mirrors() -> list[str]:
+            found = client.list(
+                SECRET, manifests.DEFAULT_NAMESPACE, label_selector=f"{labels.MIRRORED}=true"
+            ).items
+            return [name_of(secret) for secret in found]
+
+        def users(identity: str) -> list[str]:
+            return status_of(local_env, TERRAFORM_CLUSTER_IDENTITY, identity).get("namespaces", [])
+
+        def switch(**reference: str) -> None:
+            patch = {"spec": {"identityRef": {"kind": None, **reference}}}
+            client.patch(TERRAFORM_CLUSTER, manifests.CLUSTER_NAME, patch, manifests.DEFAULT_NAMESPACE)
+
+        until(
+            lambda: users(manifests.IDENTITY) == [manifests.DEFAULT_NAMESPACE],
+            "the identity lists the namespace",
+        )
+        switch(name="second")
+        only_second = [names.credential_mirror("second")]
+        until(lambda: mirrors() == only_second, "only the new mirror is there")
+        until(
+            lambda: users("second") == [manifests.DEFAULT_NAMESPACE], "the new identity lists the namespace"
+        )
+        until(lambda: users(manifests.IDENTITY) == [], "the old identity lists no namespace")
+        switch(name="local", kind="Secret")
+        until(lambda: mirrors() == [], "a Secret of the namespace needs no mirror")
+        assert (
+            client.get(SECRET, "local", manifests.DEFAULT_NAMESPACE)["metadata"].get("ownerReferences")
+            is None
+        )
+        switch(name=manifests.IDENTITY)
+        until(
+            lambda: mirrors() == [names.credential_mirror(manifests.IDENTITY)],
+            "the original mirror exists again",
+        )
+
+    def test_the_capacity_of_a_machine_template_is_published(self, local_env: LocalEnvironment) -> None:
+        kind, capacity = TERRAFORM_MACHINE_TEMPLATE, {"cpu": "4", "memory": "16Gi"}
+        spec = {"capacity": capacity, "template": {"spec": {"source": {"image": manifests.MACHINE_IMAGE}}}}
+        local_env.client.create(
+            kind, {"metadata": {"name": "workers"}, "spec": spec}, manifests.DEFAULT_NAMESPACE
+        )
+        status = until(lambda: status_of(local_env, kind, "workers"), "the capacity is published")
+        assert (status["capacity"], status["capacitySource"]) == (capacity, {"source": "Spec"})
+        metrics = http_get(f"http://{address_of(local_env, 'metrics')}/metrics")[1]
+        assert 'max_concurrent_reconciles{controller="terraformmachinetemplate"} 1.0' in metrics

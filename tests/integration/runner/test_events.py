@@ -93,7 +93,7 @@ def test_failed_event_does_not_affect_the_run(pod: Pod) -> None:
     "reference", ["web", "v1/Pod/ns/name", "/Pod/ns/name/uid", "v1/Pod//name/uid", "a//Pod/ns/name/uid"]
 )
 def test_unusable_reference_turns_events_off(pod: Pod, reference: str) -> None:
-    ran = run(pod, "refresh", reference=reference)
+    ran = pod.image.run("refresh", f"--event-object={reference}")
     assert ran.exit == 0
     assert ran.stderr.count("cannot post Kubernetes Events") == 1
     assert events(pod) == []

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import json
 import signal
+import sys
 
 import pytest
 from tests.integration.runner.test_state import TEAM, Pod, pod
 from tests.support.fake_runtime import Process, failure, prints
 
 from captf_controllers.api import ledger_keys
+from captf_controllers.api.owner import Owner
+from captf_controllers.ledger.encoding import decode_durable
+from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.unfinished import Progress, encode_progress, parse_progress
 from captf_runtime.objects import SECRET, annotations_of
 from captf_runtime.testing.faults import Match, conflict, forbidden, internal_error
@@ -177,3 +181,34 @@ def test_progress_updates_are_batched(pod: Pod) -> None:
     # One update each for the start, the creations and the end.
     asked = [entry.verb for entry in pod.server.requests if entry.resource == "secrets"]
     assert asked == ["get", "update", "update", "update"]
+
+
+#: Starts the runner without the 30 seconds that pass before a destroy reports its progress.
+WITHOUT_PERIOD = """
+import sys
+from captf_controllers.runner.report import apply_progress
+assert apply_progress._COUNT_PERIOD == 30
+apply_progress._COUNT_PERIOD = 0
+from captf_controllers.runner.cli import main
+sys.exit(main(sys.argv[1:]))
+"""
+
+
+def test_long_destroy_reports_its_progress(pod: Pod) -> None:
+    record(pod)
+    pod.image.runner = (sys.executable, "-Sc", WITHOUT_PERIOD)
+    pod.image.environ["CAPTF_PROGRESS_RECORD"] = RECORD
+    planned = ui_line("planned_change", "a.x", "delete") + ui_line("planned_change", "a.y", "delete")
+    pod.image.script("destroy", planned + ui_line("apply_complete", "a.x", "delete") + WAIT)
+    process = pod.image.start("destroy", "--job-name=destroy-a1")
+
+    def step() -> str:
+        stored = decode_durable(pod.client.get(SECRET, RECORD, TEAM))
+        return Ledger(Owner("TerraformMachine", TEAM, "web", "uid"), stored).step_of("destroy-a1")
+
+    try:
+        eventually(lambda: step() == "1 of 2 resources", timeout=120)
+    finally:
+        (pod.image.directory / "fake" / "go").touch()
+        process.communicate(timeout=120)
+    assert process.returncode == 0

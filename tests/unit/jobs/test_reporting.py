@@ -118,10 +118,9 @@ def test_interrupted_destroy_and_successful_plan_leave_the_condition_unchanged(f
 
 def test_deadline_message_includes_the_resource_errors():
     message = failure("interrupted", resources=["net.a: in use"], tail="net.a: Error: in use")
-    assert (
-        "net.a: Error: in use"
-        in condition_of(ended("destroy", "Failed", message=message, **DEADLINE)).message
-    )
+    shown = condition_of(ended("destroy", "Failed", message=message, **DEADLINE)).message
+    assert "net.a: Error: in use" in shown
+    assert "spec.jobs.activeDeadlineSeconds" in shown
 
 
 def test_failure_message_has_the_step_and_the_error_once():
