@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -14,20 +13,13 @@ from tests.support.environment import TEAM, Harness
 from tests.support.kubectl import Shell
 from tests.support.situations import DELETIONS, LIVE, dependents, paused_deletion
 
-from captf_controllers.api.kinds import TERRAFORM_PLAN
-from captf_runtime.objects import name_of
-
-pytestmark = pytest.mark.real_apiserver
+from captf_runtime.objects import SECRET, name_of
 
 #: Commands that are not run here: pod logs need a node, and a rescue needs a terminal for its confirmation.
 #: A retry waits for a manager and an unlock asks for confirmation: test_run_commands.py and test_unlock.py run them.
 NOT_RUN = ("kubectl logs ", f"kubectl create namespace {TEAM}-rescue ", "captf retry ", "captf unlock ")
 
-SITUATIONS: dict[str, Callable[[Case], None]] = {
-    **{f"deleting: {name}": DELETIONS[name] for name in DELETIONS},
-    **{f"live: {name}": LIVE[name] for name in LIVE},
-    "deleting: paused": paused_deletion,
-}
+SITUATIONS = (*DELETIONS.values(), *LIVE.values(), paused_deletion)
 
 
 @pytest.fixture
@@ -35,45 +27,39 @@ def shell(harness: Harness, tmp_path: Path) -> Shell:
     return Shell(harness, tmp_path)
 
 
-@pytest.mark.slow
-def test_every_printed_command_runs(
-    shared_harness: Harness, harness: Harness, captf: CommandLine, shell: Shell
-) -> None:
-    """Run each form of command once. The fake server finds the situations to repeat on the real API server."""
-    tried: set[str] = set()
+def command_with(captf: CommandLine, case: Case, part: str) -> str:
+    (found,) = {command for command in captf.commands(case) if part in command}
+    return found
 
-    def untried(line: CommandLine, situation: str) -> dict[str, str]:
-        case = Case(line.harness, "TerraformMachine")
-        SITUATIONS[situation](case)
-        forms = {re.sub(r"\b[0-9a-f]{4,}\b|\d", "", command): command for command in line.commands(case)}
-        return {
-            form: command
-            for form, command in forms.items()
-            if form not in tried and not form.startswith(NOT_RUN)
-        }
 
-    for situation in SITUATIONS:
+@pytest.mark.real_apiserver
+def test_every_printed_command_runs(shared_harness: Harness, harness: Harness, shell: Shell) -> None:
+    """Collect the commands of all situations on the fake API server, and run each form once on the real one."""
+    captf = CommandLine(shared_harness, shared_harness.server.kubeconfig())
+    forms: dict[str, str] = {}
+    for kind, situation in (
+        *(("TerraformMachine", situation) for situation in SITUATIONS),
+        ("TerraformCluster", dependents),
+    ):
         shared_harness.reset()
-        if expected := untried(CommandLine(shared_harness, shared_harness.server.kubeconfig()), situation):
-            harness.reset()
-            printed = untried(captf, situation)
-            assert printed.keys() >= expected.keys(), situation
-            for command in printed.values():
-                ran = shell.run(command)
-                assert ran.code == 0, f"{situation}: {command}\n{ran.text}"
-            tried.update(expected)
-    assert tried
+        situation(case := Case(shared_harness, kind))
+        for command in captf.commands(case):
+            if not command.startswith(NOT_RUN):
+                forms.setdefault(re.sub(r"\b[0-9a-f]{4,}\b|\d", "", command), command)
+    assert forms
 
-
-def test_the_commands_of_a_cluster_with_dependents_run(
-    cluster_case: Case, captf: CommandLine, shell: Shell
-) -> None:
-    dependents(cluster_case)
-    for command in captf.commands(cluster_case):
+    # The objects that the commands name.
+    harness.add("TerraformCluster", "c1", cluster="c1")
+    harness.add("TerraformCluster", "prod")
+    harness.add("TerraformMachine", "m1")
+    harness.hold_run_lease("TerraformMachine", "m1", "captf-of-another")
+    harness.create(SECRET, {"metadata": {"name": "sizes"}}, TEAM)
+    for command in forms.values():
         ran = shell.run(command)
         assert ran.code == 0, f"{command}\n{ran.text}"
 
 
+@pytest.mark.real_apiserver
 def test_abandon_prints_commands_that_save_all_its_secrets(
     machine_case: Case, captf: CommandLine, shell: Shell, tmp_path: Path
 ) -> None:
@@ -89,80 +75,113 @@ def test_abandon_prints_commands_that_save_all_its_secrets(
         assert f"  name: {name}\n" in saved
 
 
-def test_approve_command_records_the_user_who_runs_it(
-    cluster_case: Case, captf: CommandLine, shell: Shell
+@pytest.mark.real_apiserver
+@pytest.mark.acceptance("HD14", "HD35")
+@pytest.mark.parametrize("option", ["restore-state=", "abandon-infrastructure", "Retain"])
+def test_each_command_of_a_hold_works_as_printed(
+    captf: CommandLine, cluster_case: Case, shell: Shell, option: str
 ) -> None:
     case = cluster_case
-    case.provision(applyPolicy="Manual")
-    case.spec(source={"image": "example.com/modules/x:v2"})
-    case.settle()
-    plan = {
-        "hash": "p2:" + "1" * 64,
-        **dict.fromkeys(("create", "update", "delete"), 0),
-        "replace": 1,
-        "resources": ["module.role.terraform_data.network (replace)"],
-    }
-    case.harness.finish_job(
-        case.harness.running_job(case.name), plan=plan, steps=("init", "validate", "plan")
-    )
-    case.settle()
-    (command,) = [command for command in captf.commands(case) if "plan approve" in command]
-    ran = shell.run(f"{command} --yes")
+    case.provision()
+    case.remove_secrets(case.states())
+    case.delete()
+    assert case.reconcile() == 60
+    case.abandon("some other value")
+    case.restore(77)
+    assert case.reconcile() == 60
+    ran = shell.run(command_with(captf, case, option))
     assert ran.code == 0, ran.text
-    reader = shell.run("kubectl auth whoami -o jsonpath='{.status.userInfo.username}'").text
-    (approved,) = case.harness.client.list(TERRAFORM_PLAN, TEAM).items
-    assert approved["spec"]["approved"] is True
-    assert approved["spec"]["approvedBy"] == reader != ""
+    requeue = case.reconcile()
+    if option == "restore-state=":
+        assert requeue == 60
+        assert case.job("restore")
+    else:
+        assert requeue == 0
+        assert case.released
 
 
 @pytest.mark.parametrize(
-    ("situation", "option", "ends"),
+    ("kind", "situation", "option"),
     [
-        ("state lost", "captf.io/restore-state=", "restore Job"),
-        ("state lost", "captf.io/abandon-infrastructure=", "gone"),
-        ("state corrupt", '"deletionPolicy":"Retain"', "gone"),
-        ("outcome unknown", "captf.io/confirm-no-resources=", "gone"),
-        ("destroy failed", "captf.io/abandon-infrastructure=", "gone"),
-        ("inputs gone", "captf.io/abandon-infrastructure=", "gone"),
-        ("credentials missing", "captf.io/abandon-infrastructure=", "gone"),
-        ("namespace terminating", "captf.io/abandon-infrastructure=", "gone"),
-        ("left behind", "captf.io/destroy-infrastructure=", "destroy Job"),
-        ("run lease held", '"deletionPolicy":"Retain"', "waits"),
+        ("TerraformMachine", "state lost", "abandon"),
+        ("TerraformMachine", "state corrupt", "retain"),
+        ("TerraformMachine", "destroy failed", "abandon"),
+        ("TerraformCluster", "destroy failed", "abandon"),
+        ("TerraformCluster", "destroy failed", "retain"),
+        ("TerraformMachine", "inputs gone", "abandon"),
+        ("TerraformMachine", "credentials missing", "abandon"),
     ],
 )
-def test_recovery_command_unblocks_the_deletion(
-    machine_case: Case, captf: CommandLine, shell: Shell, situation: str, option: str, ends: str
+def test_other_blocked_deletions_get_the_same_commands(
+    harness: Harness, captf: CommandLine, kind: str, situation: str, option: str
 ) -> None:
-    case = machine_case
-    DELETIONS[situation](case)
-    (command,) = [command for command in captf.commands(case) if option in command]
-    assert shell.run(command).code == 0
+    DELETIONS[situation](case := Case(harness, kind))
+    (abandon_as_printed if option == "abandon" else retain_as_printed)(captf, case)
+    assert (case.reconcile(), case.released) == (0, True)
+
+
+def test_printed_retain_command_waits_for_the_run_lease(captf: CommandLine, machine_case: Case) -> None:
+    DELETIONS["run lease held"](case := machine_case)
+    retain_as_printed(captf, case)
     case.reconcile()
-    if ends == "gone":
-        assert case.released
-    elif ends.endswith(" Job"):
-        case.settle()
-        assert case.job(ends.removesuffix(" Job"))
-    else:
-        assert captf.why(case)["findings"][0]["code"] == "RunLeaseLive"
+    assert captf.why(case)["findings"][0]["code"] == "RunLeaseLive"
 
 
+def abandon_as_printed(captf: CommandLine, case: Case) -> None:
+    """Check the command and make its change. kubectl cannot use the fake API server, which has no discovery."""
+    assert command_with(captf, case, "abandon-infrastructure=") == (
+        f"kubectl annotate {case.kind.lower()} -n {TEAM} {case.name} "
+        f"captf.io/abandon-infrastructure={case.uid} --overwrite --field-manager=captf"
+    )
+    case.abandon()
+
+
+def retain_as_printed(captf: CommandLine, case: Case) -> None:
+    assert command_with(captf, case, "Retain") == (
+        f"kubectl patch {case.kind.lower()} -n {TEAM} {case.name} "
+        """--type merge -p '{"spec":{"deletionPolicy":"Retain"}}' --field-manager=captf"""
+    )
+    case.spec(deletionPolicy="Retain")
+
+
+@pytest.mark.real_apiserver
 @pytest.mark.parametrize(
     ("situation", "option"),
-    [("found retained", "adoptRetainedState"), ("found retained", "kubectl delete secrets")],
+    [("outcome unknown", "confirm-no-resources="), ("namespace terminating", "abandon-infrastructure=")],
 )
-def test_recovery_command_unblocks_a_live_object(
+def test_printed_annotation_releases_the_object(
     machine_case: Case, captf: CommandLine, shell: Shell, situation: str, option: str
 ) -> None:
-    case = machine_case
-    LIVE[situation](case)
-    (command,) = [command for command in captf.commands(case) if option in command]
-    assert shell.run(command).code == 0
+    DELETIONS[situation](case := machine_case)
+    assert shell.run(command_with(captf, case, option)).code == 0
+    case.reconcile()
+    assert case.released
+
+
+@pytest.mark.real_apiserver
+def test_printed_confirmation_destroys_an_object_that_a_move_left_behind(
+    machine_case: Case, captf: CommandLine, shell: Shell
+) -> None:
+    DELETIONS["left behind"](case := machine_case)
+    assert shell.run(command_with(captf, case, "captf.io/destroy-infrastructure=")).code == 0
+    case.reconcile()
+    case.settle()
+    assert case.job("destroy")
+
+
+@pytest.mark.real_apiserver
+@pytest.mark.parametrize("option", ["adoptRetainedState", "kubectl delete secrets"])
+def test_recovery_command_unblocks_a_live_object(
+    machine_case: Case, captf: CommandLine, shell: Shell, option: str
+) -> None:
+    LIVE["found retained"](case := machine_case)
+    assert shell.run(command_with(captf, case, option)).code == 0
     case.reconcile()
     case.settle()
     assert case.status_and_reason("StateReadable") != "False/RetainedStateFound"
 
 
+@pytest.mark.real_apiserver
 def test_a_secret_of_variables_is_read_after_the_printed_command(
     machine_case: Case, captf: CommandLine, shell: Shell
 ) -> None:
@@ -175,14 +194,14 @@ def test_a_secret_of_variables_is_read_after_the_printed_command(
     assert case.job("apply")
 
 
+@pytest.mark.real_apiserver
 def test_drift_is_corrected_after_the_printed_command(
     cluster_case: Case, captf: CommandLine, shell: Shell
 ) -> None:
     case = cluster_case
     case.provision(drift={"intervalSeconds": 300})
     drifted(case)
-    (command,) = [command for command in captf.commands(case) if "Remediate" in command]
-    assert shell.run(command).code == 0
+    assert shell.run(command_with(captf, case, "Remediate")).code == 0
     case.settle()
     assert case.job("apply")
     assert "Remediate" not in " ".join(captf.commands(case))

@@ -1,4 +1,4 @@
-"""Tests of ``captf logs`` on a real API server. The test supplies the logs that a kubelet would serve."""
+"""Tests of ``captf logs``. Pod logs need a real API server, and the test supplies them in place of a kubelet."""
 
 from __future__ import annotations
 
@@ -17,8 +17,6 @@ from captf_controllers.api import names
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.owner import Owner
 from captf_runtime.objects import JOB, POD, SECRET, Object, format_time, name_of, uid_of
-
-pytestmark = pytest.mark.real_apiserver
 
 FAILURE = """\
 module.role.aws_instance.node: Creating...
@@ -64,6 +62,7 @@ def delete_job(case: Case, job: Object) -> None:
     case.harness.step()
 
 
+@pytest.mark.real_apiserver
 def test_follow_waits_for_the_pod_and_ends_with_the_run(
     case: Case, captf: CommandLine, served: dict[str, bytes]
 ) -> None:
@@ -101,6 +100,7 @@ def test_follow_ends_if_the_job_ends_without_a_pod(case: Case, captf: CommandLin
     assert (result.code, "its pod never started or was deleted" in result.text) == (1, True)
 
 
+@pytest.mark.real_apiserver
 def test_log_of_a_failed_run_outlives_its_pod_and_job_but_not_its_object(
     case: Case, captf: CommandLine, served: dict[str, bytes]
 ) -> None:
@@ -125,6 +125,7 @@ def test_log_of_a_failed_run_outlives_its_pod_and_job_but_not_its_object(
     assert not case.has_secret(names.failed_log_secret(case.suffix))
 
 
+@pytest.mark.real_apiserver
 def test_log_of_an_earlier_failure_is_not_shown_as_the_last_run(
     case: Case, captf: CommandLine, served: dict[str, bytes]
 ) -> None:

@@ -1,4 +1,4 @@
-"""Tests of ``captf plan`` on a real API server, as a user who has only the plan approver role."""
+"""Tests of ``captf plan``. Approvals run on a real API server, as a user who has only the plan approver role."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import json
 import os
 import pty
 import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM, Harness
 from tests.support.fake_server import documents
+from tests.support.forked import captf_command
 from tests.support.reports import assert_documented, save_report
 
 from captf_controllers.api.kinds import TERRAFORM_PLAN
@@ -24,8 +24,6 @@ from captf_controllers.runner.plan.summary import parse_plan
 from captf_runtime.client.errors import Invalid
 from captf_runtime.objects import CLUSTER_ROLE, ROLE_BINDING, Object, name_of
 from captf_runtime.testing.waiting import eventually
-
-pytestmark = pytest.mark.real_apiserver
 
 DATABASE = {"id": "db-1", "engine": "postgres", "subnet": "private-a", "password": "old", "port": 5432}
 CHANGE = {
@@ -88,6 +86,7 @@ def before_confirmation(monkeypatch: pytest.MonkeyPatch, action: Callable[[], ob
     monkeypatch.setattr(plan_commands, "ask", lambda _yes, _question: action())
 
 
+@pytest.mark.real_apiserver
 def test_plan_is_shown_and_approved_by_its_name_or_its_object(case: Case, alice: CommandLine) -> None:
     name = planned(case)
     shown = alice.run("plan", "show", "tfc", "c1")
@@ -110,10 +109,11 @@ def test_plan_is_shown_and_approved_by_its_name_or_its_object(case: Case, alice:
     assert f"--expect-plan={SUMMARY['hash']}" in json.dumps(case.job("apply"))
 
 
+@pytest.mark.real_apiserver
 def test_user_is_asked_on_a_terminal(case: Case, alice: CommandLine) -> None:
     case.spec(applyPolicy="Manual")
     name = planned(case)
-    command = [sys.executable, "-m", "captf_controllers.cli.captf", "plan", "approve", name, "-n", TEAM]
+    command = [*captf_command(), "plan", "approve", name, "-n", TEAM]
     for answer, code, expected in ((b"\n", 1, {}), (b"y\n", 0, {name: "alice"})):
         keyboard, terminal = pty.openpty()
         os.write(keyboard, answer)
@@ -125,6 +125,7 @@ def test_user_is_asked_on_a_terminal(case: Case, alice: CommandLine) -> None:
         assert ran.stdout.index(DIFF) < ran.stdout.index(f"Approve TerraformPlan {name} as alice?")
 
 
+@pytest.mark.real_apiserver
 def test_plan_that_is_superseded_before_the_confirmation_approves_nothing(
     case: Case, alice: CommandLine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -136,25 +137,34 @@ def test_plan_that_is_superseded_before_the_confirmation_approves_nothing(
     assert case.status["pendingPlanRef"]["name"] in alice.run("plan", "show", "tfc", "c1").text
 
 
-@pytest.mark.parametrize(("change", "code"), [("recreated", 1), ("deleted", 1), ("labelled", 0)])
+@pytest.mark.real_apiserver
 def test_only_an_unrelated_change_before_the_confirmation_is_tolerated(
-    case: Case, alice: CommandLine, monkeypatch: pytest.MonkeyPatch, change: str, code: int
+    case: Case, alice: CommandLine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     name, client = planned(case), case.harness.client
+    plan = client.get(TERRAFORM_PLAN, name, TEAM)
 
-    def act() -> None:
-        plan = client.patch(TERRAFORM_PLAN, name, {"metadata": {"labels": {"seen": "true"}}}, TEAM)
-        if change != "labelled":
-            client.delete(TERRAFORM_PLAN, name, TEAM, propagation_policy="Background")
-        if change == "recreated":
-            client.create(TERRAFORM_PLAN, plan, TEAM)
+    def approve_after(change: Callable[[], object]) -> tuple[int, bool, dict[str, str]]:
+        before_confirmation(monkeypatch, change)
+        result = alice.run("plan", "approve", name)
+        return result.code, "nothing was approved" in result.text, approvals(case)
 
-    before_confirmation(monkeypatch, act)
-    result = alice.run("plan", "approve", name)
-    assert (result.code, approvals(case)) == (code, {} if code else {name: "alice"}), result.text
-    assert ("nothing was approved" in result.text) is bool(code)
+    def delete() -> None:
+        client.delete(TERRAFORM_PLAN, name, TEAM, propagation_policy="Background")
+
+    def create() -> None:
+        client.create(TERRAFORM_PLAN, plan, TEAM)
+
+    def label() -> None:
+        client.patch(TERRAFORM_PLAN, name, {"metadata": {"labels": {"seen": "true"}}}, TEAM)
+
+    assert approve_after(lambda: (delete(), create())) == (1, True, {})
+    assert approve_after(delete) == (1, True, {})
+    create()
+    assert approve_after(label) == (0, False, {name: "alice"})
 
 
+@pytest.mark.real_apiserver
 @pytest.mark.parametrize(
     ("kind", "reason"), [("TerraformMachine", "Destructive"), ("TerraformMachinePool", "ExportsChange")]
 )
@@ -187,17 +197,21 @@ def test_plan_of_an_earlier_release_is_shown_from_its_summary(
     assert approvals(case) == {"a-1": "alice"}
 
 
-def test_diff_is_stored_only_if_it_belongs_to_the_plan_and_is_immutable(
-    case: Case, captf: CommandLine
-) -> None:
-    def stored(name: str) -> str | None:
-        return captf.run("plan", "show", name, "-o", "json").json["summary"].get("diff")
+def stored_diff(captf: CommandLine, name: str) -> str | None:
+    return captf.run("plan", "show", name, "-o", "json").json["summary"].get("diff")
 
-    assert stored(planned(case, 2, hash="p2:" + "0" * 64)) is None
-    assert stored(planned(case, 3, job="an-earlier-job")) is None
-    assert stored(planned(case, 4, diff="x" * (MAX_DIFF_BYTES + 1))) is None
-    name = planned(case, 5, diff="\x1b" + "<" * (MAX_DIFF_BYTES - 1))
-    assert stored(name) == "\ufffd" + "<" * (MAX_DIFF_BYTES - 1)
+
+def test_diff_is_stored_only_if_it_belongs_to_the_plan_and_fits(case: Case, captf: CommandLine) -> None:
+    assert stored_diff(captf, planned(case, 2, hash="p2:" + "0" * 64)) is None
+    assert stored_diff(captf, planned(case, 3, job="an-earlier-job")) is None
+    assert stored_diff(captf, planned(case, 4, diff="x" * (MAX_DIFF_BYTES + 1))) is None
+    assert stored_diff(captf, planned(case, 5)) == DIFF
+
+
+@pytest.mark.real_apiserver
+def test_largest_diff_is_stored_and_immutable(case: Case, captf: CommandLine) -> None:
+    name = planned(case, diff="\x1b" + "<" * (MAX_DIFF_BYTES - 1))
+    assert stored_diff(captf, name) == "\ufffd" + "<" * (MAX_DIFF_BYTES - 1)
     with pytest.raises(Invalid, match="immutable"):
         case.harness.client.patch(TERRAFORM_PLAN, name, {"spec": {"summary": {"diff": "harmless"}}}, TEAM)
 

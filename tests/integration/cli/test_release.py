@@ -5,13 +5,13 @@ from __future__ import annotations
 import pty
 import re
 import subprocess
-import sys
 
 import pytest
 from tests.support import situations
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM
+from tests.support.forked import captf_command
 from tests.support.situations import DELETIONS, LIVE
 from tests.support.steps import Scenario, delays, do, given, inject, reconcile, run_steps
 
@@ -292,11 +292,11 @@ def test_abandon_asks_for_confirmation_on_a_terminal(
     captf: CommandLine, machine_case: Case, reply: bytes
 ) -> None:
     DELETIONS["state lost"](case := machine_case)
-    words = f"-m captf_controllers.cli.captf abandon tfm {case.name} -n {TEAM} --kubeconfig".split()
+    command = [*captf_command(), "abandon", "tfm", case.name, "-n", TEAM, "--kubeconfig", captf.kubeconfig]
     outer, inner = pty.openpty()
     with open(outer, "wb", 0) as keyboard, open(inner, "rb") as terminal:
         keyboard.write(reply + b"\n")
-        ran = subprocess.run([sys.executable, *words, captf.kubeconfig], stdin=terminal, capture_output=True)
+        ran = subprocess.run(command, stdin=terminal, capture_output=True)
     assert f"Set captf.io/abandon-infrastructure={case.uid}? [y/N]" in ran.stdout.decode()
     done = ran.returncode, case.annotations.get("captf.io/abandon-infrastructure")
     assert done == ((0, case.uid) if reply == b"y" else (1, None))

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
 from tests.support import situations
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
-from tests.support.environment import OUTPUTS, Outcome
-from tests.support.kubectl import Shell
+from tests.support.environment import OUTPUTS, Harness, Outcome
 
 from captf_controllers.api import annotations as keys
 from captf_runtime.objects import name_of
@@ -31,8 +29,16 @@ def run_jobs(case: Case, outcome: Outcome | None = "succeeded", **result: Any) -
     return between
 
 
-@pytest.mark.real_apiserver
-def test_commands_report_the_job_and_its_result(case: Case, captf: CommandLine) -> None:
+@pytest.mark.parametrize(
+    "kind",
+    [
+        pytest.param("TerraformCluster", marks=pytest.mark.real_apiserver),
+        "TerraformMachine",
+        "TerraformMachinePool",
+    ],
+)
+def test_commands_report_the_job_and_its_result(harness: Harness, captf: CommandLine, kind: str) -> None:
+    case = Case(harness, kind)
     case.provision()
     refreshed = captf.on(case, "refresh --wait", run_jobs(case))
     job = name_of(case.jobs("refresh")[-1])
@@ -53,16 +59,16 @@ def test_commands_report_the_job_and_its_result(case: Case, captf: CommandLine) 
     assert len(case.jobs("drift")) == 2
 
 
-@pytest.mark.real_apiserver
 def test_retry_that_is_suggested_for_a_failed_destroy_works_as_printed(
-    machine_case: Case, captf: CommandLine, tmp_path: Path
+    machine_case: Case, captf: CommandLine
 ) -> None:
     case = machine_case
     case.destroying()
     case.fail(4)  # The backoff is much longer than this test.
     (command,) = [command for command in captf.commands(case) if command.startswith("captf retry ")]
+    assert command == "captf retry terraformmachine m1 -n team-a"
     assert "captf why" in case.message("ApplyJobSucceeded")
-    ran = Shell(case.harness, tmp_path, between=case.settle).run(command)
+    ran = captf.run(*command.split()[1:], between=run_jobs(case, None))
     assert ran.code == 0, ran.text
     assert f"Job {name_of(case.job('destroy'))} has started." in ran.text
 

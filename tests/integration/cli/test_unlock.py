@@ -1,4 +1,7 @@
-"""`captf unlock` releases exactly the lock that it shows, and never the lock of a running Job."""
+"""`captf unlock` releases exactly the lock that it shows, and never the lock of a running Job.
+
+The runbook "locked" of tests/integration/docs/test_runbooks.py runs the command on a real API server.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,6 @@ def lock_by_running_apply(case: Case) -> str:
     return pod
 
 
-@pytest.mark.real_apiserver
 def test_suggested_command_shows_the_holder_and_releases_the_lock(
     machine_case: Case, captf: CommandLine, tmp_path: Path
 ) -> None:
@@ -51,7 +53,6 @@ def test_suggested_command_shows_the_holder_and_releases_the_lock(
     assert captf.on(case, "unlock").text.endswith("its state is not locked.\n")
 
 
-@pytest.mark.real_apiserver
 def test_lock_that_is_taken_during_the_confirmation_is_kept(
     machine_case: Case, captf: CommandLine, monkeypatch: pytest.MonkeyPatch
 ) -> None:

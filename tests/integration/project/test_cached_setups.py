@@ -22,11 +22,13 @@ def created(harness: Harness) -> list[str]:
 
 
 def test_provision_keeps_earlier_objects_and_does_not_cache_them(harness: Harness, server: str) -> None:
+    # The setup of a machine contains that of its cluster. Both servers share the code that nests setups.
+    kind = "TerraformMachine" if server == "fake" else "TerraformCluster"
     for names in (["first"], [], ["second"]):
         harness.reset()
         for name in names:
             create(harness, name)
-        Case(harness, "TerraformMachine").provision()
+        Case(harness, kind).provision()
         assert created(harness) == names
 
 
