@@ -18,11 +18,14 @@ def sync_like_flux(client: Client, kind: Kind, name: str, namespace: str) -> Obj
             kind, name, manifest, namespace, patch_type="apply", field_manager=FLUX, force=True
         )
 
-    entries = apply()["metadata"]["managedFields"]
+    applied = apply()
+    entries = applied["metadata"]["managedFields"]
     (own,) = [entry for entry in entries if entry["manager"] == FLUX]
     taken = [
         entry for entry in entries if entry["manager"].startswith("kubectl") and "subresource" not in entry
     ]
+    if not taken:
+        return applied
     for entry in taken:
         _merge(own["fieldsV1"], entry["fieldsV1"])
     kept = [entry for entry in entries if entry not in taken]

@@ -142,6 +142,11 @@ class RealServer(ApiServer):
             self._plane.stop_controllers()
             self.forget_lists()
 
+    def wait_until_served(self, *kinds: Kind) -> None:
+        """Wait until the server serves the kinds whose CRDs another client has created."""
+        for kind in kinds:
+            self._wait_served(kind.resource)
+
     def forget_lists(self) -> None:
         """Drop the cached lists, after the API server has changed objects by itself."""
         self._listed.clear()

@@ -89,15 +89,22 @@ class Operator:
 
 
 @pytest.fixture
-def operator(machine_case: Case, tmp_path: Path) -> Iterator[Operator]:
+def operator(machine_case: Case, tmp_path: Path) -> Operator:
     require("jq")
     machine_case.provision()
-    # The test has no nodes for a Deployment, so the release consists of its CRDs.
+    shell = Shell(
+        machine_case.harness, tmp_path, variables={"namespace": TEAM, "components": "components.json"}
+    )
+    return Operator(machine_case.harness, shell)
+
+
+@pytest.fixture
+def components(harness: Harness, tmp_path: Path) -> Iterator[None]:
+    """Write the release for a test that deletes the CRDs. Without nodes for a Deployment, it consists of its CRDs."""
     crds = [crd for crd in definitions() if name_of(crd).endswith(GROUP)]
     (tmp_path / "components.json").write_text(json.dumps({"apiVersion": "v1", "kind": "List", "items": crds}))
-    variables = {"namespace": TEAM, "components": "components.json"}
-    yield Operator(machine_case.harness, Shell(machine_case.harness, tmp_path, variables=variables))
-    reinstall_crds(machine_case.harness)
+    yield
+    reinstall_crds(harness)
 
 
 def test_every_command_of_the_page_is_accounted_for() -> None:
@@ -138,6 +145,7 @@ def test_restore_a_scheduled_velero_backup(operator: Operator, applying: bool) -
     operator.run("pause")
     assert operator.restore_with_velero(backup, "velero-rest") == ["prod"]
     operator.sync_flux()
+    assert harness.client.get(CLUSTER, "prod", TEAM)["spec"]["paused"] is True
     harness.step()
     operator.act_as_cluster_api()
     operator.reconcile()
@@ -156,7 +164,6 @@ def test_restore_a_scheduled_velero_backup(operator: Operator, applying: bool) -
     assert [name_of(item) for item in unowned if name_of(item).startswith(("captf-", "tfstate-"))] == []
 
 
-@pytest.mark.real_apiserver
 def test_flux_before_the_restore_creates_the_cluster_again(operator: Operator) -> None:
     """The reason for step 2 of "Restore after a loss"."""
     harness, (kind, name) = operator.harness, OBJECTS[0]
@@ -170,22 +177,7 @@ def test_flux_before_the_restore_creates_the_cluster_again(operator: Operator) -
 
 
 @pytest.mark.real_apiserver
-def test_flux_keeps_the_changes_of_the_runbooks(operator: Operator) -> None:
-    client, (kind, name) = operator.harness.client, OBJECTS[1]
-
-    def sync() -> Object:
-        sync_like_flux(client, CLUSTER, "prod", TEAM)
-        return sync_like_flux(client, KINDS[kind], name, TEAM)
-
-    by_hand = f"""kubectl patch {kind} -n {TEAM} {name} --type merge -p '{{"spec":{{"deletionPolicy":"Retain"}}}}'"""
-    assert operator.shell.run(by_hand).code == 0
-    assert "deletionPolicy" not in sync()["spec"], "Flux undoes a plain kubectl patch"
-    operator.run("pause", "retain-all")
-    assert sync()["spec"]["deletionPolicy"] == "Retain"
-    assert client.get(CLUSTER, "prod", TEAM)["spec"]["paused"] is True
-
-
-@pytest.mark.real_apiserver
+@pytest.mark.usefixtures("components")
 def test_recover_from_deleted_crds(operator: Operator) -> None:
     harness, states = operator.harness, operator.states()
     for kind in ALL_KINDS:
@@ -201,7 +193,7 @@ def test_recover_from_deleted_crds(operator: Operator) -> None:
     for kind in terminating:
         wait_until_crd_is_gone(harness, kind)
     operator.run("reinstall")
-    harness.server.apply_definition(*definitions())  # Waits until the kinds are served.
+    harness.server.wait_until_served(*ALL_KINDS)
     harness.step()
     operator.run("adopt-held")
     operator.act_as_cluster_api()
@@ -233,7 +225,15 @@ def test_recover_from_outdated_owner_references(operator: Operator) -> None:
 @pytest.mark.real_apiserver
 def test_uninstall_that_keeps_the_infrastructure(operator: Operator) -> None:
     harness, states = operator.harness, operator.states()
-    operator.run("retain-all", "delete-clusters")
+    machine = KINDS["TerraformMachine"]
+    retain = json.dumps({"spec": {"deletionPolicy": "Retain"}})
+    by_hand = f"kubectl patch {machine.kind} -n {TEAM} m1 --type merge -p '{retain}'"
+    assert operator.shell.run(by_hand).code == 0
+    synced = sync_like_flux(harness.client, machine, "m1", TEAM)
+    assert "deletionPolicy" not in synced["spec"], "Flux undoes a plain kubectl patch"
+    operator.run("retain-all")
+    assert sync_like_flux(harness.client, machine, "m1", TEAM)["spec"]["deletionPolicy"] == "Retain"
+    operator.run("delete-clusters")
     # Cluster API deletes the Machines of a deleted Cluster.
     harness.client.delete(MACHINE, "m1", TEAM, propagation_policy="Background")
     harness.step()

@@ -120,7 +120,6 @@ def test_the_tests_on_the_page_about_testing_pass(name: str, request: pytest.Fix
     names[name](*map(request.getfixturevalue, inspect.signature(names[name]).parameters))
 
 
-@pytest.mark.real_apiserver
 def test_embedded_provider_runs_beside_another_controller(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:

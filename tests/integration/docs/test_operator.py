@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 import re
+import runpy
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from tests.support.notes import StartOperator
 from tests.support.paths import REPOSITORY
 
 from captf_runtime import Client
@@ -24,21 +26,37 @@ FILES = dict(re.findall(r"```python\n# (\S+)\n(.*?)```", "".join(PAGES), re.DOTA
 ACCOUNT = "system:serviceaccount:websites-system:websites"
 
 # In the commands of the guides, `python` is this interpreter with only the permissions of the ServiceAccount.
+# `pytest` finds the tests and their fixtures. It does not run them, because it would start a second control plane.
 PRELUDE = """
 python() { KUBECONFIG=$ACCOUNT_KUBECONFIG exec "$PYTHON" "$@"; }
-pytest() { "$PYTHON" -m pytest; }
+pytest() { "$PYTHON" -m pytest --setup-plan; }
 kubectl() { "$KUBECTL" --cache-dir=.kube "$@"; }
 trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
 """
 
 
-@pytest.mark.slow
-@pytest.mark.api_server(rbac=True, tls=True)
-def test_operator_guides_work_as_written(api_server: ApiServer, client: Client, tmp_path: Path) -> None:
-    assert len(FILES["website.py"].splitlines()) <= 30
-    assert len(FILES["test_website.py"].splitlines()) <= 10
+@pytest.fixture
+def project(tmp_path: Path) -> Path:
+    """Return a folder with the files of the guides."""
     for name, text in FILES.items():
         (tmp_path / name).write_text(text)
+    return tmp_path
+
+
+@pytest.mark.parametrize("name", [name for name in FILES if name.startswith("test_")])
+def test_the_test_of_each_guide_passes(
+    name: str, project: Path, client: Client, start_operator: StartOperator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.syspath_prepend(project)
+    (test,) = [value for key, value in runpy.run_path(str(project / name)).items() if key.startswith("test_")]
+    test(client=client, start_operator=start_operator)
+
+
+@pytest.mark.slow
+@pytest.mark.api_server(rbac=True, tls=True, controllers=False)
+def test_operator_guides_work_as_written(api_server: ApiServer, client: Client, project: Path) -> None:
+    assert len(FILES["website.py"].splitlines()) <= 30
+    assert len(FILES["test_website.py"].splitlines()) <= 10
     _install, test, run, _build, deploy = re.findall(r"```sh\n(.*?)```", "".join(PAGES), re.DOTALL)
     variables = {
         "PYTHON": sys.executable,
@@ -49,9 +67,9 @@ def test_operator_guides_work_as_written(api_server: ApiServer, client: Client, 
         "PYTEST_ADDOPTS": "",
     }
     command = ["bash", "-euo", "pipefail", "-c", f"{PRELUDE}{test}{run}wait $!\n{deploy}"]
-    done = subprocess.run(command, cwd=tmp_path, env=os.environ | variables, capture_output=True, text=True)
+    done = subprocess.run(command, cwd=project, env=os.environ | variables, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert f" {len(PAGES)} passed" in done.stdout
+    assert f"collected {len(PAGES)} items" in done.stdout
     assert re.search(r"NAME +READY +PAGES +AGE\n(.*\n)*blog +True +1 ", done.stdout)
     assert client.get(CONFIG_MAP, "blog", "default")["data"] == {"index.html": "<h1>My blog</h1>Hello"}
     assert {each.user for each in api_server.requests.select(resource="configmaps", writes=True)} == {ACCOUNT}

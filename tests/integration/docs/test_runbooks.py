@@ -18,7 +18,7 @@ from tests.support.environment import IDENTITY, KINDS, TEAM, Harness
 from tests.support.flux import sync_like_flux
 from tests.support.kubectl import Shell
 from tests.support.runbooks import PAGE, RUNBOOKS
-from tests.support.situations import DELETIONS, LIVE, Situation, found_retained, paused_deletion
+from tests.support.situations import DELETIONS, Situation, found_retained, paused_deletion
 from tests.support.steps import do, given, inject, reconcile, run_steps
 
 from captf_controllers.api.kinds import CLUSTER, OWNER_KINDS, TERRAFORM_CLUSTER_IDENTITY
@@ -111,7 +111,6 @@ def is_let_in_beside_the_others(case: Case, _: str) -> None:
 
 
 WITH = {
-    "save": Runbook(LIVE["healthy"], says()),
     "bring-back": Runbook(DELETIONS["state lost"], destroy_starts),
     "state-lost": Runbook(DELETIONS["state lost"], destroy_starts),
     "state-lost-annotation": Runbook(DELETIONS["state lost"], destroy_starts),
@@ -133,7 +132,7 @@ WITH = {
 
 
 def test_every_command_of_the_page_is_run() -> None:
-    assert set(RUNBOOKS) == set(WITH)
+    assert set(RUNBOOKS) == {*WITH, "save"}, "the test of bring-back runs save first"
     marked = set(RUNBOOKS.values())
     rest = [block for block in BLOCK.findall(PAGE.read_text()) if block not in marked]
     assert [block.splitlines()[0] for block in rest] == [
@@ -165,6 +164,8 @@ def test_runbook(name: str, harness: Harness, tmp_path: Path) -> None:
         case.provision()
         copy = case.states()
         assert shell.run(RUNBOOKS["save"]).code == 0
+        for file in ("state.yaml", "backups.yaml", "records.yaml"):
+            assert "kind: List" in (tmp_path / file).read_text()
         case.remove_secrets(copy)
         case.delete()
         case.reconcile()
@@ -178,8 +179,6 @@ def test_runbook(name: str, harness: Harness, tmp_path: Path) -> None:
     for _ in range(4):
         shell.between()
     runbook.check(case, ran.text)
-    for file in re.findall(r"> (\S+\.yaml)", RUNBOOKS[name]):
-        assert "kind: List" in (tmp_path / file).read_text()
 
 
 def test_the_variables_are_set_by_the_commands_that_the_page_gives(

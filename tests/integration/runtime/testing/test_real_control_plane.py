@@ -1,9 +1,10 @@
-"""Tests of starting and stopping the real control plane."""
+"""Tests of starting and stopping the real control plane.
+
+tests/integration/runtime/operator/test_released_role.py checks its users and its cleanup.
+"""
 
 from __future__ import annotations
 
-import http.client
-import json
 import os
 import socket
 import subprocess
@@ -12,16 +13,10 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from tests.support.processes import is_alive
 
 from captf_runtime.testing import real_control_plane
 from captf_runtime.testing.programs import ASSETS_VARIABLE, require
-from captf_runtime.testing.real_control_plane import (
-    ControlPlaneError,
-    RealControlPlane,
-    TokenUser,
-    reserved_port,
-)
+from captf_runtime.testing.real_control_plane import ControlPlaneError, RealControlPlane, reserved_port
 
 
 def binary(directory: Path, name: str, script: str = "exit 3") -> None:
@@ -77,32 +72,3 @@ with ApiServer(controllers=False) as server:
 """
     environment = os.environ | {ASSETS_VARIABLE: str(tmp_path), "PATH": ""}
     subprocess.run([sys.executable, "-c", program], env=environment, check=True)
-
-
-@pytest.mark.real_apiserver
-def test_control_plane_authorizes_users_and_cleans_up() -> None:
-    robot = TokenUser("robot", "robot-token", ("robots",))
-    with RealControlPlane(users=[robot]) as plane:
-        config = json.loads(plane.kubeconfig.read_text())
-        assert config["current-context"] == "admin"
-        assert [user["name"] for user in config["users"]] == ["admin", "robot"]
-        assert oct(plane.kubeconfig.stat().st_mode & 0o777) == "0o600"
-        assert _get(plane, "/api/v1/namespaces/default", plane.admin.token) == 200
-        assert _get(plane, "/api/v1/namespaces/default", robot.token) == 403
-        assert _get(plane, "/version", "nonsense") == 401
-        directory = plane.directory
-        processes = [part.process.pid for part in plane._parts]
-        assert list(map(is_alive, processes)) == [True] * 3
-    assert not directory.exists()
-    assert not any(map(is_alive, processes))
-    plane.close()
-
-
-def _get(plane: RealControlPlane, path: str, token: str) -> int:
-    port = int(plane.url.rpartition(":")[2])
-    connection = http.client.HTTPSConnection("127.0.0.1", port, context=plane.ssl_context(), timeout=60)
-    try:
-        connection.request("GET", path, headers={"Authorization": f"Bearer {token}"})
-        return connection.getresponse().status
-    finally:
-        connection.close()
