@@ -93,6 +93,21 @@ def test_foreground_deletion_destroys_and_leaves_nothing(case: Case) -> None:
     assert protected_secrets(case) == {}
 
 
+def test_backup_that_is_orphaned_during_the_destroy_is_deleted(machine_case: Case) -> None:
+    """A remaining backup would make a new object with this name appear to have lost its state."""
+    case, harness = machine_case, machine_case.harness
+    case.provision()
+    case.delete(keep=False)
+    case.reconcile()
+    case.end()
+    for name in protected_secrets(case):
+        harness.client.patch(SECRET, name, {"metadata": {"ownerReferences": None}}, TEAM)
+    case.settle()
+    harness.step()
+    assert case.released
+    assert protected_secrets(case) == {}
+
+
 def test_state_retained_by_a_foreground_deletion_can_be_adopted_in_another_cluster(
     machine_case: Case,
 ) -> None:

@@ -20,7 +20,7 @@ from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.per_run import create_per_run, inputs_of_apply
 from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs
 from captf_runtime.client import Conflict
-from captf_runtime.objects import SECRET, Object, annotations_of, labels_of, owner_references
+from captf_runtime.objects import SECRET, Object, annotations_of, finalizers_of, labels_of, owner_references
 
 MAIN, TFVARS = "main.tf.json", "terraform.tfvars.json"
 
@@ -105,6 +105,7 @@ def test_apply_is_recorded_in_the_durable_per_run_and_applied_secrets(machine: M
     for name in (DURABLE, APPLIED):
         assert machine.files_of(name) == {MAIN: b"j1", TFVARS: b"{}"}
         assert owner_references(machine.secret(name)) == [OWNER.reference()]
+        assert finalizers_of(machine.secret(name)) == ["captf.io/state-protection"]
         assert labels_of(machine.secret(name)) == {
             "captf.io/managed": "true",
             "captf.infrastructure.cluster.x-k8s.io/owner-kind": "TerraformMachine",
