@@ -159,6 +159,13 @@ def test_exports_that_are_too_large_are_not_published(harness: Harness) -> None:
     assert harness.status_and_reason(CLUSTER_KIND, "prod", "Ready") == "True/Ready"
 
 
+def test_too_large_exports_of_the_first_apply_are_reported(harness: Harness) -> None:
+    harness.add(CLUSTER_KIND, "prod")
+    large = apply_with(harness, CLUSTER_KIND, "prod", exports={"blob": "x" * 70_000})
+    assert "exports" not in large["status"]
+    assert len(harness.events.of("ExportsNotPublished", "prod")) == 1
+
+
 # Machines
 
 

@@ -161,6 +161,9 @@ class TestManual:
     def test_plan_for_other_inputs_is_ignored(self) -> None:
         assert self.manual(plan=plan(inputs_hash="h2:old", approved=True)).operation == "plan"
 
+    def test_approved_plan_of_the_automatic_policy_is_ignored(self) -> None:
+        assert self.manual(plan=plan(reason="Destructive", approved=True)).operation == "plan"
+
     def test_an_empty_plan_applies_without_approval(self) -> None:
         decision = self.manual(empty_plan_hash="p2:empty")
         assert (decision.operation, decision.expect_plan) == ("apply", "p2:empty")
@@ -181,6 +184,10 @@ class TestGuard:
     def test_an_approved_destructive_plan_is_expected_exactly(self) -> None:
         decision = self.automatic(plan=plan(reason="Destructive", approved=True))
         assert (decision.operation, decision.expect_plan) == ("apply", "p2:x")
+
+    def test_approved_plan_of_the_manual_policy_is_ignored(self) -> None:
+        decision = self.automatic(plan=plan(reason="Manual", approved=True))
+        assert (decision.operation, decision.expect_plan, decision.allow_deletes) == ("apply", None, False)
 
     def test_an_approved_exports_change_allows_deletes(self) -> None:
         decision = self.automatic(plan=plan(reason="ExportsChange", approved=True))
