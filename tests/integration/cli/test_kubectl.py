@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -100,33 +101,6 @@ def test_each_command_of_a_hold_works_as_printed(
         assert case.released
 
 
-@pytest.mark.parametrize(
-    ("kind", "situation", "option"),
-    [
-        ("TerraformMachine", "state lost", "abandon"),
-        ("TerraformMachine", "state corrupt", "retain"),
-        ("TerraformMachine", "destroy failed", "abandon"),
-        ("TerraformCluster", "destroy failed", "abandon"),
-        ("TerraformCluster", "destroy failed", "retain"),
-        ("TerraformMachine", "inputs gone", "abandon"),
-        ("TerraformMachine", "credentials missing", "abandon"),
-    ],
-)
-def test_other_blocked_deletions_get_the_same_commands(
-    harness: Harness, captf: CommandLine, kind: str, situation: str, option: str
-) -> None:
-    DELETIONS[situation](case := Case(harness, kind))
-    (abandon_as_printed if option == "abandon" else retain_as_printed)(captf, case)
-    assert (case.reconcile(), case.released) == (0, True)
-
-
-def test_printed_retain_command_waits_for_the_run_lease(captf: CommandLine, machine_case: Case) -> None:
-    DELETIONS["run lease held"](case := machine_case)
-    retain_as_printed(captf, case)
-    case.reconcile()
-    assert captf.why(case)["findings"][0]["code"] == "RunLeaseLive"
-
-
 def abandon_as_printed(captf: CommandLine, case: Case) -> None:
     """Check the command and make its change. kubectl cannot use the fake API server, which has no discovery."""
     assert command_with(captf, case, "abandon-infrastructure=") == (
@@ -142,6 +116,37 @@ def retain_as_printed(captf: CommandLine, case: Case) -> None:
         """--type merge -p '{"spec":{"deletionPolicy":"Retain"}}' --field-manager=captf"""
     )
     case.spec(deletionPolicy="Retain")
+
+
+@pytest.mark.parametrize(
+    ("kind", "situation", "recover"),
+    [
+        ("TerraformMachine", "state lost", abandon_as_printed),
+        ("TerraformMachine", "state corrupt", retain_as_printed),
+        ("TerraformMachine", "destroy failed", abandon_as_printed),
+        ("TerraformCluster", "destroy failed", abandon_as_printed),
+        ("TerraformCluster", "destroy failed", retain_as_printed),
+        ("TerraformMachine", "inputs gone", abandon_as_printed),
+        ("TerraformMachine", "credentials missing", abandon_as_printed),
+    ],
+)
+def test_other_blocked_deletions_get_the_same_commands(
+    harness: Harness,
+    captf: CommandLine,
+    kind: str,
+    situation: str,
+    recover: Callable[[CommandLine, Case], None],
+) -> None:
+    DELETIONS[situation](case := Case(harness, kind))
+    recover(captf, case)
+    assert (case.reconcile(), case.released) == (0, True)
+
+
+def test_printed_retain_command_waits_for_the_run_lease(captf: CommandLine, machine_case: Case) -> None:
+    DELETIONS["run lease held"](case := machine_case)
+    retain_as_printed(captf, case)
+    case.reconcile()
+    assert captf.why(case)["findings"][0]["code"] == "RunLeaseLive"
 
 
 @pytest.mark.real_apiserver

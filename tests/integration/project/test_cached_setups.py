@@ -22,7 +22,7 @@ def created(harness: Harness) -> list[str]:
 
 
 def test_provision_keeps_earlier_objects_and_does_not_cache_them(harness: Harness, server: str) -> None:
-    # The setup of a machine contains that of its cluster. Both servers share the code that nests setups.
+    # Provisioning a machine also provisions its cluster. That is the same code on both servers, so it runs once.
     kind = "TerraformMachine" if server == "fake" else "TerraformCluster"
     for names in (["first"], [], ["second"]):
         harness.reset()

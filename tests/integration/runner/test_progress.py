@@ -183,7 +183,7 @@ def test_progress_updates_are_batched(pod: Pod) -> None:
     assert asked == ["get", "update", "update", "update"]
 
 
-#: Starts the runner without the 30 seconds that pass before a destroy reports its progress.
+#: Starts the runner with a progress interval of 0 instead of 30 seconds.
 WITHOUT_PERIOD = """
 import sys
 from captf_controllers.runner.report import apply_progress
