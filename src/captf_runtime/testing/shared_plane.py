@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from captf_runtime.client import ApiError, Client, NamespaceTerminating
 from captf_runtime.deprecation import warn_deprecated
 from captf_runtime.objects import NAMESPACE, Kind, Object, is_deleting, name_of
-from captf_runtime.testing.front.certificates import new_ca
+from captf_runtime.testing.front.certificates import CURVE, new_ca
 from captf_runtime.testing.programs import find
 from captf_runtime.testing.real_control_plane import ControlPlaneError, RealControlPlane
 from captf_runtime.testing.waiting import eventually
@@ -100,6 +100,7 @@ class SharedPlane(RealControlPlane):
         super()._start()
         self._client = self._resources.enter_context(Client.from_config(kubeconfig=self.kubeconfig))
         self.proxy_context = self.ssl_context()
+        self.proxy_context.set_ecdh_curve(CURVE)
         ca.issue_cert("proxy.test").configure_cert(self.proxy_context)
         if "kube-controller-manager" in self._programs:
             self._wait("ClusterRole aggregation", self._aggregated)
@@ -119,7 +120,9 @@ class SharedPlane(RealControlPlane):
 
     def restore(self, snapshot: ServerSnapshot) -> None:
         """Delete the keys that were created after the snapshot, and restore those that were changed or deleted."""
-        present = self._revisions()
+        self._restore(snapshot, self._revisions())
+
+    def _restore(self, snapshot: ServerSnapshot, present: dict[str, str]) -> None:
         created = [key for key in present if key not in snapshot.entries]
         changed = {
             key: entry for key, entry in snapshot.entries.items() if present.get(key) != entry["mod_revision"]
@@ -152,14 +155,16 @@ class SharedPlane(RealControlPlane):
     def reset(self, crds: bytes) -> None:
         """Restore the contents of a new cluster. The kept CRDs stay if they have this key and no CRD has changed."""
         kept = {key: entry["mod_revision"] for key, entry in self._baseline.entries.items()}
-        installed = _only_crds(self._revisions())
+        present = self._revisions()
+        installed = _only_crds(present)
         if crds != self.kept_crds or installed != _only_crds(kept):
             # A garbage collector that still knew the removed kinds would delete objects in the next test whose owner
             # references name them.
             if self.kept_crds or installed:
                 self.stop_controllers()
+                present = self._revisions()
             self.kept_crds, self._baseline = b"", self.initial_snapshot
-        self.restore(self._baseline)
+        self._restore(self._baseline, present)
 
     def _revisions(self) -> dict[str, str]:
         """Return the revision of the last write to each etcd key."""

@@ -14,6 +14,9 @@ from captf_runtime.extras import install_command
 if TYPE_CHECKING:
     import trustme
 
+#: The key exchange of the test servers. Some systems prefer P-384, which makes a handshake five times slower.
+CURVE = "prime256v1"
+
 
 @dataclass(frozen=True, slots=True)
 class ServerIdentity:
@@ -41,6 +44,7 @@ def local_identity() -> ServerIdentity:
     certificate = ca.issue_cert("localhost", "127.0.0.1", "::1", "kubernetes.default.svc")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.set_ecdh_curve(CURVE)
     context.set_alpn_protocols(["http/1.1"])
     with tempfile.TemporaryDirectory() as folder:
         path = os.path.join(folder, "server.pem")
