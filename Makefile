@@ -1,6 +1,9 @@
 # Each target first creates the virtual environment from locked, hashed versions.
 SHELL := /bin/bash
-PYTHON ?= $(shell for p in python3.11 python3.12 python3.13 python3; do if $$p -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then echo $$p; break; fi; done)
+# A distribution's Python is preferred if it can create a virtual environment. It is faster than pyenv's default build.
+PYTHON ?= $(shell check='import sys; sys.exit(sys.version_info < (3, 11))'; for p in python3.11 python3.12 python3.13 python3; do \
+  /usr/bin/$$p -c "import ensurepip; $$check" 2>/dev/null && echo /usr/bin/$$p && break; \
+  $$p -c "$$check" 2>/dev/null && echo $$p && break; done)
 VENV ?= .venv
 BIN := $(VENV)/bin
 ENGINE ?= docker
@@ -11,8 +14,15 @@ STAMP := $(VENV)/.installed
 HAS_PYTHON = test -n "$(PYTHON)" || { echo "captf needs Python 3.11 or newer; name one with make PYTHON=/path/to/python3" >&2; exit 2; }
 # The number of test processes: one per CPU plus one, because tests often wait, and at most four.
 WORKERS ?= $(shell n=$$(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 2); echo $$((n > 3 ? 4 : n + 1)))
+# If this is empty, `make test` runs each row of a parametrized test for one kind of object.
+ALL_KINDS ?= $(CI)$(ARGS)
 # Terraform, kubectl and the control plane are Go programs. With these settings they use more memory and less CPU time.
-TEST_GO := GOGC=$(or $(GOGC),400) GOMAXPROCS=$(or $(GOMAXPROCS),1)
+TEST_GO := GOGC=$(or $(GOGC),400) GOMAXPROCS=$(or $(GOMAXPROCS),1) GODEBUG=$(or $(GODEBUG),madvdontneed=0)
+# With this scheduling policy, Linux switches less often between the many processes of a test run.
+BATCH = $(shell chrt --batch 0 echo chrt --batch 0 2>/dev/null)
+PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
+# uv is several times faster than pip, but does not read pip's configuration, such as a private index.
+INSTALL = $(BIN)/uv pip install --quiet --python $(BIN)/python $(1) || { echo "Retrying with pip." >&2; $(PIP) --no-compile $(1); }
 # Compiling these packages would take 25 seconds. They are generated, shipped as native code, rarely used, or rewritten by pytest.
 NOT_COMPILED := /(kubernetes/(aio|client/api|client/models)|mypyc?|pygments/lexers|aiohttp|hypothesis)/
 # The unit tests, and the reconcile tests that cover the most for their time.
@@ -32,12 +42,10 @@ setup: $(STAMP) ## Create the virtual environment
 $(STAMP): requirements.txt pyproject.toml $(VERSION_FILE)
 	@$(HAS_PYTHON)
 	@echo "Setting up $(VENV); this takes about half a minute the first time." >&2
-	@test -x $(BIN)/python || "$(PYTHON)" -m venv $(VENV)
-	@# uv is several times faster than pip, but does not read pip's configuration, such as a private index.
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r hack/setup-requirements.txt && \
-	  $(BIN)/uv pip install --quiet --python $(BIN)/python --require-hashes -r requirements.txt || { echo "Retrying with pip." >&2; \
-	  $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r requirements.txt; }
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation --editable .
+	@test -x $(BIN)/pip || "$(PYTHON)" -m venv $(VENV)
+	@$(PIP) --require-hashes -r hack/setup-requirements.txt || true
+	@$(call INSTALL,--require-hashes -r requirements.txt)
+	@$(call INSTALL,--no-deps --no-build-isolation --editable . --force-reinstall)
 	@$(BIN)/python -m compileall -qq -j0 -x '$(NOT_COMPILED)' $(VENV)/lib src tests/support || true
 	@touch $@
 
@@ -54,9 +62,9 @@ runner: ## Build the runner as a static executable (dist/captf-runner)
 	@$(HAS_PYTHON)
 	@"$(PYTHON)" -m hack.runner $(ARGS)
 
-test: $(STAMP) ## Run every test that this machine supports (ARGS=... goes to pytest)
+test: $(STAMP) ## Run the tests that this machine supports (ARGS=... goes to pytest; ALL_KINDS=1 repeats every table for every kind)
 	@$(BIN)/python -m captf_runtime.testing.programs >/dev/null || echo "Tests that need the missing binaries will be skipped." >&2
-	@$(TEST_GO) $(BIN)/python -m pytest --numprocesses=$(WORKERS) --dist=worksteal $(ARGS)
+	@$(TEST_GO) $(BATCH) $(BIN)/python -m pytest --numprocesses=$(WORKERS) --dist=worksteal $(if $(ALL_KINDS),,--rotate-kinds) $(ARGS)
 
 test-quick: $(STAMP) ## Run the unit tests and the main reconcile tests in a minute (ARGS=... goes to pytest)
 	@CAPTF_EXAMPLES=10 $(BIN)/python -m pytest --numprocesses=auto --maxprocesses=4 --dist=worksteal --rotate-kinds \
@@ -73,14 +81,14 @@ aws: $(VENV)/.aws ## Apply and destroy the AWS modules with the real provider ag
 	@$(BIN)/python -m pytest --capture=no --timeout=1800 --exitfirst tests/aws $(ARGS)
 
 $(VENV)/.aws: $(STAMP) hack/aws-requirements.txt
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r hack/aws-requirements.txt
+	@$(call INSTALL,--require-hashes -r hack/aws-requirements.txt)
 	@touch $@
 
 docs: $(VENV)/.docs ## Build the documentation site in site/ (open site/index.html)
 	@NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
 
 $(VENV)/.docs: $(STAMP) hack/docs-requirements.txt
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r hack/docs-requirements.txt
+	@$(call INSTALL,--require-hashes -r hack/docs-requirements.txt)
 	@touch $@
 
 lint: $(STAMP) ## Check style, types, layers, generated files and compatibility with releases
@@ -88,6 +96,7 @@ lint: $(STAMP) ## Check style, types, layers, generated files and compatibility 
 	@$(BIN)/ruff format --check .
 	@$(BIN)/mypy
 	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
+	@$(BIN)/python -m pytest --quiet tests/lint
 	@$(BIN)/lint-imports
 	@$(BIN)/python -m hack.crds --check
 	@$(BIN)/python -m hack.manifests --check

@@ -5,12 +5,11 @@ from __future__ import annotations
 import gc
 import os
 from collections.abc import Iterator
-from itertools import islice
-from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
+from tests.support.selection import order_for_workers, repeated_kinds
 
 from captf_runtime import log
 from captf_runtime.testing import programs, pytest_plugin
@@ -33,9 +32,6 @@ providers._get_local_constants = lambda: providers._local_constants
 # With Python's default of 700, the garbage collector takes a quarter of the CPU time of the test collection.
 gc.set_threshold(20_000)
 
-#: The fixtures that repeat a test for TerraformCluster, TerraformMachine and TerraformMachinePool.
-_KIND_FIXTURES = {"case", "member_case", "mutable_case"}
-
 
 @pytest.fixture(autouse=True)
 def default_log_level() -> Iterator[None]:
@@ -46,7 +42,7 @@ def default_log_level() -> Iterator[None]:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the option with which `make test-quick` saves time."""
+    """Add the option with which `make test` and `make test-quick` save time."""
     parser.addoption(
         "--rotate-kinds",
         action="store_true",
@@ -85,52 +81,20 @@ def _unless_a_program_is_missing() -> Iterator[None]:
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Deselect repeated kinds if that is requested, and order the tests for xdist."""
-    if config.getoption("rotate_kinds") and (repeated := _repeated_kinds(items)):
+    if config.getoption("rotate_kinds") and (repeated := repeated_kinds(items)):
         config.hook.pytest_deselected(items=list(repeated))
         items[:] = [item for item in items if item not in repeated]
-    _balance_workers(items)
+    if workers := os.environ.get("PYTEST_XDIST_WORKER_COUNT"):
+        items[:] = order_for_workers(items, int(workers))
 
 
-def _repeated_kinds(items: list[pytest.Item]) -> set[pytest.Item]:
-    """Return the tests that repeat a row of a parametrized test for another kind.
-
-    The rows take turns with the kinds, so each row runs once and each test function still runs for every kind.
-    """
-    tables: dict[str, dict[tuple[int, ...], list[pytest.Item]]] = {}
-    for item in items:
-        spec = getattr(item, "callspec", None)
-        if spec is not None and spec.params.keys() & _KIND_FIXTURES:
-            row = tuple(id(value) for name, value in spec.params.items() if name not in _KIND_FIXTURES)
-            tables.setdefault(item.nodeid.partition("[")[0], {}).setdefault(row, []).append(item)
-    return {
-        item
-        for rows in tables.values()
-        for turn, kinds in enumerate(rows.values())
-        for index, item in enumerate(kinds)
-        if index % len(rows) != turn % min(len(rows), len(kinds))
-    }
-
-
-def _balance_workers(items: list[pytest.Item]) -> None:
-    """Start each xdist worker with an equal share of the modules that contain slow tests.
-
-    xdist gives each worker a contiguous slice of the list, and an idle worker steals from the end of another slice.
-    The run therefore ends with short tests, and modules with expensive fixtures stay on one worker.
-    """
-    marked = (item for item in items if any(map(item.get_closest_marker, ("slow", "real_apiserver"))))
-    long = sorted({item.path for item in marked}, key=lambda path: (path.parent.name != "system", path))
-    modules: dict[Path, list[pytest.Item]] = {}
-    for item in items:
-        modules.setdefault(item.path, []).append(item)
-    short = (item for path, tests in modules.items() if path not in long for item in tests)
-    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-    ordered: list[pytest.Item] = []
-    for worker in range(workers):
-        end = len(ordered) + (len(items) - len(ordered)) // (workers - worker)
-        for path in long[worker::workers]:
-            ordered += modules[path]
-        ordered += islice(short, max(0, end - len(ordered)))
-    items[:] = [*ordered, *short]
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    """Report the effect of `--rotate-kinds`, because xdist does not count deselected tests."""
+    if config.getoption("rotate_kinds"):
+        terminalreporter.write_line(
+            "To save time, each row of a table ran for one kind of object. "
+            "`make test ALL_KINDS=1` runs every row for every kind."
+        )
 
 
 def pytest_collection_finish() -> None:

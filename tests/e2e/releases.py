@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import io
 import shutil
 import subprocess
-import tarfile
 import tempfile
 from pathlib import Path
 
@@ -49,8 +47,9 @@ def _check_out(commit: str, folder: Path) -> None:
             f"`git fetch --unshallow --tags`\n{why}",
             pytrace=False,
         )
-    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
-        archive.extractall(folder, filter="data")
+    folder.mkdir(parents=True)
+    # Debian 12 has Python 3.11.2, whose tarfile module has no extraction filters.
+    subprocess.run(["tar", "-xf", "-"], cwd=folder, input=done.stdout, check=True)
 
 
 if __name__ == "__main__":

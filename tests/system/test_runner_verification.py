@@ -82,8 +82,11 @@ def module(tmp_path: Path, original: AppliedModule) -> AppliedModule:
 
 
 @pytest.mark.parametrize("runtime", ["default", "tofu"])
-def test_key_of_another_account_blocks_every_operation(tmp_path: Path, runtime: str) -> None:
-    module = AppliedModule(tmp_path, require("tofu") if runtime == "tofu" else find_runtime())
+def test_key_of_another_account_blocks_every_operation(
+    tmp_path: Path, runtime: str, original: AppliedModule
+) -> None:
+    binary = require("tofu") if runtime == "tofu" else find_runtime()
+    module = AppliedModule(tmp_path, binary, original if binary == find_runtime() else None)
     module.use_key("staging:key-1")
     for op in ("refresh", "destroy", "apply"):
         tail = module.blocked(op).error["tail"]

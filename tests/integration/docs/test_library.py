@@ -1,12 +1,9 @@
-"""Checks that the examples in the library's docs run and pass type checking."""
+"""Checks that the examples in the library's docs run."""
 
 from __future__ import annotations
 
 import inspect
-import os
 import re
-import subprocess
-import sys
 import textwrap
 import threading
 from collections.abc import Iterator
@@ -30,16 +27,6 @@ GUIDE = REPOSITORY / "docs" / "embedding.md"
 TESTING = REPOSITORY / "docs" / "testing.md"
 MIRROR = REPOSITORY / "examples" / "embed" / "mirror.py"
 MIRROR_TEST = REPOSITORY / "examples" / "embed" / "test_mirror.py"
-
-FRAME = """
-from pathlib import Path
-from captf_runtime import Cache, Client
-
-client: Client
-cache: Cache
-certificates: Path
-"""
-"""The names that the examples may use without defining them."""
 
 
 @dataclass(frozen=True)
@@ -156,28 +143,3 @@ def test_the_guide_shows_the_example_as_it_is() -> None:
         source = textwrap.dedent(files[name.removeprefix("# ")])
         candidates = (shown, textwrap.indent(shown, "    "))
         assert any(candidate.strip("\n") in source for candidate in candidates), f"not in {name}:\n{shown}"
-
-
-@pytest.mark.slow
-def test_the_examples_are_typed(tmp_path: Path) -> None:
-    """A strict type check of all examples, and with it of everything public that they use."""
-    files = [MIRROR, MIRROR_TEST, *(REPOSITORY / "examples" / "tokens").glob("*.py")]
-    files.append(REPOSITORY / "tests" / "support" / "handler_typing.py")
-    for number, chapter in enumerate(parameter.values[0] for parameter in programs()):
-        file = tmp_path / f"chapter_{number}.py"
-        file.write_text(f"# {chapter.title}\n{FRAME}\n{chapter.program}")
-        files.append(file)
-    environment = {**os.environ, "MYPYPATH": os.pathsep.join([str(REPOSITORY / "src"), str(MIRROR.parent)])}
-    done = subprocess.run(
-        [
-            *(sys.executable, "-m", "mypy", "--strict", "--python-version", "3.11"),
-            *("--disable-error-code", "import-untyped", "--cache-dir", os.devnull),
-            *map(str, files),
-        ],
-        cwd=tmp_path,
-        env=environment,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr

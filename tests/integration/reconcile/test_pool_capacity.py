@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import random
 from typing import get_args
 
 import pytest
+from tests.chaos.profile import chaos_profile
 from tests.support.environment import Harness
 from tests.support.pool_cloud import NO_CAPACITY, CloudPool, Failure
 from tests.support.pool_machines import NAME, POOL
@@ -177,7 +177,7 @@ def disturb(pool: CloudPool, rng: random.Random, replicas: int, version: int) ->
     return replicas, version
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("CAPTF_CHAOS_EXAMPLES", "6"))))
+@pytest.mark.parametrize("seed", range(chaos_profile(2 * len(FAILURES)).max_examples))
 def test_random_failures_destroy_no_working_instance_and_the_pool_converges(
     harness: Harness, seed: int
 ) -> None:

@@ -1,0 +1,45 @@
+"""Checks the types of the library's examples. `make lint` runs this file, and `make test` runs the examples."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.integration.docs.test_library import GUIDE, MIRROR, MIRROR_TEST, chapters
+from tests.support.paths import REPOSITORY
+
+FRAME = """
+from pathlib import Path
+from captf_runtime import Cache, Client
+
+client: Client
+cache: Cache
+certificates: Path
+"""
+"""The names that the examples may use without defining them."""
+
+
+def test_the_examples_are_typed(tmp_path: Path) -> None:
+    """A strict type check of all examples, and with it of everything public that they use."""
+    files = [MIRROR, MIRROR_TEST, *(REPOSITORY / "examples" / "tokens").glob("*.py")]
+    files.append(REPOSITORY / "tests" / "support" / "handler_typing.py")
+    for number, chapter in enumerate(chapters(GUIDE)):
+        file = tmp_path / f"chapter_{number}.py"
+        file.write_text(f"# {chapter.title}\n{FRAME}\n{chapter.program}")
+        files.append(file)
+    environment = {**os.environ, "MYPYPATH": os.pathsep.join([str(REPOSITORY / "src"), str(MIRROR.parent)])}
+    done = subprocess.run(
+        [
+            *(sys.executable, "-m", "mypy", "--strict", "--python-version", "3.11"),
+            *("--disable-error-code", "import-untyped", "--cache-dir", os.devnull),
+            *map(str, files),
+        ],
+        cwd=tmp_path,
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
