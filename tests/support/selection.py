@@ -7,8 +7,10 @@ from pathlib import Path
 
 import pytest
 
-_KINDS = ("TerraformCluster", "TerraformMachine", "TerraformMachinePool")
-#: The tests in these folders often wait for a timer or for another process, and need none of CAPTF's CRDs.
+from captf_controllers.api.kinds import WORKLOAD_KINDS
+
+_KINDS = [kind.kind for kind in WORKLOAD_KINDS]
+#: The tests in these folders often wait for a timer or for another process, and rarely need CAPTF's CRDs.
 _WAITING = ("tests/integration/runtime/", "tests/integration/runner/", "tests/conformance/", "examples/")
 
 

@@ -115,7 +115,7 @@ def test_job_and_terraform_cli_share_the_state_and_the_lock(cluster: Cluster) ->
     lock_id = cluster.leave_a_lock()
     assert lock_id in cluster.terraform("plan").stderr
 
-    # A run waits for a foreign lock, and releases only the lock that it was told to release.
+    # A run waits for a foreign lock, and releases only the lock whose ID is in --force-unlock.
     other = "11111111-2222-3333-4444-555555555555"
     cluster.server.requests.clear()
     failed = cluster.run("apply", f"--force-unlock={other}", "--lock-timeout=3s")

@@ -14,7 +14,7 @@ from captf_runtime.extras import install_command
 if TYPE_CHECKING:
     import trustme
 
-#: The key exchange of the test servers. Some systems prefer P-384, which makes a handshake five times slower.
+#: The key exchange of the test servers. Some systems prefer P-384, which doubles the time of a handshake.
 CURVE = "prime256v1"
 
 
