@@ -22,6 +22,7 @@ from tests.e2e.simulated_nodes import E2E_LABEL, Workload
 from tests.support.paths import REPOSITORY
 
 from captf_controllers import __version__
+from captf_controllers.api.kinds import API_VERSION
 from captf_runtime.objects import name_of
 
 #: The upgrade needs a cluster without CAPTF. The outage follows the log check, because it causes logged errors.
@@ -132,6 +133,23 @@ def install(cluster: Cluster, provider: str = "terraform") -> None:
     """Install the newest release, or the version after a colon. clusterctl adds Cluster API if it is missing."""
     topology = {"CLUSTER_TOPOLOGY": "true"}
     cluster.clusterctl("init", f"--infrastructure={provider}", "--wait-providers", environment=topology)
+    until_webhooks_respond(cluster)
+
+
+def until_webhooks_respond(cluster: Cluster) -> None:
+    """Wait until the API server can call CAPTF's webhooks. Every installation and upgrade must end with this.
+
+    The managers can be available before cert-manager has injected the CA bundle and before the Service routes to them.
+    """
+    spec = {"source": {"image": "registry.example.com/probe:v1"}, "identityRef": {"name": "probe"}}
+    probe = {
+        "apiVersion": API_VERSION,
+        "kind": "TerraformCluster",
+        "metadata": {"name": "probe"},
+        "spec": spec,
+    }
+    create = ("create", "--namespace=default", "--dry-run=server", "--filename=-")
+    cluster.until("the webhooks respond", lambda: cluster.kubectl(*create, stdin=json.dumps(probe)))
 
 
 def is_installed(cluster: Cluster) -> bool:

@@ -8,7 +8,14 @@ from pathlib import Path
 
 import pytest
 from tests.e2e.cluster import Cluster, Report, condition, is_true
-from tests.e2e.conftest import force_cleanup, install, make_namespace, stop_managers, uninstall
+from tests.e2e.conftest import (
+    force_cleanup,
+    install,
+    make_namespace,
+    stop_managers,
+    uninstall,
+    until_webhooks_respond,
+)
 from tests.e2e.demo import OURS, Demo
 from tests.support.paths import REPOSITORY
 
@@ -36,6 +43,7 @@ def other(demo: Demo, second: Cluster, report: Report, request: pytest.FixtureRe
         second.kubectl(
             "wait", "deployment", "--all", "-n", "captf-system", "--for=condition=Available", "--timeout=9m"
         )
+        until_webhooks_respond(second)
     make_namespace(second, demo.namespace)
     home = demo.management
     yield second

@@ -18,7 +18,16 @@ from threading import Barrier, BrokenBarrierError
 import pytest
 from tests.e2e.artifacts import Artifacts
 from tests.e2e.cluster import Cluster, Report, condition, kubeconfig, run, status
-from tests.e2e.conftest import FOLDER, KEEP, VERSION, force_cleanup, install, is_installed, uninstall
+from tests.e2e.conftest import (
+    FOLDER,
+    KEEP,
+    VERSION,
+    force_cleanup,
+    install,
+    is_installed,
+    uninstall,
+    until_webhooks_respond,
+)
 from tests.e2e.images import Images
 from tests.e2e.releases import RELEASES, rebuild
 from tests.e2e.repository import Repository
@@ -375,6 +384,7 @@ def test_upgrade_preserves_every_stored_situation(
     def upgrade() -> None:
         report(f"clusterctl upgrade apply --infrastructure terraform:{VERSION}")
         management.clusterctl("upgrade", "apply", f"--infrastructure=terraform:{VERSION}", "--wait-providers")
+        until_webhooks_respond(management)
         report("follow the runbook for each waiting object")
 
     barrier = Barrier(len(CASES), action=upgrade)
