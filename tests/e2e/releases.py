@@ -53,7 +53,7 @@ def _check_out(commit: str, folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    # CI runs this while the clusters start, so that the scenarios find every layer in the build cache.
+    # CI runs this in the background, so that the scenarios do not have to wait for the builds.
     build_all()
     with tempfile.TemporaryDirectory() as scratch:
         for release in RELEASES:

@@ -32,6 +32,7 @@ from tests.e2e.images import Images
 from tests.e2e.releases import RELEASES, rebuild
 from tests.e2e.repository import Repository
 from tests.e2e.slow_apply import kill_module, until_creating
+from tests.e2e.test_logs import problems_in_logs
 from tests.support.runbooks import RUNBOOKS
 
 from captf_controllers.api import annotations as keys
@@ -377,7 +378,7 @@ def management(
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_upgrade_preserves_every_stored_situation(
-    release: str, management: Cluster, images: Images, namespace: str, report: Report
+    release: str, management: Cluster, images: Images, artifacts: Artifacts, namespace: str, report: Report
 ) -> None:
     management.apply(json.dumps({"apiVersion": "v1", "kind": "List", "items": shared(namespace)}))
 
@@ -415,6 +416,7 @@ def test_upgrade_preserves_every_stored_situation(
     ]
     if causes:
         pytest.fail("\n\n".join(causes), pytrace=False)
+    assert problems_in_logs(artifacts) == []
 
 
 def shared(namespace: str) -> list[Object]:
