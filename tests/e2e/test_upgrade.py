@@ -274,7 +274,8 @@ def destroy_failed(case: UpgradeCase) -> None:
 
 def running(case: UpgradeCase) -> None:
     """An apply of the earlier release runs during the upgrade, and this release reads its result."""
-    case.create()
+    # The apply waits for the lock until every other case is prepared and the upgrade has finished.
+    case.create(jobs={**SMALL_REQUESTS, "lockTimeoutSeconds": 1500})
     case.until("Ready=True")
     lock(case)
     case.patch({"spec": {"variables": {"extra_export": "running"}}})
@@ -354,7 +355,7 @@ CASES: tuple[Callable[[UpgradeCase], None], ...] = (
 def management(
     repository: Repository, artifacts: Artifacts, report: Report, request: pytest.FixtureRequest
 ) -> Iterator[Cluster]:
-    """Install an earlier release on the cluster in KUBECONFIG, and uninstall CAPTF afterwards."""
+    """Install an earlier release on the cluster in KUBECONFIG. Afterwards, uninstall CAPTF and check the logs."""
     release: str = request.node.callspec.params["release"]
     report(f"build {release} again, and clusterctl init --infrastructure terraform:{release}")
     repository.add(release, rebuild(release, FOLDER / "releases"), latest=False)
@@ -374,11 +375,12 @@ def management(
         if is_installed(cluster):
             cluster.kubectl("delete", "terraformclusteridentity", IDENTITY, "--ignore-not-found")
             uninstall(cluster, report)
+    assert problems_in_logs(artifacts) == []
 
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_upgrade_preserves_every_stored_situation(
-    release: str, management: Cluster, images: Images, artifacts: Artifacts, namespace: str, report: Report
+    release: str, management: Cluster, images: Images, namespace: str, report: Report
 ) -> None:
     management.apply(json.dumps({"apiVersion": "v1", "kind": "List", "items": shared(namespace)}))
 
@@ -416,7 +418,6 @@ def test_upgrade_preserves_every_stored_situation(
     ]
     if causes:
         pytest.fail("\n\n".join(causes), pytrace=False)
-    assert problems_in_logs(artifacts) == []
 
 
 def shared(namespace: str) -> list[Object]:
