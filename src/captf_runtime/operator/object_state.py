@@ -52,6 +52,8 @@ class ObjectState:
         lock: Serializes the status writes, and protects `failures`. It is never held while a handler runs.
         uid: The UID of the object that the state belongs to.
         written: The resourceVersion that the cache must reach before the next handler runs.
+        finalized: Whether the operator has removed its finalizer. If that write deletes the object, the response has
+            the previous resourceVersion, so `written` cannot show that the cache is behind.
         conflicts: The number of consecutive reconciles that ended in a conflict.
         applied: The children that each handler applied in its last run.
         failures: The handlers whose last run failed.
@@ -63,6 +65,7 @@ class ObjectState:
     lock: threading.RLock = field(default_factory=threading.RLock)
     uid: str = ""
     written: str = ""
+    finalized: bool = False
     conflicts: int = 0
     applied: dict[str, Applied] = field(default_factory=dict)
     failures: dict[str, Failure] = field(default_factory=dict)
@@ -73,7 +76,7 @@ class ObjectState:
     def reset(self, uid: str) -> None:
         """Discard the in-memory data about an object, because it was recreated with the same name."""
         with self.lock:
-            self.uid, self.conflicts, self.returned_conditions = uid, 0, ()
+            self.uid, self.finalized, self.conflicts, self.returned_conditions = uid, False, 0, ()
             self.applied, self.failures, self.timers_due, self.daemon_fields = {}, {}, {}, {}
 
     def has_applied(self, child: StoredObject) -> bool:

@@ -214,6 +214,8 @@ class KindReconciler:
         finalizer, state = self._registration.finalizer, target.state
         if not (finalizer and has_finalizer(invocation.obj, finalizer.name)):
             return self._release(request, target)
+        if state.finalized and not self._exists(target, invocation):
+            return None  # The watch delivers the deletion.
         state.timers_due.clear()
         if running := self._daemons.stop(request):
             waiting = DELETING._replace(message=f"Waiting for {', '.join(running)} to stop.")
@@ -222,10 +224,19 @@ class KindReconciler:
         status = self._call(target, invocation, finalizer.function)
         if invocation.result is None:
             stored = remove_finalizer(invocation.client, self._kind, invocation.status.obj, finalizer.name)
-            state.written = resource_version_of(stored)
+            state.written, state.finalized = resource_version_of(stored), True
         else:
             invocation.status.replace(status, invocation.conditions, DELETING)
         return invocation.result
+
+    def _exists(self, target: Target, invocation: Invocation) -> bool:
+        """Return whether the API server has the object. An etcd restore can bring back one that was finalized."""
+        try:
+            return (
+                uid_of(invocation.client.get(self._kind, target.name, target.namespace)) == target.state.uid
+            )
+        except NotFound:
+            return False
 
     def _call(self, target: Target, invocation: Invocation, function: HandlerFunction) -> object:
         try:

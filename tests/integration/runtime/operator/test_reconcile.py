@@ -3,6 +3,7 @@
 from base64 import b64decode
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
@@ -20,7 +21,7 @@ from tests.support.notes import (
 )
 
 from captf_runtime import Client, Operator, ReconcileError, Result, Run, TerminalError
-from captf_runtime.client import Conflict
+from captf_runtime.client import Conflict, NotFound
 from captf_runtime.objects import (
     CONFIG_MAP,
     EVENTS_V1,
@@ -416,3 +417,33 @@ def test_handler_does_not_run_again_until_the_cache_has_its_children(
         create_note(client, name)
         wait_for_ready(client, name)
     assert created == ["a", "b", "c"]
+
+
+def test_deleted_object_is_not_finalized_again_while_it_is_still_cached(
+    api_server: ApiServer, client: Client, start_operator: StartOperator
+) -> None:
+    operator, calls = Operator("maps"), []
+
+    @operator.reconcile(CONFIG_MAP, label_selector="mine", reads=[SECRET], concurrency=1)
+    @operator.finalize(CONFIG_MAP, "example.com/maps")
+    def read_secret(obj: Object, run: Run) -> None:
+        with suppress(NotFound):
+            run.get(SECRET, name_of(obj))
+        calls.append(name_of(obj))
+
+    for name in ("deleted", "other"):
+        metadata = {"name": name, "labels": {"mine": ""}, "finalizers": ["example.com/maps"]}
+        client.create(CONFIG_MAP, {"metadata": metadata}, "default")
+    client.delete(CONFIG_MAP, "deleted", "default", propagation_policy="Background")
+    # The operator receives only its initial list, which the API server serves from its cache.
+    eventually(lambda: any(map(is_deleting, client.list(CONFIG_MAP, resource_version="0"))))
+    api_server.faults.add(Match(verb="watch", resource="configmaps"), silence())
+    start_operator(operator)
+    eventually(lambda: len(calls) == 2)
+
+    # Each Secret enqueues its reader, and the only worker serves them in this order.
+    for name in ("deleted", "other"):
+        client.create(SECRET, {"metadata": {"name": name}}, "default")
+    eventually(lambda: calls.count("other") == 2)
+    assert calls.count("deleted") == 1
+    assert [name_of(obj) for obj in client.list(CONFIG_MAP, label_selector="mine")] == ["other"]
