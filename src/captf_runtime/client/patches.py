@@ -150,6 +150,9 @@ def add_finalizer(client: Writer, kind: Kind, obj: Object, finalizer: str) -> Ob
 def remove_finalizer(client: Writer, kind: Kind, obj: Object, finalizer: str) -> Object:
     """Remove a finalizer and return the updated object. No request is sent if `obj` does not have the finalizer.
 
+    If the write deletes the object, the result has its previous resourceVersion. To wait for the cache in that case,
+    use `Cache.wait_for_deleted`.
+
     Raises:
         Conflict: The object was modified after it was read.
         ApiError: The request failed for another reason.

@@ -52,8 +52,8 @@ class ObjectState:
         lock: Serializes the status writes, and protects `failures`. It is never held while a handler runs.
         uid: The UID of the object that the state belongs to.
         written: The resourceVersion that the cache must reach before the next handler runs.
-        finalized: Whether the operator has removed its finalizer. If that write deletes the object, the response has
-            the previous resourceVersion, so `written` cannot show that the cache is behind.
+        finalized: Whether the operator has tried to remove its finalizer. If that write deletes the object, the
+            response has the previous resourceVersion, so `written` cannot show that the cache is behind.
         conflicts: The number of consecutive reconciles that ended in a conflict.
         applied: The children that each handler applied in its last run.
         failures: The handlers whose last run failed.

@@ -45,6 +45,7 @@ from captf_runtime.operator.daemons import Daemons
 from captf_runtime.operator.dependencies import Dependencies
 from captf_runtime.operator.exclusion import Exclusion, keep_backoff
 from captf_runtime.operator.invocation import Invocation, Target
+from captf_runtime.operator.live_reads import read_live
 from captf_runtime.operator.object_state import RECONCILE, ObjectState
 from captf_runtime.operator.read_tracker import ReadTracker
 from captf_runtime.operator.registration import HandlerFunction, Registration, handler_argument
@@ -214,8 +215,8 @@ class KindReconciler:
         finalizer, state = self._registration.finalizer, target.state
         if not (finalizer and has_finalizer(invocation.obj, finalizer.name)):
             return self._release(request, target)
-        if state.finalized and not self._exists(target, invocation):
-            return None  # The watch delivers the deletion.
+        if state.finalized and not self._awaits_finalizer(target, invocation, finalizer.name):
+            return None  # The cache is behind, and the watch delivers the change.
         state.timers_due.clear()
         if running := self._daemons.stop(request):
             waiting = DELETING._replace(message=f"Waiting for {', '.join(running)} to stop.")
@@ -223,20 +224,20 @@ class KindReconciler:
             return None
         status = self._call(target, invocation, finalizer.function)
         if invocation.result is None:
+            state.finalized = True
             stored = remove_finalizer(invocation.client, self._kind, invocation.status.obj, finalizer.name)
-            state.written, state.finalized = resource_version_of(stored), True
+            state.written = resource_version_of(stored)
         else:
             invocation.status.replace(status, invocation.conditions, DELETING)
         return invocation.result
 
-    def _exists(self, target: Target, invocation: Invocation) -> bool:
-        """Return whether the API server has the object. An etcd restore can bring back one that was finalized."""
+    def _awaits_finalizer(self, target: Target, invocation: Invocation, finalizer: str) -> bool:
+        """Return whether the API server has the terminating object with the finalizer, as after a failed write."""
         try:
-            return (
-                uid_of(invocation.client.get(self._kind, target.name, target.namespace)) == target.state.uid
-            )
+            live = read_live(invocation.client, self._kind, target.name, target.namespace)
         except NotFound:
             return False
+        return uid_of(live) == target.state.uid and is_deleting(live) and has_finalizer(live, finalizer)
 
     def _call(self, target: Target, invocation: Invocation, function: HandlerFunction) -> object:
         try:

@@ -41,7 +41,7 @@ from captf_runtime.objects import (
 from captf_runtime.resources import Condition, Resource, Typed, Wire
 from captf_runtime.testing.apiserver import ApiServer
 from captf_runtime.testing.clock import VirtualClock
-from captf_runtime.testing.faults import Match, silence
+from captf_runtime.testing.faults import Match, forbidden, silence
 from captf_runtime.testing.waiting import eventually
 
 pytestmark = pytest.mark.api_server(controllers=False)
@@ -419,8 +419,9 @@ def test_handler_does_not_run_again_until_the_cache_has_its_children(
     assert created == ["a", "b", "c"]
 
 
+@pytest.mark.parametrize("role_allows_get", [True, False])
 def test_deleted_object_is_not_finalized_again_while_it_is_still_cached(
-    api_server: ApiServer, client: Client, start_operator: StartOperator
+    api_server: ApiServer, client: Client, start_operator: StartOperator, role_allows_get: bool
 ) -> None:
     operator, calls = Operator("maps"), []
 
@@ -438,6 +439,8 @@ def test_deleted_object_is_not_finalized_again_while_it_is_still_cached(
     # The operator receives only its initial list, which the API server serves from its cache.
     eventually(lambda: any(map(is_deleting, client.list(CONFIG_MAP, resource_version="0"))))
     api_server.faults.add(Match(verb="watch", resource="configmaps"), silence())
+    if not role_allows_get:
+        api_server.faults.add(Match(verb="get", resource="configmaps"), forbidden())
     start_operator(operator)
     eventually(lambda: len(calls) == 2)
 
@@ -446,4 +449,21 @@ def test_deleted_object_is_not_finalized_again_while_it_is_still_cached(
         client.create(SECRET, {"metadata": {"name": name}}, "default")
     eventually(lambda: calls.count("other") == 2)
     assert calls.count("deleted") == 1
+    requests = api_server.requests.select(resource="configmaps", writes=False)
+    reads = [(read.verb, read.code) for read in requests if "deleted" in f"{read.path}{read.query}"]
+    assert reads == ([("get", 404)] if role_allows_get else [("get", 403), ("list", 200)])
     assert [name_of(obj) for obj in client.list(CONFIG_MAP, label_selector="mine")] == ["other"]
+
+
+def test_finalization_is_repeated_if_the_finalizer_could_not_be_removed(
+    api_server: ApiServer, client: Client, start_operator: StartOperator
+) -> None:
+    operator, finalized = Operator("maps"), []
+    operator.reconcile(CONFIG_MAP, label_selector="mine")(lambda obj, run: None)
+    operator.finalize(CONFIG_MAP, "example.com/maps")(lambda obj, run: finalized.append(name_of(obj)))
+    client.create(CONFIG_MAP, {"metadata": {"name": "a", "finalizers": ["example.com/maps"]}}, "default")
+    client.delete(CONFIG_MAP, "a", "default", propagation_policy="Background")
+    api_server.faults.add(Match(verb="patch", resource="configmaps"), forbidden(), times=1)
+    start_operator(operator)
+    eventually(lambda: "a" not in map(name_of, client.list(CONFIG_MAP, "default")))
+    assert finalized == ["a", "a"]
