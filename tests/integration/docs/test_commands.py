@@ -44,7 +44,7 @@ ELSEWHERE = {
     r"cd \S+/kubernetes && rm": "Dockerfile",
     r"export ": "not run: sets what the next commands read",
     r"git clone https://github.com/captf-io/": "not run: needs another project's repository",
-    r"docker |kind ": "not run: CI has no container engine; its scenarios build with buildah",
+    r"docker |kind ": "not run: needs the reader's own container engine",
     r"kubectl logs ": "not run: needs the pod of a Job",
     r"kubectl .*port-forward": "not run: needs a pod of the manager",
     r"terraform state pull": "not run: needs the reader's own backend",
