@@ -195,20 +195,24 @@ def test_finalize_waits_for_a_write_of_a_cancelled_daemon(
     eventually(lambda: "late" in seen)
 
 
-PROGRAM = """
-import asyncio
+PROGRAM = r"""
+import asyncio, os
 from captf_runtime import Operator
 from captf_runtime.objects import CONFIG_MAP
 
 operator = Operator("maps")
 
+def report(text):
+    # print() makes several writes, and another thread may log between them.
+    os.write(1, f"{text}\n".encode())
+
 async def hang(name):
-    print("started", name, flush=True)
+    report(f"started {name}")
     try:
         await asyncio.Event().wait()
     finally:
         await asyncio.sleep(0.15)
-        print("cleaned up", name, flush=True)
+        report(f"cleaned up {name}")
 
 operator.reconcile(CONFIG_MAP)(lambda obj, run: hang("reconcile") if obj["metadata"]["name"] == "a" else None)
 operator.timer(CONFIG_MAP, interval=60)(lambda obj, run: hang("timer"))
@@ -217,7 +221,7 @@ operator.daemon(CONFIG_MAP)(lambda obj, run: hang("daemon"))
 @operator.on_shutdown
 async def close():
     await asyncio.sleep(0)
-    print("shut down", flush=True)
+    report("shut down")
 
 operator.main()
 """
