@@ -34,7 +34,7 @@ from tests.support.steps import (
 
 from captf_controllers.api import labels, names
 from captf_runtime.client.errors import ApiError, Invalid
-from captf_runtime.objects import SECRET, labels_of, owner_references
+from captf_runtime.objects import SECRET, finalizers_of, labels_of, owner_references
 from captf_runtime.testing.faults import Match, error, internal_error
 
 OTHER_OWNER = {"apiVersion": "v1", "kind": "ConfigMap", "name": "bystander", "uid": "11111111-0000"}
@@ -232,6 +232,30 @@ def test_retain_keeps_other_owner_references_and_does_not_repair_missing_ones(
     )
     assert owners(case) == {(OTHER_OWNER["uid"],) if shared else ()}
     assert retained_uids(case) == {case.uid}
+
+
+def test_retain_keeps_the_finalizers_of_other_controllers(machine_case: Case) -> None:
+    machine_case.provision()
+    for secret in protected_secrets(machine_case).values():
+        patch_metadata(machine_case, [secret], finalizers=[*finalizers_of(secret), "example.com/backup"])
+    run_steps(machine_case, do.set_retain_policy, do.delete, reconcile.retains)
+    remaining = {tuple(finalizers_of(secret)) for secret in protected_secrets(machine_case).values()}
+    assert remaining == {("example.com/backup",)}
+
+
+def test_repeated_retain_patches_each_secret_once(machine_case: Case) -> None:
+    harness = machine_case.harness
+    run_steps(machine_case, given.provisioned, do.set_retain_policy, do.delete)
+    harness.server.requests.clear()
+    after_the_secrets = Match(verb="delete", name=names.state_lock_lease(machine_case.suffix))
+    harness.server.faults.add(after_the_secrets, error(403), times=1)
+    with pytest.raises(ApiError):
+        machine_case.reconcile()
+    assert retained_uids(machine_case) == {machine_case.uid}
+    machine_case.reconcile()
+    assert machine_case.released
+    kept, patches = protected_secrets(machine_case), requests(harness, verb="patch", resource="secrets")
+    assert sorted(entry.name for entry in patches if entry.name in kept) == sorted(kept)
 
 
 @pytest.mark.acceptance("RA14")

@@ -74,6 +74,13 @@ def test_retain_does_not_wait_when_there_is_nothing_to_keep(case: Case, scenario
     run_steps(case, scenario, do.delete_namespace, do.delete, reconcile.retains)
 
 
+def test_event_reports_that_retained_inputs_are_deleted_with_the_namespace(case: Case) -> None:
+    run_steps(case, given.running_apply, do.fail_job_in_init)
+    run_steps(case, do.set_retain_policy, do.delete_namespace, do.delete, reconcile.retains)
+    (note,) = case.event_messages("InfrastructureRetained")
+    assert note.endswith("the namespace is terminating, so these Secrets will be deleted")
+
+
 def test_an_abandon_needs_the_policy_destroy_as_captf_why_says(case: Case, captf: CommandLine) -> None:
     run_steps(
         case,
