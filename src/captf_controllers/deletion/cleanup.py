@@ -159,10 +159,12 @@ def release_events(facts: Facts, step: Cleanup, kept: KeptSecrets, *, by_policy:
             why = "deletionPolicy Retain" if by_policy else "its state was pushed and never applied"
             note = (
                 f"{removed} ({why}) without a destroy: kept {kept}, labelled {RETAINED_FROM_UID}="
-                f"{facts.subject.uid}; a new object with this name can adopt them with spec.adoptRetainedState: true"
+                f"{facts.subject.uid}"
             )
             if facts.namespace_terminating:
                 note += "; the namespace is terminating, so these Secrets will be deleted"
+            elif kept.states or kept.backups or kept.inputs:
+                note += "; a new object with this name can adopt them with spec.adoptRetainedState: true"
             yield normal(reasons.EVENT_INFRASTRUCTURE_RETAINED, note)
         case "released":
             whose = f"the state belongs to an earlier object ({RETAINED_FROM_UID}={step.retaining_uid})"

@@ -72,6 +72,8 @@ def test_no_suggested_step_retains_in_a_terminating_namespace(
 )
 def test_retain_does_not_wait_when_there_is_nothing_to_keep(case: Case, scenario: Scenario) -> None:
     run_steps(case, scenario, do.delete_namespace, do.delete, reconcile.retains)
+    (note,) = case.event_messages("InfrastructureRetained")
+    assert "adopt" not in note
 
 
 def test_event_reports_that_retained_inputs_are_deleted_with_the_namespace(case: Case) -> None:
@@ -79,6 +81,7 @@ def test_event_reports_that_retained_inputs_are_deleted_with_the_namespace(case:
     run_steps(case, do.set_retain_policy, do.delete_namespace, do.delete, reconcile.retains)
     (note,) = case.event_messages("InfrastructureRetained")
     assert note.endswith("the namespace is terminating, so these Secrets will be deleted")
+    assert "adopt" not in note
 
 
 def test_an_abandon_needs_the_policy_destroy_as_captf_why_says(case: Case, captf: CommandLine) -> None:
