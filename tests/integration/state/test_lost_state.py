@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from tests.support.deletion_case import Case
-from tests.support.environment import TEAM
+from tests.support.deletion_case import Case, image_of
+from tests.support.environment import DIGEST, TEAM
 from tests.support.owned_objects import patch_metadata
 from tests.support.steps import (
     Scenario,
@@ -93,3 +93,18 @@ def test_chunks_keep_their_owner_while_a_job_may_be_writing_them(case: Case) -> 
     assert case.states() == before
     run_steps(case, do.wait(delays.OVER_A_MINUTE), do.settle, check.event_once("OwnerReferencesRepaired"))
     assert case.states()[0]["metadata"]["ownerReferences"]
+
+
+def test_machine_without_an_inputs_hash_applies_its_stored_inputs_with_the_pinned_digest(case: Case) -> None:
+    case.provision()
+    inputs_hash = annotations_of(case.states()[0])[INPUTS_HASH]
+    stored = case.files_of(case.inputs_secrets[1])
+    run_steps(case, do.delete_all_jobs, do.change_cluster_exports)
+    patch_metadata(case, case.states(), annotations={INPUTS_HASH: None})
+    run_steps(case, reconcile.starts("apply"))
+    job = case.job("apply")
+    assert image_of(job).endswith(DIGEST)
+    assert case.run_files(job) == stored
+    run_steps(case, do.succeed_job, do.settle, check.condition("Ready", "True", "Ready"))
+    assert annotations_of(case.states()[0])[INPUTS_HASH] == inputs_hash
+    assert not case.unfinished_jobs()

@@ -24,7 +24,7 @@ def variables(**values: str) -> Variables:
     [(variables(), {"size": "large"}), (None, {"size": "large", "region": "east"})],
     ids=["readable", "unreadable"],
 )
-def test_use_current_removes_a_variable_only_if_every_source_can_be_read(secret, expected):
+def test_use_current_for_all_variables_removes_one_only_if_every_source_can_be_read(secret, expected):
     applied = render("cluster", CONTRACT, {"size": "small", "region": "east"})
     sources = [("secret", secret), ("spec", variables(size="large"))]
     files = corrected_files("cluster", applied, sources, Corrections(frozenset({"variables"})))

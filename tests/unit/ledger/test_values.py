@@ -1,4 +1,4 @@
-"""The values of a Job when the spec differs from the stored inputs, or when some of those are missing."""
+"""What the ledger decides when the spec differs from the stored inputs, or when some of those are missing."""
 
 from __future__ import annotations
 
@@ -72,7 +72,9 @@ def test_destroy_uses_the_current_identity_if_none_is_recorded():
     assert access == Access(SPEC.access.identity, OLD_ACCESS.environment)
 
 
-@pytest.mark.parametrize(("given", "used"), [(NEW_IMAGE, NEW_IMAGE), ("not an image", DIGEST)])
+@pytest.mark.parametrize(
+    ("given", "used"), [(NEW_IMAGE, NEW_IMAGE), ("not an image", DIGEST)], ids=["valid", "invalid"]
+)
 def test_destroy_uses_a_corrected_image_only_if_it_is_valid(given, used):
     situation = replace(
         SITUATION, obj={"metadata": {"annotations": {annotations.USE_CURRENT: "source.image"}}}
@@ -80,7 +82,7 @@ def test_destroy_uses_a_corrected_image_only_if_it_is_valid(given, used):
     assert choose_values("destroy", applied(CLUSTER), replace(SPEC, image=given), situation).image == used
 
 
-def test_empty_state_from_a_backup_during_an_apply_does_not_permit_another_account():
+def test_destroy_keeps_the_applied_identity_if_an_empty_state_was_backed_up_during_an_apply():
     ledger = replace(applied(CLUSTER), terminating=True)
     situation = replace(SITUATION, state_is_empty=True)
     assert choose_access("destroy", ledger, SPEC.access, situation) == SPEC.access
