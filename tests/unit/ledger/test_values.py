@@ -1,4 +1,4 @@
-"""What the ledger decides when the spec differs from the stored inputs, or when some of those are missing."""
+"""Tests of the ledger when the spec differs from the stored inputs, or when some of those are missing."""
 
 from __future__ import annotations
 
