@@ -8,23 +8,21 @@
 from __future__ import annotations
 
 import argparse
-import json
 import sys
 from fnmatch import fnmatchcase
+from itertools import takewhile
 from pathlib import Path
 
-from hack.compat import interfaces, python_api
+from hack.compat import interfaces, python_api, records
+from hack.compat.releases import RELEASES
 
 FOLDER = Path(__file__).resolve().parent
 
 
 def write_record(version: str) -> None:
-    """Write the public interfaces of the checkout to `released/VERSION.json`, one entry per line."""
-    api = python_api.record()
-    entries = ",\n".join(f"  {json.dumps(name)}: {json.dumps(value)}" for name, value in api.items())
-    others = json.dumps(interfaces.record(), indent=2)
-    text = f'{{"python": {{\n{entries}\n}},\n"interfaces": {others}}}\n'
-    (FOLDER / "released" / f"{version}.json").write_text(text, encoding="utf-8")
+    """Record the public interfaces that the checkout adds to the releases before `version`."""
+    earlier = map(records.read, takewhile(lambda one: one != version, RELEASES))
+    records.write(version, records.Record(python_api.record(), interfaces.record()).without(earlier))
 
 
 def find_breaks() -> list[str]:
@@ -33,16 +31,16 @@ def find_breaks() -> list[str]:
     removed = [line for line in lines if line and not line.startswith("#")]
     current = set(interfaces.record())
     found = []
-    for path in sorted((FOLDER / "released").glob("*.json")):
-        release = json.loads(path.read_text(encoding="utf-8"))
+    for version in RELEASES:
+        release = records.read(version)
         api = {
             name: parameters
-            for name, parameters in release["python"].items()
+            for name, parameters in release.python.items()
             if not any(fnmatchcase(name, pattern) for pattern in removed)
         }
         problems = [*python_api.breaks(api)]
-        problems += [f"{entry}: is missing" for entry in release["interfaces"] if entry not in current]
-        found += [f"{path.stem}: {problem}" for problem in problems]
+        problems += [f"{entry}: is missing" for entry in release.interfaces if entry not in current]
+        found += [f"{version}: {problem}" for problem in problems]
     return found
 
 

@@ -6,19 +6,16 @@ process, so that they share one API server.
 
 from __future__ import annotations
 
-import io
 import re
-import subprocess
 import sys
-import tarfile
 import tempfile
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
-from tests.e2e.releases import RELEASES
 
-REPOSITORY = Path(__file__).resolve().parents[2]
+from hack.compat.releases import RELEASES, check_out
+
 #: A code block of the docs whose first line names its file.
 _DOCUMENTED_FILE = re.compile(r"```python\n# (\w+\.py)\n(.*?)```", re.DOTALL)
 _GUIDES = ("first-controller", "resources", "from-kopf", "from-controller-runtime")
@@ -33,10 +30,18 @@ class Suite:
         excluded: The tests that no longer apply, each with the reason. A key is a part of a test's node ID.
     """
 
-    tests: tuple[str, ...]
+    tests: tuple[str, ...] = (
+        "examples/embed",
+        "examples/tokens",
+        "guides",
+        "tests/integration/runtime/operator",
+        "tests/integration/runtime/resources",
+        "tests/unit/runtime/operator",
+    )
     excluded: dict[str, str] = field(default_factory=dict)
 
 
+#: The releases whose suite differs from the default.
 SUITES = {
     "v0.1.0": Suite(("examples/embed",)),
     "v0.2.0": Suite(
@@ -52,15 +57,7 @@ SUITES = {
         ),
     ),
     "v0.3.0": Suite(
-        (
-            "examples/embed",
-            "examples/tokens",
-            "guides",
-            "tests/integration/runtime/operator",
-            "tests/integration/runtime/resources",
-            "tests/unit/runtime/operator",
-        ),
-        dict.fromkeys(
+        excluded=dict.fromkeys(
             (
                 "test_every_failure_turns_ready_false",  # One of its cases is `status` in the content of `run.apply`.
                 "limits on the keys",
@@ -88,15 +85,9 @@ class _Exclusions:
         items[:] = [item for item in items if item not in excluded]
 
 
-def extract(commit: str, folder: Path) -> None:
-    """Write the tests, examples and documented programs of a commit to a folder, but not its source."""
-    command = ["git", "archive", commit, "tests", "examples", "docs"]
-    archive = subprocess.run(command, cwd=REPOSITORY, stdout=subprocess.PIPE, check=True).stdout
-    with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
-        for member in tar:
-            if member.isfile() and (content := tar.extractfile(member)):
-                (folder / member.name).parent.mkdir(parents=True, exist_ok=True)
-                (folder / member.name).write_bytes(content.read())
+def extract(version: str, folder: Path) -> None:
+    """Write the tests, examples and documented programs of a release to a folder, but not its source."""
+    check_out(version, folder, "tests", "examples", "docs")
     (folder / "guides").mkdir()
     for page in (folder / "docs" / f"{name}.md" for name in _GUIDES):
         for name, text in _DOCUMENTED_FILE.findall(page.read_text(encoding="utf-8") if page.exists() else ""):
@@ -123,14 +114,15 @@ def run(suite: Suite, folder: Path) -> bool:
 def main() -> int:
     """Test the releases on the command line, or all of them, and return the exit status."""
     versions = sys.argv[1:] or [*RELEASES]
-    if unknown := [version for version in versions if version not in SUITES]:
-        sys.exit(f"{', '.join(unknown)}: add the tests of this release to SUITES in {__file__}")
+    if unknown := [version for version in versions if version not in RELEASES]:
+        sys.exit(f"{', '.join(unknown)}: not a release; choose from {', '.join(RELEASES)}")
     failed = []
     with tempfile.TemporaryDirectory() as temporary:
         for version in versions:
-            suite, folder = SUITES[version], Path(temporary, version)
+            suite = SUITES.get(version, Suite())
+            folder = Path(temporary, version)
             print(f"The tests of {version}:", flush=True)
-            extract(RELEASES[version], folder)
+            extract(version, folder)
             if run(suite, folder):
                 continue
             # Some released tests have a race, such as a read from a cache that may lag, and cannot be corrected.

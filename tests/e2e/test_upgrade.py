@@ -16,6 +16,7 @@ from pathlib import Path
 from threading import Barrier, BrokenBarrierError
 
 import pytest
+from hack.compat.releases import RELEASES
 from tests.e2e.artifacts import Artifacts
 from tests.e2e.cluster import Cluster, Report, condition, kubeconfig, run, status
 from tests.e2e.conftest import (
@@ -29,7 +30,7 @@ from tests.e2e.conftest import (
     until_webhooks_respond,
 )
 from tests.e2e.images import Images
-from tests.e2e.releases import RELEASES, rebuild
+from tests.e2e.releases import rebuild
 from tests.e2e.repository import Repository
 from tests.e2e.slow_apply import kill_module, until_creating
 from tests.e2e.test_logs import problems_in_logs

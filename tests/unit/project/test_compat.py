@@ -4,6 +4,7 @@ import re
 
 import pytest
 from hack.compat.python_api import breaks, call_problem, public_names
+from hack.compat.records import Record
 from tests.support.paths import REPOSITORY
 
 RELEASED = ["kind", "name=", "*timeout="]
@@ -56,3 +57,10 @@ def test_missing_names_are_reported_once():
         "captf_runtime:Client.gone: is missing",
         "captf_runtime:Gone: is missing",
     ]
+
+
+def test_record_keeps_only_new_names_and_changed_signatures():
+    earlier = [Record({"m:same": ["a"], "m:grown": ["a"]}, ["flag --a"]), Record({"m:VALUE": None}, [])]
+    added = {"m:grown": ["a", "b="], "m:NEW": None}
+    current = Record({"m:same": ["a"], "m:VALUE": None, **added}, ["flag --a", "flag --b"])
+    assert current.without(earlier) == Record(added, ["flag --b"])

@@ -1,0 +1,33 @@
+"""The list of releases, and their files from the Git history."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+
+#: The commit of each release, oldest first. Every compatibility and upgrade test covers all of them.
+RELEASES = {
+    "v0.1.0": "378c57f567e5ac62f0ee3d00f2151dc7348f5286",
+    "v0.2.0": "6a8d55282f47da25c96c329078961b07d4d5f8a0",
+    "v0.3.0": "9b641bac6192c23cf5010b5d1ef7068bffd60800",
+    "v0.4.0": "525eaa2ab077a179a046f126028940755015259a",
+}
+
+
+def check_out(version: str, folder: Path, *paths: str) -> Path:
+    """Write the given files and folders of a release, or all of them, to `folder`, and return that folder.
+
+    Raises:
+        LookupError: The clone does not have the release's commit, or the release does not have a path.
+    """
+    command = ["git", "archive", RELEASES[version], *paths]
+    archive = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
+    if archive.returncode:
+        error = archive.stderr.decode(errors="replace").strip()
+        raise LookupError(f"cannot read {version} ({error}). In a shallow clone, run `git fetch --unshallow`")
+    folder.mkdir(parents=True, exist_ok=True)
+    # Debian 12 has Python 3.11.2, whose tarfile module has no extraction filters.
+    subprocess.run(["tar", "-xf", "-"], cwd=folder, input=archive.stdout, check=True)
+    return folder
