@@ -73,6 +73,38 @@ spec:
             description: The desired infrastructure of a machine.
             type: object
             properties:
+              addressesFromPools:
+                description: The IPAM pools from which the machine claims one address each. The module must declare
+                  the input captf_addresses. Immutable.
+                type: array
+                items:
+                  description: An address pool of a Cluster API IPAM provider.
+                  type: object
+                  properties:
+                    apiGroup:
+                      description: The API group of the pool, such as ipam.cluster.x-k8s.io.
+                      type: string
+                      maxLength: 253
+                      minLength: 1
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                    kind:
+                      description: The kind of the pool, such as InClusterIPPool.
+                      type: string
+                      maxLength: 63
+                      minLength: 1
+                      pattern: ^[a-zA-Z]([-a-zA-Z0-9]*[a-zA-Z0-9])?$
+                    name:
+                      description: The name of the pool.
+                      type: string
+                      maxLength: 253
+                      minLength: 1
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                  required:
+                  - apiGroup
+                  - kind
+                  - name
+                maxItems: 16
+                x-kubernetes-list-type: atomic
               adoptRetainedState:
                 description: If true, the object adopts the state that an earlier object with the same name retained.
                   Defaults to false.
@@ -806,6 +838,9 @@ spec:
                 == oldSelf.variablesFrom)
             - message: 'spec.outputs is immutable: create a new TerraformMachine instead'
               rule: has(self.outputs) == has(oldSelf.outputs) && (!has(self.outputs) || self.outputs == oldSelf.outputs)
+            - message: 'spec.addressesFromPools is immutable: create a new TerraformMachine instead'
+              rule: has(self.addressesFromPools) == has(oldSelf.addressesFromPools) && (!has(self.addressesFromPools)
+                || self.addressesFromPools == oldSelf.addressesFromPools)
             - message: spec.providerID cannot be changed once it is set
               rule: '!has(oldSelf.providerID) || !has(self.providerID) || self.providerID == oldSelf.providerID'
           status:

@@ -100,6 +100,38 @@ spec:
                     description: The spec of each created TerraformMachine. Immutable.
                     type: object
                     properties:
+                      addressesFromPools:
+                        description: The IPAM pools from which the machine claims one address each. The module must
+                          declare the input captf_addresses. Immutable.
+                        type: array
+                        items:
+                          description: An address pool of a Cluster API IPAM provider.
+                          type: object
+                          properties:
+                            apiGroup:
+                              description: The API group of the pool, such as ipam.cluster.x-k8s.io.
+                              type: string
+                              maxLength: 253
+                              minLength: 1
+                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                            kind:
+                              description: The kind of the pool, such as InClusterIPPool.
+                              type: string
+                              maxLength: 63
+                              minLength: 1
+                              pattern: ^[a-zA-Z]([-a-zA-Z0-9]*[a-zA-Z0-9])?$
+                            name:
+                              description: The name of the pool.
+                              type: string
+                              maxLength: 253
+                              minLength: 1
+                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                          required:
+                          - apiGroup
+                          - kind
+                          - name
+                        maxItems: 16
+                        x-kubernetes-list-type: atomic
                       adoptRetainedState:
                         description: If true, the object adopts the state that an earlier object with the same name
                           retained. Defaults to false.

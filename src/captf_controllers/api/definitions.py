@@ -28,7 +28,14 @@ from captf_controllers.api.templates import (
 from captf_runtime.objects import Kind, Object
 from captf_runtime.resources import Column, Resource, Wire, rule
 
-IMMUTABLE_OF_MACHINE = ("source", "identityRef", "variables", "variablesFrom", "outputs")
+IMMUTABLE_OF_MACHINE = (
+    "source",
+    "identityRef",
+    "variables",
+    "variablesFrom",
+    "outputs",
+    "addressesFromPools",
+)
 IMMUTABLE_OF_PLAN = ("targetRef", "planHash", "inputsHash", "reason", "summary")
 
 _CLUSTER = Column("Cluster", r".metadata.labels['cluster\.x-k8s\.io/cluster-name']")

@@ -58,6 +58,10 @@ KUBEADM_CONTROL_PLANE: Final = Kind(
     f"controlplane.{CAPI_GROUP}", CAPI_VERSION, "KubeadmControlPlane", "kubeadmcontrolplanes"
 )
 
+IPAM_GROUP: Final = f"ipam.{CAPI_GROUP}"
+IP_ADDRESS_CLAIM: Final = Kind(IPAM_GROUP, CAPI_VERSION, "IPAddressClaim", "ipaddressclaims")
+IP_ADDRESS: Final = Kind(IPAM_GROUP, CAPI_VERSION, "IPAddress", "ipaddresses")
+
 MACHINE_OWNER_KINDS: Final = (MACHINE_SET, MACHINE_DEPLOYMENT, KUBEADM_CONTROL_PLANE)
 """The kinds between a Machine and its Cluster that the manager may read."""
 

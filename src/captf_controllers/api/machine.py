@@ -16,6 +16,20 @@ from captf_runtime.resources.fields import Wire, doc, integer, items, text
 AddressType: TypeAlias = Literal["Hostname", "ExternalIP", "InternalIP", "ExternalDNS", "InternalDNS"]
 
 DEFAULT_UNHEALTHY_THRESHOLD = 3
+MAX_ADDRESS_POOLS = 16
+
+_SUBDOMAIN = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$"
+_KIND = r"^[a-zA-Z]([-a-zA-Z0-9]*[a-zA-Z0-9])?$"
+
+
+class AddressPoolRef(Wire, frozen=True):
+    """An address pool of a Cluster API IPAM provider."""
+
+    api_group: Annotated[
+        str, text("The API group of the pool, such as ipam.cluster.x-k8s.io.", 1, 253, pattern=_SUBDOMAIN)
+    ]
+    kind: Annotated[str, text("The kind of the pool, such as InClusterIPPool.", 1, 63, pattern=_KIND)]
+    name: Annotated[str, text("The name of the pool.", 1, 253, pattern=_SUBDOMAIN)]
 
 
 class TerraformMachineSpec(WorkspaceSpec, frozen=True):
@@ -25,6 +39,14 @@ class TerraformMachineSpec(WorkspaceSpec, frozen=True):
         str | None,
         text(
             "The provider ID of the instance. The controller sets it once from the module's output.", 1, 512
+        ),
+    ] = None
+    addresses_from_pools: Annotated[
+        tuple[AddressPoolRef, ...] | None,
+        items(
+            "The IPAM pools from which the machine claims one address each. The module must declare the input "
+            "captf_addresses. Immutable.",
+            MAX_ADDRESS_POOLS,
         ),
     ] = None
     drift: Annotated[

@@ -127,6 +127,16 @@ def published_outputs(kind: str, name: str) -> str:
     return bounded("captf-outputs-", kind_short(kind), name)
 
 
+def address_claim(machine: str, index: int) -> str:
+    """Return the name of the IPAddressClaim for an entry of a TerraformMachine's `spec.addressesFromPools`."""
+    return bounded("captf-ip", str(index), machine)
+
+
+def address_anchor(machine: str) -> str:
+    """Return the name of the ConfigMap that protects a TerraformMachine's claims from the garbage collector."""
+    return bounded("captf-", "addresses", machine)
+
+
 def per_run_secret(job: str) -> str:
     """Return the name of the Secret that holds the generated Terraform files that one Job mounts."""
     return f"captf-run-{job}"

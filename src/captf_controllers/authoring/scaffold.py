@@ -17,7 +17,14 @@ from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import Module, read_module, read_utf8
 from captf_controllers.authoring.syntax import Node
 from captf_controllers.authoring.vendoring import installed_modules
-from captf_controllers.inputs.contract import CONTRACT_INPUTS, MEMBERS_INPUT, contract_inputs
+from captf_controllers.inputs.contract import (
+    ADDRESSES_INPUT,
+    CONTRACT_INPUTS,
+    MEMBERS_INPUT,
+    OPTIONAL_INPUTS,
+    InputVariable,
+    contract_inputs,
+)
 from captf_controllers.inputs.variables import RESERVED_PREFIX
 
 _LINK = "wrapped"
@@ -57,7 +64,10 @@ _OUTPUTS: Mapping[Role, Mapping[str, tuple[str, str]]] = {
             "Replace the placeholder with the spec.providerID that the Node will have.",
             f'{_ID}"',
         ),
-        "addresses": ('The addresses, such as [{ type = "InternalIP", address = "10.0.0.5" }].', "[]"),
+        "addresses": (
+            "The addresses of the instance. Add those that it does not get from spec.addressesFromPools.",
+            f'[for each in var.{ADDRESSES_INPUT} : {{ type = "InternalIP", address = each.address }}]',
+        ),
         "failure_domain": ("The zone of the instance.", "var.failure_domain"),
         "interruptible": ("Whether this is a spot instance.", "false"),
         "health": _HEALTH,
@@ -168,7 +178,7 @@ def _wrapper(role: Role, wrapped: Module, call: Mapping[str, str]) -> dict[str, 
     arguments = {
         name: _argument(role, name, block)
         for name, block in wrapped.variables.items()
-        if name in own or name in CONTRACT_INPUTS[role]
+        if name in own or name in _inputs(role)
     }
     if "tags" in own and (declared := own["tags"].get("type")) and parse_type(declared).kind == "map":
         arguments["tags"] = f"merge(var.tags, {_PORTABLE_TAGS})"
@@ -199,19 +209,22 @@ def _argument(role: Role, name: str, variable: Node) -> str:
     return f"var.{name}"
 
 
+def _inputs(role: Role, *requested: str) -> Mapping[str, InputVariable]:
+    """Return the inputs of a new module. An optional input is included if it has a default or is requested."""
+    with_default = (name for name, variable in OPTIONAL_INPUTS[role].items() if variable.default)
+    return contract_inputs(role, {*requested, *with_default})
+
+
 def _contract(role: Role, *, pool_machines: bool) -> str:
     blocks = []
-    for name, variable in contract_inputs(role, [MEMBERS_INPUT] if pool_machines else []).items():
+    for name, variable in (_inputs(role, MEMBERS_INPUT) if pool_machines else _inputs(role)).items():
         arguments = {"type": input_type(role, name).replace("=", " = ").replace("{", "{ ").replace("}", " }")}
         arguments |= {"default": "null"} if variable.nullable else {}
         arguments |= {"sensitive": "true"} if variable.sensitive else {}
-        blocks.append(_block(f'variable "{name}"', arguments))
-    receiver = (
-        "the module of a pool with spec.machinePoolMachines: true"
-        if pool_machines
-        else f"every {role} module"
-    )
-    return _file(f"The inputs that CAPTF passes to {receiver}.", blocks)
+        arguments |= {"default": variable.default} if variable.default else {}
+        comment = f"# Passed only if spec.{variable.spec_field} is set.\n" if variable.spec_field else ""
+        blocks.append(comment + _block(f'variable "{name}"', arguments))
+    return _file(f"The inputs that CAPTF passes to a {role} module.", blocks)
 
 
 def _outputs(role: Role, wrapped: Module | None, *, pool_machines: bool = False) -> str:

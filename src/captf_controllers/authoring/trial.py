@@ -25,12 +25,13 @@ from captf_controllers.api import conditions, kinds, labels, names, reasons
 from captf_controllers.api.kinds import Role
 from captf_controllers.api.owner import Owner
 from captf_controllers.authoring import AuthoringError
+from captf_controllers.authoring.addresses import reserve_addresses
 from captf_controllers.authoring.contents import copy_module
 from captf_controllers.authoring.providers import fetch_providers
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import read_module
 from captf_controllers.authoring.vendoring import vendor_modules
-from captf_controllers.inputs.contract import MEMBERS_INPUT
+from captf_controllers.inputs.contract import ADDRESSES_INPUT, MEMBERS_INPUT, OPTIONAL_INPUTS
 from captf_controllers.inputs.rendering import MAIN_FILE, TFVARS_FILE
 from captf_controllers.jobs.views import JobView, view_job
 from captf_controllers.ledger import storage
@@ -147,7 +148,15 @@ class Trial:
         )
         _print(f"Until everything is destroyed, a copy of each state is kept in {folder}")
 
-    def apply(self, role: Role, variables: Object, bootstrap_data: str, *, control_plane: bool) -> Object:
+    def apply(
+        self,
+        role: Role,
+        variables: Object,
+        bootstrap_data: str,
+        *,
+        control_plane: bool,
+        addresses: Sequence[Object] = (),
+    ) -> Object:
         """Apply the module of a role and print what CAPTF publishes. The cluster must be applied first.
 
         Raises:
@@ -162,6 +171,7 @@ class Trial:
         module.symlink_to(module.rename(self.local_env.folder / f"{role}-module"))
         files_before = _file_versions(module)
         obj = self._manifest(role, bootstrap_data, control_plane)
+        obj["spec"] |= self._optional_fields(role, addresses)
         if variables:
             obj["spec"]["variables"] = variables
         self._objects[role] = self._client.create(_ROLES[role][0], obj)
@@ -185,6 +195,19 @@ class Trial:
             status = {"status": {"initialization": {"infrastructureProvisioned": True}}}
             self._client.patch(kinds.CLUSTER, self.name, status, self.name, subresource="status")
         return obj
+
+    def _optional_fields(self, role: Role, addresses: Sequence[Object]) -> Object:
+        """Return the fields of the spec that enable the optional inputs that the module declares."""
+        values: Mapping[str, Callable[[], object]] = {
+            MEMBERS_INPUT: lambda: True,
+            ADDRESSES_INPUT: lambda: reserve_addresses(self._client, self.name, addresses),
+        }
+        declared = read_module(self.folder / role / "module").variables
+        return {
+            variable.spec_field: value
+            for name, variable in OPTIONAL_INPUTS[role].items()
+            if name in declared and (value := values[name]())
+        }
 
     def _require_instances(self, pool: Object) -> None:
         """Raise `AuthoringError` unless the module reports an instance for every member of the pool."""
@@ -239,10 +262,7 @@ class Trial:
             owner = create(
                 kinds.MACHINE_POOL, manifests.machine_pool(name, cluster_name=name, namespace=name)
             )
-            pool = manifests.terraform_machine_pool(owner, name, membershipRefreshIntervalSeconds=3600)
-            if MEMBERS_INPUT in read_module(self.folder / role / "module").variables:
-                pool["spec"]["machinePoolMachines"] = True
-            return pool
+            return manifests.terraform_machine_pool(owner, name, membershipRefreshIntervalSeconds=3600)
         owner = manifests.machine(name, cluster_name=name, namespace=name)
         if control_plane:
             owner["metadata"]["labels"][labels.CONTROL_PLANE] = ""

@@ -18,7 +18,7 @@ from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import Module, is_inside, is_local, references
 from captf_controllers.authoring.syntax import Node
 from captf_controllers.authoring.vendoring import installed_modules
-from captf_controllers.inputs.contract import MEMBERS_INPUT, contract_inputs
+from captf_controllers.inputs.contract import OPTIONAL_INPUTS, contract_inputs
 from captf_controllers.inputs.rendering import MAIN_FILE, MODULE_SOURCE, render
 from captf_controllers.inputs.variables import variable_name_problem
 
@@ -59,13 +59,13 @@ def verify(runtime: Runtime, module: Module, providers: Path, role: Role) -> set
 
 
 def _missing_arguments(errors: list[dict[str, Any]], role: Role) -> set[str]:
-    """Return the required variables that the parser does not know: those in unparsed blocks, and the optional input."""
+    """Return the required variables that the parser does not know: those in unparsed blocks, and optional inputs."""
     own = (error for error in errors if error.get("range", {}).get("filename") == MAIN_FILE)
     named = re.findall(
         r'The argument "([\w-]+)" is required', " ".join(error.get("detail", "") for error in own)
     )
     passable = {name for name in named if not variable_name_problem(role, name)}
-    return passable | (contract_inputs(role, named).keys() & {MEMBERS_INPUT})
+    return passable | (OPTIONAL_INPUTS[role].keys() & named)
 
 
 def _failed_validations(

@@ -349,6 +349,12 @@ def _machine_labels(capacity: tuple[str, ...], node_platform: str | None) -> dic
 )
 @click.option("--bootstrap-data", type=FILE, help="Use this cloud-config instead of an empty one.")
 @click.option("--control-plane", is_flag=True, help="Make the machine a control plane machine.")
+@click.option(
+    "--address",
+    multiple=True,
+    metavar="IP/PREFIX[,GATEWAY]",
+    help="Add a free address to the machine's captf_addresses.",
+)
 @click.option("--keep", is_flag=True, help="Wait for Ctrl-C before destroying.")
 @click.option("--runtime", default="", help="terraform, tofu or a path.")
 @_providers
@@ -363,6 +369,7 @@ def try_(
     env: tuple[str, ...],
     bootstrap_data: Path | None,
     control_plane: bool,
+    address: tuple[str, ...],
     keep: bool,
     runtime: str,
     providers: Path | None,
@@ -374,6 +381,7 @@ def try_(
 
     This creates real infrastructure without asking. If a destroy fails, the state is kept.
     """
+    from captf_controllers.authoring.addresses import parse_addresses
     from captf_controllers.authoring.check import detect_role
     from captf_controllers.authoring.findings import parse_rules
     from captf_controllers.authoring.runtime import Runtime
@@ -399,6 +407,7 @@ def try_(
             modules[role] = tree[0]
         if len(modules) < len(directories):
             raise click.UsageError("Two modules have the same role. Specify at most one module per role.")
+        addresses = parse_addresses(address, modules.get("machine"))
         values = read_values(var_file, chosen) if var_file else {}
         variables = assign_variables(modules, values, dict(each.split("=", 1) for each in var))
         for warning in null_warnings(variables):
@@ -407,7 +416,7 @@ def try_(
         sources = {role: each.directory for role, each in modules.items()}
         with trial(chosen.path, sources, providers, environment, include) as running:
             for role in sorted(variables):
-                running.apply(role, variables[role], data, control_plane=control_plane)
+                running.apply(role, variables[role], data, control_plane=control_plane, addresses=addresses)
             if keep:
                 running.keep()
     except ProgramMissing as error:

@@ -32,6 +32,10 @@ class InputVariable:
     type: str
     nullable: bool = False
     sensitive: bool = False
+    #: The field of the spec that enables an optional input.
+    spec_field: str = ""
+    #: The default with which one module serves objects with and without that field, if there is such a value.
+    default: str = ""
 
 
 _COMMON: Final[Mapping[str, InputVariable]] = {
@@ -84,17 +88,34 @@ CONTRACT_INPUTS: Final[Mapping[Role, Mapping[str, InputVariable]]] = MappingProx
 )
 """The contract inputs of each role, in declaration order."""
 
+ADDRESSES_INPUT: Final = "captf_addresses"
 MEMBERS_INPUT: Final = "captf_members"
-"""The input that only a pool with `spec.machinePoolMachines` passes. A module declares it to support that field."""
 
-_MEMBERS: Final = InputVariable("map(object({kubernetes_version=string, failure_domain=string}))")
+OPTIONAL_INPUTS: Final[Mapping[Role, Mapping[str, InputVariable]]] = MappingProxyType(
+    {
+        "cluster": {},
+        "machine": {
+            ADDRESSES_INPUT: InputVariable(
+                "list(object({address=string, prefix=number, gateway=string}))",
+                spec_field="addressesFromPools",
+                default="[]",
+            )
+        },
+        "machinepool": {
+            MEMBERS_INPUT: InputVariable(
+                "map(object({kubernetes_version=string, failure_domain=string}))",
+                spec_field="machinePoolMachines",
+            )
+        },
+    }
+)
+"""The inputs that only an object with their `spec_field` passes. A module declares one to support that field."""
 
 
 def contract_inputs(role: Role, present: Collection[str]) -> Mapping[str, InputVariable]:
-    """Return the required inputs of a role, and its optional input if that is among the names in `present`."""
-    if role == "machinepool" and MEMBERS_INPUT in present:
-        return {**CONTRACT_INPUTS[role], MEMBERS_INPUT: _MEMBERS}
-    return CONTRACT_INPUTS[role]
+    """Return the required inputs of a role, and its optional inputs that are among the names in `present`."""
+    optional = {name: variable for name, variable in OPTIONAL_INPUTS[role].items() if name in present}
+    return {**CONTRACT_INPUTS[role], **optional}
 
 
 CONTRACT_OUTPUTS: Final[Mapping[Role, tuple[str, ...]]] = MappingProxyType(
@@ -288,9 +309,15 @@ def bootstrap_of(secret: Object) -> Bootstrap | None:
 
 
 def machine_inputs(
-    obj: Object, cluster: Object, machine: Object, *, exports: Json, bootstrap: Bootstrap
+    obj: Object,
+    cluster: Object,
+    machine: Object,
+    *,
+    exports: Json,
+    bootstrap: Bootstrap,
+    addresses: Sequence[Json] = (),
 ) -> dict[str, Json]:
-    """Return the inputs of a machine module."""
+    """Return the inputs of a machine module. `captf_addresses` is omitted if there are no `addresses`."""
     return {
         **common_inputs(obj, cluster),
         "captf_cluster_outputs": exports,
@@ -300,6 +327,7 @@ def machine_inputs(
         "failure_domain": text_at(machine, "spec", "failureDomain"),
         "kubernetes_version": text_at(machine, "spec", "version"),
         "control_plane": labels.CONTROL_PLANE in labels_of(machine),
+        **({ADDRESSES_INPUT: list(addresses)} if addresses else {}),
     }
 
 
