@@ -1,0 +1,97 @@
+# shellcheck shell=bash
+# Installs the binaries, images and manifests of the test cluster from Debian, conda-forge and Go modules.
+
+capi_version=v1.13.5
+capi_module=sigs.k8s.io/cluster-api
+pause_image=captf.invalid/pause:1
+
+require_kubernetes() {
+  once kubernetes install_kubernetes
+  once pause-image install_pause_image
+}
+
+require_cluster_api() {
+  require_kubernetes
+  once "cluster-api-$capi_version" install_cluster_api
+}
+
+install_kubernetes() {
+  install_conda_packages "$home/programs" kubernetes-{server,node,client}=1.34 kustomize cni-plugins runc
+  install_debian_packages / etcd-server containerd iptables conntrack ethtool socat docker-registry buildah debootstrap jq \
+    curl gcc iproute2 libc6-dev openssl
+  mkdir -p "$home/assets"
+  ln -sf /usr/bin/etcd "$home"/programs/bin/{kube-apiserver,kube-controller-manager,kube-scheduler,kubectl} "$home/assets"
+}
+
+install_pause_image() {
+  mkdir -p "$home/roots/pause"
+  gcc -static -Os -o "$home/roots/pause/pause" "$here/pause.c"
+  python3 "$here/archive.py" "$home/roots/pause" "$pause_image" "$home/images/pause.tar" --entrypoint /pause
+}
+
+# Builds stand-ins for the base images of this repository's Dockerfiles.
+install_base_images() {
+  local debian=$home/roots/debian
+  local python=$home/roots/python
+  rm -rf "$debian" "$python"
+  bootstrap_debian "$debian" ca-certificates
+  cp -a "$debian" "$python"
+  copy_download_settings "$python"
+  install_debian_packages "$python" python3 python3-venv python3-pip
+  ln -sf /usr/bin/python3 "$python/usr/local/bin/python"
+  ln -sf /usr/bin/python3 "$python/usr/local/bin/python3"
+  python3 "$here/archive.py" "$debian" debian:bookworm-slim "$debian.tar"
+  python3 "$here/archive.py" "$python" python:3.11-slim-bookworm "$python.tar"
+  run_buildah pull --quiet "docker-archive:$debian.tar"
+  run_buildah pull --quiet "docker-archive:$python.tar"
+}
+
+# Prints the folder with the source code of Cluster API's release.
+download_cluster_api() { go mod download -json "$capi_module@$capi_version" | jq --raw-output .Dir; }
+
+# install_cluster_api_crds FOLDER: copies the CRDs of the kinds that CAPTF uses.
+install_cluster_api_crds() {
+  local source plural
+  source=$(download_cluster_api)
+  for plural in clusters machines machinesets machinedeployments machinepools ipaddressclaims ipaddresses; do
+    install -D --mode 644 "$source"/config/crd/bases/*"_$plural.yaml" "$1/$plural.yaml"
+  done
+}
+
+install_cluster_api() {
+  compile_cluster_api /cmd/clusterctl "$home/go"
+  install_provider cluster-api "" core-components.yaml cluster-api-controller
+  install_provider bootstrap-kubeadm /bootstrap/kubeadm bootstrap-components.yaml kubeadm-bootstrap-controller
+  install_provider control-plane-kubeadm /controlplane/kubeadm control-plane-components.yaml kubeadm-control-plane-controller
+  cat >"$home/clusterctl.yaml" <<EOF
+providers:
+- {name: cluster-api, type: CoreProvider, url: "$home/repository/cluster-api/$capi_version/core-components.yaml"}
+- {name: kubeadm, type: BootstrapProvider, url: "$home/repository/bootstrap-kubeadm/$capi_version/bootstrap-components.yaml"}
+- {name: kubeadm, type: ControlPlaneProvider, url: "$home/repository/control-plane-kubeadm/$capi_version/control-plane-components.yaml"}
+EOF
+}
+
+# compile_cluster_api PACKAGE FOLDER
+compile_cluster_api() {
+  local minor
+  minor=$(cut -d. -f2 <<<"$capi_version")
+  local set="-X $capi_module/version"
+  local flags="-s -w $set.gitVersion=$capi_version $set.gitMajor=1 $set.gitMinor=$minor"
+  GOBIN=$2 GOFLAGS=-mod=mod compile_go install -ldflags "$flags" "$capi_module$1@$capi_version"
+}
+
+# install_provider NAME PACKAGE COMPONENTS_FILE IMAGE_NAME: builds a manager's image, and its release for clusterctl.
+install_provider() {
+  local root=$home/roots/$1
+  local release=$home/repository/$1/$capi_version
+  local image=captf.invalid/cluster-api/$4:$capi_version
+  local source
+  source=$(download_cluster_api)
+  compile_cluster_api "$2" "$home/go/$1"
+  install --directory --mode 1777 "$root/tmp"
+  mv "$home/go/$1"/* "$root/manager"
+  python3 "$here/archive.py" "$root" "$image" "$home/images/$1.tar" --entrypoint /manager --user 65532
+  install -D --mode 644 "$source/metadata.yaml" "$release/metadata.yaml"
+  kustomize build --load-restrictor LoadRestrictionsNone "$source$2/config/default" |
+    sed -e "s#image: .*/$4:.*#image: $image#" -e 's/imagePullPolicy: Always/imagePullPolicy: IfNotPresent/' >"$release/$3"
+}
