@@ -1,6 +1,6 @@
 """An image from `captf module build --base --push` runs in a real pod.
 
-The module is the one from the tutorial. It is called from git, and it also uses `local-exec` and the real AWS provider.
+The module is called from git, and it also uses `local-exec` and the real AWS provider.
 The provider only renders a policy document, which needs no request to AWS or to a metadata service.
 """
 
@@ -16,7 +16,8 @@ import pytest
 from hack.aws_provider import providers
 from tests.e2e import images
 from tests.e2e.cluster import Cluster, Report, is_true, run, status
-from tests.support.modules import git_source, tutorial_blocks, write_files
+from tests.support import network_module
+from tests.support.modules import git_source, write_files
 
 pytestmark = pytest.mark.restricted
 
@@ -50,18 +51,55 @@ resource "terraform_data" "hook" {
   }
 }
 """
+MANIFESTS = """\
+apiVersion: v1
+kind: Secret
+metadata:
+  name: wrapped-credentials
+stringData:
+  AWS_EC2_METADATA_DISABLED: "true"
+---
+apiVersion: infrastructure.cluster.x-k8s.io/v1alpha1
+kind: TerraformCluster
+metadata:
+  name: wrapped
+spec:
+  source:
+    image: {image}
+  identityRef:
+    kind: Secret
+    name: wrapped-credentials
+  jobs:
+    automountServiceAccountToken: false
+  variables:
+    cidr: 10.0.0.0/16
+---
+apiVersion: cluster.x-k8s.io/v1beta2
+kind: Cluster
+metadata:
+  name: wrapped
+spec:
+  infrastructureRef:
+    apiGroup: infrastructure.cluster.x-k8s.io
+    kind: TerraformCluster
+    name: wrapped
+"""
 EXPORTS = 'output "exports" { value = { policy = data.aws_iam_policy_document.this.minified_json } }'
 
 
 def build_image(folder: Path) -> str:
-    """Wrap the tutorial's module, push its image, and return the reference."""
+    """Wrap the module, push its image, and return the reference."""
     base = images.build(
         write_files(folder / "base", {"Dockerfile": "FROM debian:bookworm-slim\n"}), "captf-base"
     )
-    existing, outputs = tutorial_blocks("hcl")
-    source, module = git_source(write_files(folder / "network", {"main.tf": existing})), folder / "module"
+    source, module = (
+        git_source(write_files(folder / "network", {"main.tf": network_module.SOURCE})),
+        folder / "module",
+    )
     run(CAPTF, "module", "init", "--role=cluster", f"--wrap={source}", module)
-    write_files(module, {"extras.tf": EXTRAS, "a_override.tf": outputs, "b_override.tf": EXPORTS})
+    write_files(
+        module, {"extras.tf": EXTRAS, "a_override.tf": network_module.OUTPUTS, "b_override.tf": EXPORTS}
+    )
     options = [
         f"--base={base}",
         f"--tag={base.replace('captf-base:', 'captf-wrapped:')}",
@@ -85,23 +123,21 @@ def test_module_with_git_source_shell_and_aws_provider_is_applied(
     management: Cluster, namespace: str, report: Report, tmp_path: Path
 ) -> None:
     report("captf module init --wrap GIT_URL, and captf module build --base IMAGE --push")
-    (manifests,) = tutorial_blocks("yaml")
-    manifests = manifests.replace("registry.example.com/cluster-module:v1", build_image(tmp_path))
-    manifests = manifests.replace("CLOUD_TOKEN: unused", 'AWS_EC2_METADATA_DISABLED: "true"')
+    manifests = MANIFESTS.format(image=build_image(tmp_path))
 
     report("kubectl apply -f cluster.yaml")
     management.kubectl("apply", f"--namespace={namespace}", "--filename=-", stdin=manifests)
     management.until(
         "the TerraformCluster is Ready",
-        lambda: is_true(management.get("terraformcluster", namespace, "tutorial"), "Ready"),
+        lambda: is_true(management.get("terraformcluster", namespace, "wrapped"), "Ready"),
     )
-    cluster = management.get("terraformcluster", namespace, "tutorial")
+    cluster = management.get("terraformcluster", namespace, "wrapped")
     assert cluster is not None
     assert cluster["spec"]["controlPlaneEndpoint"] == {"host": "10.0.0.10", "port": 6443}
     assert json.loads(status(cluster)["exports"]["policy"])["Statement"][0]["Action"] == "ec2:DescribeVpcs"
 
-    report("kubectl delete cluster tutorial")
-    management.kubectl("delete", "cluster", "tutorial", f"--namespace={namespace}", "--wait=false")
+    report("kubectl delete cluster wrapped")
+    management.kubectl("delete", "cluster", "wrapped", f"--namespace={namespace}", "--wait=false")
     management.until(
-        "the Cluster is deleted", lambda: management.get("cluster", namespace, "tutorial") is None
+        "the Cluster is deleted", lambda: management.get("cluster", namespace, "wrapped") is None
     )

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tests.support.modules import captf_module, git_source, tutorial_blocks, write_files
+from tests.support import network_module
+from tests.support.modules import captf_module, git_source, write_files
 
 from captf_controllers.cli.captf import main
 from captf_controllers.localenv.environment import MODULES, find_runtime
@@ -72,22 +73,24 @@ def test_ctrl_c_destroys_and_a_failed_destroy_keeps_its_state(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_tutorial_and_scaffolded_modules_become_ready(
+def test_wrapped_and_scaffolded_modules_become_ready(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    existing, outputs = tutorial_blocks("hcl")
-    source = git_source(write_files("network", {"main.tf": existing}))
+    source = git_source(write_files("network", {"main.tf": network_module.SOURCE}))
     for role, options in (
         ("cluster", f"--wrap {source}"),
         ("machine", ""),
         ("machinepool", "--pool-machines"),
     ):
         assert captf_module(f"init --role {role} {options} {role}").exit_code == 0
-    write_files(".", {"cluster/override.tf": outputs, "vars.yaml": "cidr: 10.0.0.0/16".encode("utf-16")})
+    write_files(
+        ".",
+        {"cluster/override.tf": network_module.OUTPUTS, "vars.yaml": "cidr: 10.0.0.0/16".encode("utf-16")},
+    )
     done = captf_module("try cluster machine machinepool --var-file=vars.yaml")
     assert done.exit_code == 0, done.stdout + done.stderr
-    assert tutorial_blocks("text")[0] in done.stdout
+    assert "for the cluster\ncontrolPlaneEndpoint:\n  host: 10.0.0.10\n  port: 6443\n" in done.stdout
     assert done.stdout.count("health: Healthy") == done.stdout.count("was destroyed") == 3
 
 

@@ -14,6 +14,7 @@ from captf_controllers.api.kinds import Role
 from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.constraints import parse_type
 from captf_controllers.authoring.findings import Finding, Rule
+from captf_controllers.authoring.provider_ids import provider_id_findings
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import (
     Module,
@@ -137,6 +138,7 @@ def contract_findings(modules: Sequence[Module], role: Role) -> Iterator[Finding
     yield from _inputs(root, role)
     yield from _unused_inputs(root, role)
     yield from _outputs(root, role)
+    yield from provider_id_findings(root)
     if role == "machinepool" and MEMBERS_INPUT in root.variables:
         yield from _member_attribute(root)
     for aliases in root.files.find("terraform", "required_providers", "*", "configuration_aliases"):

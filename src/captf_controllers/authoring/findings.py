@@ -32,6 +32,7 @@ class Rule(StrEnum):
     UNUSED_INPUT = "unused-input"
     OUTPUT_TYPE = "output-type"
     OUTPUT_SENSITIVE = "output-sensitive"
+    PLACEHOLDER = "placeholder"
     RESERVED_NAME = "reserved-name"
     BACKEND = "backend"
     ENCRYPTION = "encryption"

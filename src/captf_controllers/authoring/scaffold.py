@@ -13,6 +13,7 @@ from captf_controllers.api.kinds import Role
 from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.check import input_type
 from captf_controllers.authoring.constraints import parse_type, user_variables
+from captf_controllers.authoring.provider_ids import HOST_NAME_PROVIDER_ID, PLACEHOLDER_ID_PREFIX
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import Module, read_module, read_utf8
 from captf_controllers.authoring.syntax import Node
@@ -41,10 +42,16 @@ resource "terraform_data" "bootstrap_placeholder" {
   input = sha256(var.bootstrap_data)
 }
 """
+_NAME_PLACEHOLDER = """
+# Replace this placeholder too: the output provider_id needs var.machine_name as the host name of the instance.
+resource "terraform_data" "name_placeholder" {
+  input = var.machine_name
+}
+"""
 # Azure and OpenStack forbid a slash in the name of a tag, and Google Cloud and OCI also forbid a dot.
 _PORTABLE_TAGS = '{ for name, value in var.captf_tags : replace(name, "/[./]/", "_") => value }'
 _HEALTH = ("Report what the cloud knows about the infrastructure.", '{ state = "running", healthy = true }')
-_ID = '"placeholder:///${var.captf_object.namespace}/${var.captf_object.name}'
+_ID = PLACEHOLDER_ID_PREFIX + "${var.captf_object.namespace}/${var.captf_object.name}"
 # For each output of the contract, a comment and a value with which the object becomes Ready.
 _OUTPUTS: Mapping[Role, Mapping[str, tuple[str, str]]] = {
     "cluster": {
@@ -61,8 +68,8 @@ _OUTPUTS: Mapping[Role, Mapping[str, tuple[str, str]]] = {
     },
     "machine": {
         "provider_id": (
-            "Replace the placeholder with the spec.providerID that the Node will have.",
-            f'{_ID}"',
+            "The Node's spec.providerID. The flavor vms sets this one if the host name is var.machine_name.",
+            HOST_NAME_PROVIDER_ID,
         ),
         "addresses": (
             "The addresses of the instance. Add those that it does not get from spec.addressesFromPools.",
@@ -125,6 +132,7 @@ def init_module(
     link = None
     if wrap is None:
         main = _PLACEHOLDER + (_BOOTSTRAP_PLACEHOLDER if "bootstrap_data" in CONTRACT_INPUTS[role] else "")
+        main += _NAME_PLACEHOLDER if role == "machine" else ""
         files = {"main.tf": main, "outputs.tf": _outputs(role, None, pool_machines=pool_machines)}
     elif os.path.isdir(wrap):
         if version:

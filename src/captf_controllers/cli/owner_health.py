@@ -50,8 +50,14 @@ def _machine(inspection: Inspection, machine: Object) -> Iterator[Finding]:
             "WaitingForNode",
             f"the instance is provisioned, but Machine {name} has no Node",
             f"No Node with spec.providerID {provider_id} has joined the cluster.\n"
-            "If this lasts longer than a boot, read the output of cloud-init and kubeadm on the instance.\n"
-            "Check that it can reach the control plane endpoint, and that its Node gets exactly this provider ID.",
+            "If this lasts longer than a boot, run this command on the workload cluster:\n"
+            "  kubectl get nodes -o custom-columns=NAME:.metadata.name,ID:.spec.providerID\n"
+            "If the Node has no ID, set provider-id in the kubeletExtraArgs of the bootstrap configuration, "
+            "as the flavor vms does, or install a cloud controller manager.\n"
+            "If it has another ID, correct the module's output provider_id or the host name of the instance, "
+            "and replace the Machine.\n"
+            "If it is missing, read /var/log/cloud-init-output.log on the instance, "
+            "and check that the instance can reach the control plane endpoint.",
             since=_since(infrastructure) if infrastructure.get("status") == TRUE else None,
             ends="the Node joins, or a MachineHealthCheck replaces the Machine after its startup timeout",
             options=(describe,),
