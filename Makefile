@@ -1,53 +1,12 @@
 # Each target first creates the virtual environment from locked, hashed versions.
-SHELL := /bin/bash
-# A distribution's Python is preferred if it can create a virtual environment. It is faster than pyenv's default build.
-PYTHON ?= $(shell check='import sys; sys.exit(sys.version_info < (3, 11))'; for p in python3.11 python3.12 python3.13 python3; do \
-  /usr/bin/$$p -c "import ensurepip; $$check" 2>/dev/null && echo /usr/bin/$$p && break; \
-  $$p -c "$$check" 2>/dev/null && echo $$p && break; done)
-VENV ?= .venv
-BIN := $(VENV)/bin
-ENGINE ?= docker
-VERSION_FILE := src/captf_controllers/__init__.py
-VERSION ?= v$(shell sed -n 's/^__version__ = "\(.*\)"$$/\1/p' $(VERSION_FILE))
-IMAGE ?= captf-manager:$(VERSION)
-STAMP := $(VENV)/.installed
-HAS_PYTHON = test -n "$(PYTHON)" || { echo "captf needs Python 3.11 or newer; name one with make PYTHON=/path/to/python3" >&2; exit 2; }
-# The number of test processes: one per CPU plus one, because tests often wait, and at most four.
-WORKERS ?= $(shell n=$$(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 2); echo $$((n > 3 ? 4 : n + 1)))
-# If this is empty, `make test` runs each row of a parametrized test for one kind of object.
-ALL_KINDS ?= $(CI)$(ARGS)
-# Terraform, kubectl and the control plane are Go programs. With these settings they use more memory and less CPU time.
-TEST_GO := GOGC=$(or $(GOGC),400) GOMAXPROCS=$(or $(GOMAXPROCS),1) GODEBUG=$(or $(GODEBUG),madvdontneed=0)
-# With this scheduling policy, Linux switches less often between the many processes of a test run.
-BATCH = $(shell chrt --batch 0 echo chrt --batch 0 2>/dev/null)
-PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
-# uv is several times faster than pip, but does not read pip's configuration, such as a private index.
-INSTALL = $(BIN)/uv pip install --quiet --python $(BIN)/python $(1) || { echo "Retrying with pip." >&2; $(PIP) --no-compile $(1); }
-# Compiling these packages would take 25 seconds. They are generated, shipped as native code, rarely used, or rewritten by pytest.
-NOT_COMPILED := /(kubernetes/(aio|client/api|client/models)|mypyc?|pygments/lexers|aiohttp|hypothesis)/
-# The unit tests, and the reconcile tests that cover the most for their time.
-QUICK_TESTS := tests/unit --ignore=tests/unit/project tests/integration/reconcile/test_golden_reconciles.py \
-  tests/integration/deletion/test_scenarios.py tests/integration/deletion/test_held_deletions.py tests/integration/ledger
-# Many Python container images set this variable. With it, hundreds of test processes would each compile every module.
-unexport PYTHONDONTWRITEBYTECODE
+include hack/settings.mk
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run quickstart quickstart-clean runner test test-quick test-lowest e2e aws docs lint bench bench-aws bench-fleet bench-job manifests release wheel publish-image publish-files lock image clean
 
 help: ## List the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 18
 
 setup: $(STAMP) ## Create the virtual environment
-
-$(STAMP): requirements.txt pyproject.toml $(VERSION_FILE)
-	@$(HAS_PYTHON)
-	@echo "Setting up $(VENV); this takes about half a minute the first time." >&2
-	@test -x $(BIN)/pip || "$(PYTHON)" -m venv $(VENV)
-	@$(PIP) --require-hashes -r hack/setup-requirements.txt || true
-	@$(call INSTALL,--require-hashes -r requirements.txt)
-	@$(call INSTALL,--no-deps --no-build-isolation --editable . --force-reinstall)
-	@$(BIN)/python -m compileall -qq -j0 -x '$(NOT_COMPILED)' $(VENV)/lib src tests/support || true
-	@touch $@
 
 run: $(STAMP) ## Run the tour: apply and destroy a cluster and two machines with real Terraform (ARGS=...)
 	@$(BIN)/captf tour $(ARGS)
@@ -75,7 +34,7 @@ test-lowest: ## Test with the lowest allowed version of every dependency (ARGS=.
 	@"$(PYTHON)" -m hack.lowest_versions build/lowest $(ARGS)
 
 e2e: $(STAMP) ## Run the end-to-end scenarios on the cluster in KUBECONFIG (REGISTRY=host/path ENGINE=podman ARGS=...)
-	@$(BIN)/python -m pytest --capture=no --timeout=1800 $(or $(SCENARIOS),$(STORIES),tests/e2e) $(ARGS)
+	@$(BIN)/python -m pytest --capture=no --timeout=1800 $(or $(SCENARIOS),tests/e2e) $(ARGS)
 
 aws: $(VENV)/.aws ## Apply and destroy the AWS modules with the real provider against a mock (ARGS=... goes to pytest)
 	@$(BIN)/python -m pytest --capture=no --timeout=1800 --exitfirst tests/aws $(ARGS)
@@ -94,6 +53,7 @@ $(VENV)/.docs: $(STAMP) hack/docs-requirements.txt
 lint: $(STAMP) ## Check style, types, layers, generated files and compatibility with releases
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
+	@$(BIN)/python -m hack.shellcheck
 	@$(BIN)/mypy
 	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 	@$(BIN)/python -m pytest --quiet tests/lint
@@ -161,3 +121,15 @@ lock: $(STAMP) ## Update the locked Python requirements (needs uv) and the locke
 
 clean: ## Remove the virtual environment and caches
 	rm -rf $(VENV) .mypy_cache .pytest_cache .ruff_cache .hypothesis
+
+$(STAMP): requirements.txt pyproject.toml $(VERSION_FILE)
+	@$(HAS_PYTHON)
+	@echo "Setting up $(VENV); this takes about half a minute the first time." >&2
+	@test -x $(BIN)/pip || "$(PYTHON)" -m venv $(VENV)
+	@$(PIP) --require-hashes -r hack/setup-requirements.txt || true
+	@$(call INSTALL,--require-hashes -r requirements.txt)
+	@$(call INSTALL,--no-deps --no-build-isolation --editable . --force-reinstall)
+	@$(BIN)/python -m compileall -qq -j0 -x '$(NOT_COMPILED)' $(VENV)/lib src tests/support || true
+	@touch $@
+
+.PHONY: help setup run quickstart quickstart-clean runner test test-quick test-lowest e2e aws docs lint bench bench-aws bench-fleet bench-job manifests release wheel publish-image publish-files lock image clean

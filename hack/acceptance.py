@@ -1,8 +1,6 @@
-"""Reports which tests cover each requirement in tests/acceptance_rows.txt.
+"""Checks that every requirement in tests/acceptance_rows.txt has a test, and that no test names an unknown one.
 
-`python -m hack.acceptance` writes the report to dist/acceptance.md. It exits with status 1 if a requirement has no
-test, or if a test names an unknown requirement. With `--check` it writes no report. The tests are parsed, not run: the
-marker `acceptance` on a test, a class or a module names the requirements that it covers.
+The tests are parsed, not run: the marker `acceptance` on a test, a class or a module names its requirements.
 """
 
 from __future__ import annotations
@@ -16,13 +14,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 ROWS = ROOT / "tests" / "acceptance_rows.txt"
-REPORT = ROOT / "dist" / "acceptance.md"
 MARKER = "acceptance"
-HEADER = """\
-# Deletion requirements and the tests that cover them
-
-<!-- Written by `python -m hack.acceptance` from tests/acceptance_rows.txt and the markers of the tests. -->
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,19 +66,6 @@ def find_coverage(directory: Path, root: Path) -> dict[str, list[CoveringTest]]:
         for row, test in _tests_in(ast.parse(path.read_text(), file), file):
             found.setdefault(row, []).append(test)
     return {row: sorted(set(coverage)) for row, coverage in found.items()}
-
-
-def render(sections: Sequence[Section], coverage: Mapping[str, Sequence[CoveringTest]]) -> str:
-    """Return the report as Markdown."""
-    parts = [HEADER]
-    for section in sections:
-        parts.append(f"\n## {section.title}\n\n| ID | Requirement | Tests |\n| --- | --- | --- |\n")
-        for row, requirement in section.rows.items():
-            tests = "<br>".join(
-                f"[{test.test}](../{test.file}) ({Path(test.file).stem})" for test in coverage.get(row, ())
-            )
-            parts.append(f"| {row} | {requirement} | {tests} |\n")
-    return "".join(parts)
 
 
 def problems(sections: Sequence[Section], coverage: Mapping[str, Sequence[CoveringTest]]) -> list[str]:
@@ -143,16 +122,13 @@ def _rows_of(decorators: Sequence[ast.expr]) -> list[str]:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Check the coverage, write the report, and return the exit status."""
+    """Check the coverage, and return the exit status."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else None)
-    parser.add_argument("--check", action="store_true", help="check the coverage without writing the report")
-    options = parser.parse_args(arguments)
+    parser.add_argument("--check", action="store_true", help="check the coverage (the default)")
+    parser.parse_args(arguments)
     sections = read_rows(ROWS.read_text())
     coverage = find_coverage(ROOT / "tests", ROOT)
     found = problems(sections, coverage)
-    if not options.check:
-        REPORT.parent.mkdir(exist_ok=True)
-        REPORT.write_text(render(sections, coverage))
     for problem in found:
         print(problem, file=sys.stderr)
     return 1 if found else 0

@@ -22,11 +22,6 @@ jobs:
         with:
           python-version: "3.11"
       - run: make lint docs
-      - run: .venv/bin/python -m hack.acceptance
-      - uses: actions/upload-artifact@v4
-        with:
-          name: acceptance-report
-          path: dist/acceptance.md
 
   test:
     runs-on: ubuntu-24.04

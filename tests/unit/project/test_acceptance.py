@@ -1,4 +1,4 @@
-"""The acceptance report, which maps each requirement to its tests and reports requirements without a test."""
+"""The acceptance check, which maps each requirement to its tests and reports requirements without a test."""
 
 from __future__ import annotations
 
@@ -56,13 +56,6 @@ def test_uncovered_and_unknown_requirements_are_reported(
     assert found[0].startswith("CG2: no test")
     assert "tests/deep/test_it.py" in found[1]
     assert "CG9" in found[1]
-
-
-def test_report_lists_every_requirement(coverage: dict[str, list[acceptance.CoveringTest]]) -> None:
-    page = acceptance.render(acceptance.read_rows(ROWS), coverage)
-    assert "## Cleanup\n" in page
-    assert "| CG2 | second things |  |" in page
-    assert "[TestMore.test_two](../tests/deep/test_it.py)" in page
 
 
 @pytest.mark.parametrize("line", ["CG1 once more", "XX1 of another section", "CGx no number", "CG3"])
