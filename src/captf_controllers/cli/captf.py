@@ -415,11 +415,19 @@ def restore(connection: Connection, target: Target, serial: int, **flags: Any) -
     help="Import only this module instead of the root module.",
 )
 @click.option(
+    "--to-module",
+    default="",
+    metavar="module.NAME",
+    help="Put the resources into this module call. Use module.this if the image has a wrapper from captf module init.",
+)
+@click.option(
     "--wait/--no-wait", default=True, show_default=True, help="Wait for the restore Job and print its result."
 )
 @timeout
 @yes
-def push(connection: Connection, target: Target, file: BinaryIO, from_module: str, **flags: Any) -> None:
+def push(
+    connection: Connection, target: Target, file: BinaryIO, from_module: str, to_module: str, **flags: Any
+) -> None:
     """Import the output of `terraform state pull` as the state of an object.
 
     Create the object paused, or it creates all resources again. The next apply waits for approval if it would change or
@@ -428,7 +436,7 @@ def push(connection: Connection, target: Target, file: BinaryIO, from_module: st
     from captf_controllers.cli.state_commands import push as push_state
     from captf_controllers.cli.watching import ConfirmOptions
 
-    push_state(connection, target, file, from_module, ConfirmOptions(**flags))
+    push_state(connection, target, file, from_module, to_module, ConfirmOptions(**flags))
 
 
 if __name__ == "__main__":

@@ -216,7 +216,9 @@ def restore(connection: Connection, target: Target, serial: int, flags: ConfirmO
     _request(inspection, serial, flags)
 
 
-def push(connection: Connection, target: Target, file: BinaryIO, module: str, flags: ConfirmOptions) -> None:
+def push(
+    connection: Connection, target: Target, file: BinaryIO, module: str, to_module: str, flags: ConfirmOptions
+) -> None:
     """Store a state file as a backup of the object, and request the restore of that backup."""
     inspection = _inspect_for_push(connection, target)
     owner, sets, present = inspection.owner, _backup_sets(inspection), inspection.state
@@ -224,7 +226,11 @@ def push(connection: Connection, target: Target, file: BinaryIO, module: str, fl
     serial = max(*known, *(item.serial for item in sets)) + 1
     try:
         pushed = rewrite(
-            file.read(MAX_FILE_BYTES + 1), module, serial=serial, guarded=not inspection.deleting
+            file.read(MAX_FILE_BYTES + 1),
+            module,
+            serial=serial,
+            guarded=not inspection.deleting,
+            to_module=to_module,
         )
         base = names.state_secret(owner.suffix)
         secrets: list[Object] = [

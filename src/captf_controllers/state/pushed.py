@@ -21,6 +21,7 @@ MAX_FILE_BYTES: Final = 8 * MAX_STATE_BYTES
 #: Providers that modules use without a `provider` block.
 _UNCONFIGURED: Final = re.compile(r'provider\["[^"]*/(terraform|null|random|time|tls|local|cloudinit)"\]')
 _KEY: Final = re.compile(r'\[(?:"(?:[^"\\]|\\.)*"|\d+)\]')
+_CALLS: Final = re.compile(r"module\.[^\W\d][\w-]*(\.module\.[^\W\d][\w-]*)*")
 
 
 class InvalidStateFileError(Exception):
@@ -58,18 +59,21 @@ class Pushed:
     left_out: int
 
 
-def rewrite(content: bytes, module: str, *, serial: int, guarded: bool) -> Pushed:
+def rewrite(content: bytes, module: str, *, serial: int, guarded: bool, to_module: str = "") -> Pushed:
     """Move the managed resources of a state file into `MODULE`. The next apply recreates outputs and data sources.
 
     Args:
         module: The module in the file whose resources are moved. "" selects the root module, or `MODULE` if the file
-            is already a CAPTF state.
+            is already a CAPTF state and `to_module` is empty.
         serial: The serial of the new state.
         guarded: Whether to mark the state as pushed, so that changing or destroying its resources needs approval.
+        to_module: The module inside `MODULE` that receives the resources, such as `module.this` in a wrapper.
 
     Raises:
         InvalidStateFileError: The file is not a state, is too large, or has no resources in `module`.
     """
+    if to_module and not _CALLS.fullmatch(to_module):
+        raise InvalidStateFileError("--to-module must be the address of a module call, such as module.this")
     if len(content) > MAX_FILE_BYTES:
         raise InvalidStateFileError(
             f"it is larger than the {MAX_FILE_BYTES >> 20} MiB that this command reads"
@@ -79,9 +83,10 @@ def rewrite(content: bytes, module: str, *, serial: int, guarded: bool) -> Pushe
         if document.version != 4 or not document.lineage:
             raise ValueError
         managed = [item for item in document.resources if item.mode == "managed" and item.instances]
-        if not module and all(_moved(item.module, MODULE) for item in managed):
+        target = f"{MODULE}.{to_module}".rstrip(".")
+        if not (module or to_module) and all(_moved(item.module, MODULE) for item in managed):
             module = MODULE
-        document.resources = [_move(item, module) for item in managed if _moved(item.module, module)]
+        document.resources = [_move(item, module, target) for item in managed if _moved(item.module, module)]
     except (ValueError, RecursionError):
         raise InvalidStateFileError(
             "it is not an unencrypted version 4 state. Use the output of `terraform state pull`"
@@ -99,25 +104,25 @@ def rewrite(content: bytes, module: str, *, serial: int, guarded: bool) -> Pushe
     return Pushed(chunks, len(managed) - len(document.resources))
 
 
-def _moved(address: str, module: str) -> str:
-    """Return the new address, or "" if the address is outside of `module`."""
+def _moved(address: str, module: str, target: str = MODULE) -> str:
+    """Return the address after `module` has moved to `target`, or "" if the address is outside of `module`."""
     if not module:
-        return f"{MODULE}.{address}".rstrip(".")
-    return MODULE + address.removeprefix(module) if f"{address}.".startswith(f"{module}.") else ""
+        return f"{target}.{address}".rstrip(".")
+    return target + address.removeprefix(module) if f"{address}.".startswith(f"{module}.") else ""
 
 
-def _move(resource: _Resource, module: str) -> _Resource:
-    if module == MODULE:
+def _move(resource: _Resource, module: str, target: str) -> _Resource:
+    if module == target:
         return resource
-    resource.module = _moved(resource.module, module)
+    resource.module = _moved(resource.module, module, target)
     block = _KEY.sub("", module)  # Dependency and provider addresses have no module instance keys.
     for instance in resource.instances:
         needed = msgspec.json.decode(instance.get("dependencies", b"[]"), type=list[str])
         instance["dependencies"] = msgspec.Raw(
-            msgspec.json.encode([to for at in needed if (to := _moved(at, block))])
+            msgspec.json.encode([to for at in needed if (to := _moved(at, block, target))])
         )
     # Terraform uses this provider to refresh a resource that the module does not declare. The root module's provider
     # has no region. It might not find the resource, and Terraform would then silently drop it from the state.
     if resource.provider and not _UNCONFIGURED.fullmatch(resource.provider):
-        resource.provider = _moved(resource.provider, block) or f"{MODULE}.{resource.provider}"
+        resource.provider = _moved(resource.provider, block, target) or f"{MODULE}.{resource.provider}"
     return resource

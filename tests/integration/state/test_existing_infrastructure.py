@@ -250,6 +250,16 @@ def test_addresses_move_below_the_module(
     assert pushed.left_out == len(modules) - len(after)
 
 
+def test_addresses_move_into_the_module_call_of_a_wrapper() -> None:
+    pushed = rewrite(state_file("module.role"), "", serial=1, guarded=True, to_module="module.this")
+    (resource,) = json.loads(gzip.decompress(b"".join(pushed.chunks)))["resources"]
+    assert resource["module"] == "module.role.module.this.module.role"
+    assert resource["provider"] == f"module.role.module.this.{AWS}"
+    assert resource["instances"][0]["dependencies"][0] == "module.role.module.this.module.a.x.y"
+    with pytest.raises(InvalidStateFileError, match="--to-module must be the address"):
+        rewrite(state_file(""), "", serial=1, guarded=True, to_module="this")
+
+
 @pytest.mark.parametrize("content", [b"", b'{"version": "hunter2"}', state_file("", version=3), state_file()])
 def test_invalid_state_file_is_rejected_without_quoting_it(content: bytes) -> None:
     with pytest.raises(
