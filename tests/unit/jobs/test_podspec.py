@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import difflib
 import json
 import os
 import signal
@@ -11,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+import yaml
 
 from captf_controllers.api import storage_keys
 from captf_controllers.api.workspace import OPERATIONS, JobPolicy
@@ -26,6 +28,7 @@ from captf_controllers.jobs.podspec import (
 from captf_controllers.jobs.policy import environment_of, merge_policies, policy_problem, restrict
 
 GOLDEN = Path(__file__).parent / "golden"
+BASE = "machine-apply"
 
 CLUSTER = JobTarget("TerraformCluster", "team-a", "prod", "0a1b2c3d-0000-4000-8000-000000000001", "prod")
 MACHINE = JobTarget("TerraformMachine", "team-a", "web-0", "0a1b2c3d-0000-4000-8000-000000000002", "prod")
@@ -108,13 +111,27 @@ CASES = {
 }
 
 
-@pytest.mark.parametrize("case", CASES)
-def test_job_matches_its_golden_file(case):
-    built = json.dumps(build_job(CASES[case]), indent=2) + "\n"
-    path = GOLDEN / f"job-{case}.json"
+def manifest(case):
+    return yaml.safe_dump(build_job(CASES[case]), sort_keys=False, width=1000)
+
+
+def assert_golden(name, text):
     if os.environ.get("UPDATE_GOLDEN"):
-        path.write_text(built)
-    assert built == path.read_text()
+        (GOLDEN / name).write_text(text)
+    assert text == (GOLDEN / name).read_text()
+
+
+def test_base_job_matches_its_golden_file():
+    assert_golden(f"{BASE}.yaml", manifest(BASE))
+
+
+@pytest.mark.parametrize("case", sorted(CASES.keys() - {BASE}))
+def test_job_differs_from_the_base_as_recorded(case):
+    lines = difflib.unified_diff(
+        manifest(BASE).splitlines(), manifest(case).splitlines(), BASE, case, n=0, lineterm=""
+    )
+    # Without line numbers, a change of every Job changes only the base file.
+    assert_golden(f"{case}.diff", "".join(f"{line}\n" for line in lines if not line.startswith("@@")))
 
 
 def pod_of(job):

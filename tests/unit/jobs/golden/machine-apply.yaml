@@ -1,0 +1,202 @@
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: captf-m-web-0-apply-a1-37ab48
+  namespace: team-a
+  labels:
+    captf.infrastructure.cluster.x-k8s.io/owner-kind: TerraformMachine
+    captf.infrastructure.cluster.x-k8s.io/owner-name: web-0
+    captf.infrastructure.cluster.x-k8s.io/op: apply
+    captf.infrastructure.cluster.x-k8s.io/attempt: '1'
+    captf.io/managed: 'true'
+    velero.io/exclude-from-backup: 'true'
+    cluster.x-k8s.io/cluster-name: prod
+  ownerReferences:
+  - apiVersion: infrastructure.cluster.x-k8s.io/v1alpha1
+    kind: TerraformMachine
+    name: web-0
+    uid: 0a1b2c3d-0000-4000-8000-000000000002
+    controller: true
+  annotations:
+    captf.io/inputs-hash: h2:0000000000000000000000000000000000000000000000000000000000000000
+    captf.io/state-lock-version: none
+spec:
+  backoffLimit: 0
+  activeDeadlineSeconds: 3600
+  template:
+    metadata:
+      labels:
+        captf.infrastructure.cluster.x-k8s.io/owner-kind: TerraformMachine
+        captf.infrastructure.cluster.x-k8s.io/owner-name: web-0
+        captf.infrastructure.cluster.x-k8s.io/op: apply
+        captf.infrastructure.cluster.x-k8s.io/attempt: '1'
+        captf.io/managed: 'true'
+        velero.io/exclude-from-backup: 'true'
+        cluster.x-k8s.io/cluster-name: prod
+      annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict: 'false'
+    spec:
+      restartPolicy: Never
+      terminationGracePeriodSeconds: 600
+      serviceAccountName: captf-runner
+      securityContext:
+        seccompProfile:
+          type: RuntimeDefault
+        fsGroup: 65532
+      initContainers:
+      - name: runner
+        image: registry.example/captf:0.1.0
+        restartPolicy: Always
+        command:
+        - /bin/sh
+        - -c
+        - trap 'exit 0' TERM; { /runner sidecar "$@" || { [ $? = 2 ] && sleep 2147483647; }; } & wait $!
+        - sidecar
+        args:
+        - --op=apply
+        - --bin=/captf/runtime
+        - --image=registry.example/module:1.2.0
+        - --module=/captf/module
+        - --providers=/captf/providers
+        - --workdir=/captf/work
+        - --config=/captf/config
+        - --lock-timeout=300s
+        - --stop-timeout=570s
+        - --backend-config=secret_suffix=38a8a89d8b14b1b2-m
+        - --backend-config=namespace=team-a
+        - --backend-config=in_cluster_config=true
+        - --backend-config=labels={"captf.infrastructure.cluster.x-k8s.io/owner-kind"="TerraformMachine","captf.infrastructure.cluster.x-k8s.io/owner-name"="web-0","captf.io/managed"="true","cluster.x-k8s.io/cluster-name"="prod","clusterctl.cluster.x-k8s.io/move"=""}
+        - --attempt-record=captf-inputs-m-web-0
+        - --event-object=infrastructure.cluster.x-k8s.io/v1alpha1/TerraformMachine/team-a/web-0/0a1b2c3d-0000-4000-8000-000000000002
+        - --job-name=captf-m-web-0-apply-a1-37ab48
+        env:
+        - name: KUBE_NAMESPACE
+          value: team-a
+        - name: CAPTF_SIDECAR
+          value: /captf/bin/sidecar.json
+        - name: CAPTF_REPORTS
+          value: '{"job":"captf-m-web-0-apply-a1-37ab48","plan":"captf-plan-38a8a89d8b14b1b2-m","log":"captf-log-38a8a89d8b14b1b2-m","metadata":{"labels":{"captf.io/managed":"true","velero.io/exclude-from-backup":"true"},"ownerReferences":[{"apiVersion":"infrastructure.cluster.x-k8s.io/v1alpha1","kind":"TerraformMachine","name":"web-0","uid":"0a1b2c3d-0000-4000-8000-000000000002"}]}}'
+        lifecycle:
+          postStart:
+            exec:
+              command:
+              - /runner
+              - copy
+              - /captf/bin/runner
+        resources:
+          requests:
+            cpu: '0'
+            memory: '0'
+          limits:
+            memory: '0'
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+          runAsNonRoot: true
+          runAsUser: 65532
+        volumeMounts:
+        - name: runner
+          mountPath: /captf/bin
+        - name: sidecar-tmp
+          mountPath: /tmp
+        - name: config
+          mountPath: /captf/config
+          readOnly: true
+      containers:
+      - name: source
+        image: registry.example/module:1.2.0
+        imagePullPolicy: IfNotPresent
+        command:
+        - /captf/bin/runner
+        - run
+        args:
+        - --op=apply
+        - --bin=/captf/runtime
+        - --image=registry.example/module:1.2.0
+        - --module=/captf/module
+        - --providers=/captf/providers
+        - --workdir=/captf/work
+        - --config=/captf/config
+        - --lock-timeout=300s
+        - --stop-timeout=570s
+        - --backend-config=secret_suffix=38a8a89d8b14b1b2-m
+        - --backend-config=namespace=team-a
+        - --backend-config=in_cluster_config=true
+        - --backend-config=labels={"captf.infrastructure.cluster.x-k8s.io/owner-kind"="TerraformMachine","captf.infrastructure.cluster.x-k8s.io/owner-name"="web-0","captf.io/managed"="true","cluster.x-k8s.io/cluster-name"="prod","clusterctl.cluster.x-k8s.io/move"=""}
+        - --attempt-record=captf-inputs-m-web-0
+        - --event-object=infrastructure.cluster.x-k8s.io/v1alpha1/TerraformMachine/team-a/web-0/0a1b2c3d-0000-4000-8000-000000000002
+        - --job-name=captf-m-web-0-apply-a1-37ab48
+        terminationMessagePolicy: File
+        envFrom:
+        - secretRef:
+            name: captf-creds-aws
+        env:
+        - name: TF_IN_AUTOMATION
+          value: '1'
+        - name: TF_INPUT
+          value: '0'
+        - name: HOME
+          value: /captf/work
+        - name: TMPDIR
+          value: /tmp
+        - name: CHECKPOINT_DISABLE
+          value: '1'
+        - name: CAPTF_JOB_UID
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.labels['batch.kubernetes.io/controller-uid']
+        - name: KUBE_NAMESPACE
+          value: team-a
+        - name: CAPTF_SIDECAR
+          value: /captf/bin/sidecar.json
+        - name: CAPTF_REPORTS
+          value: '{"job":"captf-m-web-0-apply-a1-37ab48","plan":"captf-plan-38a8a89d8b14b1b2-m","log":"captf-log-38a8a89d8b14b1b2-m","metadata":{"labels":{"captf.io/managed":"true","velero.io/exclude-from-backup":"true"},"ownerReferences":[{"apiVersion":"infrastructure.cluster.x-k8s.io/v1alpha1","kind":"TerraformMachine","name":"web-0","uid":"0a1b2c3d-0000-4000-8000-000000000002"}]}}'
+        resources:
+          requests:
+            cpu: 250m
+            memory: 512Mi
+          limits:
+            memory: 2Gi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+          runAsNonRoot: true
+          runAsUser: 65532
+        volumeMounts:
+        - name: runner
+          mountPath: /captf/bin
+          readOnly: true
+        - name: work
+          mountPath: /captf/work
+        - name: tmp
+          mountPath: /tmp
+        - name: config
+          mountPath: /captf/config
+          readOnly: true
+        - name: creds
+          mountPath: /var/run/captf/credentials
+          readOnly: true
+      volumes:
+      - name: runner
+        emptyDir: {}
+      - name: work
+        emptyDir: {}
+      - name: tmp
+        emptyDir: {}
+      - name: sidecar-tmp
+        emptyDir: {}
+      - name: config
+        secret:
+          secretName: captf-run-captf-m-web-0-apply-a1-37ab48
+          defaultMode: 288
+      - name: creds
+        secret:
+          secretName: captf-creds-aws
+          defaultMode: 288
+      automountServiceAccountToken: true
