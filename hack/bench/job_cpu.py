@@ -1,7 +1,8 @@
 """Compares the CPU time of a Job with that of the bare Terraform commands, with the real AWS provider and a mock.
 
-The module is `examples/modules/aws/cluster`, and the state is a local file. The CPU time includes the runner, the
-runtime and the provider, but not the mock. The exit status is 1 if a drift check misses its target.
+The module is `examples/modules/aws/cluster`. A Job stores its state through its sidecar in a fake API server, and the
+bare commands use a local file. The CPU time includes the runner, the sidecar, the runtime and the provider, but not the
+servers. The exit status is 1 if a drift check misses its target.
 """
 
 from __future__ import annotations
@@ -23,10 +24,12 @@ from captf_controllers.inputs.rendering import MAIN_FILE, TFVARS_FILE, render
 from captf_controllers.localenv.environment import MODULES, find_runtime
 from hack.aws_provider import providers
 from hack.mock_aws import mock_aws
+from hack.sidecar_api import BACKEND_FLAGS, serve_state_file
 
 #: The most CPU time for a drift check that finds nothing, relative to `init` and `plan`.
 DRIFT_TARGET = 1.15
 
+_RUNNER = (sys.executable, "-m", "captf_controllers.runner")
 _INPUTS = {
     "captf_contract": "v1alpha1",
     "captf_cluster": {"name": "bench", "namespace": "bench"},
@@ -52,6 +55,7 @@ class Module:
             "PATH": os.environ["PATH"],
             "HOME": str(folder),
             "CHECKPOINT_DISABLE": "1",
+            "CAPTF_SIDECAR": str(folder / "sidecar.json"),
             **credentials,
         }
         shutil.copytree(MODULES / "aws" / "cluster", folder / "module")
@@ -77,28 +81,42 @@ class Module:
             "plan-key-file": self._folder / "key",
             "guard-deletes": "true",
         }
-        runner = [sys.executable, "-m", "captf_controllers.runner", "run"]
-        seconds = self._cpu_seconds(
-            [*runner, *(f"--{name}={value}" for name, value in flags.items())], self._folder
-        )
+        state = self._folder / "state"
+        if state.exists():
+            flags["state-lineage"] = json.loads(state.read_bytes())["lineage"]
+        arguments = [*BACKEND_FLAGS, *(f"--{name}={value}" for name, value in flags.items())]
+        Path(self._environment["CAPTF_SIDECAR"]).unlink(missing_ok=True)
+        with serve_state_file(state) as access:
+            before = _children_cpu_seconds()
+            with subprocess.Popen(
+                [*_RUNNER, "sidecar", *arguments], env=self._environment | access
+            ) as sidecar:
+                try:
+                    self._run([*_RUNNER, "run", *arguments], self._folder)
+                finally:
+                    sidecar.terminate()
+            seconds = _children_cpu_seconds() - before
         return seconds, [step["name"] for step in json.loads(result.read_bytes())["steps"]]
 
     def run_bare(self, operation: str) -> float:
         """Run `init` and the one command that corresponds to a Job's operation. Return their CPU seconds."""
         shutil.rmtree(self._work, ignore_errors=True)
         root = shutil.copytree(self._config, self._work / "root")
-        commands = (("init", f"-plugin-dir={self._mirror}"), _BARE[operation])
-        return sum(
-            self._cpu_seconds([str(self._runtime), *words, "-input=false"], root) for words in commands
-        )
+        before = _children_cpu_seconds()
+        for words in (("init", f"-plugin-dir={self._mirror}"), _BARE[operation]):
+            self._run([str(self._runtime), *words, "-input=false"], root)
+        return _children_cpu_seconds() - before
 
-    def _cpu_seconds(self, command: Sequence[str], directory: Path) -> float:
-        before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    def _run(self, command: Sequence[str], directory: Path) -> None:
         done = subprocess.run(command, cwd=directory, env=self._environment, capture_output=True, text=True)
-        after = resource.getrusage(resource.RUSAGE_CHILDREN)
         if done.returncode:
             raise click.ClickException(f"{' '.join(command)} failed:\n{done.stderr}")
-        return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+
+
+def _children_cpu_seconds() -> float:
+    """Return the CPU time of the child processes that have exited."""
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
 
 
 def _print_row(operation: str, job: float, steps: Sequence[str], bare: float) -> None:

@@ -8,11 +8,13 @@ import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from hack.sidecar_api import BACKEND_FLAGS, serve_state_file
 from tests.support.forked import ForkedRunner
 from tests.support.paths import REPOSITORY
 
@@ -38,8 +40,8 @@ exit 0
 class FakeImage:
     """A directory that simulates a module image with the fake runtime, and the volumes that a Job's pod mounts.
 
-    `runner` is the command that starts the runner, without its arguments. With the variables in `api_access`, each run
-    gets a sidecar, and the test must call `stop_sidecar`.
+    `runner` is the command that starts the runner, without its arguments. Each run has a real sidecar. Between runs,
+    the state is in `state_file`. A test with its own API server sets `api_access`, and must call `stop_sidecar`.
     """
 
     directory: Path
@@ -75,6 +77,16 @@ class FakeImage:
     def result_path(self) -> Path:
         return self.directory / "result"
 
+    @property
+    def state_file(self) -> Path:
+        return self.directory / "state"
+
+    def existing_state(self) -> str:
+        """Store an empty state unless there is a state, and return the runner flag that names its lineage."""
+        if not self.state_file.exists():
+            self.state_file.write_text(json.dumps({"version": 4, "serial": 1, "lineage": "x"}))
+        return f"--state-lineage={json.loads(self.state_file.read_bytes())['lineage']}"
+
     def write_root(self, main: Mapping[str, Any], values: Mapping[str, Any]) -> None:
         (self.config / "main.tf.json").write_text(json.dumps(main))
         (self.config / "terraform.tfvars.json").write_text(json.dumps(values))
@@ -109,11 +121,13 @@ class FakeImage:
             f"--config={self.config}",
             f"--result={self.result_path}",
             f"--plan-key-file={self.key}",
+            *BACKEND_FLAGS,
             *flags,
         ]
 
     def start_sidecar(self, op: str, *flags: str, restart: bool = False) -> None:
         """Start the sidecar of a run, in place of the previous one. With `restart`, it belongs to the same pod."""
+        assert self.api_access, "start the run in the block of `api_server`"
         self.stop_sidecar()
         address = self.directory / "sidecar.json"
         if not restart:
@@ -128,10 +142,22 @@ class FakeImage:
             self.sidecar.kill()
             self.sidecar.wait()
 
+    @contextmanager
+    def api_server(self) -> Iterator[None]:
+        """Serve `state_file` to the sidecars that start in this block, unless the test has its own API server."""
+        if self.api_access:
+            yield
+            return
+        with serve_state_file(self.state_file) as self.api_access:
+            try:
+                yield
+            finally:
+                self.stop_sidecar()
+                self.api_access = {}
+
     def start(self, op: str, *flags: str) -> Process:
         self.runs += 1
-        if self.api_access:
-            self.start_sidecar(op, *flags)
+        self.start_sidecar(op, *flags)
         self.result_path.write_bytes(b"")
         shutil.rmtree(self.directory / "work", ignore_errors=True)
         return self._spawn(self.arguments(op, *flags), self.environ, capture=True)
@@ -152,13 +178,14 @@ class FakeImage:
         self, op: str, *flags: str, until: str = "", signals: Sequence[int] = (signal.SIGTERM,)
     ) -> RunnerResult:
         """Run the runner until it exits. If `until` is set, send the signals once the output contains that text."""
-        process, seen = self.start(op, *flags), b""
-        if until:
-            while until.encode() not in seen and (more := os.read(process.stdout.fileno(), 4096)):
-                seen += more
-            for number in signals:
-                process.send_signal(number)
-        stdout, stderr = process.communicate(timeout=200)
+        with self.api_server():
+            process, seen = self.start(op, *flags), b""
+            if until:
+                while until.encode() not in seen and (more := os.read(process.stdout.fileno(), 4096)):
+                    seen += more
+                for number in signals:
+                    process.send_signal(number)
+            stdout, stderr = process.communicate(timeout=200)
         return self.ran(process.returncode, seen.decode() + stdout, stderr)
 
     def ran(self, exit: int, stdout: str, stderr: str) -> RunnerResult:

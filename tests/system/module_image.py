@@ -66,12 +66,12 @@ def render(role: str, values: Mapping[str, Any], backend: Mapping[str, Any]) -> 
 
 
 class ModuleImage(FakeImage):
-    """An image with an example module and real Terraform. The state is a local file unless a backend is set."""
+    """An image with an example module and real Terraform."""
 
     def __init__(self, directory: Path, role: str = "cluster", runtime: Path | None = None) -> None:
         super().__init__(directory)
-        self.role, self.module, self.state_file = role, directory / "module", directory / "state"
-        self.backend: dict[str, Any] = {"local": {"path": str(self.state_file)}}
+        self.role, self.module = role, directory / "module"
+        self.backend: dict[str, Any] = {"kubernetes": {}}
         self.environ = {"PATH": self.environ["PATH"], "TF_IN_AUTOMATION": "1", "CHECKPOINT_DISABLE": "1"}
         shutil.copytree(EXAMPLES / role, self.module, dirs_exist_ok=True)
         write_runtime(self.runtime, runtime or find_runtime())

@@ -12,9 +12,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 import pytest
+from hack.sidecar_api import api_access
 from tests.support.fake_runtime import RunnerResult
 from tests.system.module_image import ModuleImage
 
@@ -89,15 +89,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
     with ApiServer(tls=True) as server, Client.from_config(kubeconfig=server.kubeconfig()) as client:
         client.create(NAMESPACE, {"metadata": {"name": NAMESPACE_NAME}})
         image = ModuleImage(tmp_path)
-        (tmp_path / "token").write_text(server.token())
-        (tmp_path / "ca.crt").write_bytes(server.certificate_authority or b"")
-        image.api_access = {
-            "KUBERNETES_SERVICE_HOST": str(urlsplit(server.url).hostname),
-            "KUBERNETES_SERVICE_PORT": str(urlsplit(server.url).port),
-            "CAPTF_SERVICE_ACCOUNT_DIR": str(tmp_path),
-        }
-        image.backend = {"kubernetes": {}}
-        image.configure()
+        image.api_access = api_access(server, tmp_path)
         yield Cluster(server, client, image)
         image.stop_sidecar()
 

@@ -6,9 +6,9 @@ import base64
 import random
 from datetime import UTC, datetime
 from pathlib import Path
-from urllib.parse import urlsplit
 
 import pytest
+from hack.sidecar_api import api_access
 from tests.system.module_image import ModuleImage
 
 from captf_controllers.api import names
@@ -35,17 +35,9 @@ def test_opentofu_applies_restores_and_destroys_a_state_above_one_mebibyte(
 ) -> None:
     with ApiServer(tls=True) as server, Client.from_config(kubeconfig=server.kubeconfig()) as client:
         client.create(NAMESPACE, {"metadata": {"name": NAMESPACE_NAME}})
-        (tmp_path / "token").write_text(server.token())
-        (tmp_path / "ca.crt").write_bytes(server.certificate_authority or b"")
-        image, address = ModuleImage(tmp_path, runtime=require("tofu")), urlsplit(server.url)
-        image.api_access = {
-            "KUBERNETES_SERVICE_HOST": str(address.hostname),
-            "KUBERNETES_SERVICE_PORT": str(address.port),
-            "CAPTF_SERVICE_ACCOUNT_DIR": str(tmp_path),
-        }
+        image = ModuleImage(tmp_path, runtime=require("tofu"))
+        image.api_access = api_access(server, tmp_path)
         request.addfinalizer(image.stop_sidecar)
-        image.backend = {"kubernetes": {}}
-        image.configure()
         (tmp_path / "ballast").write_bytes(base64.b64encode(random.Random(0).randbytes(600_000)))
         (image.module / "ballast.tf").write_text(
             f'resource "terraform_data" "ballast" {{\n  input = sensitive(file("{tmp_path}/ballast"))\n}}\n'

@@ -577,7 +577,7 @@ class Run:
                 raise Failure("step", UPLOAD_STEP, f"the state could not be saved: {cause}") from None
             return False
         self.log.info("the local copy of the state was uploaded")
-        if failure and self.backend.in_cluster:
+        if failure:
             # The manager joins the lines with semicolons, so this one is a clause without a period.
             failure.tail = f"the runner saved the state of this run afterwards\n{failure.tail}"
         return True

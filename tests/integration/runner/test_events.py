@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import socket
 import sys
 from typing import Any
 
@@ -14,7 +13,7 @@ from tests.support.modules import write_files
 
 from captf_controllers.runner.redaction import credentials_directory
 from captf_runtime.objects import EVENTS_V1, Object
-from captf_runtime.testing.faults import Match, forbidden
+from captf_runtime.testing.faults import Match, forbidden, latency
 
 REFERENCE = "infrastructure.cluster.x-k8s.io/v1beta1/TerraformMachine/team-a/web/0000-1111"
 
@@ -99,18 +98,9 @@ def test_unusable_reference_turns_events_off(pod: Pod, reference: str) -> None:
     assert events(pod) == []
 
 
-def test_without_a_sidecar_events_are_off(pod: Pod) -> None:
-    pod.image.api_access = {}
-    ran = run(pod, "refresh")
-    assert (ran.exit, ran.stderr.count("cannot post Kubernetes Events")) == (0, 1)
-
-
-def test_unresponsive_server_delays_the_run_only_briefly(pod: Pod) -> None:
-    with socket.socket() as silent:
-        silent.bind(("127.0.0.1", 0))
-        silent.listen()
-        pod.image.api_access["KUBERNETES_SERVICE_PORT"] = str(silent.getsockname()[1])
-        ran = pod.image.run("refresh", f"--event-object={REFERENCE}")  # with the production timeout
+def test_run_does_not_wait_for_the_response_to_an_event(pod: Pod) -> None:
+    pod.server.faults.add(Match(resource="events"), latency(3))
+    ran = pod.image.run("refresh", f"--event-object={REFERENCE}")  # with the production timeout
     assert ran.exit == 0
     assert "event could not be posted" in ran.stderr
 

@@ -102,7 +102,7 @@ REPLACED = ui_line("planned_change", "aws_a.x", "replace") + ui_line("apply_star
             + "exit 2",
             {"terraform_data.x"},
         ),
-        ("touch errored.tfstate\n" + CREATED + "exit 1", None),
+        ('''echo '{"version": 4}' >errored.tfstate\n''' + CREATED + "exit 1", None),
     ],
     ids=[
         "succeeded", "failed", "provider died", "killed", "panicked", "replacing", "no creation", "in the state only",
@@ -127,7 +127,6 @@ def test_record_keeps_only_creations_with_unknown_outcome(
 def test_record_keeps_all_creations_if_the_state_was_not_stored(pod: Pod) -> None:
     record(pod)
     pod.image.script("apply", "touch errored.tfstate\n" + CREATED + "exit 1")
-    pod.image.script("state-push", "exit 1")
     pod.image.run("apply", *FLAGS)
     assert set(recorded_progress(pod).untracked(())) == {"aws_a.x", "aws_b.y"}
 
@@ -179,7 +178,7 @@ def test_progress_updates_are_batched(pod: Pod) -> None:
     pod.server.requests.clear()
     pod.image.run("apply", *FLAGS)
     # One update each for the start, the creations and the end.
-    asked = [entry.verb for entry in pod.server.requests if entry.resource == "secrets"]
+    asked = [entry.verb for entry in pod.server.requests if entry.name == RECORD]
     assert asked == ["get", "update", "update", "update"]
 
 

@@ -61,7 +61,7 @@ def test_run_that_needs_approval_saves_a_diff_and_no_log(
 
 
 def test_rejected_report_does_not_fail_the_run(pod: Pod, owner: Owner) -> None:
-    pod.server.faults.add(Match(verb="create", resource="secrets"), forbidden())
+    pod.server.faults.add(Match(verb="create", resource="secrets", namespace=TEAM), forbidden())
     pod.image.plan(change("vm.a", "delete", before={}))
     ran = pod.image.run("plan")
     assert (ran.exit, ran.result["plan"]["delete"]) == (0, 1)

@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 import pytest
+from hack.sidecar_api import api_access
 from tests.support.fake_runtime import FakeImage, Process
 
 from captf_controllers.api import names
@@ -83,16 +83,9 @@ def pod(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Pod]:
         client.create(NAMESPACE, {"metadata": {"name": TEAM}})
         account = tmp_path / "account"
         account.mkdir()
-        (account / "token").write_text(server.token() + "\n")
-        (account / "ca.crt").write_bytes(server.certificate_authority or b"")
         (tmp_path / "image").mkdir()
         image = FakeImage(tmp_path / "image")
-        address = urlsplit(server.url)
-        image.api_access = {
-            "KUBERNETES_SERVICE_HOST": str(address.hostname),
-            "KUBERNETES_SERVICE_PORT": str(address.port),
-            "CAPTF_SERVICE_ACCOUNT_DIR": str(account),
-        }
+        image.api_access = api_access(server, account)
         yield Pod(server, client, image)
         image.stop_sidecar()
 

@@ -26,6 +26,7 @@ def test_guarded_replacement_needs_approval_and_is_reported(image: FakeImage) ->
     "flags", [["--state-lineage=x"], ["--guard-deletes", "--inputs-hash=h", "--allow-deletes-hash=h"]]
 )
 def test_replacement_without_a_reviewed_plan_needs_the_annotation(image: FakeImage, flags: list[str]) -> None:
+    image.existing_state()
     rejected = image.run("apply", *flags)
     assert (rejected.exit, rejected.calls[-1][0]) == (1, "show")
     assert "captf.io/allow-forget=true" in rejected.error["tail"]

@@ -25,10 +25,10 @@ def image(tmp_path: Path) -> FakeImage:
 
 class TestSequences:
     def test_apply(self, image: FakeImage) -> None:
-        ran = image.run("apply", "--backend-config=namespace=ns", '--backend-config=labels={"a"="b","c"=""}')
+        ran = image.run("apply")
         assert ran.calls == [
             ["version", "-json"],
-            ["init", *COMMON, "-backend-config=namespace=ns", '-backend-config=labels={"a"="b","c"=""}'],
+            ["init", *COMMON],
             ["apply", *COMMON, "-json", "-auto-approve", FILE],
         ]
         assert (ran.exit, ran.steps) == (0, [("init", 0), ("apply", 0)])
@@ -103,24 +103,13 @@ class TestSequences:
         assert image.run("destroy").steps == [("init", 0), ("plan", 1)]
 
     def test_apply_on_an_existing_state_ends_after_a_plan_without_changes(self, image: FakeImage) -> None:
-        ran = image.run("apply", "--state-lineage=a")
+        ran = image.run("apply", image.existing_state())
         assert (ran.exit, ran.steps) == (0, [("init", 0), ("plan", 0)])
 
     def test_plan_and_drift_report_no_changes(self, image: FakeImage) -> None:
         none = {"create": 0, "update": 0, "replace": 0, "delete": 0}
         assert image.run("drift").result["drift"] == {"detected": False, **none, "resources": []}
         assert image.run("plan").result["plan"] == {"hash": EMPTY_PLAN_HASH, **none}
-
-    @pytest.mark.parametrize("text", ["state is already unlocked", "does not match existing lock", "no"])
-    def test_force_unlock_ignores_only_a_lock_that_is_no_longer_held(
-        self, image: FakeImage, text: str
-    ) -> None:
-        image.script("force-unlock", f"echo 'Error: {text}' >&2; exit 1")
-        ran = image.run("refresh", "--force-unlock=abc")
-        assert ran.calls[2] == ["force-unlock", "-force", "abc"]
-        assert (ran.exit, ran.steps[-1][0]) == (
-            (1, "force-unlock") if text == "no" else (0, "apply-refresh-only")
-        )
 
     def test_restore(self, image: FakeImage) -> None:
         image.backup(gzip.compress(b'{"version": 4}'))
@@ -143,9 +132,10 @@ class TestSequences:
         (image.directory / "sh").symlink_to("/bin/sh")
         arguments = image.arguments("refresh")
         arguments[4:4] = [f"--bin={word}" for word in words]
-        subprocess.run(
-            arguments, env={**image.environ, "PYTHONPATH": str(SOURCE)}, cwd=image.directory, check=True
-        )
+        with image.api_server():
+            image.start_sidecar("refresh")
+            environ = {**image.environ, "PYTHONPATH": str(SOURCE)}
+            subprocess.run(arguments, env=environ, cwd=image.directory, check=True)
         assert image.ran(0, "", "").result["runtime"]["command"] == [*words, str(image.runtime)]
 
     def test_provider_checksums_are_removed_after_init(self, image: FakeImage) -> None:
@@ -269,15 +259,11 @@ class TestFailures:
         ran = image.run("refresh", f"--result={image.directory}")
         assert (ran.exit, "result cannot be written" in ran.stderr) == (1, True)
 
-    @pytest.mark.parametrize(("op", "push"), [("apply", 0), ("destroy", 0), ("apply", 1)])
-    def test_state_that_was_not_stored_is_pushed(self, image: FakeImage, op: str, push: int) -> None:
-        image.script("state-push", f"exit {push}")
-        image.script(op, "echo saved >errored.tfstate; echo 'Error: no store' >&2; exit 1")
-        ran = image.run(op)
-        errored = f"{image.directory}/work/root/errored.tfstate"
-        assert ran.calls[-1] == ["state", "push", "-lock-timeout=300s", errored]
-        assert ran.steps[-2:] == [(op, 1), ("state-push", push)]
-        assert (ran.error["step"], ran.error["tail"]) == (op, "Error: no store")
+    def test_run_without_a_sidecar_starts_nothing(self, image: FakeImage) -> None:
+        process = runner(*image.arguments("apply")[3:], **image.environ)
+        ran = image.ran(process.returncode, process.stdout, process.stderr)
+        assert (ran.exit, ran.error["step"], ran.calls) == (1, "prepare", [])
+        assert "--runner-image" in ran.error["tail"]
 
 
 class TestPreparation:
@@ -404,28 +390,28 @@ class TestInterruption:
         assert (ran.exit, ran.error["kind"], ran.steps[-1]) == (1, "interrupted", ("destroy", 1))
 
     def test_errored_state_is_uploaded_after_an_interruption(self, image: FakeImage) -> None:
-        image.script(
-            "apply",
-            "trap 'echo saved >errored.tfstate; exit 1' TERM; echo ready; while :; do sleep 0.05; done",
-        )
-        image.script("state-push", "trap 'echo pushed >&2; exit 1' TERM; sleep 0.2; exit 0")
+        state = json.dumps({"version": 4, "serial": 2, "lineage": "x"})
+        save = f"save() {{ echo '{state}' >errored.tfstate; exit 1; }}"
+        image.script("apply", f"{save}; trap save TERM; echo ready; while :; do sleep 0.05; done")
         ran = image.run("apply", until="ready", signals=[signal.SIGTERM] * 3)
         assert ran.steps[-2:] == [("apply", 1), ("state-push", 0)]
-        assert ran.error["kind"] == "interrupted"
+        assert (ran.error["kind"], image.state_file.read_text().strip()) == ("interrupted", state)
 
     def test_signal_during_the_start_is_not_lost(self, image: FakeImage) -> None:
         def signalled() -> None:
             signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
             os.kill(os.getpid(), signal.SIGTERM)  # stays pending, also for the program that starts next
 
-        process = subprocess.run(
-            image.arguments("apply"),
-            env={**image.environ, "PYTHONPATH": str(SOURCE)},
-            preexec_fn=signalled,
-            check=False,
-            capture_output=True,
-            text=True,
-        )
+        with image.api_server():
+            image.start_sidecar("apply")
+            process = subprocess.run(
+                image.arguments("apply"),
+                env={**image.environ, "PYTHONPATH": str(SOURCE)},
+                preexec_fn=signalled,
+                check=False,
+                capture_output=True,
+                text=True,
+            )
         ran = image.ran(process.returncode, process.stdout, process.stderr)
         assert (ran.exit, ran.error["kind"], ran.error["step"]) == (1, "interrupted", "init")
         assert (ran.steps, ran.calls) == ([("init", 1)], [])

@@ -38,7 +38,9 @@ class Sidecar:
     def of(cls, environ: Mapping[str, str], wait: float = 0.0) -> Sidecar:
         """Return the pod's sidecar. Raise `ApiError` if it does not listen within `wait` seconds."""
         if not (path := environ.get(VARIABLE)):
-            raise ApiError(f"{VARIABLE} is not set, so the runner has no sidecar")
+            raise ApiError(
+                f"{VARIABLE} is not set, so the Job has no sidecar: --runner-image is newer than the manager"
+            )
         deadline = time.monotonic() + wait
         while True:
             try:

@@ -69,29 +69,27 @@ def serve(settings: Settings, environ: Mapping[str, str], log: Log) -> int:
 def _endpoints(settings: Settings, environ: Mapping[str, str], lock_id: str) -> Endpoints:
     account = ServiceAccount.of(environ)
     records = Records(account, settings, environ)
+    state_secrets = StateSecrets.of(account, settings.backend_config)
+    lock = StateLock(state_secrets, environ, lock_id)
+    store = StateStore(state_secrets, lock, settings)
     endpoints = {
         ("GET", "/origin"): Endpoint(lambda _: {"copy": records.is_copy()}),
         ("GET", "/progress"): Endpoint(lambda _: records.read_progress()),
         ("PUT", "/progress"): Endpoint(records.write_progress, _PROGRESS_BYTES),
         ("POST", "/events"): Endpoint(records.post_event, _SMALL_BYTES),
         ("GET", "/reports/plan"): Endpoint(lambda _: records.read_report("plan")),
+        ("POST", "/state/open"): Endpoint(lambda _: store.open()),
+        ("GET", "/state/lineage"): Endpoint(lambda _: store.lineage()),
+        # The protocol of Terraform's `http` backend.
+        ("GET", "/state"): Endpoint(lambda _: store.read()),
+        ("POST", "/state"): Endpoint(store.write, MAX_STORED_BYTES),
+        ("LOCK", "/state"): Endpoint(lock.acquire, _SMALL_BYTES),
+        ("UNLOCK", "/state"): Endpoint(lambda _: lock.release(lock_id), _SMALL_BYTES),
     }
     for report in REPORTS:
         endpoints["PUT", f"/reports/{report}"] = Endpoint(
             partial(records.write_report, report), _REPORT_BYTES
         )
-    if state_secrets := StateSecrets.of(account, settings.backend_config):
-        lock = StateLock(state_secrets, environ, lock_id)
-        store = StateStore(state_secrets, lock, settings)
-        endpoints |= {
-            ("POST", "/state/open"): Endpoint(lambda _: store.open()),
-            ("GET", "/state/lineage"): Endpoint(lambda _: store.lineage()),
-            # The protocol of Terraform's `http` backend.
-            ("GET", "/state"): Endpoint(lambda _: store.read()),
-            ("POST", "/state"): Endpoint(store.write, MAX_STORED_BYTES),
-            ("LOCK", "/state"): Endpoint(lock.acquire, _SMALL_BYTES),
-            ("UNLOCK", "/state"): Endpoint(lambda _: lock.release(lock_id), _SMALL_BYTES),
-        }
     return endpoints
 
 

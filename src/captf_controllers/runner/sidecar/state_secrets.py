@@ -32,11 +32,11 @@ class StateSecrets:
     labels: Mapping[str, str]
 
     @classmethod
-    def of(cls, account: ServiceAccount, backend_config: Sequence[str]) -> StateSecrets | None:
-        """Return the Secrets that the backend is configured to use, or None if they are not in this cluster."""
+    def of(cls, account: ServiceAccount, backend_config: Sequence[str]) -> StateSecrets:
+        """Return the Secrets that the backend flags name. Raise `ApiError` if they are not in this cluster."""
         values = dict(item.split("=", 1) for item in backend_config if "=" in item)
         if values.get("in_cluster_config") != "true" or not values.get("secret_suffix"):
-            return None
+            raise ApiError("--backend-config must set secret_suffix and in_cluster_config=true")
         labels = dict(_LABEL.findall(values.get("labels", ""))) | {
             "tfstate": "true",
             "tfstateSecretSuffix": values["secret_suffix"],

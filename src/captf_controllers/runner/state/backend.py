@@ -16,12 +16,11 @@ from typing import Any
 from captf_controllers.runner.backoff import for_seconds, retry
 from captf_controllers.runner.report.document import Failure
 from captf_controllers.runner.service_account import ApiError
-from captf_controllers.runner.sidecar import client
+from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.runner.state.state_upload import STATE_TIMEOUT, StateUploader
 from captf_controllers.runner.terraform.runtime import Runtime
 from captf_controllers.runner.terraform.workspace import PrepareError, drop_checksums, write_private
 
-_LOCK_NOT_HELD = ("state is already unlocked", "does not match existing lock")
 _UNLOCK_RETRY_SECONDS = 3.0
 _SIDECAR_START_SECONDS = 120.0
 # Per operation: the verb for "nothing was ...", and the consequence of a run on the wrong state.
@@ -35,9 +34,7 @@ _CONSEQUENCES = {
 
 
 class Backend:
-    """The Terraform state backend of one run.
-
-    Every Job uses its sidecar. A runner that was started without one uses the root module's own backend.
+    """The Terraform state backend of one run, which the Job's sidecar serves.
 
     Raises:
         PrepareError: the sidecar does not start.
@@ -46,40 +43,24 @@ class Backend:
     def __init__(self, runtime: Runtime, environ: Mapping[str, str]) -> None:
         self.runtime, self.settings, self.log = runtime, runtime.settings, runtime.log
         self._root = runtime.workspace.root
-        self._sidecar: client.Sidecar | None = None
-        if environ.get(client.VARIABLE):
-            try:
-                sidecar = client.Sidecar.of(environ, _SIDECAR_START_SECONDS)
-            except ApiError as error:
-                raise PrepareError(str(error)) from None
-            runtime.redactor.add(sidecar.password)
-            self._sidecar = sidecar if self.settings.backend_config else None
+        try:
+            self._sidecar = Sidecar.of(environ, _SIDECAR_START_SECONDS)
+        except ApiError as error:
+            raise PrepareError(str(error)) from None
+        runtime.redactor.add(self._sidecar.password)
         self._errored = self._root / "errored.tfstate"
         self._may_hold_lock = False
-
-    @property
-    def in_cluster(self) -> bool:
-        """Whether the sidecar stores the state, as it does in every Job."""
-        return self._sidecar is not None
 
     def initialise(self) -> None:
         """Verify the stored state, release a stale state lock and run `terraform init`."""
         self._errored.unlink(missing_ok=True)  # Only a file that the runtime writes may be uploaded.
-        init = ("init", "init", "-input=false", "-no-color", self.settings.lock_timeout_argument)
-        if self._sidecar:
-            if not self.runtime.interruption:
-                self._compare_lineage(self._open(self._sidecar), before=True)
-            # The stored inputs name the `kubernetes` backend, and are covered by the inputs hash.
-            main = json.loads((self._root / "main.tf.json").read_bytes())
-            main.setdefault("terraform", {})["backend"] = self._sidecar.backend()
-            write_private(self._root / "main.tf.json", json.dumps(main).encode())
-            self.runtime.step(*init)
-        else:
-            self.runtime.step(*init, *(f"-backend-config={value}" for value in self.settings.backend_config))
-            if stale_lock := self.settings.force_unlock:
-                self.runtime.step(
-                    "force-unlock", "force-unlock", "-force", stale_lock, ignored_errors=_LOCK_NOT_HELD
-                )
+        if not self.runtime.interruption:
+            self._compare_lineage(self._open(), before=True)
+        # The stored inputs name the `kubernetes` backend, and are covered by the inputs hash.
+        main = json.loads((self._root / "main.tf.json").read_bytes())
+        main.setdefault("terraform", {})["backend"] = self._sidecar.backend()
+        write_private(self._root / "main.tf.json", json.dumps(main).encode())
+        self.runtime.step("init", "init", "-input=false", "-no-color", self.settings.lock_timeout_argument)
         drop_checksums(self._root)
 
     def unsaved_file(self) -> Path | None:
@@ -94,9 +75,9 @@ class Backend:
 
     def close(self) -> None:
         """Release the state lock that an upload took. If that fails, the next Job releases it as a stale lock."""
-        if (sidecar := self._sidecar) and self._may_hold_lock:
+        if self._may_hold_lock:
             try:
-                retry(lambda: sidecar.call("UNLOCK", "/state"), for_seconds(_UNLOCK_RETRY_SECONDS))
+                retry(lambda: self._sidecar.call("UNLOCK", "/state"), for_seconds(_UNLOCK_RETRY_SECONDS))
             except ApiError as error:
                 self.log.warning("the state lock could not be released", reason=str(error))
 
@@ -105,7 +86,7 @@ class Backend:
 
         A failed request fails only a destroy, because a successful destroy lets the manager delete the state.
         """
-        if not self._sidecar or not self.settings.state_lineage:
+        if not self.settings.state_lineage:
             return
         try:
             self._compare_lineage(self._sidecar.call("GET", "/state/lineage", timeout=STATE_TIMEOUT))
@@ -114,12 +95,12 @@ class Backend:
                 raise self._wrong_state(str(error), before=False) from None
             self.log.warning("the state could not be checked after the run", reason=str(error))
 
-    def _open(self, sidecar: client.Sidecar) -> dict[str, Any]:
+    def _open(self) -> dict[str, Any]:
         """Have the sidecar prepare the state. If that needs the lock, wait for it as Terraform would."""
         interruption, deadline = self.runtime.interruption, time.monotonic() + self.settings.lock_timeout
         try:
             return retry(
-                lambda: sidecar.call("POST", "/state/open", timeout=STATE_TIMEOUT),
+                lambda: self._sidecar.call("POST", "/state/open", timeout=STATE_TIMEOUT),
                 lambda error: (
                     error.status == HTTPStatus.LOCKED and not interruption and time.monotonic() < deadline
                 ),

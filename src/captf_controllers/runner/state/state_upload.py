@@ -13,20 +13,19 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
 
-from captf_controllers.runner.backoff import for_seconds, retry
-from captf_controllers.runner.report.document import Failure, Step
+from captf_controllers.runner.backoff import retry
+from captf_controllers.runner.report.document import Step
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.runner.state.restoration import MAX_STORED_BYTES
-from captf_controllers.runner.terraform.runtime import UPLOAD_GRACE, Runtime
-from captf_controllers.runner.text import first_line
+from captf_controllers.runner.terraform.runtime import Runtime
 
 #: The seconds to wait for the sidecar, which makes several Kubernetes requests for one state.
 STATE_TIMEOUT = 120.0
 STEP = "state-push"
-
-# A run outside a Job has no deadline that would end the retries.
-_RETRY_SECONDS_WITHOUT_JOB = 2.0
+#: The seconds for which the upload continues after a stop signal. The pod's grace period is 30 s longer than the stop
+#: timeout, which leaves time for the upload and the result even if the runtime had to be killed.
+UPLOAD_GRACE = 20.0
 
 
 class UploadError(Exception):
@@ -35,10 +34,10 @@ class UploadError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class StateUploader:
-    """Uploads a Terraform state file from the pod to the state backend. `sidecar` is None outside a Job."""
+    """Uploads a Terraform state file from the pod to the state backend."""
 
     runtime: Runtime
-    sidecar: Sidecar | None
+    sidecar: Sidecar
 
     def upload(self, path: Path, on_delay: Callable[[str], None]) -> None:
         """Upload the state file, and report this as the step `state-push` in the Job's result.
@@ -53,8 +52,7 @@ class StateUploader:
             UploadError: the pod is being stopped, or the stored state conflicts with the file.
         """
         runtime, started, causes = self.runtime, time.monotonic(), set[str]()
-        steps_before, status = len(runtime.steps), 1
-        without_job = for_seconds(_RETRY_SECONDS_WITHOUT_JOB)
+        status = 1
 
         def should_retry(error: ApiError) -> bool:
             if error.status == HTTPStatus.PRECONDITION_FAILED:
@@ -63,8 +61,6 @@ class StateUploader:
             if str(error) not in causes:
                 causes.add(str(error))
                 on_delay(str(error))
-            if self.sidecar is None:
-                return without_job(error)
             stopped = runtime.interruption.since
             return stopped is None or time.monotonic() < max(stopped, started) + UPLOAD_GRACE
 
@@ -74,16 +70,9 @@ class StateUploader:
         except ApiError as error:
             raise UploadError(str(error)) from None
         finally:
-            runtime.steps[steps_before:] = [Step(STEP, status, time.monotonic() - started)]
+            runtime.steps.append(Step(STEP, status, time.monotonic() - started))
 
     def _attempt(self, path: Path) -> None:
-        if self.sidecar:
-            if path.stat().st_size > MAX_STORED_BYTES:
-                raise UploadError(f"the state is larger than {MAX_STORED_BYTES} bytes")
-            self.sidecar.call("POST", "/state", path.read_bytes(), timeout=STATE_TIMEOUT)
-            return
-        timeout = self.runtime.settings.lock_timeout_argument
-        try:
-            self.runtime.step(STEP, "state", "push", timeout, str(path), uninterruptible=True)
-        except Failure as failure:
-            raise ApiError(first_line(failure.tail)) from None
+        if path.stat().st_size > MAX_STORED_BYTES:
+            raise UploadError(f"the state is larger than {MAX_STORED_BYTES} bytes")
+        self.sidecar.call("POST", "/state", path.read_bytes(), timeout=STATE_TIMEOUT)

@@ -94,7 +94,6 @@ def run_child(
     on_stderr: Callable[[bytes], None],
     interruption: Interruption,
     stop_timeout: float,
-    uninterruptible: bool = False,
     limit: float = float("inf"),
 ) -> Exit:
     """Run a command until it exits, and forward its output as it arrives. Its descendants are not waited for.
@@ -102,7 +101,6 @@ def run_child(
     Args:
         interruption: when it begins, the child receives one SIGTERM.
         stop_timeout: the seconds between the interruption and SIGKILL.
-        uninterruptible: do not send SIGTERM, as for a state upload. `stop_timeout` still applies.
         limit: the seconds after which the child is killed even without an interruption.
     """
     started = time.monotonic()
@@ -137,7 +135,7 @@ def run_child(
         while child.poll() is None:
             kill_at = started + limit
             if interruption.since is not None:
-                if not terminated and not uninterruptible:
+                if not terminated:
                     child.send_signal(signal.SIGTERM)
                     terminated = True
                 kill_at = min(kill_at, interruption.since + stop_timeout)

@@ -22,10 +22,6 @@ from captf_controllers.runner.terraform.process import Exit, Interruption, run_c
 from captf_controllers.runner.terraform.workspace import Workspace
 from captf_controllers.runner.text import json_object, text_at, truncate
 
-# The seconds for which a state upload continues after a stop signal. The pod's grace period is 30 s longer than the
-# stop timeout, which leaves time for the upload and the result even if the runtime had to be killed.
-UPLOAD_GRACE = 20.0
-
 _VERSION_LIMIT = 60.0
 # The errors of a program that the kernel cannot execute. ELIBBAD exists only on Linux, and EBADARCH only on macOS.
 _EXEC_ERRORS = ("ENOEXEC", "EACCES", "ENOENT", "EPERM", "ELIBBAD", "EBADARCH")
@@ -104,22 +100,18 @@ class Runtime:
         *arguments: str,
         ui: UiReader | None = None,
         capture: Capture | LineSplitter | None = None,
-        ignored_errors: Sequence[str] = (),
-        uninterruptible: bool = False,
     ) -> int:
         """Run one Terraform or OpenTofu command and return its exit status.
 
         Args:
             ui: the parser for the standard output of a command that runs with `-json`.
             capture: collects the standard output, which is then not logged.
-            ignored_errors: error messages that do not fail the step.
-            uninterruptible: run the step even after an interruption.
 
         Raises:
             Failure: the step failed, or it was not started because the run was interrupted.
         """
         self.current, self.ended = name, None
-        if self.interruption and not uninterruptible:
+        if self.interruption:
             self.steps.append(Step(name, 1, 0.0))
             raise Failure("interrupted", name, f"the run was interrupted before {name} started")
         self.log.info("step started", step=name)
@@ -136,14 +128,12 @@ class Runtime:
             errors.feed(data)
             stderr.feed(data)
 
-        self.ended = ended = self._spawn(arguments, on_stdout, on_stderr, uninterruptible=uninterruptible)
+        self.ended = ended = self._spawn(arguments, on_stdout, on_stderr)
         stdout.close()
         stderr.close()
         self.steps.append(Step(name, ended.recorded, ended.seconds))
         accepted = (0, 2) if "-detailed-exitcode" in arguments else (0,)
-        if ended.code in accepted or (
-            ended.code > 0 and any(text in errors.text() for text in ignored_errors)
-        ):
+        if ended.code in accepted:
             self.log.info("step succeeded", step=name, exit=ended.code, seconds=round_seconds(ended.seconds))
             return ended.recorded
         found, errored = (ui.diagnostics, ui.errored) if ui is not None else ([], [])
@@ -205,7 +195,6 @@ class Runtime:
         on_stdout: Callable[[bytes], None],
         on_stderr: Callable[[bytes], None] = lambda _data: None,
         *,
-        uninterruptible: bool = False,
         limit: float = float("inf"),
     ) -> Exit:
         program, *rest = self.settings.command
@@ -216,7 +205,6 @@ class Runtime:
             on_stdout=on_stdout,
             on_stderr=on_stderr,
             interruption=self.interruption,
-            stop_timeout=self.settings.stop_timeout + (UPLOAD_GRACE if uninterruptible else 0),
-            uninterruptible=uninterruptible,
+            stop_timeout=self.settings.stop_timeout,
             limit=limit,
         )
