@@ -115,7 +115,7 @@ def why(connection: Connection, target: Target, output: str) -> None:
     """
     from captf_controllers.cli.diagnosis import as_json, as_text
     from captf_controllers.cli.inspection import Inspection
-    from captf_controllers.cli.why import diagnose
+    from captf_controllers.cli.why.findings import diagnose
 
     diagnosis = diagnose(Inspection.of(connection, target))
     click.echo(as_json(diagnosis) if output == "json" else as_text(diagnosis), nl=output == "json")

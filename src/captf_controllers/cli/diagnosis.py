@@ -69,7 +69,7 @@ def as_json(diagnosis: Diagnosis) -> str:
     for finding in document["findings"]:
         del finding["due"]
         for option in finding["exits"]:
-            del option["name"], option["setting"]
+            del option["setting"]
     return json.dumps(document, indent=2, ensure_ascii=False, default=format_time)
 
 

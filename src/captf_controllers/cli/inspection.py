@@ -1,22 +1,149 @@
-"""Read the object that a command names, with its Jobs, Secrets and Leases, without changing anything."""
+"""Reads everything about one object at once for `captf`: the evidence, and its pods, Leases and backups.
+
+`observer` reads the evidence, as in the controller. If the user may not read something, that part is omitted and the
+denied request is recorded, so that the output is never based on a guess.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import replace
+from datetime import datetime
+from typing import Literal, TypeVar
+
+from captf_controllers.api import names
 from captf_controllers.cli.connection import Connection, permission
 from captf_controllers.cli.target import Target
-from captf_controllers.observe.details import Details
-from captf_runtime.objects import Object
+from captf_controllers.jobs.leases import Leases
+from captf_controllers.jobs.stuck import decide_stop, never_started
+from captf_controllers.jobs.views import JobView, list_pods, newest_pod
+from captf_controllers.observe import observer
+from captf_controllers.observe.config import read_accepted, resolve_config
+from captf_controllers.observe.evidence import Evidence, Facts, gather_facts
+from captf_controllers.observe.kept import find_kept
+from captf_controllers.observe.owners import Owners, find_owners
+from captf_controllers.state.backups import list_backups, verify_backup
+from captf_controllers.state.lock import read_lock
+from captf_controllers.state.parsing import StateReading
+from captf_controllers.status.conditions import Conditions, legible
+from captf_controllers.status.observation import stored_observations
+from captf_runtime.client.errors import Forbidden
+from captf_runtime.objects import EVENTS_V1, LEASE, Object, has_finalizer, parse_time
+
+T = TypeVar("T")
 
 
-class Inspection(Details):
-    """The details of an object, and the connection through which a command can change it."""
+class Inspection(Evidence):
+    """A read-only snapshot of an object and its related resources.
+
+    An attribute is None or empty if the user may not read its source.
+    """
 
     @classmethod
     def of(cls, connection: Connection, target: Target) -> Inspection:
         return cls(connection, connection.get(target))
 
     def __init__(self, connection: Connection, obj: Object) -> None:
-        super().__init__(connection.client, connection.clock, obj)
         self.connection = connection
+        client, clock = connection.client, connection.clock
+        super().__init__(obj=obj, now=clock.now())
+        self.client, self.subject, self.suffix = client, self.owner, self.owner.suffix
         #: The permissions that the user lacks, such as `list secrets in namespace team-a`.
-        self.not_read = tuple(dict.fromkeys(map(permission, self.denied)))
+        self.not_read: tuple[str, ...] = ()
+        #: The stored conditions. `recorded_conditions` adds the details in `status.conditionFacts`.
+        self.conditions = Conditions.of(self.status.conditions)
+        self.recorded_conditions = stored_observations(self.status)
+        owner, namespace, attempt = self.owner, self.namespace, self._attempt
+        self.title, self.short = (
+            f"{owner.kind} {namespace}/{owner.name}",
+            f"{owner.kind.lower()} {owner.name}",
+        )
+        self.held_by_captf = has_finalizer(obj, owner.finalizer)
+        self.owners = attempt(lambda: find_owners(client, self.kind, obj)) or Owners()
+        cluster = self.owners.terraform_cluster
+        accepted = attempt(lambda: read_accepted(client, obj, cluster))
+        self.config = resolve_config(self.spec, self.status, cluster, drift_default=0.0, accepted=accepted)
+        attempt(lambda: observer.observe_jobs(client, client, self))
+        self.active = active = self.jobs.active
+        self.pods = (attempt(lambda: list_pods(client, namespace, active.name)) if active else None) or ()
+        self.pod = newest_pod(self.pods)
+        attempt(lambda: observer.observe_ledger(client, self))
+        self.reading = reading = attempt(lambda: observer.observe_state(client, self))
+        self.kept = kept = attempt(lambda: find_kept(client, owner))
+        self.backups = attempt(lambda: list_backups(client, namespace, owner.suffix))
+        self.lease = attempt(Leases(client, owner, self.cluster_name, clock).live)
+        self.lock = attempt(lambda: read_lock(client, owner))
+        attempt(lambda: observer.observe_deletion_cause(client, client, self))
+        with suppress(Forbidden):
+            self.namespace_terminating = observer.is_namespace_terminating(client, namespace)
+        #: The names of complete backups that do not match their digest. Checked only if the state is unreadable.
+        self.damaged = (attempt(self._damaged) if reading and self.state is None else None) or ()
+        #: The input of the deletion decision. For a live object, the facts that would apply if it were deleted now.
+        self.facts = attempt(lambda: self._facts(reading)) if reading and kept and not self.not_read else None
+
+    def _attempt(self, read: Callable[[], T]) -> T | None:
+        try:
+            return read()
+        except Forbidden as error:
+            self.not_read = tuple(dict.fromkeys((*self.not_read, permission(error))))
+            return None
+
+    def _damaged(self) -> list[str]:
+        sets = [item for item in self.backups or () if item.complete and item.digest]
+        return [item.name for item in sets if not verify_backup(self.client, self.namespace, item)]
+
+    def _facts(self, reading: StateReading) -> Facts:
+        observer.observe_last_destroy(self.client, self)
+        self.dependents = observer.find_dependents(self.client, self)
+        if not self.retained_by:
+            hold = observer.find_hold(self.client, self, reading)
+            self.hold = None if self.confirms(hold) else hold
+        if self.hold is not None:
+            self.restore = observer.find_restore(self.client, self, self.config.deletion_policy)
+        return gather_facts(self, self.config.deletion_policy, self.config.jobs.failed_limit)
+
+    @property
+    def unconfirmed_job(self) -> str:
+        """The name of the apply Job whose outcome is unknown, even if the controller has not recorded it yet."""
+        return self.ledger.unfinished.unknown_job
+
+    @property
+    def complete_serials(self) -> tuple[int, ...]:
+        """The serials (state version numbers) that have a complete and undamaged backup, newest backup first."""
+        whole = [item for item in self.backups or () if item.complete and item.name not in self.damaged]
+        return tuple(dict.fromkeys(item.serial for item in whole))
+
+    def retry_at(self, op: str) -> datetime | None:
+        """Return when the backoff after a failed Job of this operation ends, or None if there is none."""
+        return self.jobs.retry_at(op, self.config.jobs.failed_limit)
+
+    def stops_active_job(self, request: Literal["abandon", "retain"]) -> bool:
+        """Return whether the controller stops the active Job of a terminating object if a user makes this request."""
+        if self.active is None or self.paused or self.external or not self.deleting:
+            return False
+        signals = replace(self.stop_signals(self.config.deletion_policy), **{request: True})
+        stop = decide_stop(self.active, self.pods, self.now, signals)
+        return stop is not None and (stop.cause == "Unwanted" or stop.could_not_start)
+
+    @property
+    def destroy_has_begun(self) -> bool:
+        """True if the active Job is a destroy that may already have destroyed resources."""
+        job = self.active
+        return job is not None and job.op == "destroy" and not never_started(job, self.pods)
+
+    def latest_progress_line(self, job: JobView) -> str:
+        """Return the Job's latest progress line about a slow resource, from its `RunWaiting` events."""
+        lines = [(job.created, "")]  # Older events belong to an earlier Job with the same name.
+        with suppress(Forbidden):
+            for event in self.client.list(EVENTS_V1, job.namespace, label_selector=f"job-name={job.name}"):
+                if event.get("reason") == "RunWaiting" and event.get("eventTime"):
+                    lines.append((parse_time(event["eventTime"]), str(event.get("note", ""))))
+        return legible(max(lines)[1])
+
+    def election_leases(self) -> Iterable[Object] | None:
+        """Return the leader election Leases of all managers, or None if the user may not list them."""
+        try:
+            return self.client.list(LEASE, field_selector=f"metadata.name={names.ELECTION_LEASE}")
+        except Forbidden:
+            return None

@@ -14,15 +14,17 @@ import click
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names
+from captf_controllers.api.causes import AWAITING_RESCUE
 from captf_controllers.cli.connection import Connection, one_line
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.inventory import Inventory, of_state
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.watching import ConfirmOptions, ask, patch_inspected, poll_until
-from captf_controllers.cli.why import next_step
+from captf_controllers.cli.why.activity import PARTIAL_DESTROY
+from captf_controllers.cli.why.explanation import explain
+from captf_controllers.cli.why.findings import next_step
 from captf_controllers.deletion.decision import Cleanup, Start
-from captf_controllers.observe.descriptions import PARTIAL_DESTROY
-from captf_controllers.observe.waits import AWAITING_RESCUE, Wait
+from captf_controllers.observe.waits import Wait
 from captf_runtime.objects import Object
 
 #: The maximum number of addresses to print.
@@ -98,7 +100,8 @@ def _when(inspection: Inspection, verb: Verb) -> str:
             return "never: the destroy has already succeeded"
         case _, Cleanup(mode):
             return f"never: the deletion already finishes in another way ({mode})"
-        case _, Wait(reason, options=options) if reason == AWAITING_RESCUE:
+        case _, Wait() as wait if wait.reason == AWAITING_RESCUE:
+            options = explain(inspection, wait.conditions[0], **wait.context).options
             return f"not in this terminating namespace, which would delete the state; run {options[0].commands[0]}"
         case _, Wait("DependentsExist"):
             return "not before the machines and pools of the cluster are deleted"

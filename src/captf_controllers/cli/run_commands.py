@@ -15,7 +15,7 @@ from captf_controllers.cli.connection import Connection, one_line
 from captf_controllers.cli.diagnosis import as_text
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.target import Target
-from captf_controllers.cli.why import diagnose
+from captf_controllers.cli.why.findings import diagnose
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.run_requests import ANNOTATIONS
 from captf_controllers.status.conditions import Conditions

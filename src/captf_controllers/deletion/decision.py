@@ -16,11 +16,11 @@ The order of the checks is part of the product's contract:
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
 from captf_controllers.api import reasons
-from captf_controllers.observe import recovery, waits
+from captf_controllers.observe import waits
 from captf_controllers.observe.evidence import (
     DRAIN_BLOCKED,
     NO_CREDENTIALS,
@@ -30,7 +30,7 @@ from captf_controllers.observe.evidence import (
     Facts,
 )
 from captf_controllers.observe.holds import Hold
-from captf_controllers.observe.recovery import RecoveryOption
+from captf_controllers.observe.recovery import Context
 from captf_controllers.observe.waits import Wait
 from captf_controllers.status.observation import Observation
 
@@ -64,12 +64,12 @@ class AdoptRetained:
 class Start:
     """The deletion step that starts a Job for ``operation``: a destroy, or a restore of the state.
 
-    ``conditions`` are set even if the Job cannot start. ``options`` are the recovery options that apply until it runs.
+    ``conditions`` are set even if the Job cannot start. ``context`` selects the recovery options until it runs.
     """
 
     operation: Literal["destroy", "restore"]
     conditions: tuple[Observation, ...] = ()
-    options: tuple[RecoveryOption, ...] = ()
+    context: Context = field(default_factory=dict)
 
 
 Step = Cleanup | AdoptRetained | Wait | Start
@@ -112,7 +112,7 @@ def decide(facts: Facts) -> Step:
         return waits.for_blocker(facts, "destroy", draining, abandonable=bool(cause))
     if facts.destroy_backoff > 0:
         return waits.for_backoff(facts)
-    return Start("destroy", options=recovery.without_destroy(facts, abandonable=bool(cause)))
+    return Start("destroy", context=waits.deletion_context(facts, abandonable=bool(cause)))
 
 
 def decide_blocked(
@@ -154,4 +154,4 @@ def _held(facts: Facts, hold: Hold) -> Step:
     held = waits.for_hold(facts, hold)
     if facts.restore.start is None:
         return held
-    return Start("restore", held.conditions[:1], recovery.without_destroy(facts))
+    return Start("restore", held.conditions[:1], waits.deletion_context(facts))

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from captf_controllers.api import annotations as keys
+from captf_controllers.api import causes, reasons, storage_keys
 from captf_controllers.api import conditions as types
-from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.conditions import FALSE, TRUE, UNKNOWN
 from captf_controllers.api.plan import plan_counts
 from captf_controllers.api.workspace import DriftCounts, LastRun, Operation, RunError, RunStep
@@ -63,7 +63,23 @@ def apply_observation(job: FinishedJob) -> Observation | None:
         detail = _failure_detail(job)
     if job.result is not None and job.result.unsaved_state:
         detail += f"; the state of this run could not be saved: {job.result.unsaved_state}"
-    return _job_observation(job, FALSE, reason, detail)
+    observation = _job_observation(job, FALSE, reason, detail)
+    return (
+        observation._replace(cause=_destroy_cause(job)) if reason == reasons.DESTROY_FAILED else observation
+    )
+
+
+def _destroy_cause(job: FinishedJob) -> str:
+    """Return the cause of a failed destroy that has advice of its own, or ""."""
+    if job.unverified:
+        return causes.RESOURCES_MISSING
+    if job.result is None or (error := job.result.error) is None:
+        return ""
+    if error.known_kind == "blocked":
+        return causes.WOULD_FORGET
+    # The summary of Terraform is "Instance cannot be destroyed". OpenTofu's starts with "Resource instance".
+    prevented = error.step == "plan" and "instance cannot be destroyed" in error.tail.lower()
+    return causes.PREVENT_DESTROY if prevented else ""
 
 
 def ineffective_destroy_observation(job: str) -> Observation:

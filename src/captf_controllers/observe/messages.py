@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from captf_controllers.api import annotations as keys
+from captf_controllers.api import causes, reasons
 from captf_controllers.api.kinds import TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL
 from captf_controllers.observe.evidence import Dependent, Subject
 from captf_controllers.status.conditions import MAX_NOTE_BYTES, clamp
@@ -12,17 +13,16 @@ from captf_controllers.status.observation import Observation
 from captf_runtime.objects import Object, name_of
 
 NAMES_SHOWN = 3
-#: Causes of the `Deleting` condition, in addition to the reasons of blockers and side effects.
-NOT_STARTED = "NotStarted"
-STEP_REJECTED = "StepRefused"
 PAUSED_BY_ANNOTATION = f"the annotation {keys.PAUSED} is set"
 
 
-def adoption_procedure(subject: Subject, *, reinstall: bool = False) -> str:
+def adoption_procedure(subject: Subject, cause: str = "") -> str:
     """Return the steps that replace a terminating object with a new one and keep its infrastructure."""
+    if cause in (reasons.LEFT_BEHIND, causes.AWAITING_RESCUE):
+        return ""  # The object is moved instead.
     save = subject.command("get", f"-o yaml > {subject.name}.yaml")
     steps = [f"Save its manifest ({save})", "Retain it with the command below"]
-    if reinstall:
+    if cause == reasons.CRD_DELETED:
         steps.append("When the CRD is gone, install the provider again")
     steps.append(
         "Create the object again from the manifest, without metadata.ownerReferences and with "
@@ -52,7 +52,7 @@ def waiting_for_run_lease(holder: str) -> Observation:
 
 def step_failed(why: str) -> Observation:
     """Return the `Deleting` condition for a request that the API server rejected, so that users see the error."""
-    return deleting(f"A step of the deletion failed and will be retried: {why}", STEP_REJECTED)
+    return deleting(f"A step of the deletion failed and will be retried: {why}", causes.STEP_REJECTED)
 
 
 def paused_by_cluster(cluster: Object) -> str:

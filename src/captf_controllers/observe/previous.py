@@ -29,6 +29,7 @@ class FailedJob(NamedTuple):
     name: str
     reason: str
     error: str
+    cause: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,4 +97,4 @@ def _failed_destroy(owner: Owner, status: WorkspaceStatus, result: Observation) 
         and status.last_run.operation in ("destroy", "restore")
         and names.job_op(owner.kind, owner.name, result.job) == "destroy"
     )
-    return FailedJob(result.job, result.reason, result.finding) if failed else None
+    return FailedJob(result.job, result.reason, result.finding, result.cause) if failed else None

@@ -1,259 +1,343 @@
-"""The actions that a user can take to unblock an object. Conditions and ``captf why`` offer the same options."""
+"""The actions that a user can take to unblock an object, as templates. `advice` assigns them to situations."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from json import dumps
-from typing import Literal
+from collections.abc import Mapping
+from functools import partial
+from string import Template
+from typing import TypeAlias
 
 import msgspec
-from msgspec.structs import replace
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import reasons
+from captf_controllers.api import labels, names
 from captf_controllers.api.commands import kubectl
 from captf_controllers.api.finalizers import STATE_PROTECTION
-from captf_controllers.api.labels import MOVE_HIERARCHY, RETAINED_FROM_UID
-from captf_controllers.ledger.marks import ACCEPT_STATE
-from captf_controllers.observe.evidence import Dependent, Evidence, Facts, Subject
-from captf_controllers.observe.holds import Hold
-from captf_controllers.observe.side_effects import SideEffect
+from captf_controllers.api.owner import Owner
 
-#: The placeholder in a restore command for the serial of the backup, which the user has to choose.
-SERIAL = "<serial>"
-_RETAIN = "spec.deletionPolicy: Retain"
-
-OptionName = Literal[
-    "", "retain", "abandon", "restore", "confirm", "destroy", "move", "rescue", "rescue-retain", "discard", "shrink",
-    "retry", "adopt",
-]  # fmt: skip
+#: What is known about an object, by placeholder. A value that costs a request is a function without arguments.
+Context: TypeAlias = Mapping[str, object]
 
 
 class RecoveryOption(msgspec.Struct, frozen=True):
-    """An action that a user can take to unblock an object or to investigate it.
+    """An action that a user can take for one object.
 
     Attributes:
         purpose: what the action achieves, as a verb phrase such as "restore a state backup".
         commands: the shell commands to run, in order. Empty if no single command performs the action.
-        name: identifies the options of this module to code. Options that only ``captf why`` offers have no name.
         setting: the field or annotation that a condition names for this option, or "" if it names none.
     """
 
     purpose: str
     commands: tuple[str, ...] = ()
-    name: OptionName = ""
     setting: str = ""
 
-    @property
-    def phrase(self) -> str:
-        """The option as an instruction for a condition message, with its commands in parentheses."""
-        return f"{self.purpose} ({' && '.join(self.commands)})" if self.commands else self.purpose
 
+class Option:
+    """A `RecoveryOption` with `$placeholders`. It is offered only if the context has a value for each of them.
 
-def retain(subject: Subject) -> RecoveryOption:
-    """Return the option that removes the finalizer without a destroy and keeps the state for adoption."""
-    command = subject.command("patch", """--type merge -p '{"spec":{"deletionPolicy":"Retain"}}'""")
-    purpose = "skip the destroy and keep the state for a later object with spec.deletionPolicy: Retain"
-    return RecoveryOption(purpose, (command,), "retain", _RETAIN)
-
-
-def abandon(subject: Subject) -> RecoveryOption:
-    """Return the option that removes the finalizer without a destroy and deletes the state."""
-    command = subject.command("annotate", f"{keys.ABANDON_INFRASTRUCTURE}={subject.uid} --overwrite")
-    return RecoveryOption(
-        "abandon the infrastructure and leave it running and untracked",
-        (command,),
-        "abandon",
-        f"{keys.ABANDON_INFRASTRUCTURE}={subject.uid}",
-    )
-
-
-def restore(subject: Subject, serial: str = SERIAL) -> RecoveryOption:
-    """Return the option that restores the state from the backup with the given serial."""
-    command = subject.command("annotate", f"{keys.RESTORE_STATE}={serial} --overwrite")
-    return RecoveryOption(
-        "restore a backup that is listed in status.stateBackups",
-        (command,),
-        "restore",
-        f"{keys.RESTORE_STATE}={serial} (status.stateBackups)",
-    )
-
-
-def retry(subject: Subject) -> RecoveryOption:
-    """Return the option that runs a failed Job again without waiting for its backoff."""
-    command = f"captf retry {subject.kind.lower()} {subject.name} -n {subject.namespace}"
-    return RecoveryOption("retry now, after you have fixed the cause", (command,), "retry")
-
-
-def shrink() -> RecoveryOption:
-    """Return the recovery option that tells a user to shrink a state that is too large to read. It has no command."""
-    purpose = (
-        "save the state with terraform state pull and make it smaller with terraform state rm (see "
-        "docs/state-storage.md); do not replace it with a backup, which may list fewer resources"
-    )
-    return RecoveryOption(purpose, name="shrink")
-
-
-def confirm(subject: Subject, job: str) -> RecoveryOption:
-    """Return the option that confirms that an apply Job with an unknown outcome left no untracked resources."""
-    command = subject.command("annotate", f"{keys.CONFIRM_NO_RESOURCES}={job} --overwrite")
-    purpose = (
-        f"confirm that Job {job} left no untracked resources, after you have checked at the cloud provider"
-    )
-    return RecoveryOption(
-        purpose, (command,), "confirm", f"{keys.CONFIRM_NO_RESOURCES}={job} (check the cloud first)"
-    )
-
-
-def include_in_move(subject: Subject) -> RecoveryOption:
-    """Return the option that makes the next `clusterctl move` include a left-behind object and its Secrets."""
-    change = {"ownerReferences": None, "labels": {MOVE_HIERARCHY: ""}}
-    command = subject.command(
-        "patch", f"--type merge -p '{dumps({'metadata': change}, separators=(',', ':'))}'"
-    )
-    purpose = "include the object and its state in another clusterctl move, if its cluster was moved"
-    return RecoveryOption(purpose, (command,), "move")
-
-
-def release(subject: Subject) -> RecoveryOption:
-    """Return the option that retains the state of a TerraformCluster whose machines keep running.
-
-    Retain waits for the machines. An externally managed object is retained without that wait.
+    Args:
+        when: the names of other values that must be true, separated by spaces.
+        unless: the name of a value that must be false or unknown.
+        safe: the action cannot destroy a resource or lose track of one, whatever the cause of the problem is.
     """
-    command = subject.command("annotate", f"{keys.MANAGED_BY}=captf --overwrite")
-    return RecoveryOption("keep the cluster running, and retain the state for a new object", (command,))
+
+    def __init__(
+        self,
+        purpose: str,
+        *commands: str,
+        setting: str = "",
+        when: str = "",
+        unless: str = "",
+        safe: bool = False,
+    ) -> None:
+        self._texts = [Template(text) for text in (purpose, "\n".join(commands), setting)]
+        self.needs = [*when.split(), *(name for text in self._texts for name in text.get_identifiers())]
+        self.unless = unless
+        self.safe = safe
+
+    def render(self, context: Context) -> RecoveryOption | None:
+        """Return the option with its placeholders filled in, or None if it does not apply."""
+
+        def value(name: str) -> object:
+            found = context.get(name)
+            return found() if callable(found) else found
+
+        if value(self.unless) or not all(map(value, self.needs)):
+            return None
+        values = {name: value(name) for name in self.needs}
+        purpose, commands, setting = (text.substitute(values) for text in self._texts)
+        return RecoveryOption(purpose, tuple(commands.splitlines()), setting)
 
 
-def delete_unowned(subject: Subject, dependents: Sequence[Dependent]) -> RecoveryOption:
-    """Return the option that deletes the machines and pools of a cluster that have no Machine or MachinePool."""
-    commands = (
-        kubectl("delete", one.kind.lower(), subject.namespace, one.name, "--wait=false") for one in dependents
-    )
-    return RecoveryOption("delete the objects that have no owner, with their infrastructure", tuple(commands))
-
-
-def destroy(subject: Subject) -> RecoveryOption:
-    """Return the option that destroys the infrastructure although the deletion looks like a side effect."""
-    command = subject.command("annotate", f"{keys.DESTROY_INFRASTRUCTURE}={subject.uid} --overwrite")
-    return RecoveryOption(
-        "destroy the infrastructure, if no running cluster uses it",
-        (command,),
-        "destroy",
-        f"{keys.DESTROY_INFRASTRUCTURE}={subject.uid} (if unused)",
-    )
-
-
-def destroy_despite_missing(subject: Subject) -> RecoveryOption:
-    """Return the option that runs a destroy although it cannot find some resources of the state."""
-    purpose = "continue the destroy, if you have checked that the missing resources no longer exist"
-    setting = f"{keys.DESTROY_INFRASTRUCTURE}={subject.uid}{keys.ALLOW_MISSING}"
-    command = subject.command("annotate", f"{setting} --overwrite")
-    return RecoveryOption(purpose, (command,), "destroy", f"{setting} (if they are deleted)")
-
-
-def rescue(subject: Subject) -> RecoveryOption:
-    """Return the option that runs the destroy in another namespace, because no Job can start in a terminating one."""
-    purpose = "destroy the infrastructure of all objects in this namespace from another namespace"
-    return RecoveryOption(purpose, (_rescue_command(subject),), "rescue")
-
-
-def rescue_and_retain(subject: Subject) -> RecoveryOption:
-    """Return the option that retains the state in another namespace, because a terminating one deletes it."""
-    purpose = (
-        "keep the infrastructure and retain its state in another namespace with spec.deletionPolicy: Retain"
-    )
-    return RecoveryOption(
-        purpose,
-        (f"{_rescue_command(subject)} --retain",),
-        "rescue-retain",
-        f"{_RETAIN} with captf rescue --retain",
-    )
-
-
-def _rescue_command(subject: Subject) -> str:
-    other = f"{subject.namespace[:56]}-rescue"  # A namespace name has at most 63 characters.
-    # The command stays valid when it is repeated after an interrupted rescue.
-    create = f"kubectl create namespace {other} --dry-run=client -o yaml | kubectl apply -f -"
-    return f"{create} && captf rescue {subject.namespace} --to {other}"
-
-
-def discard(subject: Subject) -> RecoveryOption:
-    """Return the recovery option that abandons the infrastructure of an object whose deletion policy is Retain.
-
-    To abandon is to delete the state without a destroy. The command also changes the policy, because Retain takes
-    precedence over abandon.
-    """
-    patch = {
-        "metadata": {"annotations": {keys.ABANDON_INFRASTRUCTURE: subject.uid}},
-        "spec": {"deletionPolicy": "Destroy"},
+def context_of(owner: Owner, **values: object) -> Context:
+    """Return the placeholders that name an object, together with further values."""
+    return {
+        "kind": owner.kind.lower(),
+        "namespace": owner.namespace,
+        "name": owner.name,
+        "uid": owner.uid,
+        "rescue_namespace": f"{owner.namespace[:56]}-rescue",  # A namespace name has at most 63 characters.
+        "serial": "<serial>",
+        "backups": "captf state backups lists the serials",
+        **values,
     }
-    command = subject.command("patch", f"--type merge -p '{dumps(patch, separators=(',', ':'))}'")
-    purpose = "delete the state and leave the infrastructure running and untracked"
-    return RecoveryOption(purpose, (command,), "discard")
 
 
-def summarize(options: Sequence[RecoveryOption]) -> str:
-    """Return the sentence of a condition message that names the settings of the options, or "" if there are none."""
-    *others, last = [option.setting for option in options if option.setting] or [""]
-    return last and f"Recovery options: set {' or '.join(filter(None, (', '.join(others), last)))}."
+def retry_phrase(owner: Owner) -> str:
+    """Return the instruction to retry a failed Job, for a message."""
+    option = RETRY.render(context_of(owner, in_backoff=True))
+    assert option is not None
+    return f"{option.purpose} ({option.commands[0]})"
 
 
-def keep_state(facts: Facts) -> RecoveryOption:
-    """Return the recovery option that finishes a deletion without a destroy and keeps the Terraform state.
-
-    It sets `deletionPolicy: Retain`. In a terminating namespace it also moves the object with `captf rescue`.
-    """
-    return rescue_and_retain(facts.subject) if facts.retain_loses_state else retain(facts.subject)
-
-
-def without_destroy(facts: Facts, *, abandonable: bool = True) -> tuple[RecoveryOption, ...]:
-    """Return the options that finish the deletion without a destroy."""
-    return (abandon(facts.subject), keep_state(facts)) if abandonable else (keep_state(facts),)
-
-
-def for_hold(facts: Facts, hold: Hold) -> tuple[RecoveryOption, ...]:
-    """Return the recovery options for a deletion that waits because the state is lost, unreadable or incomplete.
-
-    An apply with an unknown outcome has no backup to restore.
-    """
-    if hold.too_large:
-        return (shrink(), keep_state(facts), abandon(facts.subject))
-    first = confirm(facts.subject, hold.job) if hold.job else restore(facts.subject)
-    return (first, *without_destroy(facts))
-
-
-def for_side_effect(facts: Facts, side_effect: SideEffect) -> tuple[RecoveryOption, ...]:
-    """Return the options for a deletion that a move, a restore or an uninstall caused, the safest option first."""
-    # The infrastructure is probably in use, so the condition names few of the options that give it up.
-    # An abandon does not skip the wait for a cluster's machines and pools.
-    untracked = () if facts.dependents else (replace(abandon(facts.subject), setting=""),)
-    if side_effect.reason == reasons.LEFT_BEHIND:
-        return (include_in_move(facts.subject), keep_state(facts), destroy(facts.subject), *untracked)
-    return (keep_state(facts), replace(destroy(facts.subject), setting=""), *untracked)
-
-
-def for_live_hold(evidence: Evidence, hold: Hold) -> tuple[RecoveryOption, ...]:
-    """Return the options of an object that is not being deleted and whose state is lost, unreadable or incomplete."""
-    if hold.job or hold.too_large:
-        return (confirm(evidence.owner, hold.job) if hold.job else shrink(),)
-    if not hold.annotation:
-        return (restore(evidence.owner),)
-    purpose = "start fresh with a first apply, only if none of the infrastructure exists"
-    if hold.annotation == ACCEPT_STATE:
-        purpose = "accept this state, only if it lists all resources that exist"
-    return restore(evidence.owner), RecoveryOption(purpose, (evidence.override_command(hold),))
-
-
-def for_retained_state(subject: Subject, retaining_uid: str) -> tuple[RecoveryOption, ...]:
-    """Return the options of a new object that finds the state of an earlier one. Its UID is "" if it is unknown."""
-    command = subject.command("patch", """--type merge -p '{"spec":{"adoptRetainedState":true}}'""")
-    purpose = "manage that infrastructure with this object"
-    adopt = RecoveryOption(purpose, (command,), "adopt", "spec.adoptRetainedState: true")
-    if not retaining_uid:
-        return (adopt,)
-    command = f"kubectl delete secrets -n {subject.namespace} -l {RETAINED_FROM_UID}={retaining_uid}"
-    purpose = (
-        f"delete the retained state and leave that infrastructure unmanaged (remove the finalizer {STATE_PROTECTION} "
-        "from any Secret that remains)"
+def _annotate(change: str) -> str:
+    return kubectl(
+        "annotate", "$kind", "$namespace", "$name", change + (" --overwrite" if "=" in change else "")
     )
-    return adopt, RecoveryOption(purpose, (command,))
+
+
+def _patch(patch: object, kind: str = "$kind", name: str = "$name") -> str:
+    return kubectl(
+        "patch", kind, "$namespace", name, f"--type merge -p '{msgspec.json.encode(patch).decode()}'"
+    )
+
+
+def _set(purpose: str, annotation: str, hint: str = "", when: str = "") -> Option:
+    """Return an option that sets an annotation, which the condition names too."""
+    return Option(purpose, _annotate(annotation), setting=f"{annotation} {hint}".strip(), when=when)
+
+
+_safe = partial(Option, safe=True)
+_TARGET = "$kind $name -n $namespace"
+
+# Failed and running Jobs
+
+RETRY = _safe("retry now, after you have fixed the cause", f"captf retry {_TARGET}", when="in_backoff")
+LOGS = (
+    _safe(
+        "read the logs of $operation Job $logged_job", "kubectl logs -n $namespace job/$logged_job -c source"
+    ),
+    _safe(
+        "read the end of the log of failed Job $saved_job",
+        f"captf logs {_TARGET} --failed",
+        unless="logged_job",
+    ),
+)
+FOLLOW_LOGS = _safe(
+    "follow the Job's logs", "kubectl logs -n $namespace job/$job -c source --follow", when="pod_started"
+)
+DESCRIBE_POD = _safe(
+    "see why the Job's pod is not running",
+    "kubectl describe pods -n $namespace -l job-name=$job",
+    when="pod_pending",
+)
+STOP_JOB = Option(
+    "stop the Job, although an interrupted apply or state upload can leave resources untracked",
+    "kubectl delete job -n $namespace $job",
+    unless="pod_pending",
+)
+SHOW_LEASE = _safe(
+    "check whether the Job that holds the lease is still running",
+    "kubectl get lease -n $namespace $lease -o yaml",
+    "kubectl get pods -n $namespace -l job-name=$lease_holder",
+)
+APPROVE = (
+    _safe("list the plans in the namespace", "kubectl get terraformplans -n $namespace", unless="plan"),
+    _safe("read the plan", "captf plan show $plan -n $namespace"),
+    Option("review and approve the plan", "captf plan approve $plan -n $namespace"),
+)
+REFRESH = _safe("read the health again now", f"captf refresh {_TARGET} --wait", when="can_check")
+CHECK_DRIFT = _safe(
+    "check again now, after you have repaired the drift", f"captf drift {_TARGET} --wait", when="can_check"
+)
+REMEDIATE = Option(
+    "correct this drift and all future drift with an apply",
+    _patch({"spec": {"drift": {"action": "Remediate"}}}),
+    when="can_remediate",
+)
+
+# Finish a destroy
+
+_DESTROY_IMAGE = _annotate(f"{keys.DESTROY_IMAGE}=IMAGE")
+OTHER_IMAGE = Option(f"destroy with another module image ({_DESTROY_IMAGE})", when="deleting")
+UNGUARDED_IMAGE = Option(
+    f"destroy everything with a module image that has no prevent_destroy ({_DESTROY_IMAGE})"
+)
+ALLOW_MISSING = _set(
+    "continue the destroy, if you have checked that the missing resources no longer exist",
+    f"{keys.DESTROY_INFRASTRUCTURE}=$uid{keys.ALLOW_MISSING}",
+    "(if they are deleted)",
+)
+ALLOW_FORGET = Option(
+    "continue the destroy and leave the resources that the module forgets running and untracked",
+    _annotate(f"{keys.ALLOW_FORGET}=true"),
+)
+_DESTROY = "destroy the infrastructure, if no running cluster uses it"
+DESTROY_UNUSED = _set(_DESTROY, f"{keys.DESTROY_INFRASTRUCTURE}=$uid", "(if unused)")
+#: For infrastructure that is probably in use. Only `captf why` shows this option.
+DESTROY_ANYWAY = Option(_DESTROY, _annotate(f"{keys.DESTROY_INFRASTRUCTURE}=$uid"))
+# The command stays valid when it is repeated after an interrupted rescue.
+_RESCUE = (
+    "kubectl create namespace $rescue_namespace --dry-run=client -o yaml | kubectl apply -f - "
+    "&& captf rescue $namespace --to $rescue_namespace"
+)
+RESCUE = Option("destroy the infrastructure of all objects in this namespace from another namespace", _RESCUE)
+_IN_CLUSTER = f"-n $namespace -l {labels.CLUSTER_NAME}=$cluster_label"
+LIST_DEPENDENTS = (
+    _safe(
+        "list the remaining machines and pools",
+        f"kubectl get terraformmachines,terraformmachinepools {_IN_CLUSTER}",
+    ),
+    _safe(
+        "list the Machines and MachinePools that own them",
+        f"kubectl get machines.cluster.x-k8s.io,machinepools.cluster.x-k8s.io {_IN_CLUSTER}",
+    ),
+)
+DELETE_UNOWNED = Option(
+    "delete the objects that have no owner, with their infrastructure", "$delete_unowned", unless="in_use"
+)
+
+# Finish a deletion without a destroy
+
+_RETAIN = "spec.deletionPolicy: Retain"
+_SET_RETAIN = _patch({"spec": {"deletionPolicy": "Retain"}})
+RETAIN = (
+    _safe(
+        f"skip the destroy and keep the state for a later object with {_RETAIN}",
+        _SET_RETAIN,
+        setting=_RETAIN,
+        when="deleting",
+        unless="namespace_terminating",
+    ),
+    Option(
+        "skip the destroy and leave the Secrets in the terminating namespace, which deletes them",
+        _SET_RETAIN,
+        setting=_RETAIN,
+        when="deleting namespace_terminating",
+        unless="retain_loses_state",
+    ),
+    _safe(
+        f"keep the infrastructure and retain its state in another namespace with {_RETAIN}",
+        f"{_RESCUE} --retain",
+        setting=f"{_RETAIN} with captf rescue --retain",
+        when="retain_loses_state",
+    ),
+)
+#: Retain waits for the machines of a cluster. An externally managed object is retained without that wait.
+RELEASE = Option(
+    "keep the cluster running, and retain the state for a new object",
+    _annotate(f"{keys.MANAGED_BY}=captf"),
+    when="in_use",
+)
+INCLUDE_IN_MOVE = Option(
+    "include the object and its state in another clusterctl move, if its cluster was moved",
+    _patch({"metadata": {"ownerReferences": None, "labels": {labels.MOVE_HIERARCHY: ""}}}),
+)
+_ABANDON = (
+    "abandon the infrastructure and leave it running and untracked (captf abandon lists the resources first)"
+)
+ABANDON = _set(_ABANDON, f"{keys.ABANDON_INFRASTRUCTURE}=$uid", when="abandonable")
+ABANDON_ANYWAY = Option(_ABANDON, _annotate(f"{keys.ABANDON_INFRASTRUCTURE}=$uid"), when="abandonable")
+#: Also changes the policy, because Retain takes precedence over abandon.
+ABANDON_RETAINED = Option(
+    "delete the state and leave the infrastructure running and untracked",
+    _patch(
+        {
+            "metadata": {"annotations": {keys.ABANDON_INFRASTRUCTURE: "$uid"}},
+            "spec": {"deletionPolicy": "Destroy"},
+        }
+    ),
+    when="abandonable",
+)
+
+# The state
+
+RESTORE = (
+    _set(
+        "restore a backup of the state ($backups)", f"{keys.RESTORE_STATE}=$serial", "(status.stateBackups)"
+    ),
+    Option("restore the state only from your own copy, because $no_backup"),
+)
+CANCEL_RESTORE = _safe("cancel the restore request", _annotate(f"{keys.RESTORE_STATE}-"))
+DELETE_HELD = Option(
+    "delete the object; the deletion is then held until you run captf retain or captf abandon",
+    when="no_backup",
+    unless="deleting",
+)
+SHRINK = Option(
+    "save the state with terraform state pull and make it smaller with terraform state rm (see "
+    "docs/state-storage.md); do not replace it with a backup, which may list fewer resources"
+)
+START_FRESH = Option(
+    "start fresh with a first apply, only if none of the infrastructure exists",
+    "$override",
+    unless="deleting",
+)
+ACCEPT_STATE = Option(
+    "accept this state, only if it lists all resources that exist", "$override", unless="deleting"
+)
+CONFIRM = _set(
+    "confirm that Job $job left no untracked resources, after you have checked at the cloud provider",
+    f"{keys.CONFIRM_NO_RESOURCES}=$job",
+    "(check the cloud first)",
+)
+UNLOCK = Option("release the lock, once you are sure that $lock_holder is no longer running", "$unlock")
+ADOPT = Option(
+    "manage that infrastructure with this object",
+    _patch({"spec": {"adoptRetainedState": True}}),
+    setting="spec.adoptRetainedState: true",
+)
+DELETE_RETAINED = Option(
+    f"delete the retained state and leave that infrastructure unmanaged (remove the finalizer {STATE_PROTECTION} "
+    "from any Secret that remains)",
+    f"kubectl delete secrets -n $namespace -l {labels.RETAINED_FROM_UID}=$retained_by",
+)
+
+# Owners, credentials and variables
+
+WHY_CLUSTER = _safe(
+    "see what TerraformCluster $terraform_cluster waits for",
+    "captf why terraformcluster $terraform_cluster -n $namespace",
+)
+SHOW_OWNER = _safe(
+    "list the $owner_kind objects that may own it", "kubectl get $owner_resource -n $namespace"
+)
+SHOW_IDENTITY = (
+    _safe("check the Secret in spec.identityRef", "kubectl get secret -n $namespace $local_secret"),
+    _safe("list the existing identities", "kubectl get terraformclusteridentities", when="no_identity"),
+    _safe(
+        "inspect the identity that the object uses",
+        "kubectl get terraformclusteridentity $identity -o yaml",
+        unless="no_identity",
+    ),
+)
+COPY_SECRET = Option(
+    "copy the Secret if the object was moved here, because clusterctl move does not move it (run kubectl get secret "
+    "$source_secret -o yaml on the source cluster, and kubectl create -f - on this one)"
+)
+FIX_SOURCES = Option("find or label the sources that the modules of this namespace may read", "$fix_sources")
+OPT_IN_ACCOUNT = Option(
+    "allow Jobs to run as ServiceAccount $account",
+    kubectl("label", "serviceaccount", "$namespace", "$account", f"{labels.RUNNER}=true --overwrite"),
+)
+UNPAUSE = (
+    Option(
+        "unpause the whole Cluster, unless it was moved or restored to another management cluster",
+        _patch({"spec": {"paused": False}}, "clusters.cluster.x-k8s.io", "$paused_cluster"),
+    ),
+    Option("unpause this object", _annotate(f"{keys.PAUSED}-"), when="paused_itself"),
+)
+MANAGE_AGAIN = Option(
+    "let CAPTF apply the module, which creates every resource that is not in the state",
+    _annotate(f"{keys.MANAGED_BY}-"),
+)
+LIST_FINALIZERS = _safe(
+    "list the remaining finalizers",
+    "kubectl get $kind -n $namespace $name -o jsonpath='{.metadata.finalizers}'",
+)
+FIND_MANAGER = _safe(
+    "check whether a manager is running",
+    "kubectl get pods -A -l app.kubernetes.io/name=cluster-api-provider-terraform",
+    f"kubectl get leases -A --field-selector metadata.name={names.ELECTION_LEASE}",
+)

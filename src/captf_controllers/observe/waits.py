@@ -13,12 +13,15 @@ from typing import Final, Literal
 
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
+from captf_controllers.api import causes, reasons
 from captf_controllers.api import conditions as types
-from captf_controllers.api import reasons
+from captf_controllers.api.commands import kubectl
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.labels import RETAINED_FROM_UID
 from captf_controllers.jobs.operations import condition_type
-from captf_controllers.observe import messages, recovery
+from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH
+from captf_controllers.observe import messages
+from captf_controllers.observe.advice import advice_for, options_for
 from captf_controllers.observe.evidence import (
     BLOCKED_DRAIN_MINUTES,
     NO_CREDENTIALS,
@@ -34,44 +37,17 @@ from captf_controllers.observe.evidence import (
 )
 from captf_controllers.observe.holds import Hold
 from captf_controllers.observe.previous import FailedJob
-from captf_controllers.observe.recovery import RecoveryOption
+from captf_controllers.observe.recovery import Context, context_of
 from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.status.conditions import MAX_NOTE_BYTES, legible, next_attempt, sentence
 from captf_controllers.status.observation import Observation, Observations
 
-#: The reason of a `Wait`, and the cause of `Deleting`, while Retain would lose the state with the namespace.
-AWAITING_RESCUE: Final = "AwaitingRescue"
 #: The credential conditions that can block a Job.
 CREDENTIALS: Final = (types.IDENTITY_ALLOWED, types.CREDENTIALS_MIRRORED, types.RUNNER_RBAC_READY)
 
 _SHRUNK: Final = "you make the state smaller with terraform state rm"
 #: The cause of a backoff whose failed Job was deleted before the status reported it.
 _UNKNOWN_FAILURE: Final = "the last destroy failed"
-_USER_ACTS: Final = "you take one of the steps below"
-#: The title and the end of the waits that the reason of their condition does not describe. See `api.reasons`.
-_DESCRIPTIONS: Final = {
-    NO_CREDENTIALS: (
-        "the Job waits for its credentials",
-        "the credentials are ready (checked every 30 seconds)",
-    ),
-    TERMINATING: (
-        "the Job cannot be created: the namespace is being deleted",
-        f"{_USER_ACTS}; Kubernetes rejects new objects in a terminating namespace",
-    ),
-    reasons.LEFT_BEHIND: (
-        "the deletion is held: clusterctl move may have left the object behind",
-        _USER_ACTS,
-    ),
-    reasons.CRD_DELETED: ("the deletion is held: a CRD was deleted", _USER_ACTS),
-    reasons.STALE_OWNER_REFERENCE: (
-        "the deletion is held: the object was restored with an outdated owner reference",
-        _USER_ACTS,
-    ),
-    AWAITING_RESCUE: (
-        "the deletion is held: the terminating namespace would delete the retained state",
-        _USER_ACTS,
-    ),
-}
 
 _blocked = partial(Observation, types.DELETION_BLOCKED, types.TRUE, reasons.DEPENDENTS_EXIST)
 _failure = partial(Observation, types.APPLY_JOB_SUCCEEDED, types.FALSE)
@@ -85,34 +61,34 @@ class Wait:
         reason: the value of the `reason` label in the decision metric.
         requeue_after: the seconds until the controller checks again.
         conditions: the conditions that report the wait. The first one has the cause and the recovery options.
-        options: what a user can do, the safest option first.
-        title: a one-line summary.
+        context: the values that decide which options of `advice` apply.
         cause: what was found, with any advice that is too long for a condition.
-        ends: completes the sentence "Ends when: ...".
     """
 
     reason: str
     requeue_after: float
     conditions: tuple[Observation, ...]
-    options: tuple[RecoveryOption, ...]
-    title: str
+    context: Context
     cause: str
-    ends: str
 
     @property
-    def code(self) -> str:
-        """The stable identifier that `captf why` prints."""
+    def title(self) -> str:
+        """A one-line summary of a deletion's wait."""
         first = self.conditions[0]
-        return first.cause if first.cause in (*reasons.SIDE_EFFECTS, AWAITING_RESCUE) else first.reason
+        return ("the deletion is held: " if first.reason in reasons.STATE_HOLDS else "") + advice_for(
+            first
+        ).title
 
 
-def title_and_end(condition: Observation) -> tuple[str, str]:
-    """Return the one-line summary of a condition that reports a wait or a problem, and what ends it."""
-    if condition.type == types.DELETING and condition.cause in _DESCRIPTIONS:
-        return _DESCRIPTIONS[condition.cause]
-    if (reason := reasons.REASONS.get(condition.reason)) and reason.ends:
-        return reason.description, reason.ends
-    return f"{condition.type} is {condition.status} ({condition.reason})", ""
+def deletion_context(facts: Facts, *, abandonable: bool = True, **values: object) -> Context:
+    """Return the values that decide how a deletion can finish without a destroy."""
+    return {
+        "deleting": True,
+        "abandonable": abandonable,
+        "namespace_terminating": facts.namespace_terminating or facts.retain_loses_state,
+        "retain_loses_state": facts.retain_loses_state,
+        **values,
+    }
 
 
 def wait(
@@ -120,7 +96,7 @@ def wait(
     reason: str,
     requeue_after: float,
     condition: Observation,
-    options: Sequence[RecoveryOption],
+    context: Context,
     advice: str = "",
 ) -> Wait:
     """Return the wait whose cause is the message of `condition`. Every other function here builds on this one.
@@ -129,22 +105,32 @@ def wait(
         advice: sentences for the condition that are not part of the cause, such as the time of the next attempt.
     """
     cause = condition.message.rstrip(".:; ")
-    parts = (f"{cause}.", advice, recovery.summarize(options), subject.details)
+    options = options_for(condition, context_of(subject, **context))
+    *others, last = [option.setting for option in options if option.setting] or [""]
+    settings = last and f"Recovery options: set {' or '.join(filter(None, (', '.join(others), last)))}."
+    parts = (f"{cause}.", advice, settings, subject.details)
     reported = condition._replace(message=" ".join(filter(None, parts)), detail=condition.detail or cause)
-    title, ends = title_and_end(condition)
-    return Wait(reason, requeue_after, (reported,), tuple(options), title, f"{cause}.", ends)
+    return Wait(reason, requeue_after, (reported,), context, f"{cause}.")
+
+
+def _state_condition(hold: Hold, message: str) -> Observation:
+    """Return `StateReadable` for a hold, with the cause and the Job that its advice depends on."""
+    cause = {ACCEPT_STATE: causes.OUTDATED, START_FRESH: causes.ANNOTATION_ONLY}.get(hold.annotation, "")
+    if hold.reason == reasons.STATE_CORRUPT:
+        cause = causes.TOO_LARGE if hold.too_large else causes.DAMAGED
+    return Observation(types.STATE_READABLE, types.FALSE, hold.reason, message, hold.job, cause)
 
 
 # Objects that are not being deleted
 
 
-def for_state(subject: Subject, hold: Hold, options: Sequence[RecoveryOption]) -> Wait:
+def for_state(subject: Subject, hold: Hold) -> Wait:
     """Return the wait of an object whose state is lost, unreadable or incomplete."""
     until = "the state is restored, from a backup or with the management cluster"
     if hold.job or hold.too_large:
         until = "this is resolved" if hold.job else _SHRUNK
-    condition = Observation(types.STATE_READABLE, types.FALSE, hold.reason, sentence(hold.cause))
-    return wait(subject, "StateHeld", delays.STATE, condition, options, f"No Job runs until {until}.")
+    condition = _state_condition(hold, sentence(hold.cause))
+    return wait(subject, "StateHeld", delays.STATE, condition, {}, f"No Job runs until {until}.")
 
 
 def for_retained_state(subject: Subject, retaining_uid: str) -> Wait:
@@ -154,9 +140,8 @@ def for_retained_state(subject: Subject, retaining_uid: str) -> Wait:
         "Job runs"
     )
     condition = Observation(types.STATE_READABLE, types.FALSE, reasons.RETAINED_STATE_FOUND, cause)
-    options = recovery.for_retained_state(subject, retaining_uid)
     advice = "To start fresh and leave that infrastructure unmanaged, delete the Secrets with that label."
-    return wait(subject, condition.reason, delays.STATE, condition, options, advice)
+    return wait(subject, condition.reason, delays.STATE, condition, {}, advice)
 
 
 # Deletions, in the order in which `deletion.decision` checks them
@@ -185,18 +170,20 @@ def _for_remaining(facts: Facts, remaining: Sequence[Dependent]) -> Wait:
     unowned = [one for one in live if not one.owned]
     in_use = facts.owner_is_live and len(live) > len(unowned)
     advice = "Delete their Machines or MachinePools." if len(remaining) > len(unowned) else ""
-    options = [recovery.delete_unowned(subject, unowned)] if unowned else []
+    deletes = (
+        kubectl("delete", one.kind.lower(), subject.namespace, one.name, "--wait=false") for one in unowned
+    )
+    context = {"in_use": in_use, "delete_unowned": "\n".join(deletes)}
     if in_use:
         advice = (
             "The Cluster is not being deleted. To keep it, replace this object with one that has "
             "spec.adoptRetainedState: true. To destroy it, delete the Cluster."
         )
-        options = [recovery.release(subject)]
     elif unowned:
         advice = (
             f"{advice} Without an owner, {messages.dependents(unowned)} must be deleted directly.".strip()
         )
-    found = wait(subject, waiting.reason, delays.GATE, waiting, options, advice)
+    found = wait(subject, waiting.reason, delays.GATE, waiting, context, advice)
     procedure = messages.adoption_procedure(subject) if in_use else ""
     return replace(found, cause=f"{found.cause} {advice} {procedure}".strip())
 
@@ -207,8 +194,9 @@ def for_rescue(subject: Subject, *, can_abandon: bool = True) -> Wait:
         f"Deletion is held: the state is to be retained, but namespace {subject.namespace} is terminating and would "
         "delete it"
     )
-    options = (recovery.rescue_and_retain(subject), *([recovery.discard(subject)] if can_abandon else []))
-    return wait(subject, AWAITING_RESCUE, delays.STATE, messages.deleting(cause, AWAITING_RESCUE), options)
+    context = deletion_context(Facts(subject=subject, retain_loses_state=True), abandonable=can_abandon)
+    condition = messages.deleting(cause, causes.AWAITING_RESCUE)
+    return wait(subject, condition.cause, delays.STATE, condition, context)
 
 
 def for_hold(facts: Facts, hold: Hold) -> Wait:
@@ -220,10 +208,8 @@ def for_hold(facts: Facts, hold: Hold) -> Wait:
     if facts.abandon is not None and not facts.abandon_requested:
         ignored = f"The value {messages.quoted(facts.abandon)} of {keys.ABANDON_INFRASTRUCTURE} is ignored."
     advice = f"No destroy runs until {_SHRUNK}. {ignored}".strip() if hold.too_large else ignored
-    condition = Observation(types.STATE_READABLE, types.FALSE, hold.reason, f"Deletion is held: {hold.cause}")
-    held = wait(
-        facts.subject, "DeletionHeld", delays.STATE, condition, recovery.for_hold(facts, hold), advice
-    )
+    condition = _state_condition(hold, f"Deletion is held: {hold.cause}")
+    held = wait(facts.subject, "DeletionHeld", delays.STATE, condition, deletion_context(facts), advice)
     cause, conditions = [held.cause], held.conditions
     if ignored:
         cause.append(f"{ignored} It is not this object's UID {facts.subject.uid}.")
@@ -235,36 +221,30 @@ def for_hold(facts: Facts, hold: Hold) -> Wait:
     if problem := facts.restore.not_found:
         type_ = types.RESTORE_JOB_SUCCEEDED
         conditions += (Observation(type_, types.FALSE, reasons.RESTORE_BACKUP_NOT_FOUND, problem),)
-    return replace(
-        held,
-        conditions=conditions,
-        title=f"the deletion is held: {held.title}",
-        cause=" ".join(cause),
-        ends=f"the state is readable again (checked every minute), or {_USER_ACTS}",
-    )
+    return replace(held, conditions=conditions, cause=" ".join(cause))
 
 
 def for_side_effect(facts: Facts, side_effect: SideEffect) -> Wait:
     """Return the wait of a deletion that a move, a restore or an uninstall may have caused."""
     condition = messages.deleting(f"Deletion is held: {side_effect.message}", side_effect.reason)
-    options = recovery.for_side_effect(facts, side_effect)
+    # An abandon does not skip the wait for a cluster's machines and pools.
+    context = deletion_context(facts, abandonable=not facts.dependents)
     if side_effect.reason == reasons.LEFT_BEHIND:
-        return wait(facts.subject, side_effect.reason, delays.STATE, condition, options)
+        return wait(facts.subject, side_effect.reason, delays.STATE, condition, context)
     advice = "Save the manifest: after Retain, a new object with spec.adoptRetainedState: true takes over."
-    held = wait(facts.subject, side_effect.reason, delays.STATE, condition, options, advice)
-    procedure = messages.adoption_procedure(
-        facts.subject, reinstall=side_effect.reason == reasons.CRD_DELETED
-    )
+    held = wait(facts.subject, side_effect.reason, delays.STATE, condition, context, advice)
+    procedure = messages.adoption_procedure(facts.subject, side_effect.reason)
     return replace(held, cause=f"{held.cause} {procedure}")
 
 
 def for_backoff(facts: Facts) -> Wait:
     """Return the wait of a deletion between a failed destroy and the next attempt."""
     failed = facts.failed_destroy or FailedJob("", reasons.DESTROY_FAILED, _UNKNOWN_FAILURE)
-    confirm = (recovery.destroy_despite_missing(facts.subject),) if facts.resources_missing else ()
-    options = (recovery.retry(facts.subject), *confirm, *recovery.without_destroy(facts))
-    condition, retry = _failure(failed.reason, failed.error, failed.name), next_attempt(facts.next_attempt)
-    return wait(facts.subject, "DeletingBackoff", facts.destroy_backoff, condition, options, retry)
+    cause = causes.RESOURCES_MISSING if facts.resources_missing else failed.cause
+    condition = _failure(failed.reason, failed.error, failed.name, cause)
+    context = deletion_context(facts, in_backoff=True)
+    retry = next_attempt(facts.next_attempt)
+    return wait(facts.subject, "DeletingBackoff", facts.destroy_backoff, condition, context, retry)
 
 
 def for_blocker(
@@ -272,7 +252,7 @@ def for_blocker(
 ) -> Wait:
     """Return the wait of a deletion whose Job cannot start. `recorded_blocker` is the inverse of this function."""
     reason, detail, advice = blocker.reason, blocker.detail, ""
-    options = recovery.without_destroy(facts, abandonable=abandonable)
+    context = deletion_context(facts, abandonable=abandonable)
     if blocker.refusal is not None and operation == "destroy":
         reason, why = reasons.IDENTITY_NOT_ALLOWED, f" ({blocker.refusal})" if blocker.refusal else ""
         condition = _failure(reason, f"Destroy waits until the identity allows this namespace again{why}")
@@ -280,7 +260,6 @@ def for_blocker(
         cause = f"The {operation} Job waits for its credentials: {detail}"
         condition = messages.deleting(cause, reason, detail)
         if reason == TERMINATING:
-            options = (recovery.rescue(facts.subject), *options)
             advice = "To destroy from another namespace, use captf rescue."
     elif reason == NO_INPUTS:
         reason = reasons.DESTROY_FAILED
@@ -296,14 +275,7 @@ def for_blocker(
         condition = Observation(condition_type(operation), types.UNKNOWN, reason, detail, cause=cause)
         if reason == reasons.WAITING_FOR_DRAIN and facts.abandon_requested and not facts.drain:
             advice = f"The abandon takes effect if a drain lasts {BLOCKED_DRAIN_MINUTES} minutes."
-    blocked = wait(facts.subject, reason, blocker.requeue_after, condition, options, advice)
-    if reason != reasons.DESTROY_FAILED:
-        return blocked
-    return replace(
-        blocked,
-        title="the destroy cannot start: its inputs are missing",
-        ends="the object's captf-inputs-* or captf-applied-* Secret is restored",
-    )
+    return wait(facts.subject, reason, blocker.requeue_after, condition, context, advice)
 
 
 def recorded_blocker(subject: Subject, conditions: Observations, operation: str) -> Blocker | None:
@@ -327,8 +299,8 @@ def recorded_blocker(subject: Subject, conditions: Observations, operation: str)
     return found if blocked and job.finding != _UNKNOWN_FAILURE else None
 
 
-def for_rejected_start(subject: Subject, operation: str, why: str, options: Sequence[RecoveryOption]) -> Wait:
+def for_rejected_start(subject: Subject, operation: str, why: str, context: Context) -> Wait:
     """Return the wait of a deletion whose Job was postponed or rejected, for example by a quota."""
     cause = messages.cannot_start(operation, legible(why, MAX_NOTE_BYTES))
-    condition = messages.deleting(cause, messages.NOT_STARTED)
-    return wait(subject, messages.NOT_STARTED, delays.LAG, condition, options, "The controller will retry.")
+    condition = messages.deleting(cause, causes.NOT_STARTED)
+    return wait(subject, causes.NOT_STARTED, delays.LAG, condition, context, "The controller will retry.")

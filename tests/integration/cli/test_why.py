@@ -19,8 +19,10 @@ from captf_controllers.api.annotations import RETRY_REQUESTED_AT
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_PLAN
 from captf_controllers.cli.connection import connect
 from captf_controllers.cli.inspection import Inspection
-from captf_controllers.cli.why import next_step
+from captf_controllers.cli.why.findings import next_step
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start
+from captf_controllers.observe.advice import options_for
+from captf_controllers.observe.recovery import context_of
 from captf_controllers.observe.waits import Wait
 from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import EVENTS_V1, LEASE, POD, SECRET, format_time, labels_of, name_of
@@ -49,13 +51,13 @@ def commands(finding: dict[str, Any]) -> list[str]:
 def missing_options(step: Wait, found: Inspection, answer: list[str]) -> list[str]:
     """Return the options of a wait whose commands were not printed. A restore is printed only if a backup exists."""
     missing = []
-    for option in step.options:
-        if option.name == "restore":
+    for option in options_for(step.conditions[0], context_of(found.owner, **step.context)):
+        if "restore-state" in option.setting:
             restorable = bool(found.complete_serials)
             if restorable != any("captf.io/restore-state=" in command for command in answer):
-                missing.append(option.name)
+                missing.append(option.purpose)
         elif not set(option.commands) <= set(answer):
-            missing.append(option.name)
+            missing.append(option.purpose)
     return missing
 
 
@@ -551,7 +553,7 @@ def test_destroy_that_would_forget_resources_waits_for_the_annotation(captf: Com
         (
             Scenario(situations.credentials_missing, inject.forbidden_secret_lists),
             "Deleting",
-            "the deletion is waiting",
+            "the Job waits for its credentials|abandon-infrastructure=",
         ),
         (Scenario(situations.slots_taken), "WaitingForJobSlot", "--max-active-jobs"),
         (

@@ -20,6 +20,7 @@ from captf_controllers.inputs.rendering import Files
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import DurableInputs
 from captf_controllers.ledger.unfinished import Progress
+from captf_controllers.observe.advice import options_for
 from captf_controllers.observe.evidence import (
     NO_CREDENTIALS,
     NO_INPUTS,
@@ -32,6 +33,7 @@ from captf_controllers.observe.evidence import (
     credentials_blocker,
 )
 from captf_controllers.observe.holds import Hold, may_list_resources, present_state
+from captf_controllers.observe.recovery import context_of
 from captf_controllers.observe.side_effects import MoveEvidence, SideEffect, is_left_behind
 from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile import next_job as live
@@ -275,6 +277,11 @@ class TestTotality:
         assert final_step(reordered, blocker) == final_step(facts, blocker)
 
 
+def commands_of(facts, wait):
+    options = options_for(wait.conditions[0], context_of(facts.subject, **wait.context))
+    return " ".join(command for option in options for command in option.commands)
+
+
 class TestRecoveryOptions:
     @given(all_facts(), st.one_of(st.none(), blockers))
     def test_every_wait_lists_its_recovery_options(self, facts, blocker):
@@ -291,7 +298,9 @@ class TestRecoveryOptions:
             annotation = "captf.io/confirm-no-resources" if facts.hold.job else "captf.io/restore-state"
             assert annotation in text
         assert (f"captf.io/destroy-infrastructure={UID}" in text) == (step.reason == "LeftBehind")
-        assert any(option.name == "destroy" for option in step.options) == (step.reason in SIDE_EFFECTS)
+        assert ("captf.io/destroy-infrastructure=" in commands_of(facts, step)) == (
+            step.reason in SIDE_EFFECTS
+        )
 
     @settings(max_examples=examples(600))
     @given(all_facts(), st.one_of(st.none(), blockers))
@@ -299,7 +308,7 @@ class TestRecoveryOptions:
         step = final_step(facts, blocker)
         if not isinstance(step, Wait) or step.reason == "DependentsExist":
             return
-        text = " ".join(command for option in step.options for command in option.commands)
+        text = commands_of(facts, step)
         retained = final_step(dataclasses.replace(facts, policy="Retain"), blocker)
         assert retained == Cleanup("retained")
         abandoned = final_step(dataclasses.replace(facts, abandon=UID), blocker)

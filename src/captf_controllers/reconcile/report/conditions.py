@@ -13,6 +13,7 @@ from functools import partial
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons, storage_keys
+from captf_controllers.api.causes import STEP_REJECTED
 from captf_controllers.api.conditions import FALSE, TRUE, UNKNOWN
 from captf_controllers.api.kinds import CLUSTER
 from captf_controllers.approvals import changes
@@ -446,7 +447,7 @@ def _inputs_applied(results: Results, current: MaybeCondition) -> MaybeCondition
     if newest is not None and not newest.succeeded and not newest.blocked:
         text = f"Job {newest.name} failed"
         if decision.reason.endswith("Backoff"):
-            text += f". You can {recovery.retry(results.owner).phrase}"
+            text += f". You can {recovery.retry_phrase(results.owner)}"
         return _condition(FALSE, reasons.INPUTS_APPLY_FAILED, text)
     return _condition(TRUE, reasons.INPUTS_APPLIED) if applied else _condition(FALSE, reasons.APPLY_PENDING)
 
@@ -521,9 +522,7 @@ def _state_readable(results: Results, current: MaybeCondition) -> MaybeCondition
         # The lock does not block new Jobs. They wait for it and then fail.
         return _condition(FALSE, reasons.STATE_LOCKED, results.lock.message)
     if results.hold is not None:
-        return waits.for_state(
-            results.owner, results.hold, recovery.for_live_hold(results, results.hold)
-        ).conditions[0]
+        return waits.for_state(results.owner, results.hold).conditions[0]
     if results.state is None:
         return _condition(UNKNOWN, reasons.STATE_NOT_FOUND, "No Terraform state exists yet")
     return _condition(TRUE, reasons.STATE_READ, results.state.size_warning)
@@ -564,9 +563,7 @@ def _deleting(results: Results, current: MaybeCondition) -> MaybeCondition:
     kept = current if results.error is not None and current and current.status == TRUE else None
     current = _deletion_waits(results) or kept or messages.deleting(_BEING_DELETED)
     # Report a rejected request, unless that would hide the recovery options or a Job that may still be running.
-    keep_current = current.cause not in ("", messages.STEP_REJECTED) or (
-        current.job and results.status.active_job
-    )
+    keep_current = current.cause not in ("", STEP_REJECTED) or (current.job and results.status.active_job)
     if isinstance(results.error, ApiError) and is_rejection(results.error) and not keep_current:
         return messages.step_failed(safe_message(results.error))
     return current
@@ -607,9 +604,9 @@ def _deletion_waits(results: Results) -> MaybeCondition:
         if results.start.error and results.start.error.code
         else results.start.deferred_reason
     )
-    options = results.deletion.steps[0].options
+    context = results.deletion.steps[0].context
     return (
-        waits.for_rejected_start(results.owner, request.operation, why, options).conditions[0]
+        waits.for_rejected_start(results.owner, request.operation, why, context).conditions[0]
         if why
         else None
     )

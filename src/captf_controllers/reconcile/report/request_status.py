@@ -200,7 +200,7 @@ def _why_no_job(
     if decision.operation is None and decision.waiting_reason:
         return "Blocked", _quote("A plan must be approved first", conditions.get(types.APPLY_JOB_SUCCEEDED))
     if decision.operation is None and results.normal.apply_due and request.type != "retry":
-        return "Blocked", f"A failed apply must succeed first. You can {recovery.retry(results.owner).phrase}"
+        return "Blocked", f"A failed apply must succeed first. You can {recovery.retry_phrase(results.owner)}"
     if results.normal.inputs is not None and results.normal.inputs.gate is not None:
         return _waits_for("The inputs are not available", conditions[types.DEPENDENCIES_READY])
     return None

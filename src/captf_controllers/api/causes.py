@@ -1,0 +1,21 @@
+"""Causes refine the reason of a condition. They are stored in `status.conditionFacts` and select the advice."""
+
+from typing import Final
+
+# StateReadable
+DAMAGED: Final = "Damaged"
+TOO_LARGE: Final = "TooLarge"
+OUTDATED: Final = "Outdated"
+#: An annotation is the only evidence that the object has applied.
+ANNOTATION_ONLY: Final = "AnnotationOnly"
+
+# A failed destroy
+RESOURCES_MISSING: Final = "ResourcesMissing"
+WOULD_FORGET: Final = "WouldForget"
+PREVENT_DESTROY: Final = "PreventDestroy"
+
+# Deleting, in addition to the reasons of blockers and side effects
+#: Retain would lose the state with the terminating namespace.
+AWAITING_RESCUE: Final = "AwaitingRescue"
+NOT_STARTED: Final = "NotStarted"
+STEP_REJECTED: Final = "StepRefused"

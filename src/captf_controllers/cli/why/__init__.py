@@ -1,0 +1,1 @@
+"""``captf why``: explain what an object waits for, since when, and which commands unblock it."""

@@ -1,0 +1,198 @@
+"""Turns a condition into a finding, and reads the values that the options of `observe.advice` need.
+
+An option is omitted if the user may not read one of its values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime
+from functools import cache, partial
+
+from captf_controllers.api import annotations as keys
+from captf_controllers.api import causes, labels, names, reasons
+from captf_controllers.api import conditions as types
+from captf_controllers.api.commands import kubectl
+from captf_controllers.api.kinds import OWNER_KINDS, TERRAFORM_CLUSTER, TERRAFORM_CLUSTER_IDENTITY
+from captf_controllers.api.workspace import OPERATIONS
+from captf_controllers.approvals.plans import live_plan
+from captf_controllers.approvals.store import list_plans
+from captf_controllers.cli.diagnosis import Finding
+from captf_controllers.cli.inspection import Inspection
+from captf_controllers.identity.sources import source_of
+from captf_controllers.inputs.variables import source_refs
+from captf_controllers.jobs.attachments import read_saved_log
+from captf_controllers.jobs.operations import BACKGROUND, condition_type
+from captf_controllers.jobs.views import list_pods
+from captf_controllers.observe.advice import advice_for, options_for
+from captf_controllers.observe.config import job_access
+from captf_controllers.observe.recovery import Context, context_of
+from captf_controllers.status.observation import Observation
+from captf_runtime.client.errors import Forbidden, NotFound
+from captf_runtime.objects import CONFIG_MAP, SECRET, labels_of, name_of
+
+
+def explain(inspection: Inspection, condition: Observation, **decided: object) -> Finding:
+    """Return the finding for a condition. `decided` has the values that only the deletion decision knows."""
+    advice = advice_for(condition)
+    stored = inspection.conditions.get(condition.type)
+    is_stored = stored and (stored.status, stored.reason) == (condition.status, condition.reason)
+    next_attempt = (
+        inspection.retry_at("destroy") if decided.get("in_backoff") else _next_attempt(inspection, condition)
+    )
+    context = {"in_backoff": next_attempt, **read_context(inspection, condition), **decided}
+    return Finding(
+        condition.cause
+        if condition.cause in (*reasons.SIDE_EFFECTS, causes.AWAITING_RESCUE)
+        else condition.reason,
+        advice.title,
+        condition.finding,
+        since=stored.last_transition_time if stored and is_stored else None,
+        ends=advice.ends,
+        next_attempt=next_attempt,
+        options=options_for(condition, context),
+    )
+
+
+def observed(inspection: Inspection, code: str, message: str, job: str = "") -> Finding:
+    """Return the finding for a situation that no condition reports."""
+    return explain(inspection, Observation("", types.UNKNOWN, code, message, job))
+
+
+def _next_attempt(inspection: Inspection, condition: Observation) -> datetime | None:
+    """Return when the backoff after the condition's failed Job ends, or None if the object waits for something else."""
+    if condition.status != types.FALSE or condition.reason == reasons.JOB_CANNOT_START:
+        return None
+    held = {condition.reason, inspection.conditions.reason(types.STATE_READABLE)} & reasons.STATE_HOLDS
+    if held or inspection.active or inspection.paused:
+        return None
+    if any(job.name == condition.job and not job.counts_as_failure for job in inspection.jobs.finished):
+        return None
+    op = names.job_op(inspection.kind.kind, inspection.name, condition.job)
+    return inspection.retry_at(op) if op else None
+
+
+def read_context(found: Inspection, condition: Observation) -> Context:
+    """Return the values for the placeholders of `observe.recovery`."""
+    cluster = found.owners.terraform_cluster
+    owner_kind = OWNER_KINDS[found.kind.kind]
+    lock = found.foreign_lock
+    return context_of(
+        found.owner,
+        **_backups(found),
+        **_identity(found),
+        **_logs(found, condition),
+        deleting=found.deleting,
+        namespace_terminating=found.namespace_terminating,
+        retain_loses_state=found.deleting and found.namespace_terminating,
+        cluster_label=names.label_value(found.cluster_name),
+        terraform_cluster=cluster and found.kind != TERRAFORM_CLUSTER and name_of(cluster),
+        owner_kind=owner_kind.kind,
+        owner_resource=owner_kind.resource,
+        paused_cluster=found.owners.pausing_cluster and name_of(found.owners.pausing_cluster),
+        paused_itself=found.annotation(keys.PAUSED) is not None,
+        account=found.config.jobs.service_account,
+        can_check=not (
+            found.deleting
+            or found.paused
+            or found.conditions.reason(types.STATE_READABLE) in reasons.STATE_HOLDS
+        ),
+        can_remediate=found.mutable and found.config.drift_action != "Remediate",
+        pod_started=found.pod and found.pod.source_ever_started,
+        pod_pending=found.pod is None or found.pod.phase == "Pending",
+        lease=names.run_lease(found.suffix),
+        lease_holder=found.lease and found.lease.holder,
+        lock_holder=lock and lock.holder,
+        unlock=lock and lock.unlock_command,
+        retained_by=found.retained_by,
+        override=found.hold and found.hold.annotation and found.override_command(found.hold),
+        plan=_on_demand(partial(_pending_plan, found)),
+        fix_sources=_on_demand(partial(_fix_sources, found)),
+    )
+
+
+def _on_demand(read: Callable[[], str]) -> Callable[[], str]:
+    @cache
+    def value() -> str:
+        with suppress(Forbidden, NotFound):
+            return read()
+        return ""
+
+    return value
+
+
+def _backups(found: Inspection) -> Context:
+    state = found.recorded_conditions.get(types.STATE_READABLE)
+    if state and state.cause == causes.TOO_LARGE:
+        return {
+            "serial": ""
+        }  # No finding, such as that of a failed restore, may offer to replace an intact state.
+    if serials := found.complete_serials:
+        return {"serial": str(serials[0]), "backups": f"available serials: {', '.join(map(str, serials))}"}
+    damaged = ", and the existing backups are damaged" if found.damaged else ""
+    return {} if found.backups is None else {"serial": "", "no_backup": f"no complete backup exists{damaged}"}
+
+
+def _identity(found: Inspection) -> Context:
+    identity = job_access(found, found.config).identity
+    if identity is None or not names.is_valid_object_name(identity.name):
+        return {"no_identity": True}
+    if identity.kind == "Secret":
+        return {"local_secret": identity.name, "source_secret": f"-n {found.namespace} {identity.name}"}
+
+    def source_secret() -> str:
+        source = source_of(found.client.get(TERRAFORM_CLUSTER_IDENTITY, identity.name))
+        return f"-n {source.namespace} {source.name}" if source else ""
+
+    missing = found.conditions.reason(types.IDENTITY_ALLOWED) == reasons.IDENTITY_NOT_FOUND
+    return {"identity": identity.name, "no_identity": missing, "source_secret": _on_demand(source_secret)}
+
+
+def _logs(found: Inspection, condition: Observation) -> Context:
+    """Name the newest finished Job behind a condition, if it still has its pod or a saved log."""
+    ops = {op for op in OPERATIONS if condition_type(op) == condition.type} or BACKGROUND
+    if found.deleting:
+        ops = {"destroy"}
+    job = found.jobs.newest(*ops)
+
+    def logged_job() -> str:
+        pods = list_pods(found.client, found.namespace, job.name) if job else ()
+        return job.name if job and any(pod.source_ever_started for pod in pods) else ""
+
+    def saved_job() -> str:
+        saved = read_saved_log(found.client, found.owner)
+        if not saved or names.job_op(found.kind.kind, found.name, saved.job) not in ops:
+            return ""
+        return saved.job if job is None or job.job.uid == saved.job_uid else ""
+
+    return {
+        "operation": job and job.op,
+        "logged_job": _on_demand(logged_job),
+        "saved_job": _on_demand(saved_job),
+    }
+
+
+def _pending_plan(found: Inspection) -> str:
+    plan = live_plan(list_plans(found.client, found.owner))
+    return "" if plan is None or plan.approved else plan.name
+
+
+def _fix_sources(found: Inspection) -> str:
+    """Return a command for each required `spec.variablesFrom` source that is missing or lacks its label."""
+    label = f"{labels.VARIABLES}={labels.TRUE}"
+    commands = []
+    for ref in source_refs(found.spec.variables_from):
+        if ref.optional or not names.is_valid_object_name(ref.name):
+            continue
+        kind = SECRET if ref.kind == "Secret" else CONFIG_MAP
+        try:
+            source = found.client.get(kind, ref.name, found.namespace, metadata_only=True)
+        except (Forbidden, NotFound):
+            commands.append(f"kubectl get {kind.plural} -n {found.namespace} -l {label}")
+            continue
+        if labels_of(source).get(labels.VARIABLES) != labels.TRUE:
+            commands.append(
+                kubectl("label", ref.kind.lower(), found.namespace, ref.name, f"{label} --overwrite")
+            )
+    return "\n".join(commands)

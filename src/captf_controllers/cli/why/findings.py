@@ -1,0 +1,287 @@
+"""Selects the findings of ``captf why``.
+
+For a deleting object, this module runs the controller's decision function on the same facts, but does not execute the
+step. For a live object, it explains the conditions. The package `observe` reads the object and describes its waits.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from captf_controllers.api import annotations as keys
+from captf_controllers.api import causes, labels, reasons
+from captf_controllers.api import conditions as types
+from captf_controllers.api.conditions import FALSE, TRUE
+from captf_controllers.api.workspace import OPERATIONS
+from captf_controllers.cli.diagnosis import Diagnosis, Finding, when
+from captf_controllers.cli.inspection import Inspection
+from captf_controllers.cli.owner_health import owner_findings
+from captf_controllers.cli.problems import problem_conditions
+from captf_controllers.cli.why import activity
+from captf_controllers.cli.why.explanation import explain, observed
+from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step, decide, decide_blocked
+from captf_controllers.jobs.operations import BACKGROUND, condition_type
+from captf_controllers.observe import messages, waits
+from captf_controllers.observe.advice import USER_ACTS
+from captf_controllers.observe.evidence import DRAIN_BLOCKED, NO_CREDENTIALS, TERMINATING, Facts
+from captf_controllers.observe.waits import Wait
+from captf_controllers.status.conditions import CONSEQUENCES
+from captf_controllers.status.observation import Observation
+from captf_runtime.objects import deletion_timestamp_of, finalizers_of
+
+#: The operations whose Job the object waits for. Refresh and drift Jobs run in the background.
+_AWAITED = frozenset(OPERATIONS) - BACKGROUND
+
+
+def diagnose(inspection: Inspection) -> Diagnosis:
+    """Return the findings for an inspected object. This function only reads from the API server."""
+    findings = list(_deleting(inspection) if inspection.deleting else _live(inspection))
+    if not_reconciled := activity.not_reconciled(inspection, findings):
+        findings.insert(0, not_reconciled)
+    return Diagnosis(
+        kind=inspection.subject.kind,
+        namespace=inspection.namespace,
+        name=inspection.name,
+        uid=inspection.uid,
+        now=inspection.now,
+        deleting_since=deletion_timestamp_of(inspection.obj),
+        summary=findings[0].title if findings else _healthy_summary(inspection),
+        findings=tuple(findings),
+        notes=tuple(_notes(inspection)),
+        not_read=inspection.not_read,
+    )
+
+
+# Deleting objects ----------------------------------------------------------------------------------
+
+
+def _deleting(inspection: Inspection) -> Iterator[Finding]:
+    if not inspection.held_by_captf:
+        left = ", ".join(finalizers_of(inspection.obj)) or "none"
+        yield observed(
+            inspection, "OtherFinalizers", f"CAPTF has removed its finalizer. Remaining finalizers: {left}."
+        )
+    elif inspection.paused and not inspection.external:
+        yield activity.paused(inspection)
+        if inspection.active is not None:
+            yield activity.job_running(inspection, inspection.active)
+    elif job := inspection.active:
+        yield activity.job_running(inspection, job)
+        recorded = inspection.recorded_conditions.get(condition_type(job.op)) if job.op else None
+        if recorded and recorded.reason in (reasons.JOB_CANNOT_START, reasons.IMAGE_PULL_FAILED):
+            yield explain(inspection, recorded)
+    elif (
+        inspection.external
+        and inspection.namespace_terminating
+        and inspection.kept
+        and inspection.kept.states
+        and inspection.facts
+    ):
+        yield from _waiting(inspection, waits.for_rescue(inspection.subject, can_abandon=False))
+    elif inspection.external:
+        yield _external_release(inspection)
+    elif inspection.facts is None:
+        yield from list(_deletion_from_conditions(inspection)) or [
+            Finding("Deleting", "the deletion is in progress", ends="the next reconcile finishes it")
+        ]
+    else:
+        yield from _decided(inspection, inspection.facts)
+        if rejected := _deleting_condition(inspection, causes.STEP_REJECTED):
+            yield explain(inspection, rejected)
+        if (lock := inspection.foreign_lock) and inspection.state:
+            yield explain(
+                inspection, Observation(types.STATE_READABLE, FALSE, reasons.STATE_LOCKED, lock.message)
+            )
+
+
+def _deleting_condition(inspection: Inspection, *wanted: str) -> Observation | None:
+    """Return the recorded `Deleting` condition if it has one of the given causes."""
+    recorded = inspection.recorded_conditions.get(types.DELETING)
+    return recorded if recorded and recorded.cause in wanted else None
+
+
+def next_step(inspection: Inspection, facts: Facts) -> Step:
+    """Return the controller's decision about a deleting object.
+
+    If the step starts a Job, the result accounts for the blocker that stopped the controller's last attempt. Such a
+    blocker also shows that the backoff has ended, which a retry request or a correction can bring forward.
+    """
+    if waits.recorded_blocker(facts.subject, inspection.recorded_conditions, "destroy"):
+        facts = dataclasses.replace(facts, destroy_backoff=0.0)
+    step = decide(facts)
+    if isinstance(step, Start) and (
+        blocker := waits.recorded_blocker(facts.subject, inspection.recorded_conditions, step.operation)
+    ):
+        return decide_blocked(facts, step.operation, blocker)
+    return step
+
+
+def _decided(inspection: Inspection, facts: Facts) -> Iterator[Finding]:
+    match step := next_step(inspection, facts):
+        case Cleanup():
+            yield _cleanup(inspection, step)
+        case AdoptRetained(uid):
+            yield Finding(
+                "AdoptRetained",
+                "adopting the state of an earlier object with the same name",
+                f"spec.adoptRetainedState is true; the earlier object's UID is {uid}.",
+                ends="the next reconcile adopts the Secrets",
+                due=True,
+            )
+        case Start(operation):
+            message = ""
+            if stopped := _deleting_condition(inspection, causes.NOT_STARTED):
+                message = stopped.detail
+            elif facts.failed_destroy and operation == "destroy":
+                message = (
+                    f"The last destroy failed ({facts.failed_destroy.reason}), and its backoff has ended."
+                )
+            due = explain(inspection, messages.deleting(message, causes.NOT_STARTED), **step.context)
+            code = f"{operation.capitalize()}Due"
+            yield replace(due, code=code, title=f"a {operation} Job is due", since=None, due=True)
+        case Wait():
+            yield from _waiting(inspection, step)
+
+
+def _waiting(inspection: Inspection, wait: Wait) -> Iterator[Finding]:
+    first, *others = wait.conditions
+    finding = explain(inspection, first, **wait.context)
+    if first.reason in reasons.STATE_HOLDS:
+        finding = replace(finding, ends=f"the state is readable again (checked every minute), or {USER_ACTS}")
+    yield replace(finding, title=wait.title, message=wait.cause)
+    yield from (explain(inspection, other) for other in others)
+
+
+def _cleanup(inspection: Inspection, step: Cleanup) -> Finding:
+    titles = {
+        "destroyed": "the destroy succeeded; the state and inputs will be deleted",
+        "no-state": "there is nothing to destroy; the finalizer will be removed",
+        "abandoned": "the infrastructure is abandoned; the finalizer will be removed without a destroy",
+        "retained": "the infrastructure is retained; the finalizer will be removed and the state kept",
+        "released": "the state belongs to an earlier object; the finalizer will be removed and the state kept",
+    }
+    details = {
+        "abandoned": f"Cause: {step.cause}.",
+        "retained": "The effective deletionPolicy is Retain, or the state was pushed and never applied.",
+        "released": f"The Secrets have the label {labels.RETAINED_FROM_UID}={step.retaining_uid}.",
+    }
+    message = details.get(step.mode, "")
+    if inspection.lease is not None:
+        message = f"{message} Job {inspection.lease.holder} still holds its run lease.".strip()
+        return replace(observed(inspection, "RunLeaseLive", message), title=titles[step.mode])
+    code = step.mode.title().replace("-", "")
+    return Finding(
+        code, titles[step.mode], message, ends="the next reconcile removes the finalizer", due=True
+    )
+
+
+def _external_release(inspection: Inspection) -> Finding:
+    message = f"The annotation {keys.MANAGED_BY} is set: nothing is destroyed, and the state is kept."
+    if inspection.lease is not None:
+        message += f" Job {inspection.lease.holder} still holds its run lease."
+    return Finding(
+        "ExternallyManaged",
+        "the object is externally managed; the finalizer will be removed without a destroy",
+        message,
+        ends="the next reconcile removes the finalizer"
+        if inspection.lease is None
+        else "that Job has finished",
+        due=inspection.lease is None,
+    )
+
+
+def _deletion_from_conditions(inspection: Inspection) -> Iterator[Finding]:
+    """Explain a deletion from its conditions, for a user who may not read its Secrets."""
+    conditions = inspection.recorded_conditions
+    blocked = inspection.conditions.is_true(types.DELETION_BLOCKED)
+    deleting, job = conditions.get(types.DELETING), conditions.get(types.APPLY_JOB_SUCCEEDED)
+    if held := _deleting_condition(inspection, *reasons.SIDE_EFFECTS, causes.AWAITING_RESCUE):
+        finding = explain(inspection, held, abandonable=not blocked)
+        yield replace(
+            finding,
+            message=f"{finding.message}. {messages.adoption_procedure(inspection.owner, held.cause)}".strip(),
+        )
+    elif blocked:
+        yield explain(inspection, conditions[types.DELETION_BLOCKED])
+    elif (state := conditions.get(types.STATE_READABLE)) and state.reason in reasons.STATE_HOLDS:
+        yield explain(inspection, state, abandonable=True)
+    else:
+        if job and job.status != FALSE and job.reason not in reasons.WAITS:
+            job = None
+        if deleting and deleting.status == TRUE and (deleting.cause or job is None):
+            yield explain(inspection, deleting, abandonable=deleting.cause in (NO_CREDENTIALS, TERMINATING))
+        if job:
+            failed = job.status == FALSE and job.reason != reasons.INPUTS_TOO_LARGE
+            yield explain(
+                inspection, job, abandonable=failed or job.cause in (reasons.DESTROY_FAILED, DRAIN_BLOCKED)
+            )
+
+
+# Live objects --------------------------------------------------------------------------------------
+
+
+def _live(inspection: Inspection) -> Iterator[Finding]:
+    """Yield the findings of an object that is not being deleted: its own, then those of its owner."""
+    if inspection.external:
+        yield observed(inspection, "ExternallyManaged", f"The annotation {keys.MANAGED_BY} is set.")
+        return
+    if inspection.paused:
+        yield activity.paused(inspection)
+    if inspection.active is not None and inspection.active.op in _AWAITED:
+        yield activity.job_running(inspection, inspection.active)
+    problems = list(
+        problem_conditions(
+            inspection.conditions, inspection.active.op if inspection.active else "", deleting=False
+        )
+    )
+    shown = [one.type for one in problems if one.reason not in CONSEQUENCES]
+    if not (shown or inspection.paused or inspection.active):
+        pending = inspection.conditions.reason(types.INPUTS_APPLIED) == reasons.APPLY_PENDING
+        shown = [problems[0].type] if problems else [types.INPUTS_APPLIED] if pending else []
+    for type_ in shown:
+        condition = inspection.recorded_conditions[type_]
+        if inspection.hold and condition.reason in reasons.STATE_HOLDS:  # The recorded cause may be outdated.
+            condition = waits.for_state(inspection.owner, inspection.hold).conditions[0]
+        yield explain(inspection, condition)
+    yield from owner_findings(inspection)
+
+
+def _notes(inspection: Inspection) -> Iterator[str]:
+    abandon = inspection.annotation(keys.ABANDON_INFRASTRUCTURE)
+    held = inspection.hold is not None
+    if abandon == inspection.uid and not inspection.deleting:
+        yield (
+            f"{keys.ABANDON_INFRASTRUCTURE} is set: if a deletion of this object is held or its destroy "
+            "fails, the infrastructure is left running and untracked"
+        )
+    elif abandon == inspection.uid and inspection.facts is not None and inspection.active is None:
+        if isinstance(next_step(inspection, inspection.facts), Start):
+            yield f"{keys.ABANDON_INFRASTRUCTURE} takes effect only if the destroy fails or cannot start"
+    elif abandon is not None and abandon != inspection.uid and not held:
+        yield f"{keys.ABANDON_INFRASTRUCTURE} is ignored: its value is not this object's UID {inspection.uid}"
+    if not inspection.deleting and inspection.config.deletion_policy == "Retain":
+        yield "a deletion keeps the infrastructure and its state: the effective deletionPolicy is Retain"
+    restore = inspection.annotation(keys.RESTORE_STATE)
+    if restore and inspection.deleting and inspection.facts is not None and not held:
+        yield f"{keys.RESTORE_STATE} is ignored, because the object is being deleted and the deletion is not held"
+    waited = any(one.reason == reasons.WAITING_FOR_RUN_LEASE for one in inspection.conditions.items)
+    if waited and inspection.lease is None and not inspection.not_read:
+        yield "the controller last reported a wait for the run lease, but the lease is free now"
+    for request in inspection.status.run_requests or ():
+        if request.is_open:
+            yield f"a {request.type} request is {request.phase.lower()}. {request.message or ''}".strip()
+    if inspection.active is not None and inspection.active.op not in _AWAITED:
+        since = when(inspection.active.started or inspection.active.created, inspection.now)
+        yield f"{inspection.active.op} Job {inspection.active.name} has been running since {since}"
+
+
+def _healthy_summary(inspection: Inspection) -> str:
+    ready = inspection.conditions.get(types.READY)
+    if ready is None:
+        return "the object is new and has not been reconciled yet"
+    if ready.status == TRUE:
+        return f"no problems found; Ready since {when(ready.last_transition_time, inspection.now)}"
+    return f"no problems found; Ready is {ready.status} ({ready.reason})"
