@@ -24,6 +24,7 @@ from typing import Final, Literal, NamedTuple, get_args
 from prometheus_client import CollectorRegistry, Counter, Histogram
 
 from captf_controllers.api.kinds import WORKLOAD_KINDS
+from captf_controllers.api.reasons import REASONS
 from captf_controllers.api.workspace import OPERATIONS
 from captf_runtime.metrics import Series
 
@@ -46,27 +47,10 @@ STEPS: Final = (
 """The known values of the `step` label. Any other step is reported as `other`."""
 
 ERROR_KINDS: Final = ("step", "image-layout", "interrupted", "blocked", "plan-changed")
-LEASE_WAITS: Final[Mapping[str, str]] = {
-    "WaitingForRunLease": "run_lease",
-    "WaitingForClusterOperation": "cluster_operation",
-    "WaitingForMachineOperations": "machine_operations",
-    "WaitingForJobSlot": "job_slot",
-}
-STATE_READ_ERRORS: Final[Mapping[str, str]] = {
-    "StateLost": "lost",
-    "ApplyOutcomeUnknown": "lost",
-    "StateCorrupt": "corrupt",
-    "StateEncrypted": "encrypted",
-    "StateInconsistent": "inconsistent",
-    "StateLocked": "locked",
-}
-OUTPUT_PROBLEMS: Final = ("OutputsMissing", "OutputsInvalid", "FailureDomainMismatch", "ProviderIDChanged")
-IDENTITY_DENIALS: Final[Mapping[str, str]] = {
-    "IdentityNotFound": "notfound",
-    "SecretNotFound": "notfound",
-    "CredentialsIncomplete": "notfound",
-    "NamespaceNotAllowed": "namespace",
-}
+LEASE_WAITS: Final = REASONS.metric_labels("ApplyJobSucceeded")
+STATE_READ_ERRORS: Final = REASONS.metric_labels("StateReadable")
+OUTPUT_PROBLEMS: Final = REASONS.metric_labels("OutputsValid")
+IDENTITY_DENIALS: Final = REASONS.metric_labels("IdentityAllowed")
 LAST_SUCCESS_OPS: Final = frozenset({"apply", "destroy", "refresh", "drift"})
 
 

@@ -1,4 +1,4 @@
-"""The reasons of conditions and events, each with its description.
+"""The reasons of conditions and events, each with its description and its classification.
 
 The reference pages and `captf why` both use these descriptions. The description of a condition reason is a
 lowercase clause, because `captf why` embeds it in a sentence.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from captf_controllers.api.catalog import Catalog
+from captf_controllers.api.catalog import Catalog, Is
 
 REASONS: Final = Catalog()
 """The condition reasons that the controllers set, in sections by condition type."""
@@ -22,7 +22,7 @@ _reason = REASONS.section("Ready")
 READY: Final = _reason("Ready", "all conditions that Ready summarizes are in their normal state")
 NOT_READY: Final = _reason("NotReady", "at least one condition that Ready summarizes reports a problem")
 READY_UNKNOWN: Final = _reason(
-    "ReadyUnknown", "no summarized condition reports a problem, but at least one is Unknown"
+    "ReadyUnknown", "no summarized condition reports a problem, but at least one is Unknown", Is.EXPECTED
 )
 
 _reason = REASONS.section("Reconciling, Stalled")
@@ -42,46 +42,58 @@ DEPENDENCIES_READY: Final = _reason(
 WAITING_FOR_OWNER: Final = _reason(
     "WaitingForOwner",
     "waiting for an owner reference or for the Cluster",
+    Is.EXPECTED,
+    Is.OWNER_GATE,
     ends="Cluster API sets the owner reference, and the Cluster exists",
 )
 WAITING_FOR_OWNER_MACHINE: Final = _reason(
     "WaitingForOwnerMachine",
     "waiting for an owner Machine",
+    Is.EXPECTED,
+    Is.OWNER_GATE,
     ends="Cluster API sets an owner reference to a Machine",
 )
 WAITING_FOR_OWNER_MACHINE_POOL: Final = _reason(
     "WaitingForOwnerMachinePool",
     "waiting for an owner MachinePool",
+    Is.EXPECTED,
+    Is.OWNER_GATE,
     ends="Cluster API sets an owner reference to a MachinePool",
 )
 OWNER_NOT_FOUND: Final = _reason(
     "OwnerNotFound",
     "the owner no longer exists",
+    Is.OWNER_GATE,
     ends="the owner reference is corrected, or the garbage collector deletes the object",
 )
 OWNER_MISMATCH: Final = _reason(
     "OwnerMismatch",
     "the owner does not reference this object",
+    Is.OWNER_GATE,
     ends="the owner's infrastructureRef and Cluster name match this object; no Job runs until then",
 )
 CLUSTER_NOT_TERRAFORM: Final = _reason(
     "ClusterNotTerraform",
     "the Cluster's infrastructure is not a TerraformCluster",
+    Is.OWNER_GATE,
     ends="the Cluster's infrastructureRef names a TerraformCluster",
 )
 WAITING_FOR_CLUSTER_INFRASTRUCTURE: Final = _reason(
     "WaitingForClusterInfrastructure",
     "waiting for the Cluster's infrastructure",
+    Is.EXPECTED,
     ends="the Cluster's status.initialization.infrastructureProvisioned is true",
 )
 WAITING_FOR_CLUSTER_EXPORTS: Final = _reason(
     "WaitingForClusterExports",
     "waiting for the exports of the TerraformCluster",
+    Is.EXPECTED,
     ends="the TerraformCluster's state is readable and contains the exports",
 )
 WAITING_FOR_BOOTSTRAP_DATA: Final = _reason(
     "WaitingForBootstrapData",
     "waiting for the bootstrap data",
+    Is.EXPECTED,
     ends="the bootstrap provider writes the Secret that the owner references",
 )
 VARIABLES_SOURCE_NOT_FOUND: Final = _reason(
@@ -104,25 +116,29 @@ LOCAL_SECRET: Final = _reason(
 IDENTITY_NOT_FOUND: Final = _reason(
     "IdentityNotFound",
     "the identity does not exist",
+    metric="notfound",
     ends="identityRef names an existing TerraformClusterIdentity",
 )
 NAMESPACE_NOT_ALLOWED: Final = _reason(
     "NamespaceNotAllowed",
     "the identity does not allow this namespace",
+    metric="namespace",
     ends="the identity's spec.allowedNamespaces includes this namespace",
 )
 SECRET_FOUND: Final = _reason("SecretFound", "the identity's Secret exists and has all required keys")
 SECRET_NOT_FOUND: Final = _reason(
-    "SecretNotFound", "the credentials Secret is missing", ends="the Secret exists"
+    "SecretNotFound", "the credentials Secret is missing", metric="notfound", ends="the Secret exists"
 )
 CREDENTIALS_INCOMPLETE: Final = _reason(
     "CredentialsIncomplete",
     "the credentials Secret lacks a required key",
+    metric="notfound",
     ends="the Secret contains every key in the identity's spec.requiredKeys",
 )
 IDENTITY_CHECK_FAILED: Final = _reason(
     "IdentityCheckFailed",
     "the identity could not be checked",
+    Is.BAD_WHILE_UNKNOWN,
     ends="the manager can read the identity again; it retries automatically",
 )
 
@@ -136,7 +152,7 @@ MIRROR_FAILED: Final = _reason(
     ends="the error in the message is fixed, such as an unrelated Secret with the mirror's name",
 )
 MIRROR_PENDING: Final = _reason(
-    "MirrorPending", "the credentials are not mirrored until IdentityAllowed is True"
+    "MirrorPending", "the credentials are not mirrored until IdentityAllowed is True", Is.EXPECTED
 )
 
 _reason = REASONS.section("RunnerRBACReady")
@@ -155,19 +171,27 @@ SERVICE_ACCOUNT_NOT_OPTED_IN: Final = _reason(
 _reason = REASONS.section("ApplyJobSucceeded")
 APPLY_SUCCEEDED: Final = _reason("ApplySucceeded", "the most recent apply succeeded")
 DESTROY_SUCCEEDED: Final = _reason("DestroySucceeded", "the destroy succeeded")
-NO_APPLY_YET: Final = _reason("NoApplyYet", "the first apply has not finished", ends="an apply Job finishes")
+NO_APPLY_YET: Final = _reason(
+    "NoApplyYet", "the first apply has not finished", Is.CONSEQUENCE, ends="an apply Job finishes"
+)
 APPLY_FAILED: Final = _reason(
-    "ApplyFailed", "the last apply failed", ends="an apply succeeds; the controller retries indefinitely"
+    "ApplyFailed",
+    "the last apply failed",
+    Is.RETRIED,
+    ends="an apply succeeds; the controller retries indefinitely",
 )
 DESTROY_FAILED: Final = _reason(
     "DestroyFailed",
     "the last destroy failed",
+    Is.STOPPED_START,
+    Is.RETRIED,
     ends="a destroy succeeds; the controller retries indefinitely",
     details="The reason is also set when the destroy cannot start because its stored inputs are missing.",
 )
 JOB_DEADLINE_EXCEEDED: Final = _reason(
     "JobDeadlineExceeded",
     "the last Job was stopped at its deadline",
+    Is.RETRIED,
     ends="a Job succeeds within spec.jobs.activeDeadlineSeconds; the controller retries indefinitely",
 )
 IMAGE_PULL_FAILED: Final = _reason(
@@ -178,49 +202,60 @@ IMAGE_PULL_FAILED: Final = _reason(
 IMAGE_INVALID: Final = _reason(
     "ImageInvalid",
     "the module image does not follow the module contract",
+    Is.STOPPED_START,
     ends="spec.source.image names a valid module image",
 )
 IDENTITY_NOT_ALLOWED: Final = _reason(
     "IdentityNotAllowed",
     "the destroy is waiting for access to its TerraformClusterIdentity",
+    Is.STOPPED_START,
     ends="the identity exists and allows this namespace again",
 )
 INPUTS_TOO_LARGE: Final = _reason(
     "InputsTooLarge",
     "the module's inputs are too large for a Secret",
+    Is.STOPPED_START,
     ends="the rendered inputs are at most 1000000 bytes",
 )
 VARIABLES_REJECTED: Final = _reason(
     "VariablesRejected",
     "the variables do not match the variables that the module declares",
+    Is.STOPPED_START,
     ends="spec.variables, a source in spec.variablesFrom, or spec.source.image is corrected",
     details="No Job starts. VariablesValid uses this reason too.",
 )
 JOB_POLICY_INVALID: Final = _reason(
     "JobPolicyInvalid",
     "the effective Job policy is invalid",
+    Is.STOPPED_START,
     ends="lockTimeoutSeconds is below activeDeadlineSeconds, the security contexts are allowed, and the manager's"
     " --job-pod-keys and --allow-module-token allow the settings",
 )
 JOB_CANNOT_START: Final = _reason(
     "JobCannotStart",
     "the Job or its pod cannot be created or started",
+    Is.STOPPED_START,
     ends="the cause in the message is fixed; the controller retries indefinitely",
     details="DriftJobSucceeded and RestoreJobSucceeded use this reason too.",
 )
 DESTRUCTIVE_PLAN_BLOCKED: Final = _reason(
     "DestructivePlanBlocked",
     "the apply would delete or replace resources, change imported ones or forget missing ones, and needs approval",
+    Is.APPROVAL_WAIT,
     ends="the plan is approved, or the inputs change",
 )
 PLAN_AWAITING_APPROVAL: Final = _reason(
     "PlanAwaitingApproval",
     "a plan is waiting for approval",
+    Is.APPROVAL_WAIT,
+    Is.EXPECTED,
     ends="the plan is approved, or the inputs change",
 )
 PLAN_CHANGED: Final = _reason(
     "PlanChanged",
     "the plan changed after it was approved",
+    Is.APPROVAL_WAIT,
+    Is.EXPECTED,
     ends="the new plan is approved, or the inputs change",
 )
 APPLY_WITHDRAWN: Final = _reason(
@@ -231,100 +266,94 @@ APPLY_WITHDRAWN: Final = _reason(
 WAITING_FOR_RUN_LEASE: Final = _reason(
     "WaitingForRunLease",
     "the next Job is waiting for another Job of this object",
+    Is.JOB_WAIT,
+    metric="run_lease",
     ends="the other Job finishes",
 )
 WAITING_FOR_CLUSTER_OPERATION: Final = _reason(
     "WaitingForClusterOperation",
     "the next Job is waiting for a Job of the TerraformCluster",
+    Is.JOB_WAIT,
+    metric="cluster_operation",
     ends="the TerraformCluster's Job finishes",
 )
 WAITING_FOR_MACHINE_OPERATIONS: Final = _reason(
     "WaitingForMachineOperations",
     "the next Job is waiting for Jobs of machines and pools",
+    Is.JOB_WAIT,
+    metric="machine_operations",
     ends="the Jobs of the machines and pools finish",
 )
 WAITING_FOR_JOB_SLOT: Final = _reason(
     "WaitingForJobSlot",
     "the next Job is waiting for a Job slot",
+    Is.JOB_WAIT,
+    metric="job_slot",
     ends="the number of running Jobs drops below the limit, and this object is next in line",
 )
 WAITING_FOR_DRAIN: Final = _reason(
     "WaitingForDrain",
     "the destroy is waiting until the Nodes are drained",
+    Is.JOB_WAIT,
     ends="Cluster API has drained the Machines that the message names",
 )
 
-WAITS: Final = frozenset(
-    {
-        WAITING_FOR_RUN_LEASE,
-        WAITING_FOR_CLUSTER_OPERATION,
-        WAITING_FOR_MACHINE_OPERATIONS,
-        WAITING_FOR_JOB_SLOT,
-        WAITING_FOR_DRAIN,
-    }
-)
-"""Reasons of a Job that is waiting for a Lease, a slot or a drain. Waiting is not a failure and causes no backoff."""
-
-STOPPED_STARTS: Final = frozenset(
-    {
-        IDENTITY_NOT_ALLOWED,
-        DESTROY_FAILED,
-        IMAGE_INVALID,
-        INPUTS_TOO_LARGE,
-        VARIABLES_REJECTED,
-        JOB_POLICY_INVALID,
-        JOB_CANNOT_START,
-    }
-)
-"""Reasons that mean that a Job could not be started, if the condition does not refer to a Job."""
-
-APPROVAL_WAITS: Final = frozenset({DESTRUCTIVE_PLAN_BLOCKED, PLAN_AWAITING_APPROVAL, PLAN_CHANGED})
-"""Reasons of an apply that is waiting for a user to approve its plan."""
-
 _reason = REASONS.section("StateReadable")
 STATE_READ: Final = _reason("StateRead", "the Terraform state was read successfully")
-STATE_NOT_FOUND: Final = _reason("StateNotFound", "no state exists, and none is expected yet")
+STATE_NOT_FOUND: Final = _reason("StateNotFound", "no state exists, and none is expected yet", Is.CONSEQUENCE)
 STATE_LOST: Final = _reason(
     "StateLost",
     "the state is lost",
+    Is.HOLD,
+    event="StateLost",
+    metric="lost",
     ends=_STATE_READABLE_AGAIN,
     details="The object was applied before, but its state is missing or out of date.",
 )
 STATE_CORRUPT: Final = _reason(
     "StateCorrupt",
     "the state cannot be decoded",
+    Is.HOLD,
+    metric="corrupt",
     ends=_STATE_READABLE_AGAIN,
     details="The state is damaged, has an unknown version, or is too large.",
 )
 STATE_ENCRYPTED: Final = _reason(
-    "StateEncrypted", "the state is encrypted by OpenTofu and cannot be read", ends=_STATE_READABLE_AGAIN
+    "StateEncrypted",
+    "the state is encrypted by OpenTofu and cannot be read",
+    Is.HOLD,
+    metric="encrypted",
+    ends=_STATE_READABLE_AGAIN,
 )
 STATE_INCONSISTENT: Final = _reason(
     "StateInconsistent",
     "the state is incomplete",
+    Is.HOLD,
+    metric="inconsistent",
     ends=_STATE_READABLE_AGAIN,
     details="The Secrets that store its chunks do not match each other.",
 )
 STATE_LOCKED: Final = _reason(
     "StateLocked",
     "the state is locked by another process",
+    event="StateLocked",
+    metric="locked",
     ends="the holder or captf unlock releases the lock; until then Jobs start, wait for the lock and fail",
 )
 APPLY_OUTCOME_UNKNOWN: Final = _reason(
     "ApplyOutcomeUnknown",
     "an interrupted apply may have created resources that are not in the state",
+    Is.HOLD,
+    event="StateLost",
+    metric="lost",
     ends="you confirm that no untracked resources remain, or a state lists them; no Job runs until then",
 )
 RETAINED_STATE_FOUND: Final = _reason(
     "RetainedStateFound",
     "the state of an earlier object with this name still exists",
+    event="RetainedStateFound",
     ends="the state is adopted or its Secrets are deleted (checked every minute)",
 )
-
-STATE_HOLDS: Final = frozenset(
-    {STATE_LOST, STATE_CORRUPT, STATE_ENCRYPTED, STATE_INCONSISTENT, APPLY_OUTCOME_UNKNOWN}
-)
-"""Reasons of StateReadable that hold a deletion and block every Job except a restore."""
 
 _reason = REASONS.section("RestoreJobSucceeded")
 STATE_RESTORED: Final = _reason("StateRestored", "the requested backup was restored")
@@ -344,25 +373,29 @@ OUTPUTS_VALID: Final = _reason("OutputsValid", "all outputs follow the module co
 OUTPUTS_MISSING: Final = _reason(
     "OutputsMissing",
     "a required output of the module is missing",
+    metric="OutputsMissing",
     ends="the module defines every output that the module contract requires",
 )
 OUTPUTS_INVALID: Final = _reason(
     "OutputsInvalid",
     "an output does not follow the module contract",
+    metric="OutputsInvalid",
     ends="the module returns the output in the required format",
 )
 FAILURE_DOMAIN_MISMATCH: Final = _reason(
     "FailureDomainMismatch",
     "the machine is not in the requested failure domain",
+    metric="FailureDomainMismatch",
     ends="the module places the machine in the requested failure domain",
 )
 PROVIDER_ID_CHANGED: Final = _reason(
     "ProviderIDChanged",
     "the module reports a provider ID that differs from spec.providerID",
+    metric="ProviderIDChanged",
     ends="the module reports the original provider ID again; otherwise replace the Machine",
 )
 OUTPUTS_PENDING: Final = _reason(
-    "OutputsPending", "the outputs are not available yet", ends="the first apply finishes"
+    "OutputsPending", "the outputs are not available yet", Is.CONSEQUENCE, ends="the first apply finishes"
 )
 INSTANCES_TRUNCATED: Final = _reason(
     "InstancesTruncated", "the module reports more instances than status.instances can list"
@@ -381,29 +414,46 @@ HEALTHY: Final = _reason("Healthy", "the module reports the infrastructure as ru
 PROVISIONING: Final = _reason(
     "Provisioning",
     "the infrastructure is being provisioned",
+    Is.CONSEQUENCE,
     ends="the module reports the infrastructure as running",
 )
 INSTANCE_PENDING: Final = _reason(
-    "InstancePending", "the instance is not running yet", ends="the module reports the instance as running"
+    "InstancePending",
+    "the instance is not running yet",
+    Is.EXPECTED,
+    ends="the module reports the instance as running",
 )
 INSTANCE_DEGRADED: Final = _reason(
-    "InstanceDegraded", "the instance is degraded", ends="the module reports the instance as healthy"
+    "InstanceDegraded",
+    "the instance is degraded",
+    event="InstanceUnhealthy",
+    ends="the module reports the instance as healthy",
 )
 INSTANCE_STOPPED: Final = _reason(
-    "InstanceStopped", "the instance is stopped", ends="the instance runs again"
+    "InstanceStopped", "the instance is stopped", event="InstanceUnhealthy", ends="the instance runs again"
 )
 INSTANCE_TERMINATED: Final = _reason(
-    "InstanceTerminated", "the instance no longer exists", ends="the Machine is replaced"
+    "InstanceTerminated",
+    "the instance no longer exists",
+    event="InstanceUnhealthy",
+    ends="the Machine is replaced",
 )
 INSTANCE_UNHEALTHY: Final = _reason(
-    "InstanceUnhealthy", "the instance is unhealthy", ends="the module reports the instance as healthy"
+    "InstanceUnhealthy",
+    "the instance is unhealthy",
+    event="InstanceUnhealthy",
+    ends="the module reports the instance as healthy",
 )
 WAITING_FOR_PROVISIONING: Final = _reason(
-    "WaitingForProvisioning", "the infrastructure is not provisioned yet", ends="the first apply finishes"
+    "WaitingForProvisioning",
+    "the infrastructure is not provisioned yet",
+    Is.CONSEQUENCE,
+    ends="the first apply finishes",
 )
 HEALTH_UNKNOWN: Final = _reason(
     "HealthUnknown",
     "the health of the infrastructure is unknown",
+    Is.BAD_WHILE_UNKNOWN,
     ends="the module reports a known health state",
 )
 PROVIDER_ID_MISSING: Final = _reason(
@@ -427,18 +477,21 @@ DRIFT_CHECKED: Final = _reason("DriftChecked", "the most recent drift check or r
 DRIFT_JOB_FAILED: Final = _reason(
     "DriftJobFailed",
     "the last drift check or refresh failed",
+    Is.RETRIED,
     ends="a drift check or refresh succeeds; the controller retries",
 )
 DRIFT_JOB_DEADLINE_EXCEEDED: Final = _reason(
     "DriftJobDeadlineExceeded",
     "the last drift check or refresh was stopped at its deadline",
+    Is.RETRIED,
     ends="a drift check or refresh succeeds; the controller retries",
 )
-DRIFT_JOB_RUNNING: Final = _reason("DriftJobRunning", "a drift check is running")
-DRIFT_NOT_CHECKED: Final = _reason("DriftNotChecked", "no drift check has finished yet")
+DRIFT_JOB_RUNNING: Final = _reason("DriftJobRunning", "a drift check is running", Is.EXPECTED)
+DRIFT_NOT_CHECKED: Final = _reason("DriftNotChecked", "no drift check has finished yet", Is.EXPECTED)
 DURABLE_INPUTS_MISSING: Final = _reason(
     "DurableInputsMissing",
     "drift cannot be checked because the inputs of the last apply are missing",
+    Is.BAD_WHILE_UNKNOWN,
     ends="an apply stores the inputs again",
 )
 
@@ -450,10 +503,13 @@ DRIFT_REPORTED: Final = _reason(
     details="The drift action is Report, so the controller does not correct it.",
 )
 DRIFT_PENDING: Final = _reason(
-    "DriftPending", "drift was detected, and an apply to correct it is pending", ends="the apply succeeds"
+    "DriftPending",
+    "drift was detected, and an apply to correct it is pending",
+    Is.TRANSIENT,
+    ends="the apply succeeds",
 )
 DRIFT_REMEDIATING: Final = _reason(
-    "DriftRemediating", "drift is being remediated", ends="the running apply finishes"
+    "DriftRemediating", "drift is being remediated", Is.TRANSIENT, ends="the running apply finishes"
 )
 NO_DRIFT: Final = _reason("NoDrift", "no drift was detected")
 
@@ -461,9 +517,10 @@ _reason = REASONS.section("DeletionBlocked")
 DEPENDENTS_EXIST: Final = _reason(
     "DependentsExist",
     "waiting for the cluster's machines and pools to be deleted",
+    Is.TRANSIENT,
     ends="all machines and pools are deleted (checked every 30 seconds)",
 )
-NOT_BLOCKED: Final = _reason("NotBlocked", "no machine or pool blocks the deletion")
+NOT_BLOCKED: Final = _reason("NotBlocked", "no machine or pool blocks the deletion", Is.EXPECTED)
 
 _reason = REASONS.section("EndpointAvailable")
 ENDPOINT_AVAILABLE: Final = _reason("EndpointAvailable", "the control plane endpoint is set")
@@ -475,6 +532,7 @@ ENDPOINT_CHANGED: Final = _reason(
 WAITING_FOR_ENDPOINT: Final = _reason(
     "WaitingForEndpoint",
     "the control plane has no endpoint",
+    Is.TRANSIENT,
     ends="the TerraformCluster, the Cluster or the module's output provides an endpoint",
 )
 
@@ -482,7 +540,9 @@ _reason = REASONS.section("AutoscalingActive")
 REPLICAS_MANAGED_BY_MODULE: Final = _reason(
     "ReplicasManagedByModule", "the module's autoscaling determines the number of replicas"
 )
-AUTOSCALING_DISABLED: Final = _reason("AutoscalingDisabled", "the module does not autoscale the pool")
+AUTOSCALING_DISABLED: Final = _reason(
+    "AutoscalingDisabled", "the module does not autoscale the pool", Is.EXPECTED
+)
 AUTOSCALING_ANNOTATIONS_INVALID: Final = _reason(
     "AutoscalingAnnotationsInvalid",
     "the autoscaler annotations on the MachinePool are invalid",
@@ -497,17 +557,20 @@ MEMBERS_READY: Final = _reason("MembersReady", "the pool has the desired members
 MEMBER_NOT_READY: Final = _reason(
     "MemberNotReady",
     "a member has no instance, or its Node has not been Ready for minReadySeconds",
+    Is.EXPECTED,
     ends="the Node becomes Ready, or a MachineHealthCheck or a user deletes the member's Machine",
 )
 MEMBER_DRAINING: Final = _reason(
     "MemberDraining",
     "a member is being removed, and its instance is kept until its Node is drained",
+    Is.EXPECTED,
     ends="Cluster API has drained the Node. To skip the drain, give the Machine the annotation "
     "machine.cluster.x-k8s.io/exclude-node-draining",
 )
 MEMBER_DESTROYING: Final = _reason(
     "MemberDestroying",
     "a member was drained, and its instance is not destroyed yet",
+    Is.EXPECTED,
     ends="the pool's next apply succeeds",
 )
 MEMBER_DELETION_HELD: Final = _reason(
@@ -533,22 +596,22 @@ NOT_PAUSED: Final = _reason("NotPaused", "the object is not paused")
 LEFT_BEHIND: Final = _reason(
     "LeftBehind",
     "the owner was deleted while the Cluster was paused, as in `clusterctl move`; no destroy starts",
+    Is.SIDE_EFFECT,
 )
 CRD_DELETED: Final = _reason(
     "CRDDeleted",
     "a CRD of CAPTF or Cluster API was deleted, which may have deleted the object; no destroy starts",
+    Is.SIDE_EFFECT,
 )
 STALE_OWNER_REFERENCE: Final = _reason(
     "StaleOwnerReference",
     "the object was garbage collected after a restore with an outdated owner UID; no destroy starts",
+    Is.SIDE_EFFECT,
 )
 
-SIDE_EFFECTS: Final = frozenset({LEFT_BEHIND, CRD_DELETED, STALE_OWNER_REFERENCE})
-"""Reasons of Paused for a deletion that a move, an uninstall or a restore may have caused. No destroy starts."""
-
 _reason = REASONS.section("Deleting")
-DELETING: Final = _reason("Deleting", "the object is being deleted")
-NOT_DELETING: Final = _reason("NotDeleting", "the object is not being deleted")
+DELETING: Final = _reason("Deleting", "the object is being deleted", Is.EXPECTED)
+NOT_DELETING: Final = _reason("NotDeleting", "the object is not being deleted", Is.EXPECTED)
 
 _reason = REASONS.section("CapacityResolved, VariablesValid")
 CAPACITY_RESOLVED: Final = _reason("CapacityResolved", "the capacity is published in status.capacity")
@@ -575,6 +638,12 @@ PLAN_NOT_APPROVED: Final = _reason("NotApproved", "the plan was never approved")
 PLAN_APPROVAL_IGNORED: Final = _reason(
     "ApprovalIgnored", "the plan was approved, but it was superseded and will not be applied"
 )
+
+WAITS: Final = REASONS.that(Is.JOB_WAIT)
+STOPPED_STARTS: Final = REASONS.that(Is.STOPPED_START)
+APPROVAL_WAITS: Final = REASONS.that(Is.APPROVAL_WAIT)
+STATE_HOLDS: Final = REASONS.that(Is.HOLD)
+SIDE_EFFECTS: Final = REASONS.that(Is.SIDE_EFFECT)
 
 _event = EVENTS.section("Events")
 EVENT_RESUMED: Final = _event("Resumed", "The object is no longer paused.", type="Normal")

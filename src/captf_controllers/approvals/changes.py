@@ -16,7 +16,7 @@ from typing import Literal
 
 import msgspec
 
-from captf_controllers.api import names, storage_keys
+from captf_controllers.api import names, reasons, storage_keys
 from captf_controllers.api.cluster import ApplyPolicy
 from captf_controllers.api.plan import PlanPhase, PlanReason, PlanSummary, plan_counts
 from captf_controllers.approvals.plans import PlanView, approve_command
@@ -36,7 +36,7 @@ class PhaseTransition:
 
     plan: PlanView
     phase: PlanPhase
-    event: Literal["", "PlanApproved", "PlanChanged", "PlanSuperseded"] = ""
+    event: Literal["", reasons.EVENT_PLAN_APPROVED, "PlanChanged", reasons.EVENT_PLAN_SUPERSEDED] = ""
     warning: bool = False
     note: str = ""
 
@@ -119,7 +119,10 @@ def new_approvals(plans: Sequence[PlanView]) -> list[PhaseTransition]:
     """Return a change to Approved for each plan whose approval has not been recorded yet."""
     return [
         PhaseTransition(
-            plan, "Approved", "PlanApproved", note=f"Plan {plan.name} was approved by {plan.approved_by}"
+            plan,
+            "Approved",
+            reasons.EVENT_PLAN_APPROVED,
+            note=f"Plan {plan.name} was approved by {plan.approved_by}",
         )
         for plan in plans
         if plan.phase == "Approved" and plan.recorded != "Approved"
@@ -191,7 +194,9 @@ def _supersede(plan: PlanView, why: str) -> PhaseTransition:
     note = f"Plan {plan.name} is superseded: {why}"
     if plan.approved:
         note += "; its approval is ignored"
-    return PhaseTransition(plan, "Superseded", "PlanSuperseded", warning=plan.approved, note=note)
+    return PhaseTransition(
+        plan, "Superseded", reasons.EVENT_PLAN_SUPERSEDED, warning=plan.approved, note=note
+    )
 
 
 def is_superseded(job: FinishedJob, target: str, plans: Sequence[PlanView]) -> bool:

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import cast
 
 from captf_controllers.api import conditions as types
-from captf_controllers.api import labels, names
+from captf_controllers.api import labels, names, reasons
 from captf_controllers.api.definitions import to_object
 from captf_controllers.api.kinds import API_VERSION, TERRAFORM_PLAN
 from captf_controllers.api.owner import Owner
@@ -32,11 +32,11 @@ KEPT_TERMINAL = 10
 
 #: The (status, reason) pairs of a plan's `Ready` and `Approved` conditions in each phase.
 _CONDITIONS: dict[PlanPhase, tuple[tuple[types.Status, str], tuple[types.Status, str]]] = {
-    "Pending": ((types.TRUE, "Pending"), (types.FALSE, "Pending")),
-    "Approved": ((types.TRUE, "Approved"), (types.TRUE, "Approved")),
-    "Applied": ((types.TRUE, "Applied"), (types.TRUE, "Approved")),
-    "Failed": ((types.FALSE, "Failed"), (types.TRUE, "Approved")),
-    "Superseded": ((types.FALSE, "Superseded"), (types.FALSE, "NotApproved")),
+    "Pending": ((types.TRUE, reasons.PLAN_PENDING), (types.FALSE, reasons.PLAN_PENDING)),
+    "Approved": ((types.TRUE, reasons.PLAN_APPROVED), (types.TRUE, reasons.PLAN_APPROVED)),
+    "Applied": ((types.TRUE, reasons.PLAN_APPLIED), (types.TRUE, reasons.PLAN_APPROVED)),
+    "Failed": ((types.FALSE, reasons.PLAN_FAILED), (types.TRUE, reasons.PLAN_APPROVED)),
+    "Superseded": ((types.FALSE, reasons.PLAN_SUPERSEDED), (types.FALSE, reasons.PLAN_NOT_APPROVED)),
 }
 #: The condition with which kstatus recognizes an unfinished or failed plan.
 _PROGRESS: dict[PlanPhase, str] = {
@@ -123,7 +123,7 @@ def _write_status(client: Verbs, stored: Object, plan: PlanView, phase: PlanPhas
     """Replace a plan's status with the phase and the conditions that follow from it."""
     ready, approved = _CONDITIONS[phase]
     if phase == "Superseded" and plan.approved:
-        approved = (types.FALSE, "ApprovalIgnored")
+        approved = (types.FALSE, reasons.PLAN_APPROVAL_IGNORED)
     conditions = Conditions().set(types.READY, *ready, now=now).set(types.APPROVED, *approved, now=now)
     if progress := _PROGRESS.get(phase):
         conditions = conditions.set(progress, types.TRUE, phase, now=now)

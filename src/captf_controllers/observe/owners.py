@@ -14,6 +14,7 @@ from functools import partial
 from captf_controllers import delays
 from captf_controllers.api import reasons
 from captf_controllers.api.annotations import RESCUED_FROM
+from captf_controllers.api.catalog import Is
 from captf_controllers.api.commands import kubectl
 from captf_controllers.api.kinds import CLUSTER, GROUP, OWNER_KINDS, TERRAFORM_CLUSTER
 from captf_controllers.api.labels import CLUSTER_NAME
@@ -35,16 +36,7 @@ from captf_runtime.objects import (
 )
 
 #: The reasons that `Owners.gate` can have.
-GATE_REASONS = frozenset(
-    {
-        reasons.WAITING_FOR_OWNER,
-        reasons.WAITING_FOR_OWNER_MACHINE,
-        reasons.WAITING_FOR_OWNER_MACHINE_POOL,
-        reasons.OWNER_NOT_FOUND,
-        reasons.OWNER_MISMATCH,
-        reasons.CLUSTER_NOT_TERRAFORM,
-    }
-)
+GATE_REASONS = reasons.REASONS.that(Is.OWNER_GATE)
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ import msgspec
 
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
+from captf_controllers.api.catalog import Is
 from captf_controllers.api.conditions import FALSE, TRUE, UNKNOWN, Status
 from captf_controllers.status.observation import Observation
 from captf_runtime.resources.conditions import Condition
@@ -82,16 +83,7 @@ _BEFORE_PROVISIONING: Final = (
 )
 _AFTER_PROVISIONING: Final = (types.INFRASTRUCTURE_HEALTHY, types.DELETING)
 _POOL_AFTER_PROVISIONING: Final = (types.INFRASTRUCTURE_HEALTHY, types.APPLY_JOB_SUCCEEDED, types.DELETING)
-#: Reasons that only report that nothing has happened yet. They are shown only if there is no other problem.
-CONSEQUENCES: Final = frozenset(
-    {
-        reasons.NO_APPLY_YET,
-        reasons.STATE_NOT_FOUND,
-        reasons.OUTPUTS_PENDING,
-        reasons.PROVISIONING,
-        reasons.WAITING_FOR_PROVISIONING,
-    }
-)
+CONSEQUENCES: Final = reasons.REASONS.that(Is.CONSEQUENCE)
 _UNREADABLE_STATE: Final = reasons.STATE_HOLDS - {reasons.APPLY_OUTCOME_UNKNOWN}
 
 

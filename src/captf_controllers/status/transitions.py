@@ -13,6 +13,7 @@ from typing import Final
 
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
+from captf_controllers.api.catalog import Is
 from captf_controllers.api.workspace import Condition
 from captf_controllers.status.conditions import MESSAGE_LENGTH, changed
 from captf_controllers.status.events import EventType
@@ -23,48 +24,14 @@ _TYPES_WITHOUT_EVENTS: Final = frozenset(
     {types.READY, types.RECONCILING, types.STALLED, types.INPUTS_APPLIED, types.DELETING}
 )
 _JOB_TYPES: Final = frozenset({types.APPLY_JOB_SUCCEEDED, types.DRIFT_JOB_SUCCEEDED})
-_UNHEALTHY: Final = frozenset(
-    {"InstanceUnhealthy", "InstanceDegraded", "InstanceStopped", "InstanceTerminated"}
-)
 _FALSE_EVENTS: Final = {
     types.STATE_READABLE: reasons.EVENT_STATE_UNREADABLE,
-    types.OUTPUTS_VALID: "OutputsInvalid",
-    types.IDENTITY_ALLOWED: "IdentityNotAllowed",
+    types.OUTPUTS_VALID: reasons.OUTPUTS_INVALID,
+    types.IDENTITY_ALLOWED: reasons.IDENTITY_NOT_ALLOWED,
 }
-_STATE_EVENTS: Final = {
-    "StateLost": "StateLost",
-    "ApplyOutcomeUnknown": "StateLost",
-    "StateLocked": "StateLocked",
-    "RetainedStateFound": "RetainedStateFound",
-}
-_BAD_WHILE_UNKNOWN: Final = frozenset({"IdentityCheckFailed", "HealthUnknown", "DurableInputsMissing"})
-_INFORMATIONAL: Final = reasons.WAITS | {
-    "ReadyUnknown",
-    "WaitingForOwner",
-    "WaitingForOwnerMachine",
-    "WaitingForOwnerMachinePool",
-    "WaitingForClusterInfrastructure",
-    "WaitingForClusterExports",
-    "WaitingForBootstrapData",
-    "MirrorPending",
-    "NoApplyYet",
-    "StateNotFound",
-    "OutputsPending",
-    "Provisioning",
-    "InstancePending",
-    "WaitingForProvisioning",
-    "DriftNotChecked",
-    "DriftJobRunning",
-    "NotBlocked",
-    "PlanAwaitingApproval",
-    "PlanChanged",
-    "AutoscalingDisabled",
-    reasons.MEMBER_NOT_READY,
-    reasons.MEMBER_DRAINING,
-    reasons.MEMBER_DESTROYING,
-    "NotDeleting",
-    "Deleting",
-}
+_OWN_EVENTS: Final = {name: entry.event for name, entry in reasons.REASONS.items() if entry.event}
+_BAD_WHILE_UNKNOWN: Final = reasons.REASONS.that(Is.BAD_WHILE_UNKNOWN)
+_INFORMATIONAL: Final = reasons.REASONS.that(Is.EXPECTED, Is.CONSEQUENCE, Is.JOB_WAIT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +96,8 @@ def _event(before: Observation | None, now: Observation, finished: Collection[st
     if now.type == types.INFRASTRUCTURE_HEALTHY:
         return _health(before, now)
     if now.type in _FALSE_EVENTS and now.status == types.FALSE:
-        reason = _STATE_EVENTS.get(now.reason) or _FALSE_EVENTS[now.type]
+        own = _OWN_EVENTS.get(now.reason) if now.type == types.STATE_READABLE else None
+        reason = own or _FALSE_EVENTS[now.type]
         return (
             EventSpec("Warning", reason, condition_note(now)) if _changed_or_reworded(before, now) else None
         )
@@ -204,6 +172,6 @@ def _health(before: Observation | None, now: Observation) -> EventSpec | None:
         return None
     if now.status == types.TRUE and is_abnormal(before):
         return EventSpec("Normal", reasons.EVENT_INSTANCE_HEALTHY, condition_note(now))
-    if now.status == types.FALSE and now.reason in _UNHEALTHY:
-        return EventSpec("Warning", "InstanceUnhealthy", condition_note(now))
+    if now.status == types.FALSE and now.reason in _OWN_EVENTS:
+        return EventSpec("Warning", _OWN_EVENTS[now.reason], condition_note(now))
     return _default(before, now)

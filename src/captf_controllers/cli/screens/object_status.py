@@ -14,6 +14,7 @@ import msgspec
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
+from captf_controllers.api.catalog import Is
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.workspace import Condition, WorkspaceStatus
 from captf_controllers.cli.problems import problem_conditions
@@ -37,19 +38,8 @@ STATES: Final[dict[State, Tone]] = {
 }
 URGENCY: Final = {state: place for place, state in enumerate(STATES)}
 
-_RETRIED: Final = {
-    reasons.APPLY_FAILED,
-    reasons.DESTROY_FAILED,
-    reasons.JOB_DEADLINE_EXCEEDED,
-    reasons.DRIFT_JOB_FAILED,
-    reasons.DRIFT_JOB_DEADLINE_EXCEEDED,
-}
-_TRANSIENT: Final = {
-    reasons.DEPENDENTS_EXIST,
-    reasons.DRIFT_PENDING,
-    reasons.DRIFT_REMEDIATING,
-    reasons.WAITING_FOR_ENDPOINT,
-}
+_RETRIED: Final = reasons.REASONS.that(Is.RETRIED)
+_TRANSIENT: Final = reasons.REASONS.that(Is.TRANSIENT)
 
 
 class ObjectStatus(msgspec.Struct, frozen=True, rename="camel"):
