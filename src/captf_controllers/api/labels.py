@@ -60,7 +60,7 @@ STATE_BACKUP_SUFFIX: Final = _label(
     "captf.io/state-backup-suffix", "The suffix of the state that the backup was taken from."
 )
 RETAINED_FROM_UID: Final = _label(
-    "captf.io/retained-from-uid", "The UID of the deleted object that retained the Secret."
+    "captf.io/retained-from-uid", "The UID of the deleted object that retained the Secret or IPAddressClaim."
 )
 
 VARIABLES: Final = _label(

@@ -132,9 +132,10 @@ def address_claim(machine: str, index: int) -> str:
     return bounded("captf-ip", str(index), machine)
 
 
-def address_anchor(machine: str) -> str:
-    """Return the name of the ConfigMap that protects a TerraformMachine's claims from the garbage collector."""
-    return bounded("captf-", "addresses", machine)
+def machine_of_claim(claim: str) -> str:
+    """Return the machine's name in a result of `address_claim`, or "" for another name. It may be truncated."""
+    found = re.fullmatch(r"captf-ip[0-9]+-(.+)", claim)
+    return found[1] if found else ""
 
 
 def per_run_secret(job: str) -> str:

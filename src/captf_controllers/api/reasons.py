@@ -96,6 +96,16 @@ WAITING_FOR_BOOTSTRAP_DATA: Final = _reason(
     Is.EXPECTED,
     ends="the bootstrap provider writes the Secret that the owner references",
 )
+WAITING_FOR_IP_ADDRESS: Final = _reason(
+    "WaitingForIPAddress",
+    "waiting for an address from spec.addressesFromPools",
+    ends="the IPAM provider gives the IPAddressClaim in the message an address",
+)
+IP_ADDRESS_LOST: Final = _reason(
+    "IPAddressLost",
+    "the address of an applied machine is no longer reserved",
+    ends="the IPAddress and its claim are restored, or the Machine is replaced",
+)
 VARIABLES_SOURCE_NOT_FOUND: Final = _reason(
     "VariablesSourceNotFound",
     "a source in spec.variablesFrom is missing or not labeled",

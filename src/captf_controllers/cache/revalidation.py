@@ -14,7 +14,8 @@ server, because only the current value is safe:
     a cluster's machines        a machine that is not cached would lose its network     observe.observer
     a namespace's objects       the sweep must see the objects of other managers        rbac.sweep
 
-The credentials check is the one exception to revalidation (see `read_cached`). It is repeated before a Job starts.
+Two checks are not revalidated (see `read_cached`): the credentials, which are checked again before a Job starts, and
+the address claims of a provisioned machine, which are only reported.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from captf_controllers.api import names
-from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
+from captf_controllers.api.kinds import IP_ADDRESS, IP_ADDRESS_CLAIM, TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.cache.contents import ContentCache
 from captf_controllers.cache.reads import Read, ReadSet, VersionLookup, Versions, versions_of
 from captf_runtime import objects
@@ -44,6 +45,8 @@ _CACHEABLE_KINDS = {
     objects.SERVICE_ACCOUNT,
     objects.ROLE_BINDING,
     TERRAFORM_CLUSTER_IDENTITY,
+    IP_ADDRESS_CLAIM,
+    IP_ADDRESS,
 }
 
 

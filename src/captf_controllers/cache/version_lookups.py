@@ -12,6 +12,7 @@ from captf_controllers.api import labels
 from captf_controllers.api.kinds import WORKLOAD_KINDS
 from captf_controllers.cache.reads import Read, Versions
 from captf_controllers.identity.sources import Source, SourceWatches
+from captf_controllers.ipam.watches import AddressWatches
 from captf_controllers.rbac.runner_access import BINDING
 from captf_runtime.cache import Cache, Informer, StoredObject
 from captf_runtime.cache.store import Store
@@ -91,11 +92,15 @@ class VersionInformers:
     def __init__(self, unwatched: Cache) -> None:
         self._unwatched = unwatched
         self._sources: SourceWatches | None = None
+        self._addresses: AddressWatches | None = None
         self._informers: dict[tuple[bool, Kind], list[Informer]] = {}
 
-    def register(self, main: Cache, variables: Cache, sources: SourceWatches, namespace: str) -> None:
+    def register(
+        self, main: Cache, variables: Cache, sources: SourceWatches, addresses: AddressWatches, namespace: str
+    ) -> None:
         """Add the informers. Call this after the controllers have requested theirs and before any has started."""
         self._sources = sources
+        self._addresses = addresses
         for kind, (by_label, by_field) in _UNWATCHED.items():
             self._unwatched.informer(
                 kind,
@@ -116,7 +121,8 @@ class VersionInformers:
     def all_informers(self) -> list[Informer]:
         """Return every informer of the manager."""
         covering = (found for (live, _), found in self._informers.items() if live)
-        return [*chain.from_iterable(covering), *(self._sources.informers if self._sources else ())]
+        on_demand = (watches.informers for watches in (self._sources, self._addresses) if watches)
+        return list(chain(*covering, *on_demand))
 
     def lookup(self, read: Read) -> Versions | None:
         """Return the versions that a read would find, or None unless all informers that cover it are healthy."""
@@ -135,7 +141,10 @@ class VersionInformers:
             source = self._sources.informer(Source(read.namespace, read.name))
             if source is not None:
                 return (source,)
-        return self._informers.get((read.live, read.kind), ())
+        if informers := self._informers.get((read.live, read.kind)):
+            return informers
+        ipam = self._addresses.informer(read.kind) if self._addresses else None
+        return () if ipam is None else (ipam,)
 
     def run(self, stop: threading.Event) -> None:
         """Run the additional informers until `stop` is set."""

@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
 
 import msgspec
 
+from captf_controllers import delays
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.kinds import MACHINE, TERRAFORM_MACHINE
 from captf_controllers.api.machine import TerraformMachineSpec, TerraformMachineStatus
 from captf_controllers.api.workspace import WorkspaceStatus
+from captf_controllers.inputs.build import InputsRequest
+from captf_controllers.inputs.gate import Gate
+from captf_controllers.ipam.claims import ensure_addresses
+from captf_controllers.ipam.needs import needs_of
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.observe.node_health import unhealthy_node
 from captf_controllers.reconcile.remediation import (
@@ -19,6 +26,7 @@ from captf_controllers.reconcile.remediation import (
     annotate_machine,
     remediation_annotations,
 )
+from captf_controllers.reconcile.results import Children
 from captf_controllers.reconcile.scope import Adapter, Publication, Scope
 from captf_controllers.state.outputs import OutputFacts, OutputsResult, health_observation
 from captf_controllers.status.observation import Observation
@@ -80,6 +88,25 @@ class MachineAdapter(Adapter):
             "considered terminated"
         )
         return Observation(type_, types.UNKNOWN, reasons.PROVIDER_ID_MISSING, message)
+
+    def reconcile_children(self, scope: Scope) -> Children:
+        """Claim the addresses of a new machine, or check that those of an applied machine are still reserved."""
+        needs = [] if scope.retained_by else needs_of(scope)
+        may_claim = not scope.deleting and scope.hold is None and scope.owners.cluster is not None
+        if not needs or not (may_claim or needs[0].in_use):
+            return Children()
+        ensure = partial(ensure_addresses, scope.client, scope.obj, scope.cluster_name, needs)
+        # A provisioned machine only reports the result, so its reads need no revalidation.
+        addresses = (scope.client.read_cached(ensure) if scope.provisioned else None) or ensure()
+        # Poll, because a new permission or CRD triggers no watch event.
+        return Children(
+            addresses=addresses, requeue_after=delays.GATE if isinstance(addresses, Gate) else 0.0
+        )
+
+    def complete_inputs(self, scope: Scope, request: InputsRequest) -> InputsRequest:
+        # The inputs are also built while a Job is pending, and `reconcile_children` has not run in that case.
+        addresses = scope.children.addresses or self.reconcile_children(scope).addresses
+        return replace(request, addresses=addresses or ())
 
     def status_after_sample(self, status: WorkspaceStatus, health: Observation) -> Mapping[str, object]:
         if health.reason == reasons.HEALTHY:

@@ -1,4 +1,4 @@
-"""Delete or retain the Secrets and Leases that CAPTF stores for an object.
+"""Delete or retain the Secrets, Leases and IPAddressClaims that CAPTF stores for an object.
 
 The cleanup is idempotent. Every step ignores objects that are already deleted, and any other error ends the reconcile
 with the finalizer still set, so the cleanup can be repeated after a crash at any point. Secrets are deleted one at a
@@ -20,6 +20,8 @@ from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.labels import MOVE, RETAINED_FROM_UID
 from captf_controllers.api.owner import Owner
 from captf_controllers.deletion.decision import Cleanup, CleanupMode
+from captf_controllers.ipam.claims import keep_claims, release_claims
+from captf_controllers.ipam.needs import Need
 from captf_controllers.jobs.leases import Leases, LiveLease
 from captf_controllers.observe import messages
 from captf_controllers.observe.evidence import Facts, record_names, retained_by
@@ -28,7 +30,7 @@ from captf_controllers.state.backups import backup_chunks
 from captf_controllers.state.ownership import repair_owners
 from captf_controllers.state.protection import discard, unprotect
 from captf_controllers.status.transitions import EventSpec
-from captf_runtime.client.errors import NotFound
+from captf_runtime.client.errors import Forbidden, NotFound
 from captf_runtime.client.patches import patch_object
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (
@@ -44,7 +46,7 @@ from captf_runtime.objects import (
 )
 
 
-def clean_up(leases: Leases, mode: CleanupMode) -> KeptSecrets | LiveLease:
+def clean_up(leases: Leases, mode: CleanupMode, addresses: Sequence[Need]) -> KeptSecrets | LiveLease:
     """Delete or retain the object's Secrets as ``mode`` requests, delete its Leases, and return the retained Secrets.
 
     If a Job of the object still holds the run lease, it may still write the state. In that case nothing is changed and
@@ -53,6 +55,7 @@ def clean_up(leases: Leases, mode: CleanupMode) -> KeptSecrets | LiveLease:
     client, owner, kept = leases.client, leases.owner, KeptSecrets()
     if lease := leases.live():
         return lease
+    clean_up_claims(client, owner, mode, addresses)  # First, because the stored inputs list the addresses.
     if mode == "retained":
         kept = _retain(client, owner)
     elif mode != "released":
@@ -60,6 +63,21 @@ def clean_up(leases: Leases, mode: CleanupMode) -> KeptSecrets | LiveLease:
     discard(client, owner.namespace, names.plan_key_secret(owner.kind, owner.name))
     leases.delete_all()
     return kept
+
+
+def clean_up_claims(client: Verbs, owner: Owner, mode: CleanupMode, addresses: Sequence[Need]) -> None:
+    """Release the addresses of a machine that was destroyed or has created nothing, and keep all others.
+
+    The permissions for claims are optional. Their absence blocks only the cleanup after a destroy.
+    """
+    try:
+        if mode in ("destroyed", "no-state"):
+            release_claims(client, owner, addresses)
+        elif mode != "released":
+            keep_claims(client, owner, addresses)
+    except Forbidden:
+        if mode == "destroyed":
+            raise
 
 
 def _remove(client: Verbs, owner: Owner) -> None:

@@ -1,13 +1,13 @@
 """Reads the dependencies of an object and builds its current module inputs, rendered files and hashes.
 
-Dependencies are checked in a fixed order: owners, cluster infrastructure, cluster exports, bootstrap data, variables.
-The first one that is not ready ends the build with a `Gate`. An object that waits for its cluster therefore costs only
-one or two requests.
+Dependencies are checked in a fixed order: owners, cluster infrastructure, cluster exports, bootstrap data, variables,
+addresses. The first one that is not ready ends the build with a `Gate`. An object that waits for its cluster therefore
+costs only one or two requests.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, TypeVar, cast
@@ -66,6 +66,7 @@ class InputsRequest:
         access: the identity and Job environment of a cluster or pool as one string, or "" to omit them from the hashes.
         access_changed: whether the infrastructure was applied with a different identity or Job environment.
         members: the input `captf_members` of a pool with `spec.machinePoolMachines`, or the reason why it is unknown.
+        addresses: the input `captf_addresses` of a machine, or the reason why it is incomplete.
     """
 
     obj: Object = field(repr=False)
@@ -81,6 +82,7 @@ class InputsRequest:
     access: str = ""
     access_changed: bool = False
     members: Mapping[str, Json] | Gate | None = None
+    addresses: Sequence[Json] | Gate = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,7 +248,12 @@ def _build_for_machine_or_pool(
     variables = _unless_gated(_read_variables(client, request, owner))
     if role == "machine":
         inputs = machine_inputs(
-            request.obj, cluster, parent, exports=from_cluster.exports, bootstrap=bootstrap
+            request.obj,
+            cluster,
+            parent,
+            exports=from_cluster.exports,
+            bootstrap=bootstrap,
+            addresses=_unless_gated(request.addresses),
         )
         return _render_and_hash(request, role, inputs, variables)
     inputs = pool_inputs(

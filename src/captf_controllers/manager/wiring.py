@@ -14,7 +14,7 @@ from typing import Any
 
 from captf_controllers import __version__
 from captf_controllers.api import names
-from captf_controllers.api.kinds import WORKLOAD_KINDS
+from captf_controllers.api.kinds import TERRAFORM_MACHINE, WORKLOAD_KINDS
 from captf_controllers.cache.rollback import RollbackDetector
 from captf_controllers.cache.version_lookups import VersionInformers
 from captf_controllers.controllers.job_exit import job_exit_controller
@@ -31,6 +31,7 @@ from captf_controllers.controllers.setup import (
     workload_controllers,
 )
 from captf_controllers.images.registry import Registry
+from captf_controllers.ipam.watches import AddressWatches
 from captf_controllers.jobs.podspec import CP_PATH, RUNNER_PATH
 from captf_controllers.jobs.slots import JobSlots
 from captf_controllers.manager.build_info import CONTRACT, commit
@@ -214,7 +215,10 @@ def build_manager(options: ManagerOptions, *, clock: Clock = SYSTEM_CLOCK) -> Ma
     manager.add(job_exit_controller(env, caches, pods))
     sources = source_watches(env, client, caches, identities, workloads)
     manager.add(sources, name="identity-sources")
-    versions.register(caches.main, caches.variables, sources, caches.namespace)
+    machines = next(controller for controller in workloads if controller.kind == TERRAFORM_MACHINE)
+    addresses = AddressWatches(client, caches.namespace, machines.enqueue, clock)
+    manager.add(addresses, name="address-watches")
+    versions.register(caches.main, caches.variables, sources, addresses, caches.namespace)
     manager.add(versions, name="version-informers")
     manager.add(copy_controller(env, caches, versions))
     rollbacks = RollbackDetector(

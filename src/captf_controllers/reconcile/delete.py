@@ -24,6 +24,7 @@ from captf_controllers.deletion.decision import (
 )
 from captf_controllers.identity.credentials import Credentials, leave_mirror
 from captf_controllers.identity.mirror import MirrorResult
+from captf_controllers.ipam.needs import needs_of
 from captf_controllers.ledger import transitions
 from captf_controllers.observe import observer
 from captf_controllers.observe.config import EffectiveConfig
@@ -158,7 +159,7 @@ def _clean_up(scope: Scope, facts: Facts, step: Cleanup) -> Outcome:
             "the object is abandoned and its state backups are deleted; the state cannot be restored afterwards",
             backups=len(backups),
         )
-    result = clean_up(scope.leases, step.mode)
+    result = clean_up(scope.leases, step.mode, needs_of(scope))
     if not isinstance(result, KeptSecrets):
         scope.deletion.lease_holder = result.holder
         return Outcome(delays.LAG)

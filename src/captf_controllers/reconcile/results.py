@@ -17,6 +17,7 @@ from captf_controllers.approvals.plans import PlanView
 from captf_controllers.deletion.decision import Start
 from captf_controllers.identity.credentials import Credentials
 from captf_controllers.inputs.build import Inputs, InputsResult
+from captf_controllers.inputs.gate import Gate
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.leases import LiveLease
 from captf_controllers.jobs.outcomes import FinishedJob
@@ -126,6 +127,8 @@ class Children:
     condition: Observation | None = None
     #: The children by name, if the phase read them and changed none.
     unchanged: dict[str, Object] | None = None
+    #: The addresses of a machine's claims, or the reason why one is missing. None if no claim was read.
+    addresses: Sequence[Object] | Gate | None = None
     #: A child waits for an apply, even if the inputs equal those of the state.
     apply_due: bool = False
     #: Seconds until the phase must run again, or 0 if only a change can give it work.

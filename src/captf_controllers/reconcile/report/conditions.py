@@ -19,6 +19,7 @@ from captf_controllers.api.kinds import CLUSTER
 from captf_controllers.approvals import changes
 from captf_controllers.approvals.plans import PlanView, live_plan
 from captf_controllers.inputs.build import Inputs
+from captf_controllers.inputs.gate import Gate
 from captf_controllers.jobs import summaries
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.operations import condition_type
@@ -414,13 +415,17 @@ def _withdrawn(current: MaybeCondition, status: types.Status) -> MaybeCondition:
 
 
 def _dependencies_ready(results: Results, current: MaybeCondition) -> MaybeCondition:
-    """Report the first dependency that is missing. A reconcile that builds no inputs checks only the owners."""
+    """Report the first dependency that is missing. Without inputs to build, only the owners and addresses count."""
     if results.normal.inputs is not None:
         return results.normal.inputs.dependencies()
+    if (addresses := results.children.addresses) is not None:
+        return Inputs(None, addresses if isinstance(addresses, Gate) else None).dependencies()
     if results.owners.gate is not None:
         return results.owners.gate.observation() if results.preflight.skip_reason else current
+    if current is not None and current.reason in (reasons.WAITING_FOR_IP_ADDRESS, reasons.IP_ADDRESS_LOST):
+        return current  # This reconcile has not read the claims.
     if current is not None and results.provisioned and not results.mutable:
-        # A provisioned machine never builds its inputs again, so its owners are its only dependencies.
+        # A provisioned machine never builds its inputs again, so its owners are its only other dependencies.
         return Inputs(None, None).dependencies()
     return None if current is not None and current.reason in GATE_REASONS else current
 
