@@ -22,6 +22,7 @@ from captf_controllers.authoring.constraints import variables_schema
 from captf_controllers.authoring.contents import copy_module
 from captf_controllers.authoring.findings import Rule, unsuppressed
 from captf_controllers.authoring.image import Layout
+from captf_controllers.authoring.lock_file import locked_versions
 from captf_controllers.authoring.portability import portability_findings
 from captf_controllers.authoring.providers import (
     copy_providers,
@@ -127,7 +128,7 @@ class _Build:
         labels = {CONTRACT_LABEL: CONTRACT, ROLE_LABEL: options.role, **options.labels}
         if not module.unparsed:  # An incomplete schema would make the manager reject valid variables.
             labels[SCHEMA_LABEL] = json.dumps(schema, separators=(",", ":"))
-        self._reporter.note("Compressing the layers")
+        self._reporter.note("Writing the layers")
         images = [
             self._layout.add_image(
                 architecture,
@@ -206,9 +207,17 @@ class _Build:
     def _pack_providers(self, architecture: str, base: BaseImage | None) -> None:
         options, target = self._options, self._providers(architecture)
         if options.providers:
-            local = self._runtime.local
-            needed = required_providers(local, self._module) if local else None
-            binaries = copy_providers(options.providers, target, architecture, needed)
+            try:
+                needed = required_providers(self._runtime, self._module)
+            except AuthoringError as error:
+                needed = None
+                self._reporter.note(
+                    f"Warning: packing all providers of the mirror, because the required ones are unknown: {error}"
+                )
+            versions = {
+                address: version.text for address, version in locked_versions(options.directory).items()
+            }
+            binaries = copy_providers(options.providers, target, architecture, needed, versions)
         else:
             binaries = install_providers(options.runtimes[architecture], self._module, target, architecture)
         for binary in binaries:

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import json
-import os
 import shutil
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from fnmatch import fnmatch
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 from captf_controllers.authoring import AuthoringError
+from captf_controllers.authoring.lock_file import LOCK_FILE
 from captf_controllers.authoring.source import CONFIGURATION_FILE, read_utf8
 
 # A working directory accumulates these files, and they often contain secrets.
@@ -25,7 +22,6 @@ _WORKING_FILES = (
     "*tfplan*",
     "crash.log",
 )
-LOCK_FILE = ".terraform.lock.hcl"
 
 
 def is_excluded_by_name(path: Path, include: Sequence[str], *, hidden: bool) -> bool:
@@ -79,19 +75,3 @@ def copy_module(
 
     copy(source, target, (source.resolve(),))
     return excluded
-
-
-@contextmanager
-def temporary_root(module: Path) -> Iterator[Path]:
-    """Create a root module that calls `module` as `module.role` and has a copy of its lock file.
-
-    Downloads run there, so that the runtime ignores the module's backend and tests as it does in a Job, and writes
-    nothing into the module.
-    """
-    with TemporaryDirectory() as scratch:
-        root = Path(scratch).resolve()
-        call = {"source": os.path.relpath(module.resolve(), root)}
-        (root / "main.tf.json").write_text(json.dumps({"module": {"role": call}}))
-        if (module / LOCK_FILE).exists():
-            (root / LOCK_FILE).write_bytes(read_utf8(module / LOCK_FILE))
-        yield root

@@ -44,6 +44,7 @@ class Rule(StrEnum):
     LITERAL_CREDENTIAL = "literal-credential"
     TOFU_FILE = "tofu-file"
     NEEDS_SHELL = "needs-shell"
+    LOCK_FILE = "lock-file"
     RUNTIME = "runtime"
 
 

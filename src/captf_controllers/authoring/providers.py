@@ -2,36 +2,42 @@
 
 from __future__ import annotations
 
+import glob
 import re
 import shutil
 import zipfile
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.binaries import Binary
-from captf_controllers.authoring.contents import LOCK_FILE, temporary_root
+from captf_controllers.authoring.download_root import download_root
+from captf_controllers.authoring.lock_file import LOCK_FILE
 from captf_controllers.authoring.runtime import Runtime
 
 
-def fetch_providers(runtime: Runtime, module: Path, data: Path) -> None:
-    """Download the providers for this machine to `data/providers`, using the lock file and the CLI configuration."""
-    with temporary_root(module) as root:
-        runtime.run(root, data, "init", "-input=false")
+def fetch_providers(runtime: Runtime, module: Path, data: Path, mirror: Path | None = None) -> None:
+    """Install the providers for this machine in `data/providers`, in the versions of the lock file.
+
+    They come from `mirror`, or else from the sources in the user's CLI configuration.
+    """
+    with download_root(runtime, module, data) as root:
+        root.run("init", "-input=false", *([f"-plugin-dir={mirror.absolute()}"] if mirror else []))
 
 
-def required_providers(runtime: Runtime, module: Path) -> set[str] | None:
+def required_providers(runtime: Runtime, module: Path) -> set[str]:
     """Return the addresses of the providers that a module and its called modules need, as `host/namespace/type`.
 
-    Return None if the runtime cannot load the module.
+    Raises:
+        AuthoringError: The runtime is not installed or cannot load the module.
     """
-    with temporary_root(module) as root:
+    if runtime.local is None:
+        raise AuthoringError(f"{runtime.command} is not installed on this machine.")
+    with download_root(runtime.local, module) as root:
         # With a lock file, `providers` fails until the locked providers are installed.
-        (root / LOCK_FILE).unlink(missing_ok=True)
-        environment = {"TF_DATA_DIR": str(root / "data")}
-        runtime.attempt(root, "get", environment=environment)
-        done = runtime.attempt(root, "providers", environment=environment)
-    return None if done.returncode else set(re.findall(r"provider\[([^]]+)]", done.stdout.lower()))
+        (root.directory / LOCK_FILE).unlink(missing_ok=True)
+        root.run("get")
+        return set(re.findall(r"provider\[([^]]+)]", root.run("providers").lower()))
 
 
 def install_providers(runtime: Runtime, module: Path, target: Path, architecture: str) -> list[Binary]:
@@ -40,31 +46,33 @@ def install_providers(runtime: Runtime, module: Path, target: Path, architecture
     Raises:
         AuthoringError: The download failed.
     """
-    with temporary_root(module) as root:
-        data = root / "data"
-        mirror = data / "providers"
+    if runtime.local is None:  # It must be the same product, because each has its own default registry.
+        raise AuthoringError(
+            f"{runtime.path} does not run on this machine. Install {runtime.command} to download the "
+            f"providers, or specify a mirror for linux_{architecture} with --providers."
+        )
+    with download_root(runtime.local, module) as root:
+        mirror = root.data / "providers"
         if runtime.runs_here:
-            fetch_providers(runtime, module, data)
-        elif runtime.local:  # It must be the same product, because each has its own default registry.
-            runtime.local.run(root, data, "get")
-            runtime.local.run(
-                root, data, "providers", "mirror", f"-platform=linux_{architecture}", str(mirror)
-            )
+            root.run("init", "-input=false")
         else:
-            raise AuthoringError(
-                f"{runtime.path} does not run on this machine. Install {runtime.command} to download the "
-                f"providers, or specify a mirror for linux_{architecture} with --providers."
-            )
+            root.run("get")
+            root.run("providers", "mirror", f"-platform=linux_{architecture}", str(mirror))
         return copy_providers(mirror, target, architecture)
 
 
 def copy_providers(
-    mirror: Path, target: Path, architecture: str, only: Collection[str] | None = None
+    mirror: Path,
+    target: Path,
+    architecture: str,
+    only: Collection[str] | None = None,
+    versions: Mapping[str, str] = {},
 ) -> list[Binary]:
     """Copy the providers for one architecture from a packed or unpacked mirror, and return their binaries.
 
     Args:
         only: The addresses of the providers to copy. None copies all.
+        versions: The locked version by address. All versions of the other providers are copied.
 
     Raises:
         AuthoringError: The directory is not a mirror, or a provider is damaged or missing for the architecture.
@@ -81,9 +89,11 @@ def copy_providers(
         address = provider.relative_to(mirror)
         if only is not None and address.as_posix().lower() not in only:
             continue
-        for directory in provider.glob(f"*/{platform}"):
+        locked = versions.get(address.as_posix().lower())
+        version = glob.escape(locked) if locked else "*"
+        for directory in provider.glob(f"{version}/{platform}"):
             shutil.copytree(directory, target / directory.relative_to(mirror))
-        for packed in provider.glob(f"terraform-provider-*_*_{platform}.zip"):
+        for packed in provider.glob(f"terraform-provider-*_{version}_{platform}.zip"):
             try:
                 with zipfile.ZipFile(packed) as archive:
                     archive.extractall(target / address / packed.name.split("_")[-3] / platform)
@@ -96,8 +106,9 @@ def copy_providers(
             for path in sorted(directory.glob("terraform-provider-*"))[:1]
         ]
         if {binary.architecture for binary in found} != {architecture}:
+            wanted = f" in version {locked}, which {LOCK_FILE} selects" if locked else ""
             raise AuthoringError(
-                f"The mirror has no {address} for {platform}. "
+                f"The mirror has no {address} for {platform}{wanted}. "
                 f"Run: terraform providers mirror -platform={platform} DIR"
             )
         for binary in found:

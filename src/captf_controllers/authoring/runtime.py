@@ -102,8 +102,8 @@ class Runtime:
             check=False,
         )
 
-    def run(self, directory: Path, data: Path, *arguments: str) -> None:
-        """Run a Terraform or OpenTofu command in a directory.
+    def run(self, directory: Path, data: Path, *arguments: str) -> str:
+        """Run a Terraform or OpenTofu command in a directory, and return its output.
 
         `data` is the directory that it uses instead of `.terraform`.
 
@@ -113,6 +113,7 @@ class Runtime:
         done = self.attempt(directory, *arguments, environment={"TF_DATA_DIR": str(data.absolute())})
         if done.returncode:
             raise AuthoringError(f"{self.path.name} {arguments[0]} failed:\n{done.stderr.strip()}")
+        return done.stdout
 
     def syntax_problem(self, text: bytes) -> SyntaxProblem | None:
         """Return the first syntax error that Terraform or OpenTofu finds in a configuration file, or None."""

@@ -88,11 +88,9 @@ def trial(
             for path in copy_module(source, copies[image], include=include, skip=folder):
                 _print(f"Excluded {path}")
             vendor_modules(copies[image], Runtime(runtime), include)
-            if providers:
-                mirrors[image].symlink_to(providers.absolute())
-            elif role in modules:
+            if role in modules:
                 _print(f"Installing the providers of {modules[role]}")
-                fetch_providers(Runtime(runtime), copies[image], folder / role)
+                fetch_providers(Runtime(runtime), copies[image], folder / role, providers)
             mirrors[image].mkdir(exist_ok=True)
         try:
             local_env = stack.enter_context(

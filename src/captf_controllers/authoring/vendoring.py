@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from captf_controllers.authoring import AuthoringError
-from captf_controllers.authoring.contents import copy_module, is_excluded_by_name, temporary_root
+from captf_controllers.authoring.contents import copy_module, is_excluded_by_name
+from captf_controllers.authoring.download_root import download_root
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import (
     called_directory,
@@ -69,12 +70,11 @@ def vendor_modules(directory: Path, runtime: Runtime, include: Sequence[str] = (
             f"{runtime.path} does not run on this machine. Install {runtime.command} to download the modules."
         )
     vendored = []
-    with temporary_root(directory) as root:
-        data = root / "data"
-        runtime.local.run(root, data, "get")
+    with download_root(runtime.local, directory) as root:
+        root.run("get")
         locations = {"role": directory}
         packages: dict[tuple[str, str], Path] = {}
-        for module in installed_modules(root, data)[1:]:
+        for module in installed_modules(root.directory, root.data)[1:]:
             caller_key, _, name = module.key.rpartition(".")
             path = module.key.removeprefix("role.")
             caller = locations[caller_key]
@@ -88,7 +88,7 @@ def vendor_modules(directory: Path, runtime: Runtime, include: Sequence[str] = (
                     )
                 continue
             if (module.source, module.version) not in packages:
-                package, target = data / "modules" / module.key, directory / VENDOR_DIRECTORY / path
+                package, target = root.data / "modules" / module.key, directory / VENDOR_DIRECTORY / path
                 _copy_package(package, target, include)
                 subdirectory = os.path.relpath(module.directory.resolve(), package.resolve())
                 packages[module.source, module.version] = called_directory(target, subdirectory)

@@ -14,6 +14,7 @@ from typing import Any
 from captf_controllers.api.kinds import Role
 from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.constraints import user_variables
+from captf_controllers.authoring.download_root import missing_arguments
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import Module, is_inside, is_local, references
 from captf_controllers.authoring.syntax import Node
@@ -40,7 +41,8 @@ def verify(runtime: Runtime, module: Module, providers: Path, role: Role) -> set
     """
     declared = user_variables(module, role)
     defaults = {name: default for name, block in declared.items() if (default := block.get("default"))}
-    passed = declared.keys() - defaults.keys()
+    # A module may rely on an optional input although it has a default, as in `var.captf_addresses[0]`.
+    passed = (declared.keys() - defaults.keys()) | (OPTIONAL_INPUTS[role].keys() & module.variables)
     with TemporaryDirectory() as scratch:
         job = _Job(runtime, Path(scratch), module.directory, role, passed)
         job.run("init", "-backend=false", "-input=false", f"-plugin-dir={providers.absolute()}")
@@ -49,21 +51,20 @@ def verify(runtime: Runtime, module: Module, providers: Path, role: Role) -> set
         failed = list(_failed_validations(module, errors, job))
         # A null default may also be rejected by a called module, or by a rule that compares two variables.
         unset = {name for name, default in defaults.items() if default.kind == "null"}
-        unset |= {name for name, _ in failed if name in defaults} | _missing_arguments(errors, role)
+        unset |= {name for name, _ in failed if name in defaults}
+        in_root = (error for error in errors if error.get("range", {}).get("filename") == MAIN_FILE)
+        unset |= _missing_arguments(" ".join(map(_describe, in_root)), role)
         if errors and unset - passed:
-            job.write_root(passed | unset)
+            job.pass_variables(unset)
             errors = job.validate()
         if errors:
             raise VerificationError(job.shown("\n".join(map(_describe, errors))))
     return {name for name, rule in failed if name in defaults and not _depends_on_others(name, rule)}
 
 
-def _missing_arguments(errors: list[dict[str, Any]], role: Role) -> set[str]:
+def _missing_arguments(errors: str, role: Role) -> set[str]:
     """Return the required variables that the parser does not know: those in unparsed blocks, and optional inputs."""
-    own = (error for error in errors if error.get("range", {}).get("filename") == MAIN_FILE)
-    named = re.findall(
-        r'The argument "([\w-]+)" is required', " ".join(error.get("detail", "") for error in own)
-    )
+    named = missing_arguments(errors)
     passable = {name for name in named if not variable_name_problem(role, name)}
     return passable | (OPTIONAL_INPUTS[role].keys() & named)
 
@@ -116,7 +117,8 @@ class _Job:
         self._root, self._data = self._base / "work/root", self._base / "work/data"
         self._root.mkdir(parents=True)
         shutil.copytree(module, self._base / "module")
-        self.write_root(variables)
+        self._passed: set[str] = set()
+        self.pass_variables(variables)
         # An empty CLI configuration disables the user's mirrors, plugin cache and development overrides.
         (self._base / "cli.tfrc").touch()
         self._environment = {name: "" for name in os.environ if name.startswith("TF_")} | {
@@ -125,16 +127,24 @@ class _Job:
             "TF_DATA_DIR": str(self._data),
         }
 
-    def write_root(self, variables: Collection[str]) -> None:
-        inputs = dict.fromkeys(contract_inputs(self._role, variables), "")
-        files = render(self._role, inputs, dict.fromkeys(name for name in variables if name not in inputs))
+    def pass_variables(self, variables: Collection[str]) -> None:
+        """Write the root module, which passes these variables in addition to the earlier ones."""
+        self._passed.update(variables)
+        inputs = dict.fromkeys(contract_inputs(self._role, self._passed), "")
+        files = render(self._role, inputs, dict.fromkeys(self._passed - inputs.keys()))
         main = json.loads(files.main)
         del main["terraform"]  # There is no cluster for the backend.
         (self._root / MAIN_FILE).write_text(json.dumps(main, indent=2))
 
     def run(self, *arguments: str) -> None:
         done = self._runtime.attempt(self._root, *arguments, environment=self._environment)
-        if done.returncode:
+        # Terraform 1.15 reports missing arguments when it loads the module. Other versions do so in `validate`.
+        if f"on {MAIN_FILE}" in done.stderr and (
+            missing := _missing_arguments(done.stderr, self._role) - self._passed
+        ):
+            self.pass_variables(missing)
+            self.run(*arguments)
+        elif done.returncode:
             raise VerificationError(self.shown(done.stderr.strip().removeprefix("Error: ")))
 
     def require_packed_modules(self) -> None:

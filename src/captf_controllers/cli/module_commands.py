@@ -99,6 +99,7 @@ def _find_problems(
     """Return the role and the findings. The role is None if syntax errors prevent its detection."""
     from captf_controllers.authoring.check import contract_findings, detect_role, syntax_findings
     from captf_controllers.authoring.findings import unsuppressed
+    from captf_controllers.authoring.lock_file import lock_findings
     from captf_controllers.authoring.portability import portability_findings
     from captf_controllers.authoring.runtime import Runtime
 
@@ -107,6 +108,8 @@ def _find_problems(
         role = role or detect_role(modules[0])
         found += contract_findings(modules, role)
         found += portability_findings(modules, tofu=runtime.is_tofu if runtime else None, shell=shell)
+        if runtime:
+            found += lock_findings(modules[0].directory, runtime.command)
     return role, unsuppressed(found, modules, ignored)
 
 

@@ -32,6 +32,7 @@ def workdir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, runtime: Runtime) -
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     monkeypatch.setenv("TF_CLI_CONFIG_FILE", str(tmp_path / "cli.tfrc"))
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.setenv("no_proxy", "*")
     shutil.copytree(REPOSITORY / "examples/modules/machine", "module")
     product = b"opentofu/opentofu" if runtime.is_tofu else b""

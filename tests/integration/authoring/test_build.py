@@ -105,7 +105,7 @@ def test_build_is_reproducible() -> None:
         ("--platform darwin/arm64", "must be linux/amd64"),
         ("--runtime ./arm64", "for the same platform"),
         ("--role cluster", "failed the check"),
-        ("--role cluster --no-check", "root module: "),
+        ("--role cluster --no-check", "Extraneous JSON object property"),
         ("--no-check", "requires --role"),
         ("--tag machine", "registry/repository:tag"),
         ("--base Debian", "must be an image reference"),
@@ -319,6 +319,17 @@ def test_providers_of_the_mirror_that_the_module_does_not_require_are_left_out()
     result = build("--providers mirror --no-verify")
     assert result.exit_code == 0, result.stderr
     assert [Path(name).name for name in image_files() if "providers" in name] == ["terraform-provider-toy"]
+
+
+def test_only_the_locked_version_of_a_mirrored_provider_is_packed() -> None:
+    lock = f'provider "{TOY}" {{\n  version = "%s"\n}}\n'
+    write_files(f"mirror/{TOY}", {"2.0.0/linux_arm64/terraform-provider-toy": stub_binary("arm64")})
+    for version in ("1.0.0", "2.0.0"):
+        write_files("module", {"toy.tf": NEEDS_TOY, ".terraform.lock.hcl": lock % version})
+        assert build("--providers mirror --no-verify").exit_code == 0
+        assert [Path(name).parts[-3] for name in image_files() if "providers" in name] == [version]
+    write_files("module", {".terraform.lock.hcl": lock % "1.5.0"})
+    assert "in version 1.5.0, which .terraform.lock.hcl selects" in build("--providers mirror").stderr
 
 
 def test_module_that_only_the_runtime_parses_is_built_without_a_schema() -> None:
