@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import gzip
 import hashlib
+import io
 import json
 import shutil
 import tarfile
@@ -16,6 +17,8 @@ from pathlib import Path
 from typing import Any
 
 from captf_controllers.api.images import split_reference
+from captf_controllers.authoring import layer_cache
+from captf_controllers.authoring.layer_cache import file_digest
 from captf_controllers.authoring.repository import Repository
 
 OCI = "application/vnd.oci.image."
@@ -102,7 +105,8 @@ class Layout:
         """Copy the layout to a directory, or to an archive if the name ends in `.tar`."""
         if output.suffix == ".tar":
             output.parent.mkdir(parents=True, exist_ok=True)
-            _write_archive(self.directory, output)
+            with output.open("wb") as file:
+                _write_archive(self.directory, file)
         else:
             (output / "manifest.json").unlink(
                 missing_ok=True
@@ -114,30 +118,46 @@ class Layout:
 
     def _add_layer(self, root: Path) -> tuple[Descriptor, str]:
         """Store a directory as a layer, and return its descriptor and the digest of the uncompressed archive."""
-        archive, draft = self.directory / "archive", self.directory / "draft"
-        _write_archive(root, archive)
-        with (
-            archive.open("rb") as source,
-            draft.open("wb") as file,
-            gzip.GzipFile("", "wb", 6, file, 0) as packed,
-        ):
-            shutil.copyfileobj(source, packed)
-        diff_id = _digest(archive)
-        archive.unlink()
-        return self._store(draft, f"{OCI}layer.v1.tar+gzip"), diff_id
+        draft = self.directory / "draft"
+        uncompressed = _HashingWriter()
+        _write_archive(root, uncompressed)
+        diff_id = f"sha256:{uncompressed.hash.hexdigest()}"
+        digest = layer_cache.restore(diff_id, draft)
+        if digest is None:
+            with draft.open("wb") as file, gzip.GzipFile("", "wb", 6, file, 0) as packed:
+                _write_archive(root, packed)
+            digest = file_digest(draft)
+            layer_cache.save(diff_id, digest, draft)
+        return self._store(draft, digest, f"{OCI}layer.v1.tar+gzip"), diff_id
 
     def _add_document(self, media_type: str, **document: Any) -> Descriptor:
         draft = self.directory / "draft"
         draft.write_text(json.dumps(document))
-        return self._store(draft, media_type)
+        return self._store(draft, file_digest(draft), media_type)
 
-    def _store(self, draft: Path, media_type: str) -> Descriptor:
-        digest, size = _digest(draft), draft.stat().st_size
+    def _store(self, draft: Path, digest: str, media_type: str) -> Descriptor:
+        size = draft.stat().st_size
         draft.replace(self.blob(digest))
         return {"mediaType": media_type, "digest": digest, "size": size}
 
 
-def _write_archive(directory: Path, target: Path) -> None:
+class _HashingWriter(io.BufferedIOBase):
+    """A file that keeps only the SHA-256 of the written data."""
+
+    def __init__(self) -> None:
+        self.hash = hashlib.sha256()
+        self._size = 0
+
+    def write(self, data: Any, /) -> int:
+        self.hash.update(data)
+        self._size += len(data)
+        return len(data)
+
+    def tell(self) -> int:
+        return self._size
+
+
+def _write_archive(directory: Path, target: io.BufferedIOBase) -> None:
     """Write the contents of a directory as a tar archive that every user can read."""
 
     def normalize(found: tarfile.TarInfo) -> tarfile.TarInfo:
@@ -145,14 +165,9 @@ def _write_archive(directory: Path, target: Path) -> None:
         entry.type, entry.size, entry.mode = found.type, found.size, 0o755 if found.mode & 0o100 else 0o644
         return entry
 
-    with tarfile.open(target, "w") as archive:
+    with tarfile.TarFile(fileobj=target, mode="w", copybufsize=1 << 20) as archive:
         for path in sorted(directory.iterdir()):
             archive.add(path, path.name, filter=normalize)
-
-
-def _digest(path: Path) -> str:
-    with path.open("rb") as file:
-        return f"sha256:{hashlib.file_digest(file, 'sha256').hexdigest()}"
 
 
 def _blob_path(digest: str) -> str:
