@@ -13,7 +13,9 @@ from difflib import get_close_matches
 from captf_controllers.api.kinds import Role
 from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.constraints import parse_type
+from captf_controllers.authoring.data_flow import carriers_of, uses
 from captf_controllers.authoring.findings import Finding, Rule
+from captf_controllers.authoring.paths import path_findings
 from captf_controllers.authoring.provider_ids import provider_id_findings
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import (
@@ -24,7 +26,6 @@ from captf_controllers.authoring.source import (
     is_local,
     is_override,
     read_utf8,
-    referenced,
     references,
 )
 from captf_controllers.authoring.syntax import Node, Place, parse_expression
@@ -60,9 +61,6 @@ _OUTPUT_TYPES = {
     "health": f"object({{state={_STATE}, healthy=bool, message=optional(string), "
     "reasons=optional(list(string))})",
 }
-# The result of these functions does not reveal their argument.
-_ONE_WAY = {"md5", "sha1", "sha256", "sha512", "base64sha256", "base64sha512", "bcrypt", "length", "can"}
-_NOT_STORED = {"lifecycle", "provisioner", "connection", "count", "depends_on", "//"}
 # The inputs that every module must use, and the consequence if it does not.
 _ESSENTIAL_INPUTS = {
     "bootstrap_data": "no Node can join the cluster. Pass it to the instance, for example as user data",
@@ -85,6 +83,13 @@ _CREDENTIAL_VALUE = re.compile(r"\b(AKIA|ASIA)[A-Z0-9]{16}\b|-----BEGIN [A-Z ]*P
 def input_type(role: Role, name: str) -> str:
     """Return the Terraform type constraint of an input variable that CAPTF passes to the modules of a role."""
     return _INPUT_TYPES.get(name, contract_inputs(role, (name,))[name].type)
+
+
+def accepts_input(module: Module, variable: Node, role: Role, name: str) -> bool:
+    """Return whether the type of a module's variable can hold the contract input with this name."""
+    declared = variable.get("type")
+    passed = _type_of(input_type(role, name), variable.place)
+    return not (declared and any(_mismatches(module, passed, parse_type(declared), name, converts=True)))
 
 
 def detect_role(module: Module) -> Role:
@@ -146,6 +151,7 @@ def contract_findings(modules: Sequence[Module], role: Role) -> Iterator[Finding
             message = "CAPTF passes no providers. Replace configuration_aliases with aliased provider blocks."
             yield Finding(aliases.place, Rule.PROVIDER_ALIAS, message)
     yield from _stored_bootstrap_data(root, {"bootstrap_data"}, modules)
+    yield from path_findings(modules)
     for module in modules:
         yield from _module_sources(module, root)
         yield from _literal_credentials(module)
@@ -183,10 +189,8 @@ def _inputs(module: Module, role: Role) -> Iterator[Finding]:
         if contract is None:
             yield from _reserved_variable(block, role)
             continue
-        passed, declared = input_type(role, name), block.get("type")
-        if declared and any(
-            _mismatches(module, _type_of(passed, block.place), parse_type(declared), name, converts=True)
-        ):
+        if (declared := block.get("type")) and not accepts_input(module, block, role, name):
+            passed = input_type(role, name)
             message = f"The variable {name} cannot hold the value that CAPTF passes. Use type = {passed}."
             yield Finding(declared.place, Rule.INPUT_TYPE, message)
         if contract.nullable and not block.get("default"):
@@ -223,10 +227,10 @@ def _encryption(module: Module) -> Iterator[Finding]:
 
 def _written_files(module: Module) -> Iterator[Finding]:
     """Report files that a Job cannot write."""
-    in_module = _flow(module, {"path.module"})
+    in_module = carriers_of(module, {"path.module"})
     for mode, resource_type, argument in _FILE_WRITERS:
         for block in module.files.find(mode, resource_type, "*"):
-            if (path := block.get(argument)) and any(_uses(path, in_module)):
+            if (path := block.get(argument)) and any(uses(path, in_module)):
                 message = (
                     f"{resource_type}.{block.name} writes below path.module, which is read-only in a Job. "
                     "Write below path.root instead."
@@ -250,7 +254,7 @@ def _reserved_variable(block: Node, role: Role) -> Iterator[Finding]:
 
 
 def _outputs(module: Module, role: Role) -> Iterator[Finding]:
-    secrets = _flow(
+    secrets = carriers_of(
         module, {f"var.{name}" for name, block in module.variables.items() if block.is_true("sensitive")}
     )
     for name, block in module.outputs.items():
@@ -264,7 +268,7 @@ def _outputs(module: Module, role: Role) -> Iterator[Finding]:
             expected = _type_of(_OUTPUT_TYPES[name], block.place)
             for place, message in _mismatches(module, value, expected, f"The output {name}", converts=False):
                 yield Finding(place, Rule.OUTPUT_TYPE, message)
-            if block.is_true("sensitive") or any(_uses(value, secrets)):
+            if block.is_true("sensitive") or any(uses(value, secrets)):
                 message = f"The output {name} is sensitive, but anyone who can read the object can see it."
                 yield Finding(value.place, Rule.OUTPUT_SENSITIVE, message, "warning")
 
@@ -316,7 +320,7 @@ def _literal_credentials(module: Module) -> Iterator[Finding]:
 
 def _stored_bootstrap_data(module: Module, secrets: set[str], others: Sequence[Module]) -> Iterator[Finding]:
     """Report resources that store one of the `secrets` variables, and follow them into called modules."""
-    carriers = _flow(module, {f"var.{name}" for name in secrets})
+    carriers = carriers_of(module, {f"var.{name}" for name in secrets})
     for resource_type, block in module.resources():
         fix = (
             "Store its sha256() instead."
@@ -324,33 +328,15 @@ def _stored_bootstrap_data(module: Module, secrets: set[str], others: Sequence[M
             else "Use a write-only argument if the provider has one."
         )
         message = f"{resource_type}.{block.name} stores bootstrap_data in the state as plain text. {fix}"
-        for place in _uses(block, carriers):
+        for place in uses(block, carriers):
             yield Finding(place, Rule.STORED_BOOTSTRAP_DATA, message, "warning")
     remaining = [other for other in others if other is not module]
     for call in module.calls.values():
-        passed = {value.name for value in call.find("*") if any(_uses(value, carriers))}
+        passed = {value.name for value in call.find("*") if any(uses(value, carriers))}
         if passed and (source := call.get("source")):
             directory = called_directory(module.directory, source.text)
             for called in (other for other in remaining if other.directory == directory):
                 yield from _stored_bootstrap_data(called, passed, remaining)
-
-
-def _flow(module: Module, sources: set[str]) -> set[str]:
-    """Return the references in `sources`, and those of the local values into which their values flow."""
-    carriers = set(sources)
-    for level in module.local_levels:
-        carriers.update([name for name in level if any(_uses(module.locals[name], carriers))])
-    return carriers
-
-
-def _uses(node: Node, carriers: Collection[str]) -> Iterator[Place]:
-    """Yield the places at which the value of one of these references flows into a node."""
-    if referenced(node) in carriers:
-        yield node.place
-    elif node.kind != "operation" and not (node.kind == "call" and node.text in _ONE_WAY):
-        for part in node.parts:
-            if part.name not in _NOT_STORED and not part.name.endswith("_wo"):
-                yield from _uses(part, carriers)
 
 
 def _type_of(constraint: str, place: Place) -> Node:

@@ -44,6 +44,7 @@ class Rule(StrEnum):
     LITERAL_CREDENTIAL = "literal-credential"
     TOFU_FILE = "tofu-file"
     NEEDS_SHELL = "needs-shell"
+    FILE_PATH = "file-path"
     LOCK_FILE = "lock-file"
     RUNTIME = "runtime"
 

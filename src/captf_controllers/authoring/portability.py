@@ -26,7 +26,8 @@ def portability_findings(
     for module in modules:
         for block in module.files.find("import"):
             message = (
-                "An import block in a module would bypass CAPTF's import guard. Use spec.imports instead."
+                "An import block in a module would bypass CAPTF's import guard. Use spec.imports instead, "
+                "or remove the block if the resource is already in the state."
             )
             yield Finding(block.place, Rule.IMPORT_BLOCK, message)
         if not tofu:

@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-import json
 import os
-import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 from captf_controllers.api.kinds import Role
 from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.check import input_type
-from captf_controllers.authoring.constraints import parse_type, user_variables
+from captf_controllers.authoring.formatting import format_block, format_file
 from captf_controllers.authoring.provider_ids import HOST_NAME_PROVIDER_ID, PLACEHOLDER_ID_PREFIX
-from captf_controllers.authoring.runtime import Runtime
-from captf_controllers.authoring.source import Module, read_module, read_utf8
 from captf_controllers.authoring.syntax import Node
-from captf_controllers.authoring.vendoring import installed_modules
+from captf_controllers.authoring.wrapping.values import MANIFEST_FILE
+from captf_controllers.authoring.wrapping.wrapper import Draft, WrapOptions, draft_wrapper
 from captf_controllers.inputs.contract import (
     ADDRESSES_INPUT,
     CONTRACT_INPUTS,
@@ -28,8 +24,6 @@ from captf_controllers.inputs.contract import (
 )
 from captf_controllers.inputs.variables import RESERVED_PREFIX
 
-_LINK = "wrapped"
-_COPIED_ARGUMENTS = ("description", "type", "default", "sensitive", "nullable", "ephemeral")
 _PLACEHOLDER = """\
 # Replace this placeholder with your resources, and put var.captf_tags on everything that takes tags.
 resource "terraform_data" "placeholder" {
@@ -48,8 +42,6 @@ resource "terraform_data" "name_placeholder" {
   input = var.machine_name
 }
 """
-# Azure and OpenStack forbid a slash in the name of a tag, and Google Cloud and OCI also forbid a dot.
-_PORTABLE_TAGS = '{ for name, value in var.captf_tags : replace(name, "/[./]/", "_") => value }'
 _HEALTH = ("Report what the cloud knows about the infrastructure.", '{ state = "running", healthy = true }')
 _ID = PLACEHOLDER_ID_PREFIX + "${var.captf_object.namespace}/${var.captf_object.name}"
 # For each output of the contract, a comment and a value with which the object becomes Ready.
@@ -107,114 +99,46 @@ _MEMBER_OUTPUTS: Mapping[str, tuple[str, str]] = {
 
 
 def init_module(
-    directory: Path,
-    role: Role,
-    wrap: str | None,
-    version: str | None,
-    runtime: str | None,
-    *,
-    pool_machines: bool = False,
-) -> list[Path]:
-    """Write a module to a new or empty directory, and return the created paths.
+    directory: Path, role: Role, wrap: WrapOptions | None, *, pool_machines: bool = False
+) -> list[str]:
+    """Write a module to a new or empty directory, and return the lines that report the result.
 
     Args:
-        wrap: The module to wrap: a local directory, or any source that the runtime can download.
-        version: The version constraint for a module from a registry.
         pool_machines: Whether to write a pool module for `spec.machinePoolMachines`.
 
     Raises:
         AuthoringError: The directory is not empty, or the wrapped module cannot be read.
     """
-    if any(directory.glob("[!.]*")):
+    if any(directory.glob("[!.]*")) or os.path.lexists(directory / MANIFEST_FILE):
         raise AuthoringError(f"{directory} is not empty. Specify a new directory.")
     if pool_machines and (role != "machinepool" or wrap is not None):
         raise AuthoringError("--pool-machines needs --role machinepool and cannot be combined with --wrap.")
-    link = None
     if wrap is None:
         main = _PLACEHOLDER + (_BOOTSTRAP_PLACEHOLDER if "bootstrap_data" in CONTRACT_INPUTS[role] else "")
         main += _NAME_PLACEHOLDER if role == "machine" else ""
-        files = {"main.tf": main, "outputs.tf": _outputs(role, None, pool_machines=pool_machines)}
-    elif os.path.isdir(wrap):
-        if version:
-            raise AuthoringError("--version applies only to a module from a registry.")
-        if directory.resolve().is_relative_to(Path(wrap).resolve()):
-            raise AuthoringError(f"{directory} is inside {wrap}. Specify a directory next to it.")
-        # An image contains only the module's directory, and the build follows symbolic links.
-        link = os.path.relpath(Path(wrap).resolve(), directory.resolve())
-        files = _wrapper(role, read_module(Path(wrap)), {"source": f'"./{_LINK}"'})
+        draft = Draft({"main.tf": main})
     else:
-        files = _remote_wrapper(
-            role, wrap, version, Runtime.find(runtime) if runtime else Runtime.installed()
-        )
+        draft = draft_wrapper(directory, role, _inputs(role), wrap)
+    draft.files["contract.tf"] = _contract(role, pool_machines=pool_machines)
+    draft.files["outputs.tf"] = _outputs(role, draft.outputs, pool_machines=pool_machines)
+    _write(directory, draft)
+    created = sorted([*draft.files, *map(str, draft.links)])
+    return [f"Created {directory / name}" for name in created] + draft.notes
+
+
+def _write(directory: Path, draft: Draft) -> None:
     directory.mkdir(parents=True, exist_ok=True)
-    files["contract.tf"] = _contract(role, pool_machines=pool_machines)
-    for name, text in files.items():
+    if MANIFEST_FILE in draft.files:  # It may contain secrets.
+        (directory / MANIFEST_FILE).touch(0o600)
+        for name in (".gitignore", ".dockerignore"):
+            with (directory / name).open("a") as ignored:
+                ignored.write(f"\n{MANIFEST_FILE}\n")
+    for name, text in draft.files.items():
         (directory / name).write_text(text, "utf-8")
-    if link:
-        (directory / _LINK).symlink_to(link, target_is_directory=True)
-    return sorted(directory.glob("[!.]*"))
-
-
-def _remote_wrapper(role: Role, source: str, version: str | None, runtime: Runtime | None) -> dict[str, str]:
-    if source.startswith((".", "/")):
-        raise AuthoringError(f"--wrap: the directory {source} does not exist.")
-    if runtime is None:
-        raise AuthoringError(
-            "Install terraform or tofu to download the module, or specify one with --runtime."
-        )
-    with TemporaryDirectory() as name:
-        scratch = Path(name)
-        call = {"source": _quoted(source)} | ({"version": _quoted(version)} if version else {})
-        (scratch / "main.tf").write_text(_block('module "this"', call), "utf-8")
-        runtime.run(scratch, scratch / "data", "get")
-        installed = installed_modules(scratch, scratch / "data")[0]
-        if installed.version:  # The variables are copied from this version, so later builds must use it too.
-            call["version"] = _quoted(installed.version)
-        return _wrapper(role, read_module(installed.directory, tofu=runtime.is_tofu), call)
-
-
-def _wrapper(role: Role, wrapped: Module, call: Mapping[str, str]) -> dict[str, str]:
-    """Return the files that call a module and pass its variables and outputs through."""
-    for place in wrapped.unparsed:
-        in_file = {name.decode() for name in re.findall(rb'(?m)^variable +"([\w-]+)"', read_utf8(place.file))}
-        if missing := in_file - wrapped.variables.keys():
-            raise AuthoringError(
-                f"{place}: captf cannot parse these variables, so it cannot copy them: "
-                f"{', '.join(sorted(missing))}. Fix or simplify their syntax."
-            )
-    own = user_variables(wrapped, role)
-    arguments = {
-        name: _argument(role, name, block)
-        for name, block in wrapped.variables.items()
-        if name in own or name in _inputs(role)
-    }
-    if "tags" in own and (declared := own["tags"].get("type")) and parse_type(declared).kind == "map":
-        arguments["tags"] = f"merge(var.tags, {_PORTABLE_TAGS})"
-    variables = (
-        _block(
-            f'variable "{name}"',
-            {key: _code(value) for key in _COPIED_ARGUMENTS if (value := block.get(key))},
-        )
-        for name, block in own.items()
-    )
-    return {
-        "main.tf": _block('module "this"', call, arguments),
-        "variables.tf": _file(
-            "The variables of the wrapped module. Users set them in spec.variables.", variables
-        ),
-        "outputs.tf": _outputs(role, wrapped),
-    }
-
-
-def _argument(role: Role, name: str, variable: Node) -> str:
-    """Return the expression for a variable of the wrapped module: the wrapper's variable or input of the same name.
-
-    Passing null does not select a variable's default, so a contract input that may be null falls back to it explicitly.
-    """
-    contract, default = CONTRACT_INPUTS[role].get(name), variable.get("default")
-    if contract and contract.nullable and default and default.kind != "null":
-        return f"var.{name} != null ? var.{name} : {_code(default)}"
-    return f"var.{name}"
+    for path, target in draft.links.items():
+        link = directory / path
+        link.parent.mkdir(parents=True, exist_ok=True)
+        link.symlink_to(os.path.relpath(target, link.parent.resolve()), target.is_dir())
 
 
 def _inputs(role: Role, *requested: str) -> Mapping[str, InputVariable]:
@@ -231,52 +155,23 @@ def _contract(role: Role, *, pool_machines: bool) -> str:
         arguments |= {"sensitive": "true"} if variable.sensitive else {}
         arguments |= {"default": variable.default} if variable.default else {}
         comment = f"# Passed only if spec.{variable.spec_field} is set.\n" if variable.spec_field else ""
-        blocks.append(comment + _block(f'variable "{name}"', arguments))
-    return _file(f"The inputs that CAPTF passes to a {role} module.", blocks)
+        blocks.append(comment + format_block(f'variable "{name}"', arguments))
+    return format_file(f"The inputs that CAPTF passes to a {role} module.", blocks)
 
 
-def _outputs(role: Role, wrapped: Module | None, *, pool_machines: bool = False) -> str:
+def _outputs(role: Role, wrapped: Mapping[str, Node], *, pool_machines: bool) -> str:
     passed = {
         name: block
-        for name, block in (wrapped.outputs if wrapped else {}).items()
+        for name, block in wrapped.items()
         if not name.startswith(RESERVED_PREFIX) and not block.is_true("ephemeral")
     }
     blocks = []
     for name, (comment, value) in {**_OUTPUTS[role], **(_MEMBER_OUTPUTS if pool_machines else {})}.items():
         if passed.pop(name, None):
             comment += f" The wrapped module has module.this.{name}."
-        blocks.append(f"# {comment}\n" + _block(f'output "{name}"', {"value": value}))
+        blocks.append(f"# {comment}\n" + format_block(f'output "{name}"', {"value": value}))
     for name, block in passed.items():
         sensitive = {"sensitive": "true"} if block.is_true("sensitive") else {}
-        blocks.append(_block(f'output "{name}"', {"value": f"module.this.{name}", **sensitive}))
+        blocks.append(format_block(f'output "{name}"', {"value": f"module.this.{name}", **sensitive}))
     others = " spec.outputs can copy the other outputs to a Secret or ConfigMap." if passed else ""
-    return _file(f"The outputs that CAPTF reads from every {role} module.{others}", blocks)
-
-
-def _code(value: Node) -> str:
-    """Return the source text of a variable's argument in the native syntax."""
-    try:
-        text = read_utf8(value.place.file)[value.span[1] : value.span[2]].decode().replace("\r\n", "\n")
-    except UnicodeDecodeError:
-        raise AuthoringError(f"{value.place}: The file is not valid UTF-8. Save it as UTF-8.") from None
-    if value.place.file.suffix != ".json":
-        return text
-    # In the JSON syntax, a type is a string, and the strings in the other arguments are not templates.
-    return str(json.loads(text)) if value.name == "type" else _quoted(json.loads(text))
-
-
-def _quoted(value: object) -> str:
-    return json.dumps(value, ensure_ascii=False).replace("${", "$${").replace("%{", "%%{")
-
-
-def _block(header: str, *groups: Mapping[str, str]) -> str:
-    """Format a block. The arguments of each group are aligned, and a blank line separates the groups."""
-    paragraphs = []
-    for group in filter(None, groups):
-        width = max(map(len, group))
-        paragraphs.append("".join(f"  {name:<{width}} = {value}\n" for name, value in group.items()))
-    return f"{header} {{\n" + "\n".join(paragraphs) + "}\n"
-
-
-def _file(comment: str, blocks: Iterable[str]) -> str:
-    return "\n".join([f"# {comment}\n", *blocks])
+    return format_file(f"The outputs that CAPTF reads from every {role} module.{others}", blocks)

@@ -177,15 +177,22 @@ def read_module(directory: Path, *, tofu: bool = True) -> Module:
     return module
 
 
-def module_tree(root: Module, *, tofu: bool = True) -> list[Module]:
-    """Return the root and each module inside its directory that it calls, directly or indirectly, once."""
+def module_tree(root: Module, *, tofu: bool = True, within: Path | None = None) -> list[Module]:
+    """Return the root and each local module that it calls, directly or indirectly, once.
+
+    Only modules inside the directory `within` are read. The default is the root's directory.
+    """
     modules, seen = [root], {root.directory.resolve()}
     for module in modules:
         for call in module.calls.values():
             if (source := call.get("source")) and is_local(source.text):
                 directory = called_directory(module.directory, source.text)
                 is_new = directory.resolve() not in seen
-                if is_new and is_inside(directory, root.directory) and configuration_files(directory):
+                if (
+                    is_new
+                    and is_inside(directory, within or root.directory)
+                    and configuration_files(directory)
+                ):
                     seen.add(directory.resolve())
                     modules.append(read_module(directory, tofu=tofu))
     return modules

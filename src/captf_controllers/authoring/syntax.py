@@ -59,6 +59,7 @@ class Node:
         name: The key of the node in the enclosing object. It is empty if the key is computed.
         optional: For a type constraint, whether the value may be absent or null.
         span: For a member of an object, the byte offsets of the start of its key, the start of its value and its end.
+        literals: For a quoted string with interpolations only, the text before each part and after the last one.
     """
 
     place: Place
@@ -68,6 +69,7 @@ class Node:
     name: str = ""
     optional: bool = False
     span: tuple[int, int, int] = (0, 0, 0)
+    literals: tuple[str, ...] = ()
 
     def find(self, *path: str) -> Iterator[Node]:
         """Yield the members at a path of names. `*` matches any name, and lists of blocks are searched too."""
@@ -188,7 +190,8 @@ def _from_json(tree: Any, file: Path) -> Node:
             parts = tuple(parse_expression(inner, place) for inner in _INTERPOLATION.findall(text))
             if _INTERPOLATION.fullmatch(text):
                 return parts[0]
-            return Node(place, "string", "" if parts else text, parts)
+            literals = tuple(_INTERPOLATION.split(text)[::2]) if parts else ()
+            return Node(place, "string", "" if parts else text, parts, literals=literals)
     return Node(place, str(tree.data), str(tree.children[0]))
 
 
@@ -276,12 +279,23 @@ class _Converter:
                 return parts[0] if parts else Node(place, "any")
             case "quoted_template" | "heredoc_template":
                 literal = "" if parts else "".join(map(self._text, _children(node, "template_literal")))
-                return Node(place, "string", literal, parts)
+                return Node(place, "string", literal, parts, literals=self._literals(node, len(parts)))
             case "function_call":
                 return Node(place, "call", self._text(_children(node)[0]), parts)
             case "tuple":
                 return Node(place, "list", parts=parts)
         return Node(place, "any", parts=parts)
+
+    def _literals(self, template: tree_sitter.Node, expressions: int) -> tuple[str, ...]:
+        literals = [""]
+        for child in _children(template, "template_literal", "template_interpolation"):
+            if child.type == "template_literal":
+                literals[-1] += self._text(child)
+            else:
+                literals.append("")
+        return (
+            tuple(literals) if template.type == "quoted_template" and len(literals) == expressions + 1 else ()
+        )
 
     def _element(self, element: tree_sitter.Node) -> Node:
         key, value = _children(element)

@@ -39,6 +39,7 @@ from captf_controllers.ledger.model import Ledger
 from captf_controllers.localenv import manifests
 from captf_controllers.localenv.environment import MODULES, LocalEnvironment, ManagerExitedError
 from captf_controllers.localenv.status import condition
+from captf_controllers.runner.terraform.working_files import copy_working_files
 from captf_controllers.state.parsing import StateUnreadable, assemble, decompress
 from captf_controllers.state.reader import fetch_state
 from captf_controllers.status.conditions import sentence
@@ -113,6 +114,7 @@ def _remove_copies(folder: Path, runtime: Path) -> None:
     """
     lines = []
     for root in sorted((main.parent for main in folder.glob(f"*/{MAIN_FILE}")), reverse=True):
+        copy_working_files(root / "module", root)
         run = shlex.join([str(runtime), f"-chdir={root}"])
         lines.append(f"  {run} init -plugin-dir=providers && {run} destroy")
     if lines:

@@ -78,6 +78,8 @@ _KubectlLoader.add_constructor("tag:yaml.org,2002:binary", _KubectlLoader.constr
 def read_values(file: Path, runtime: Runtime) -> Object:
     """Read variable values from a file: `.tfvars` with Terraform or OpenTofu, `.json` as JSON, and others as YAML.
 
+    The file may also be the manifest that `captf module init --wrap` writes.
+
     Raises:
         AuthoringError: The file is malformed or too large. The message has the line and the cause, but no value.
     """
@@ -88,7 +90,7 @@ def read_values(file: Path, runtime: Runtime) -> Object:
     data = read_utf8(file)
     try:
         if file.suffix == ".tfvars":
-            values = _read_tfvars(file, data.decode(), runtime)
+            values = evaluate_tfvars(file, data.decode(), runtime)
         elif file.suffix == ".json":
             values = json.loads(data.decode())
         else:
@@ -108,7 +110,19 @@ def read_values(file: Path, runtime: Runtime) -> Object:
             f"{file} must map variable names to values, such as `region: north-1`. "
             "Files in Terraform's syntax must be named *.tfvars."
         )
+    if values and (values.get("apiVersion"), values.get("kind")) == ("v1", "List"):
+        return _manifest_values(file, values)
     return values or {}
+
+
+def _manifest_values(file: Path, manifest: Object) -> Object:
+    try:
+        maps = (item["stringData" if item["kind"] == "Secret" else "data"] for item in manifest["items"])
+        return {name: json.loads(text) for data in maps for name, text in data.items()}
+    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+        raise AuthoringError(
+            f"{file}: each value in a ConfigMap's data and a Secret's stringData must be a string that contains JSON."
+        ) from None
 
 
 def _read_yaml(file: Path, text: str) -> Any:
@@ -156,7 +170,8 @@ def _check_yaml_size(file: Path, text: str) -> None:
             )
 
 
-def _read_tfvars(file: Path, text: str, runtime: Runtime) -> Any:
+def evaluate_tfvars(file: Path | str, text: str, runtime: Runtime) -> Any:
+    """Return the values of assignments in Terraform's syntax. An `AuthoringError` names `file` as their origin."""
     if problem := runtime.syntax_problem(text.encode()):
         raise AuthoringError(f"{file}:{problem.line}: {problem.cause}")
     with TemporaryDirectory() as scratch:

@@ -22,6 +22,7 @@ from captf_controllers.authoring.vendoring import installed_modules
 from captf_controllers.inputs.contract import OPTIONAL_INPUTS, contract_inputs
 from captf_controllers.inputs.rendering import MAIN_FILE, MODULE_SOURCE, render
 from captf_controllers.inputs.variables import variable_name_problem
+from captf_controllers.runner.terraform.working_files import copy_working_files
 
 
 class VerificationError(AuthoringError):
@@ -117,6 +118,7 @@ class _Job:
         self._root, self._data = self._base / "work/root", self._base / "work/data"
         self._root.mkdir(parents=True)
         shutil.copytree(module, self._base / "module")
+        copy_working_files(self._base / "module", self._root)
         self._passed: set[str] = set()
         self.pass_variables(variables)
         # An empty CLI configuration disables the user's mirrors, plugin cache and development overrides.

@@ -134,9 +134,35 @@ def module() -> None:
 @module.command(short_help="Create a module, or a wrapper for an existing one.")
 @click.argument("directory", type=click.Path(file_okay=False, path_type=Path), metavar="DIR")
 @click.option("--role", type=_ROLE, required=True, help="The role of the new module.")
-@click.option("--wrap", metavar="SOURCE", help="Wrap this module: a directory, registry address or git URL.")
-@click.option("--version", metavar="CONSTRAINT", help="The version of a wrapped registry module.")
-@click.option("--runtime", help="The runtime that downloads the wrapped module: terraform, tofu or a path.")
+@click.option(
+    "--wrap",
+    metavar="SOURCE",
+    help="Wrap this module or root configuration: a directory, registry address or git URL.",
+)
+@click.option(
+    "--version",
+    metavar="CONSTRAINT",
+    help="The version of a wrapped registry module. The selected one is pinned.",
+)
+@click.option(
+    "--connect",
+    multiple=True,
+    metavar="VARIABLE=EXPRESSION",
+    help="Set a wrapped variable from CAPTF's inputs, such as 'user_data=base64decode(var.bootstrap_data)'.",
+)
+@click.option(
+    "--no-connect",
+    multiple=True,
+    metavar="VARIABLE",
+    help="Leave a wrapped variable to users. If it has the name of an input, they set it as wrapped_VARIABLE.",
+)
+@click.option(
+    "--var-file",
+    type=FILE,
+    multiple=True,
+    help="Keep the values of this file, which override those of TF_VAR_*, terraform.tfvars and *.auto.tfvars.",
+)
+@click.option("--runtime", help="The runtime that reads the wrapped module: terraform, tofu or a path.")
 @click.option("--pool-machines", is_flag=True, help="Write a pool module whose members get Machines.")
 @_user_errors()
 def init(
@@ -144,21 +170,51 @@ def init(
     role: Role,
     wrap: str | None,
     version: str | None,
+    connect: tuple[str, ...],
+    no_connect: tuple[str, ...],
+    var_file: tuple[Path, ...],
     runtime: str | None,
     pool_machines: bool,
 ) -> None:
     """Write a module that follows the contract to the new directory DIR.
 
-    With --wrap, it calls an existing module and passes its variables and outputs through.
+    With --wrap, it calls existing Terraform and passes its variables and outputs through. A variable that has the name
+    and type of an input, and no value in a variable file, receives that input. A map named tags is merged with
+    captf_tags. The command prints each connection, and warns about everything that is different in a Job.
     """
     from captf_controllers.authoring.scaffold import init_module
+    from captf_controllers.authoring.wrapping.wrapper import WrapOptions
 
-    if version and not wrap:
-        raise click.UsageError("--version requires --wrap.")
-    for path in init_module(directory, role, wrap, version, runtime, pool_machines=pool_machines):
-        click.echo(f"Created {path}")
+    for option, value in {
+        "--version": version,
+        "--connect": connect,
+        "--no-connect": no_connect,
+        "--var-file": var_file,
+    }.items():
+        if value and not wrap:
+            raise click.UsageError(f"{option} requires --wrap.")
+    connected = {name.strip(): text.strip() for name, _, text in (each.partition("=") for each in connect)}
+    if len(connected) < len(connect) or not all(connected.values()):
+        raise click.UsageError("--connect must be VARIABLE=EXPRESSION, once for each variable.")
+    options = None
+    if wrap is not None:
+        options = WrapOptions(
+            source=wrap,
+            version=version,
+            runtime=runtime,
+            connected=connected,
+            declined=no_connect,
+            variable_files=var_file,
+        )
+    for line in init_module(directory, role, options, pool_machines=pool_machines):
+        click.echo(line)
+    if wrap:
+        click.echo(
+            "To keep existing resources, import their state with: captf state push --to-module module.this"
+        )
+    command = "check" if wrap else "try"
     click.echo(
-        f"Next, replace the placeholders in {directory / 'outputs.tf'} and run: captf module try {directory}"
+        f"Next, replace the placeholders in {directory / 'outputs.tf'} and run: captf module {command} {directory}"
     )
 
 

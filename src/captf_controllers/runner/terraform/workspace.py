@@ -12,6 +12,7 @@ from typing import NamedTuple
 from captf_controllers.runner.flags import LOG_LEVEL_VARIABLE, PARALLELISM_VARIABLE, Settings
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.redaction import credentials_directory
+from captf_controllers.runner.terraform.working_files import copy_working_files
 
 # `TF_*` and `KUBE_*` variables configure the runtime and its backend. Only those that CAPTF sets are passed on.
 _KEPT = {"TF_IN_AUTOMATION", "TF_INPUT", "KUBE_NAMESPACE"}
@@ -80,6 +81,7 @@ def prepare(settings: Settings, environ: Mapping[str, str], log: Log) -> Workspa
         for source in sorted(Path(settings.config).iterdir()):
             if not source.name.startswith(".") and source.is_file():
                 write_private(root / source.name, source.read_bytes())
+        copy_working_files(Path(settings.module), root)
         if settings.op not in ("apply", "plan"):
             _drop_imports(root / "main.tf.json")
         if not environment.get("TMPDIR"):

@@ -1,0 +1,148 @@
+"""Deciding which variables of a wrapped module receive CAPTF's inputs, and which are left to users."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from captf_controllers.api.kinds import Role
+from captf_controllers.authoring import AuthoringError
+from captf_controllers.authoring.check import accepts_input
+from captf_controllers.authoring.constraints import parse_type
+from captf_controllers.authoring.formatting import source_text
+from captf_controllers.authoring.source import Module, references
+from captf_controllers.authoring.syntax import parse_native
+from captf_controllers.inputs.contract import InputVariable
+from captf_controllers.inputs.variables import variable_name_problem
+
+# Azure and OpenStack forbid a slash in the name of a tag, and Google Cloud and OCI also forbid a dot.
+_PORTABLE_TAGS = '{ for name, value in var.captf_tags : replace(name, "/[./]/", "_") => value }'
+
+
+@dataclass(frozen=True, kw_only=True)
+class Choices:
+    """What the user has specified about the wrapped module's variables.
+
+    Attributes:
+        connected: The expression for each variable of `--connect`.
+        declined: The variables of `--no-connect`.
+        assigned: The variables that have a value in a variable file or the environment.
+        secret: Those of them whose value is passed in a Secret.
+    """
+
+    connected: Mapping[str, str]
+    declined: Collection[str]
+    assigned: Collection[str]
+    secret: Collection[str]
+
+
+@dataclass
+class Connections:
+    """How the wrapper sets the variables of the wrapped module.
+
+    Attributes:
+        arguments: The expression for each variable.
+        exposed: For each variable that users set, its name in the wrapper.
+        notes: The lines that report each connection and each renamed variable.
+    """
+
+    arguments: dict[str, str] = field(default_factory=dict)
+    exposed: dict[str, str] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
+
+
+def connect(module: Module, role: Role, inputs: Mapping[str, InputVariable], choices: Choices) -> Connections:
+    """Connect the variables that the user chose, and those with the name and type of an input and no value.
+
+    Raises:
+        AuthoringError: An option names an unknown variable or has an invalid expression.
+    """
+    _check_names(module, choices)
+    result = Connections()
+    for name, block in module.variables.items():
+        blocker = _blocker(module, role, name, choices) if name in inputs else "its name is reserved"
+        note = ""
+        if name in choices.connected:
+            argument = choices.connected[name]
+            note = f"Connected {name} = {argument}"
+        elif not blocker:
+            argument = f"var.{name}"
+            # Passing null does not select a variable's default.
+            if inputs[name].nullable and (default := block.get("default")) and default.kind != "null":
+                argument += f" != null ? var.{name} : {source_text(default)}"
+            caveat = " The input may be null." if inputs[name].nullable else ""
+            note = f"Connected {name} = var.{name}\n  Only the name and type were compared.{caveat} {_decline(name)}"
+        else:
+            exposed = result.exposed[name] = _user_name(module, role, name)
+            argument = f"var.{exposed}"
+            if name in choices.secret and not block.is_true("sensitive"):
+                # A value from a Secret is sensitive. That would update each resource that uses it, and fail for_each.
+                argument = f"nonsensitive(sensitive({argument}))"
+            if exposed != name:
+                note = f"Did not connect {name}, because {blocker}. Users set it as {exposed}."
+            elif name == "tags" and name not in choices.declined and _takes_tags(module, role):
+                argument = f"merge({argument}, {_PORTABLE_TAGS})"
+                note = "Connected tags = var.tags and var.captf_tags\n"
+                note += f"  This adds tags to existing resources. {_decline(name)}"
+        result.arguments[name] = argument
+        result.notes += [note] if note else []
+    for name, expression in choices.connected.items():
+        _check_expression(name, expression, [*inputs, *result.exposed.values()])
+    return result
+
+
+def _decline(name: str) -> str:
+    return f"To decline, use --no-connect {name}."
+
+
+def _blocker(module: Module, role: Role, name: str, choices: Choices) -> str:
+    """Return why a variable does not receive the input of the same name, or "" if it does."""
+    if name in choices.declined:
+        return "you declined it"
+    if name in choices.assigned:
+        return "it already has a value"
+    return "" if accepts_input(module, module.variables[name], role, name) else "the input has another type"
+
+
+def _takes_tags(module: Module, role: Role) -> bool:
+    block = module.variables["tags"]
+    declared = block.get("type")
+    return bool(declared and parse_type(declared).kind == "map") and accepts_input(
+        module, block, role, "captf_tags"
+    )
+
+
+def _user_name(module: Module, role: Role, name: str) -> str:
+    """Return the name of a variable in the wrapper. It gets a prefix if `spec.variables` cannot have that name."""
+    if not variable_name_problem(role, name):
+        return name
+    renamed = "wrapped_" + "".join(char if char.isascii() else f"u{ord(char):x}" for char in name)
+    while renamed in module.variables:
+        renamed += "_"
+    return renamed
+
+
+def _check_names(module: Module, choices: Choices) -> None:
+    for option, names in (("--connect", choices.connected), ("--no-connect", choices.declined)):
+        if unknown := set(names) - module.variables.keys():
+            raise AuthoringError(
+                f"{option}: the wrapped module has no variable {min(unknown)}. "
+                f"Its variables are: {', '.join(module.variables) or 'none'}."
+            )
+    if both := choices.connected.keys() & choices.declined:
+        raise AuthoringError(f"{min(both)} is in both --connect and --no-connect. Remove one of them.")
+
+
+def _check_expression(name: str, expression: str, available: Collection[str]) -> None:
+    body, error_line = parse_native(f"x = {expression}\n".encode(errors="replace"), Path())
+    is_valid = error_line is None and len(body.parts) == 1
+    if not is_valid or (body.parts[0].kind == "reference" and "." not in body.parts[0].text):
+        raise AuthoringError(
+            f"--connect {name} needs a Terraform expression, such as var.captf_cluster.name or '\"text\"'."
+        )
+    used = {each.removeprefix("var.") for each in references(body) if each.startswith("var.")}
+    if unknown := used.difference(available):
+        raise AuthoringError(
+            f"--connect {name}: the wrapper has no variable {min(unknown)}. Its variables are: {', '.join(available)}."
+        )

@@ -1,0 +1,197 @@
+"""The files of a wrapper that depend on the wrapped configuration."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from textwrap import indent
+
+from captf_controllers.api.kinds import Role
+from captf_controllers.authoring import AuthoringError
+from captf_controllers.authoring.formatting import format_block, format_file, quoted, source_text
+from captf_controllers.authoring.lock_file import LOCK_FILE, locked_versions
+from captf_controllers.authoring.runtime import Runtime
+from captf_controllers.authoring.source import Module, read_utf8
+from captf_controllers.authoring.syntax import Node
+from captf_controllers.authoring.wrapping.configuration import Configuration, open_configuration
+from captf_controllers.authoring.wrapping.connections import Choices, connect
+from captf_controllers.authoring.wrapping.differences import differences
+from captf_controllers.authoring.wrapping.values import (
+    MANIFEST_FILE,
+    automatic_files,
+    load_values,
+    manifest,
+    secret_names,
+)
+from captf_controllers.inputs.contract import InputVariable
+from captf_controllers.runner.terraform.working_files import MARKER_FILE
+from captf_runtime.objects import Object
+
+_COPIED_ARGUMENTS = ("description", "type", "default", "sensitive", "nullable", "ephemeral")
+
+
+@dataclass(frozen=True, kw_only=True)
+class WrapOptions:
+    """The options of `captf module init --wrap`."""
+
+    source: str
+    version: str | None
+    runtime: str | None
+    connected: Mapping[str, str]
+    declined: Collection[str]
+    variable_files: Sequence[Path]
+
+
+@dataclass
+class Draft:
+    """A module that has not been written yet.
+
+    Attributes:
+        files: The text of each file.
+        links: The target of each symbolic link.
+        outputs: The output blocks of the wrapped module.
+        notes: The lines to show to the user.
+    """
+
+    files: dict[str, str] = field(default_factory=dict)
+    links: dict[Path, Path] = field(default_factory=dict)
+    outputs: Mapping[str, Node] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
+
+
+def draft_wrapper(
+    directory: Path, role: Role, inputs: Mapping[str, InputVariable], options: WrapOptions
+) -> Draft:
+    """Return the wrapper that belongs in `directory`, without its contract inputs and outputs.
+
+    Raises:
+        AuthoringError: The configuration or its variable files cannot be read, or an option is invalid.
+    """
+    chosen = Runtime.find(options.runtime) if options.runtime else None
+    runtime = chosen.local if chosen else Runtime.installed()
+    tofu = chosen is None or chosen.is_tofu
+    with open_configuration(options.source, options.version, runtime, tofu=tofu) as configuration:
+        module = configuration.modules[0]
+        _require_wrappable(configuration, directory)
+        values, notes = _values(configuration, options, runtime)
+        secret = secret_names(module, values)
+        choices = Choices(
+            connected=options.connected, declined=options.declined, assigned=values, secret=secret
+        )
+        connections = connect(module, role, inputs, choices)
+        names = connections.exposed
+        call = {name: quoted(value) for name, value in configuration.call.items()}
+        files = {
+            "main.tf": format_block('module "this"', call, _passed_providers(module), connections.arguments),
+            "variables.tf": _variables(module, names, values),
+        }
+        draft = Draft(files, dict(configuration.links), module.outputs, connections.notes + notes)
+        if providers := _providers(configuration.modules):
+            files["providers.tf"] = providers
+        if values:
+            renamed = {names[name]: value for name, value in values.items()}
+            files[MANIFEST_FILE] = manifest(directory, renamed, {names[name] for name in secret})
+            draft.notes.append(
+                f"Saved the values of these variables, which are now required: {', '.join(renamed)}\n"
+                f"  They are not in the image. Follow the comment in {directory / MANIFEST_FILE}."
+            )
+        if configuration.location:
+            files[MARKER_FILE] = f"{configuration.location.as_posix()}\n"
+            draft.notes += differences(configuration, values)
+            if locked_versions(module.directory) and not os.path.lexists(directory / LOCK_FILE):
+                if configuration.links:  # With a link, later upgrades reach the image.
+                    draft.links[Path(LOCK_FILE)] = module.directory / LOCK_FILE
+                else:
+                    files[LOCK_FILE] = read_utf8(module.directory / LOCK_FILE).decode(errors="replace")
+        return draft
+
+
+def _require_wrappable(configuration: Configuration, directory: Path) -> None:
+    for target in configuration.links.values():
+        if directory.resolve().is_relative_to(target.resolve()):
+            raise AuthoringError(
+                f"{directory} is inside {os.path.relpath(target)}. Specify a directory next to it."
+            )
+    module = configuration.modules[0]
+    for place in module.unparsed:
+        in_file = {name.decode() for name in re.findall(rb'(?m)^variable +"([\w-]+)"', read_utf8(place.file))}
+        if missing := in_file - module.variables.keys():
+            raise AuthoringError(
+                f"{place}: captf cannot parse these variables, so it cannot copy them: "
+                f"{', '.join(sorted(missing))}. Fix or simplify their syntax."
+            )
+
+
+def _values(
+    configuration: Configuration, options: WrapOptions, runtime: Runtime | None
+) -> tuple[Object, list[str]]:
+    """Return the values of the variables that are not connected, and notes about values that were not read."""
+    module = configuration.modules[0]
+    is_root = configuration.location is not None
+    files = [*(automatic_files(module.directory) if is_root else ()), *options.variable_files]
+    if runtime is None:
+        return {}, [
+            "Did not read variable files or TF_VAR_*. To keep their values, install terraform or tofu first."
+        ]
+    values = load_values(module, os.environ if is_root else {}, files, runtime)
+    notes = []
+    others = {*module.directory.glob("*.tfvars*"), *module.directory.glob("*/*.tfvars*")} - set(files)
+    unread = sorted(
+        str(file.relative_to(module.directory)) for file in others if file.suffix in (".tfvars", ".json")
+    )
+    if unread and is_root and not options.variable_files:
+        notes.append(
+            f"Did not read {', '.join(unread)}. If you apply with -var-file, specify it with --var-file."
+        )
+    return {name: value for name, value in values.items() if name not in options.connected}, notes
+
+
+def _variables(module: Module, names: Mapping[str, str], values: Object) -> str:
+    blocks = []
+    for name, exposed in names.items():
+        block = module.variables[name]
+        arguments = {key: source_text(value) for key in _COPIED_ARGUMENTS if (value := block.get(key))}
+        if name in values:
+            # If the user forgets to pass the value, the default must not change the infrastructure. Terraform still
+            # replaces a null with the wrapped module's default if that variable is not nullable.
+            arguments.pop("default", None)
+            arguments.pop("nullable", None)
+        blocks.append(format_block(f'variable "{exposed}"', arguments))
+    return format_file("The variables of the wrapped module. Users set them in spec.variables.", blocks)
+
+
+def _aliases(module: Module) -> list[str]:
+    """Return the aliased provider configurations that a module expects from its caller, such as `aws.east`."""
+    lists = module.files.find("terraform", "required_providers", "*", "configuration_aliases")
+    own = {
+        f"{block.name}.{alias.text}"
+        for block in module.files.find("provider", "*")
+        for alias in block.find("alias")
+    }
+    return sorted({alias.text for each in lists for alias in each.parts} - own)
+
+
+def _passed_providers(module: Module) -> dict[str, str]:
+    pairs = ", ".join(f"{alias} = {alias}" for alias in _aliases(module))
+    return {"providers": f"{{ {pairs} }}"} if pairs else {}
+
+
+def _providers(modules: Sequence[Module]) -> str:
+    """Declare the provider sources. Otherwise a `provider` block in the wrapper would mean one of `hashicorp/`."""
+    sources: dict[str, str] = {}
+    for module in modules:
+        entries = module.files.find("terraform", "required_providers", "*")
+        declared = {entry.name: source.text for entry in entries if (source := entry.get("source"))}
+        known = {source.lower() for source in sources.values()}
+        sources = {name: source for name, source in declared.items() if source.lower() not in known} | sources
+    blocks = []
+    if sources:
+        arguments = {name: f"{{ source = {quoted(source)} }}" for name, source in sorted(sources.items())}
+        blocks.append(f"terraform {{\n{indent(format_block('required_providers', arguments), '  ')}}}\n")
+    for name, _, alias in (each.partition(".") for each in _aliases(modules[0])):
+        blocks.append(format_block(f'provider "{name}"', {"alias": quoted(alias)}))
+    comment = "Add provider blocks here. A provider block in the wrapped module takes precedence."
+    return format_file(comment, blocks) if blocks else ""
