@@ -19,10 +19,11 @@ from captf_controllers.api.machinepool import (
 )
 from captf_controllers.inputs.build import InputsRequest
 from captf_controllers.inputs.contract import autoscaling_of, desired_replicas
+from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.outcomes import FinishedJob, may_have_applied_now
 from captf_controllers.ledger.exports import PoolApply, pool_apply_finished, pool_apply_vanished
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.observe.evidence import Blocker, Evidence
+from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.pool import members
 from captf_controllers.reconcile.results import Children, Results
 from captf_controllers.reconcile.scope import Adapter, Publication, Scope

@@ -20,13 +20,13 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from captf_controllers.api import reasons
+from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.observe import waits
 from captf_controllers.observe.evidence import (
     DRAIN_BLOCKED,
     NO_CREDENTIALS,
     NO_INPUTS,
     TERMINATING,
-    Blocker,
     Facts,
 )
 from captf_controllers.observe.holds import Hold

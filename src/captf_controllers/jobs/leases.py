@@ -32,6 +32,7 @@ from cachetools import LRUCache
 from captf_controllers.api import labels, names, reasons, storage_keys
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.api.owner import Owner
+from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.operations import MUTATING
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.views import (
@@ -98,15 +99,6 @@ class LeaseMemory:
     def first_seen(self, lease: Object, now: datetime) -> datetime:
         with self._lock:
             return min(self._seen.setdefault((uid_of(lease), resource_version_of(lease)), now), now)
-
-
-@dataclass(frozen=True, slots=True)
-class Wait:
-    """The reason why a Job cannot start yet. `blocking_jobs` names the other objects' Jobs that it waits for."""
-
-    reason: str
-    message: str
-    blocking_jobs: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,7 +211,7 @@ class Claim:
         self._checks_write_lease = gated and not self._takes_write_lease
         self._unshared: list[Object] = []
 
-    def acquire(self) -> Wait | None:
+    def acquire(self) -> Blocker | None:
         """Try once to acquire all leases that the Job needs. Return None on success, or else the reason to wait.
 
         After a wait or an error, the leases are released. The exception is a cluster that waits for its machines: it
@@ -244,7 +236,7 @@ class Claim:
             f"The {self._op} Job waits for {len(busy)} machine and machine pool {noun} of cluster {leases.cluster} "
             f"to finish (Jobs {listed}). New machine and machine pool operations wait for the {self._op} Job"
         )
-        return Wait(reasons.WAITING_FOR_MACHINE_OPERATIONS, message, tuple(busy))
+        return Blocker(reasons.WAITING_FOR_MACHINE_OPERATIONS, message, blocking_jobs=tuple(busy))
 
     def use(self) -> str:
         """Check that the leases are fresh enough to create the Job under them, and renew them if they are not.
@@ -260,7 +252,7 @@ class Claim:
             began, wait = clock.monotonic(), self.acquire()
             if wait or clock.monotonic() - began >= FRESH.total_seconds():
                 self.withdraw()
-                return wait.message if wait else "renewing the leases took too long"
+                return wait.detail if wait else "renewing the leases took too long"
         for written in self._unshared:
             self.leases.memory.use(written)
         return ""
@@ -277,7 +269,7 @@ class Claim:
             with _ignore_release_errors(self.leases.owner, self._job):
                 delete_as_read(self.leases.client, LEASE, self._unshared.pop())
 
-    def _acquire_one(self, name: str) -> Wait | None:
+    def _acquire_one(self, name: str) -> Blocker | None:
         try:
             self._track(self.leases.client.create(LEASE, self._lease(name), self.leases.owner.namespace))
         except AlreadyExists:
@@ -285,7 +277,7 @@ class Claim:
             return self._take_over(found) if found else self._wait(name)
         return None
 
-    def _take_over(self, found: Object) -> Wait | None:
+    def _take_over(self, found: Object) -> Blocker | None:
         leases, name, holder = self.leases, name_of(found), _holder(found)
         same_job, unused = holder == self._job, leases.memory.unused(found)
         shared = same_job and not unused
@@ -321,17 +313,17 @@ class Claim:
         self.leases.memory.wrote(written)
         self._unshared.append(written)
 
-    def _wait_for_cluster(self) -> Wait | None:
+    def _wait_for_cluster(self) -> Blocker | None:
         """Return the reason to wait if this is a machine or pool and a Job is about to change its cluster, or None.
 
         The TerraformCluster holds the write lease before and during such a Job.
         """
         if self._checks_write_lease and (live := self.leases.live(self.leases.write)):
-            message = self._wait(self.leases.write, live.holder).message
-            return Wait(reasons.WAITING_FOR_CLUSTER_OPERATION, message, (live.holder,))
+            message = self._wait(self.leases.write, live.holder).detail
+            return Blocker(reasons.WAITING_FOR_CLUSTER_OPERATION, message, blocking_jobs=(live.holder,))
         return None
 
-    def _wait(self, name: str, holder: str = "") -> Wait:
+    def _wait(self, name: str, holder: str = "") -> Blocker:
         subject = (
             "this object"
             if name == self.leases.run
@@ -342,7 +334,7 @@ class Claim:
             if holder
             else f": another manager acquired the lease of {subject} first"
         )
-        return Wait(reasons.WAITING_FOR_RUN_LEASE, f"The {self._op} Job waits{why}")
+        return Blocker(reasons.WAITING_FOR_RUN_LEASE, f"The {self._op} Job waits{why}")
 
     def _lease(self, name: str) -> Object:
         owner, cluster, now = (

@@ -24,9 +24,10 @@ from contextlib import contextmanager
 from typing import Any, Final, NamedTuple
 
 from captf_controllers import delays
-from captf_controllers.api import names
+from captf_controllers.api import names, reasons
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.api.owner import Owner
+from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.views import mapping_at, view_job
 from captf_runtime.clock import Clock
@@ -44,13 +45,6 @@ _SHORT_QUEUE: Final = 20
 #: An object is identified by kind, namespace and name, and a cluster by namespace and label value.
 _Name = tuple[str, str, str]
 _Cluster = tuple[str, str]
-
-
-class SlotWait(NamedTuple):
-    """The reason why a Job must wait for the limit on concurrent Jobs: a message and a fallback requeue delay."""
-
-    message: str
-    seconds: float
 
 
 class _QueueKey(NamedTuple):
@@ -114,7 +108,7 @@ class JobSlots:
 
     def request(
         self, owner: Owner, op: str, cluster: str, limit: int, cluster_limit: int, *, provisioned: bool = True
-    ) -> SlotWait | None:
+    ) -> Blocker | None:
         """Return None if the limits on concurrent Jobs let the object start its Job now, or else the reason to wait.
 
         An object that must wait joins the queue for a free Job slot. A limit of 0 means unlimited. The refresh of an
@@ -149,7 +143,8 @@ class JobSlots:
             share = f"a {op} Job starts only while less than {percent} %"
         else:
             share = "all" if full else f"many Jobs are waiting, so it starts only while less than {percent} %"
-        return SlotWait(f"The {op} Job waits for a Job slot: {share} of {slots} are in use", delay(owner.uid))
+        message = f"The {op} Job waits for a Job slot: {share} of {slots} are in use"
+        return Blocker(reasons.WAITING_FOR_JOB_SLOT, message, delay(owner.uid))
 
     def is_reserved_for(self, kind: str, namespace: str, name: str) -> bool:
         """Return whether a Job slot is reserved for the object. This takes no lock, so `enqueue` may call it."""

@@ -28,6 +28,7 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import DeletionPolicy, WorkspaceSpec, WorkspaceStatus
 from captf_controllers.identity.credentials import REFUSALS
 from captf_controllers.jobs import summaries
+from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.history import History, backoff_remaining
 from captf_controllers.jobs.stuck import StopSignals
 from captf_controllers.ledger import storage
@@ -96,19 +97,6 @@ class Dependent:
     deleting: bool = True
     #: It has an owner reference to a Machine or MachinePool.
     owned: bool = True
-
-
-@dataclass(frozen=True, slots=True)
-class Blocker:
-    """The reason why a Job could not start, such as missing credentials or a wait for a Job slot or a lease."""
-
-    reason: str
-    detail: str
-    requeue_after: float = delays.GATE
-    #: The message of `IdentityAllowed`, if the identity is missing or does not allow the namespace.
-    refusal: str | None = None
-    #: A CamelCase word that refines the reason.
-    cause: str = ""
 
 
 #: The cause of a pool's `WaitingForDrain` once a drain has lasted longer than `BLOCKED_DRAIN_MINUTES`.

@@ -18,6 +18,7 @@ from captf_controllers.api import conditions as types
 from captf_controllers.api.commands import kubectl
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.labels import RETAINED_FROM_UID
+from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH
 from captf_controllers.observe import messages
@@ -28,7 +29,6 @@ from captf_controllers.observe.evidence import (
     NO_INPUTS,
     TERMINATING,
     TOO_LARGE,
-    Blocker,
     Dependent,
     Facts,
     Subject,

@@ -25,12 +25,12 @@ from captf_controllers.deletion.decision import (
 from captf_controllers.identity.credentials import Credentials, leave_mirror
 from captf_controllers.identity.mirror import MirrorResult
 from captf_controllers.ipam.needs import needs_of
+from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.ledger import transitions
 from captf_controllers.observe import observer
 from captf_controllers.observe.config import EffectiveConfig
 from captf_controllers.observe.evidence import (
     TERMINATING,
-    Blocker,
     Evidence,
     Facts,
     credentials_blocker,

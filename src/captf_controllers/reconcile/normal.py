@@ -19,10 +19,11 @@ from captf_controllers.images.registry import ImageQuery, Registry
 from captf_controllers.images.schema import rejection_message, variable_problems
 from captf_controllers.inputs.build import Inputs, InputsResult
 from captf_controllers.inputs.contract import contract_inputs
+from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.operations import UNCHECKED_POLICY
 from captf_controllers.jobs.policy import EffectivePolicy, policy_problem
 from captf_controllers.observe.config import EffectiveConfig
-from captf_controllers.observe.evidence import Blocker, Evidence
+from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile import plans, run_requests, state
 from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.next_job import (

@@ -18,13 +18,14 @@ from captf_controllers.deletion.decision import Start
 from captf_controllers.identity.credentials import Credentials
 from captf_controllers.inputs.build import Inputs, InputsResult
 from captf_controllers.inputs.gate import Gate
+from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.leases import LiveLease
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.views import JobView, Stop
 from captf_controllers.observe.config import EffectiveConfig, job_access
 from captf_controllers.observe.drift import Drift, find_drift
-from captf_controllers.observe.evidence import Blocker, Evidence
+from captf_controllers.observe.evidence import Evidence
 from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile.next_job import Decision
 from captf_controllers.state.outputs import OutputsResult

@@ -16,12 +16,13 @@ import msgspec
 from captf_controllers.api.workspace import WorkspaceSpec, WorkspaceStatus
 from captf_controllers.cache.revalidation import RevalidatingClient
 from captf_controllers.inputs.build import InputsRequest
+from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.ledger import storage
 from captf_controllers.ledger.encoding import Annotations
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.observe.evidence import Blocker, Evidence
+from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.results import Children, Results
 from captf_controllers.state.outputs import OutputFacts, OutputsResult, health_observation

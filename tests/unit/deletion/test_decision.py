@@ -10,10 +10,10 @@ import pytest
 from captf_controllers.api.reasons import SIDE_EFFECTS
 from captf_controllers.deletion import decision
 from captf_controllers.deletion.decision import Cleanup, Start, Step
+from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.observe import messages
 from captf_controllers.observe.evidence import (
     TERMINATING,
-    Blocker,
     Dependent,
     Facts,
     Subject,

@@ -17,6 +17,7 @@ from captf_controllers.api.reasons import SIDE_EFFECTS
 from captf_controllers.deletion import decision
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step
 from captf_controllers.inputs.rendering import Files
+from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import DurableInputs
 from captf_controllers.ledger.unfinished import Progress
@@ -26,7 +27,6 @@ from captf_controllers.observe.evidence import (
     NO_INPUTS,
     TERMINATING,
     TOO_LARGE,
-    Blocker,
     Dependent,
     Facts,
     Subject,

@@ -134,7 +134,7 @@ def test_lost_race_reports_another_manager(api, verb, error):
     api.held()
     api.time.advance(61)
     api.on(verb, LEASE, error)
-    assert "another manager acquired the lease" in api.claim("next").acquire().message
+    assert "another manager acquired the lease" in api.claim("next").acquire().detail
 
 
 @pytest.mark.parametrize(
@@ -157,7 +157,7 @@ def test_conflicting_operation_waits_and_keeps_only_cluster_leases(api, first, s
     api.held("a", **first)
     wait = api.claim("b", **second).acquire()
     assert (wait.reason.removeprefix("WaitingFor") if wait else "") == waits_for
-    assert not wait or "Job a of" in wait.message or "(Jobs a)" in wait.message
+    assert not wait or "Job a of" in wait.detail or "(Jobs a)" in wait.detail
     assert api.holders() == list(holders)
 
 
@@ -166,7 +166,7 @@ def test_new_machines_queue_behind_a_cluster_for_as_long_as_it_waits(api):
         api.held(name, name=name)
         api.put(JOB, job_object(name))
     for _ in range(5):
-        message = api.claim("cluster", kind=CLUSTER).acquire().message
+        message = api.claim("cluster", kind=CLUSTER).acquire().detail
         api.time.advance(30)
     assert (
         "7 machine and machine pool operations of cluster prod to finish (Jobs a, b, c, d, e, …)" in message

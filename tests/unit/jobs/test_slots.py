@@ -33,7 +33,7 @@ class Slots(JobSlots):
         self.enqueue = lambda kind, namespace, name: self.enqueued.append(name)
 
     def start(self, name, op="apply", kind="TerraformMachine"):
-        """Simulate a reconcile that starts a Job. Return the `SlotWait` if it gets no slot."""
+        """Simulate a reconcile that starts a Job. Return the `Blocker` if it gets no slot."""
         if not (wait := self.request(owner(name, kind), op, name[0], *self.limits)):
             self.reserve("ns", name, name[0])
             self.job_seen(job_of(name, op=op))
@@ -71,8 +71,8 @@ def test_job_starts_only_below_the_limit_for_its_operation(op, active, limit, st
             slots.start(f"a{n}")
         wait = slots.start("a", op)
         assert (wait is None) is starts
-        assert starts or f"{limit} Job slots ({named}" in wait.message
-        assert starts or ("80 %" in wait.message) is (op in ("refresh", "drift"))
+        assert starts or f"{limit} Job slots ({named}" in wait.detail
+        assert starts or ("80 %" in wait.detail) is (op in ("refresh", "drift"))
     assert not slots.start("b", op)
 
 
@@ -80,7 +80,7 @@ def test_job_starts_only_below_the_limit_for_its_operation(op, active, limit, st
 def test_large_cluster_does_not_starve_other_clusters(limit, order):
     slots, names = Slots(limit, 0), [f"a{n}" for n in range(1000)] + ["b0", "b1", "c0", "c1"]
     waits = [slots.start(name) for name in names]
-    assert sum(wait.seconds < 600 for wait in waits if wait) == 20, (
+    assert sum(wait.requeue_after < 600 for wait in waits if wait) == 20, (
         "only the first 20 objects poll frequently"
     )
     running = names[:limit]
@@ -208,9 +208,9 @@ def test_burst_leaves_a_slot_for_a_destroy_or_another_cluster(limits, name, op, 
     assert slots.enqueued == ["a20"]
     assert slots.is_reserved_for("TerraformMachine", "ns", "a20")
     assert not slots.start("a20")
-    assert "many Jobs are waiting, so it starts only while less than 95 %" in slots.start("a100").message
+    assert "many Jobs are waiting, so it starts only while less than 95 %" in slots.start("a100").detail
     assert not slots.start(name, op, kind)
-    assert "all of" in slots.start("a-older", "destroy").message
+    assert "all of" in slots.start("a-older", "destroy").detail
 
 
 def test_whole_limit_is_used_again_when_the_queue_is_short():
@@ -230,7 +230,7 @@ def test_namespace_limit_applies_across_clusters_whatever_their_own_limit():
     slots = Slots(10, 1000, namespace_limit=2)
     assert not slots.start("a")
     assert not slots.start("b")
-    assert "all of namespace ns's 2 Job slots (--namespace-max-active-jobs)" in slots.start("c").message
+    assert "all of namespace ns's 2 Job slots (--namespace-max-active-jobs)" in slots.start("c").detail
     assert not slots.request(NEIGHBOUR, "apply", "a", 10, 0)
     slots.end("a")
     assert slots.enqueued == ["c"]

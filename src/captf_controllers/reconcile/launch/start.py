@@ -37,8 +37,9 @@ from captf_controllers.identity.pod_references import Reference, references_of, 
 from captf_controllers.inputs.build import InputsResult
 from captf_controllers.inputs.plan_key import ensure_plan_key
 from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES, too_large
+from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.launch import Deferred, launch
-from captf_controllers.jobs.leases import Claim, Wait
+from captf_controllers.jobs.leases import Claim
 from captf_controllers.jobs.operations import BACKGROUND, tick_for
 from captf_controllers.jobs.podspec import Approval, Guard, JobRequest, JobTarget, Restore, build_job
 from captf_controllers.jobs.policy import with_environment
@@ -54,7 +55,6 @@ from captf_controllers.observe.config import EffectiveConfig, job_access, situat
 from captf_controllers.observe.evidence import (
     TERMINATING,
     TOO_LARGE,
-    Blocker,
     Evidence,
     missing_inputs_blocker,
 )
@@ -241,7 +241,7 @@ def _claim_and_create(
         scope.start.error = error
         return blocker
     if wait:
-        return Blocker(wait.reason, wait.message, _clear_gate(scope.client, scope.env.cache, scope, wait))
+        return replace(wait, requeue_after=_clear_gate(scope.client, scope.env.cache, scope, wait))
     before = announced = scope.ledger
     if start_request.operation == "apply":
         announced = transitions.apply_announced(before, job_request.name)
@@ -253,7 +253,7 @@ def _claim_and_create(
     return _create_job(scope, start_request, values, job_request, claim, verification)
 
 
-def _clear_gate(client: Verbs, cache: CacheReader, evidence: Evidence, wait: Wait) -> float:
+def _clear_gate(client: Verbs, cache: CacheReader, evidence: Evidence, wait: Blocker) -> float:
     """Stop the Jobs of other objects that this object waits for, if their pods cannot start.
 
     A cluster's apply or destroy never overlaps with one of its machines or pools (the operation gate), so such a Job
@@ -271,10 +271,9 @@ def _request_slot(
 ) -> Blocker | None:
     options = env.options
     limits = options.max_active_jobs, config.max_active_jobs or options.cluster_max_active_jobs
-    wait = env.slots.request(
+    return env.slots.request(
         evidence.owner, op, evidence.cluster_name, *limits, provisioned=evidence.provisioned
     )
-    return Blocker(reasons.WAITING_FOR_JOB_SLOT, wait.message, wait.seconds) if wait else None
 
 
 def _prepare_job_request(scope: Scope, start_request: StartRequest, values: JobValues) -> JobRequest:

@@ -31,8 +31,9 @@ from captf_controllers.api.machinepool import TerraformMachinePoolSpec
 from captf_controllers.inputs.build import Inputs, InputsRequest, gather
 from captf_controllers.inputs.contract import at, desired_replicas, replicas_problem
 from captf_controllers.inputs.gate import Gate
+from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.observe.crds import read_crd
-from captf_controllers.observe.evidence import BLOCKED_DRAIN_MINUTES, DRAIN_BLOCKED, Blocker, Evidence
+from captf_controllers.observe.evidence import BLOCKED_DRAIN_MINUTES, DRAIN_BLOCKED, Evidence
 from captf_controllers.observe.node_health import is_machine_drained, waiting_for_drain
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.launch import job_inputs, start
