@@ -3,8 +3,9 @@
 A sidecar's resources count towards the pod's total, which a ResourceQuota and the scheduler see. The sidecar therefore
 gets the explicit value 0, which reserves nothing and sets no limit. Its own size limits bound its memory.
 
-A LimitRange with a minimum or a ratio rejects 0. The sidecar then takes a share of the module's values. The total
-grows only if it is too small for two containers of the minimum size.
+A LimitRange with a minimum or a ratio rejects 0, and a pod with 0 cannot have the QoS class Guaranteed. In both cases
+the sidecar takes a share of the module's values. The total grows only if it is too small for two containers of the
+minimum size.
 """
 
 from __future__ import annotations
@@ -21,8 +22,10 @@ from captf_runtime.objects import Object
 _DEFAULT: Final = {"requests": {"cpu": "250m", "memory": "512Mi"}, "limits": {"memory": "2Gi"}}
 _SHARED: Final = ("cpu", "memory", "ephemeral-storage")
 _SHARE: Final = Fraction(1, 8)
-#: The sidecar's share of a memory limit is at least this, up to half of the limit.
-_SIDECAR_MEMORY: Final = 128 << 20
+#: The sidecar's share of a limit is at least this, up to half of the limit.
+_SIDECAR_LIMITS: Final = {"cpu": Fraction(1, 10), "memory": Fraction(128 << 20)}
+#: The resources that determine the QoS class of a pod.
+_QOS: Final = ("cpu", "memory")
 
 _QUANTITY: Final = re.compile(r"\+?([0-9.]{1,32}(?:[eE][+-]?[0-9]{1,2})?)([KMGTPE]i|[numkMGTPE])?")
 _SUFFIXES: Final = {
@@ -47,10 +50,13 @@ def divide(configured: Object | None, limit_ranges: Sequence[Object]) -> tuple[O
     ]
     module: Object = {**whole}
     sidecar: Object = {}
-    for name in _SHARED:
-        amounts = _admitted(whole, rules, name)
+    admitted = {name: _admitted(whole, rules, name) for name in _SHARED}
+    guaranteed = all(0 < admitted[name].get("requests", 0) == admitted[name].get("limits") for name in _QOS)
+    for name, amounts in admitted.items():
         minimum = max(_values(rules, "min", name), default=Fraction(0))
         ratio = min(_values(rules, "maxLimitRequestRatio", name), default=None)
+        if guaranteed and name in _QOS:
+            ratio = Fraction(1)
         if amounts.get("requests") and (minimum or ratio):
             for side, (kept, given) in _split(name, amounts, minimum, ratio).items():
                 module[side] = {**(module.get(side) or {}), name: _text(name, kept)}
@@ -69,8 +75,8 @@ def _split(
     Each limit is checked against its request after rounding, because the API server enforces the ratio exactly.
     """
     scale, share = 1000 if name == "cpu" else 1, _SHARE
-    if name == "memory" and amounts.get("limits"):
-        share = max(share, min(_SIDECAR_MEMORY / amounts["limits"], Fraction(1, 2)))
+    if name in _SIDECAR_LIMITS and amounts.get("limits"):
+        share = max(share, min(_SIDECAR_LIMITS[name] / amounts["limits"], Fraction(1, 2)))
     request, least = math.floor(amounts["requests"] * scale), max(math.ceil(minimum * scale), 1)
     sidecar_request = max(math.floor(request * share), least)
     module_request = max(request - sidecar_request, least)

@@ -69,3 +69,24 @@ def test_job_that_fits_a_limit_range_and_a_quota_still_fits():
             assert max(minimum, 1) <= requested <= limited <= requested * factor, (rule, parts)
         assert sum(requests) == max(request, 2 * minimum), (rule, parts)
         assert sum(limits) <= max(limit, 2 * minimum), (rule, parts)
+
+
+WHOLE = {"cpu": "500m", "memory": "2Gi"}
+
+
+@pytest.mark.parametrize(
+    ("configured", "ranges"),
+    [
+        ({"requests": {"cpu": 0.5, "memory": "2048Mi"}, "limits": WHOLE}, []),
+        ({"limits": WHOLE}, []),
+        ({}, [limit_range(default=WHOLE, defaultRequest=WHOLE)]),
+    ],
+)
+def test_guaranteed_job_stays_guaranteed_with_the_same_total(configured, ranges):
+    parts = {"cpu": "400m", "memory": str(1792 * MIB)}, {"cpu": "100m", "memory": str(256 * MIB)}
+    assert divide(configured, ranges) == tuple({"requests": part, "limits": part} for part in parts)
+
+
+def test_job_with_only_a_memory_limit_keeps_all_of_it():
+    configured = {"limits": {"memory": "2Gi"}}
+    assert divide(configured, [])[0] == configured
