@@ -17,6 +17,7 @@ from tests.support.environment import IDENTITY, TEAM, Harness
 
 from captf_controllers.api import names
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER_IDENTITY
+from captf_controllers.api.owner import Owner
 from captf_runtime.objects import LEASE, NAMESPACE, SECRET, Kind, Object, format_time
 
 Situation = Callable[[Case], None]
@@ -210,7 +211,7 @@ def run_lease_held(case: Case) -> None:
 def slots_taken(case: Case) -> None:
     case.provision()
     case.harness.restart(max_active_jobs=1)
-    case.harness.env.slots.reserve("elsewhere", "captf-other", "")
+    case.harness.env.slots.reserve(Owner("TerraformMachine", "elsewhere", "other", "uid"), "captf-other", "")
     case.delete()
     case.reconcile()
 

@@ -8,7 +8,7 @@ A *slot* is one of the limited number of Jobs that may run at the same time.
 * A destroy and a TerraformCluster's Job are *urgent*: they are ahead of the other Jobs in their cluster's queue.
 * While a queue is long, the last twentieth of a limit is kept for urgent Jobs and for clusters that run no Job. These
   start at once, instead of waiting for a Job of the burst to finish.
-* The limits are soft: concurrent reconciles can exceed them slightly.
+* The limits are exact. A granted request takes its slot at once, and keeps it until its Job does or its reconcile ends.
 * Any user who may create Jobs can give one CAPTF's labels. A Job therefore takes a slot only if this process created
   it, or if it is not suspended and its controller is an existing cluster, machine or pool. All Jobs of one object share
   one slot. Jobs beyond the limit of their namespace do not count toward the manager's limit.
@@ -91,7 +91,7 @@ class JobSlots:
         self._namespace_limit = namespace_limit
         self._lock = threading.Lock()
         self._objects: dict[_Name, Owner] = {}
-        #: The taken slots. The key is a Job's namespace and name, or the `_Name` of an object with a reservation.
+        #: The taken slots. The key is a Job's namespace and name, or the `_Name` of an object without a Job yet.
         self._holds: dict[Hashable, _Hold] = {}
         self._reserved_until: dict[Hashable, float] = {}
         #: Running Jobs whose object the informer has not reported yet.
@@ -109,7 +109,7 @@ class JobSlots:
     def request(
         self, owner: Owner, op: str, cluster: str, limit: int, cluster_limit: int, *, provisioned: bool = True
     ) -> Blocker | None:
-        """Return None if the limits on concurrent Jobs let the object start its Job now, or else the reason to wait.
+        """Take a Job slot until `reconcile_finished` and return None, or else return the reason to wait.
 
         An object that must wait joins the queue for a free Job slot. A limit of 0 means unlimited. The refresh of an
         object that is not `provisioned` is no background Job, because the object cannot be used before it.
@@ -126,6 +126,9 @@ class JobSlots:
             self._assign_free_slots()
             if name in self._holds or self._has_capacity(queue):
                 self._dequeue(name)
+                self._denied_in_reconcile.discard(name)
+                # Unlike a reservation, this does not expire while a slow reconcile creates the Job.
+                self._hold(name, _Hold(owner, queue.cluster))
                 return None
             if self._queue_of.get(name) != queue:
                 self._dequeue(name)
@@ -163,11 +166,12 @@ class JobSlots:
                 self._free(key)
             self._denied_in_reconcile.discard(key)
 
-    def reserve(self, namespace: str, job: str, cluster: str) -> None:
+    def reserve(self, owner: Owner, job: str, cluster: str) -> None:
         """Count a Job that is about to be created toward the limits on concurrent Jobs, until the informer sees it."""
+        key = (owner.namespace, job)
         with self._lock:
-            if (namespace, job) not in self._holds:
-                self._add_reservation((namespace, job), (namespace, names.label_value(cluster)))
+            if key not in self._holds:
+                self._add_reservation(key, _Hold(owner, (owner.namespace, names.label_value(cluster))))
 
     def cancel(self, namespace: str, job: str) -> None:
         """Stop counting a Job toward the limits on concurrent Jobs, because it was not created after `reserve`."""
@@ -232,7 +236,7 @@ class JobSlots:
             name = next(iter(self._queues[queue]))
             self._queues.move_to_end(queue)
             self._dequeue(name)
-            self._add_reservation(name, queue.cluster)
+            self._add_reservation(name, _Hold(name, queue.cluster))
             self.enqueue(*name)
         self._freed = False
 
@@ -280,8 +284,8 @@ class JobSlots:
             if not self._queues[queue]:
                 del self._queues[queue]
 
-    def _add_reservation(self, key: Hashable, cluster: _Cluster) -> None:
-        self._hold(key, _Hold(key, cluster))
+    def _add_reservation(self, key: Hashable, hold: _Hold) -> None:
+        self._hold(key, hold)
         self._reserved_until[key] = self._clock.monotonic() + _RESERVATION_SECONDS
 
     def _hold(self, key: Hashable, hold: _Hold) -> None:

@@ -20,7 +20,7 @@ def test_burst_delays_other_work_by_one_reconcile(harness: Harness) -> None:
     harness.add("TerraformMachine", "first", cluster="quiet")
     harness.client.patch(TERRAFORM_MACHINE, "deleted", {"metadata": {"finalizers": ["example.com/x"]}}, TEAM)
     slots = harness.env.slots
-    slots.reserve(TEAM, "job", "busy")
+    slots.reserve(Owner("TerraformMachine", TEAM, "running", "uid"), "job", "busy")
     assert slots.request(Owner("TerraformMachine", TEAM, "has-slot", "uid"), "apply", "busy", 0, 1)
 
     with RunningManager(harness.client) as manager:

@@ -35,7 +35,7 @@ class Slots(JobSlots):
     def start(self, name, op="apply", kind="TerraformMachine"):
         """Simulate a reconcile that starts a Job. Return the `Blocker` if it gets no slot."""
         if not (wait := self.request(owner(name, kind), op, name[0], *self.limits)):
-            self.reserve("ns", name, name[0])
+            self.reserve(owner(name, kind), name, name[0])
             self.job_seen(job_of(name, op=op))
         self.reconcile_finished(kind, "ns", name)
         return wait
@@ -44,7 +44,9 @@ class Slots(JobSlots):
         self.job_seen(job_of(name, outcome="Complete"))
 
     def taken(self):
-        return next(n for n in range(9) if not self.request(owner("probe"), "apply", "", n + 1, 1))
+        taken = next(n for n in range(9) if not self.request(owner("probe"), "apply", "", n + 1, 1))
+        self.reconcile_finished("TerraformMachine", "ns", "probe")
+        return taken
 
 
 @pytest.mark.parametrize(
@@ -124,7 +126,7 @@ def test_reservation_counts_until_it_is_cancelled_or_expires():
     slots = Slots()
     slots.start("a", "drift")
     for name in "abc":
-        slots.reserve("ns", name, name)
+        slots.reserve(owner(name), name, name)
     assert slots.taken() == 3
     for name in "ab":
         slots.cancel("ns", name)
@@ -242,6 +244,7 @@ def test_jobs_beyond_the_namespace_limit_take_no_slot_from_other_namespaces():
         slots.owner_seen(owner(name))
         slots.job_seen(job_of(name))
     assert not slots.request(NEIGHBOUR, "apply", "", 3, 0)
+    slots.reconcile_finished("TerraformMachine", "other", "neighbour")
     for name in "abc":
         slots.end(name)
         assert slots.request(NEIGHBOUR, "apply", "", 2, 0)
@@ -254,7 +257,7 @@ def test_suspended_job_takes_a_slot_only_if_the_manager_created_it(created_by_ma
     slots, job = Slots(), job_of("a")
     slots.owner_seen(owner("a"))
     if created_by_manager:
-        slots.reserve("ns", "a", "a")
+        slots.reserve(owner("a"), "a", "a")
     slots.job_seen(trim_job(job | {"spec": {"suspend": True}}))
     assert slots.taken() == taken
     slots.job_seen(trim_job(job))
@@ -268,3 +271,19 @@ def test_namespace_with_many_clusters_does_not_starve_another_namespace():
     assert slots.request(NEIGHBOUR, "apply", "a", 2, 0)
     slots.end("a")
     assert slots.enqueued == ["neighbour"]
+
+
+@pytest.mark.parametrize(("manager", "namespace", "cluster"), [(2, 0, 0), (0, 2, 0), (0, 0, 2)])
+def test_overlapping_reconciles_fill_a_limit_exactly(manager, namespace, cluster):
+    slots = Slots(manager, cluster, namespace_limit=namespace)
+
+    def is_granted(name):
+        return not slots.request(owner(name), "apply", "a", manager, cluster)
+
+    assert is_granted("a0")
+    slots.reserve(owner("a0"), "a0", "a")
+    assert is_granted("a1"), "a reconcile and its Job share one slot"
+    slots.clock.advance(600)
+    assert not is_granted("a2"), "slow reconciles keep their slots"
+    slots.reconcile_finished("TerraformMachine", "ns", "a1")
+    assert (slots.enqueued, is_granted("a3"), is_granted("a2")) == (["a2"], False, True)

@@ -394,7 +394,7 @@ def _create_job(
     idempotent, so the next reconcile can continue after a crash.
     """
     job, name = build_job(job_request), job_request.name
-    scope.env.slots.reserve(scope.namespace, name, scope.cluster_name)
+    scope.env.slots.reserve(scope.owner, name, scope.cluster_name)
     try:
         launched = launch(claim, job)
         if isinstance(launched, Deferred):
