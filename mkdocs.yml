@@ -65,6 +65,7 @@ nav:
       - glossary.md
   - How-to guides:
       - operate.md
+      - ip-addresses.md
       - pools.md
       - identities.md
       - monitoring.md

@@ -17,6 +17,7 @@ from tests.e2e.conftest import (
     until_webhooks_respond,
 )
 from tests.e2e.demo import OURS, Demo
+from tests.e2e.static_machine import StaticMachine
 from tests.support.paths import REPOSITORY
 
 from captf_controllers.api import labels
@@ -66,14 +67,26 @@ def untouched(demo: Demo) -> Iterator[None]:
     assert states_of(demo) == before
 
 
+@pytest.fixture
+def static(demo: Demo, other: Cluster, report: Report) -> Iterator[StaticMachine]:
+    """Add a Machine with an address from IPAM to the cluster, and delete it afterwards."""
+    report("create a Machine with an address from IPAM")
+    machine = StaticMachine(demo)
+    with machine.allocator(demo.management), machine.allocator(other):
+        machine.create()
+        yield machine
+        machine.delete()
+
+
 @pytest.mark.parametrize("other", ["clusterctl"], indirect=True)
 def test_cluster_moves_to_another_management_cluster_and_back(
-    demo: Demo, other: Cluster, report: Report
+    demo: Demo, other: Cluster, static: StaticMachine, report: Report
 ) -> None:
     home = demo.management
     report("clusterctl move")
     move(demo, other)
     until_moved(demo, home)
+    static.until_moved(home)
 
     report("clusterctl move, back, by clusterctl that does not know our kinds")
     templates = other.list("terraformmachinetemplate", demo.namespace)
@@ -98,6 +111,7 @@ def test_cluster_moves_to_another_management_cluster_and_back(
         "annotate", "kubeadmcontrolplane", "--all", "-n", demo.namespace, "--overwrite", "templates=back"
     )
     until_moved(demo, other)
+    static.until_moved(other)
 
 
 @pytest.mark.parametrize("other", ["kubectl"], indirect=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -73,9 +74,7 @@ def test_ctrl_c_destroys_and_a_failed_destroy_keeps_its_state(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_wrapped_and_scaffolded_modules_become_ready(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_wrapped_and_scaffolded_modules_become_ready(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     source = git_source(write_files("network", {"main.tf": network_module.SOURCE}))
     for role, options in (
@@ -88,8 +87,11 @@ def test_wrapped_and_scaffolded_modules_become_ready(
         ".",
         {"cluster/override.tf": network_module.OUTPUTS, "vars.yaml": "cidr: 10.0.0.0/16".encode("utf-16")},
     )
-    done = captf_module("try cluster machine machinepool --var-file=vars.yaml")
+    done = captf_module(
+        "try cluster machine machinepool --var-file=vars.yaml --address=10.0.0.5/24,10.0.0.1 --address=fd00::5/64"
+    )
     assert done.exit_code == 0, done.stdout + done.stderr
+    assert re.findall(r"(?m)^[- ] address: (.+)", done.stdout) == ["10.0.0.5", "fd00::5"]
     assert "for the cluster\ncontrolPlaneEndpoint:\n  host: 10.0.0.10\n  port: 6443\n" in done.stdout
     assert done.stdout.count("health: Healthy") == done.stdout.count("was destroyed") == 3
 
@@ -120,6 +122,9 @@ def test_no_check_skips_the_check(tmp_path: Path) -> None:
         ("machine --var healthy=secret", "--var healthy must be JSON"),
         ("machine --var-file machine/main.tf", "main.tf:"),
         ("machine --env TOY_KEY=secret", "Export TOY_KEY first"),
+        ("machine --address 10.0.0.5", "must be IP/PREFIX"),
+        ("machine --address 10.0.0.5/24,router", "must be IP/PREFIX"),
+        ("cluster --address 10.0.0.5/24", "declares the variable captf_addresses"),
         ("machine machine", "the same role"),
     ],
 )

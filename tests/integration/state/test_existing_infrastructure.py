@@ -12,6 +12,7 @@ import pytest
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case, arguments_of
 from tests.support.environment import TEAM
+from tests.support.ipam import Allocator
 
 from captf_controllers.api.annotations import PAUSED
 from captf_controllers.api.kinds import TERRAFORM_PLAN
@@ -169,6 +170,21 @@ def test_a_pushed_state_is_guarded_until_its_apply(case: Case, push: Callable[[]
     case.settle()
     assert "Error: an apply is running" in push()
     approve_and_apply(case)
+
+
+@pytest.mark.parametrize("case", ["TerraformMachine"], indirect=True)
+def test_machine_with_a_pushed_state_claims_its_first_address(case: Case, push: Callable[[], str]) -> None:
+    ipam = Allocator(case.harness.client, TEAM, "nodes", ["10.0.0.10"])
+    case.add(addressesFromPools=[ipam.pool])
+    case.patch({"metadata": {"annotations": {PAUSED: ""}}})
+    case.settle()
+    push()
+    case.patch({"metadata": {"annotations": {PAUSED: None}}})
+    restored(case)
+    case.settle()
+    ipam.step()
+    approve_and_apply(case)
+    assert b"10.0.0.10" in case.files_of(case.inputs_secrets[1])["terraform.tfvars.json"]
 
 
 def test_a_push_over_an_applied_state_is_guarded_too(case: Case, push: Callable[[], str]) -> None:

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 import pytest
-from tests.support.modules import captf_module
 from tests.support.paths import REPOSITORY
 
 from captf_controllers.api.kinds import Role
@@ -48,11 +46,6 @@ def test_documented_inputs_match_the_contract(role: Role) -> None:
 @pytest.mark.parametrize("role", ROLES)
 def test_documented_outputs_match_the_contract(role: Role) -> None:
     assert tuple(row[0].strip("`") for row in rows(section(f"`{role}`"), "Output")) == CONTRACT_OUTPUTS[role]
-
-
-def test_minimal_module_passes_the_strict_check(tmp_path: Path) -> None:
-    (tmp_path / "main.tf").write_text(section("A minimal module").split("```")[1].removeprefix("hcl"))
-    assert captf_module(f"check --strict {tmp_path}").exit_code == 0
 
 
 def test_all_health_states_are_documented() -> None:

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from tests.support.ipam import pool_ref
 
 from captf_controllers.api import kinds
 from captf_controllers.webhooks.configuration import path_of
@@ -192,6 +193,7 @@ FULL, HALF = {"host": "a", "port": 1}, {"host": "a"}
         (CLUSTER, "controlPlaneEndpoint", None, {"port": 1}, "Invalid"),
         (MACHINE, "source", {"image": "a"}, {"image": "b"}, "Forbidden"),
         (MACHINE, "identityRef", {"name": "a"}, None, "Forbidden"),
+        (MACHINE, "addressesFromPools", [pool_ref("a")], [pool_ref("b")], "Forbidden"),
         (MACHINE, "variablesFrom", [ONE], [OTHER], "Forbidden"),
         (MACHINE, "outputs", None, {"secret": ["key"]}, "Forbidden"),
         *((MACHINE, "variables", {"a": 1}, now, "Forbidden") for now in (None, {"a": 2}, {"a": True})),
