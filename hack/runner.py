@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import platform
 import shutil
 import subprocess
 import sys
@@ -18,11 +19,14 @@ from collections.abc import Sequence
 from pathlib import Path
 
 REPOSITORY = Path(__file__).parents[1]
-REQUIREMENTS = Path(__file__).with_name("runner-requirements.txt")
+# The locked requirements, in the order of their installation.
+REQUIREMENTS = [Path(__file__).with_name(f"{name}-requirements.txt") for name in ("runner-build", "runner")]
 ENTRY = REPOSITORY / "src" / "captf_controllers" / "runner" / "__main__.py"
 
 # The Debian package of each build tool.
 TOOLS = {"patchelf": "patchelf", "objcopy": "binutils", "readelf": "binutils", "ldd": "libc-bin"}
+# StaticX has a wheel only for amd64. Elsewhere pip compiles it with these tools, and links it with the static libc.
+COMPILERS = {"gcc": ("gcc", "libc6-dev"), "scons": ("scons",)}
 
 # Parts of the standard library that hooks or guarded imports would pull in and the runner never uses.
 UNUSED = (
@@ -67,6 +71,8 @@ def ensure_tools(python: str) -> None:
         BuildError: A tool is missing and cannot be installed, or the interpreter is too old.
     """
     packages = {package for tool, package in TOOLS.items() if shutil.which(tool) is None}
+    if platform.machine() != "x86_64":
+        packages.update(*(needed for tool, needed in COMPILERS.items() if shutil.which(tool) is None))
     if shutil.which(python) is None:
         packages.add("python3")
     if shutil.which(python) is None or not _succeeds([python, "-c", "import ensurepip, venv"]):
@@ -85,11 +91,14 @@ def build(python: str, work: Path, output: Path) -> None:
     """Bundle the runner and link it statically. `output` is replaced only if the build succeeds."""
     environment = work / "venv"
     stamp = environment / ".installed"
-    if not stamp.exists() or stamp.stat().st_mtime < REQUIREMENTS.stat().st_mtime:
+    if not stamp.exists() or stamp.stat().st_mtime < max(path.stat().st_mtime for path in REQUIREMENTS):
         shutil.rmtree(environment, ignore_errors=True)
         subprocess.run([python, "-m", "venv", str(environment)], check=True)
         pip = [str(environment / "bin" / "python"), "-m", "pip", "--quiet", "--disable-pip-version-check"]
-        subprocess.run([*pip, "install", "--require-hashes", "-r", str(REQUIREMENTS)], check=True)
+        # An isolated build would download the newest setuptools, without checking its hash.
+        install = [*pip, "install", "--require-hashes", "--no-build-isolation"]
+        for path in REQUIREMENTS:
+            subprocess.run([*install, "-r", str(path)], check=True)
         stamp.touch()
     packed = work / "packed"
     freeze = [
