@@ -23,7 +23,7 @@ from captf_controllers.api.images import split_reference
 from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.credentials import config_file, find_credentials
 from captf_controllers.images.bearer import bearer_authorization, token_request
-from captf_controllers.images.registry import MANIFEST_TYPES
+from captf_controllers.images.registry import MANIFEST_TYPES, USER_AGENT
 
 T = TypeVar("T")
 
@@ -65,6 +65,7 @@ class Repository:
         self._session.auth = lambda request: (
             request
         )  # Otherwise ~/.netrc would replace the Authorization header.
+        self._session.headers["User-Agent"] = USER_AGENT
         self._authorization = ""
         self._was_reached = False
 

@@ -26,6 +26,7 @@ from urllib.request import Request, urlopen
 import msgspec
 from cachetools import LRUCache
 
+from captf_controllers import __version__
 from captf_controllers.api.images import (
     CAPACITY_LABEL,
     CONTRACT_LABEL,
@@ -47,6 +48,9 @@ logger = get_logger(__name__)
 MAX_WAIT: Final = 5.0
 #: How many seconds labels are cached. A tag may be pushed again at any time.
 CACHE_SECONDS: Final = 60.0
+
+#: The firewalls of some registries reject the default User-Agent of urllib.
+USER_AGENT: Final = f"captf/{__version__}"
 
 _TIMEOUT: Final = 10.0
 _MAX_BYTES: Final = 1 << 20
@@ -185,7 +189,7 @@ class Registry:
         return ""
 
     def _get(self, url: str, authorization: str = "") -> Any:
-        request = Request(url, headers={"Accept": ", ".join(MANIFEST_TYPES)})
+        request = Request(url, headers={"Accept": ", ".join(MANIFEST_TYPES), "User-Agent": USER_AGENT})
         if authorization:
             request.add_unredirected_header("Authorization", authorization)
         try:

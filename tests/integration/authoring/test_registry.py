@@ -204,6 +204,7 @@ class TokenHandler(BaseHTTPRequestHandler):
         return bytes(body)
 
     def do_HEAD(self) -> None:
+        assert self.headers["User-Agent"].startswith("captf/")
         self.respond(404 if self.headers["Authorization"] == "Bearer access" else 401)
 
     def do_GET(self) -> None:
