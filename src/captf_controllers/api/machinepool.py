@@ -15,6 +15,7 @@ MAX_INSTANCES = 1000
 
 MAX_PROVIDER_IDS = 10000
 
+#: Only version 0.4.0 wrote "replicas".
 CapacityOutput = Literal["desired_replicas", "replicas"]
 
 

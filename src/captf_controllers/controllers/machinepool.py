@@ -13,7 +13,6 @@ from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.kinds import MACHINE_POOL, TERRAFORM_MACHINE_POOL
 from captf_controllers.api.machinepool import (
-    CapacityOutput,
     TerraformMachinePoolSpec,
     TerraformMachinePoolStatus,
 )
@@ -27,7 +26,7 @@ from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.pool import members
 from captf_controllers.reconcile.results import Children, Results
 from captf_controllers.reconcile.scope import Adapter, Publication, Scope
-from captf_controllers.state.outputs import OutputsResult, PoolOutputs
+from captf_controllers.state.outputs import OutputsResult
 from captf_controllers.status.events import Events
 from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import Conflict
@@ -58,10 +57,10 @@ class MachinePoolAdapter(Adapter):
             result.spec = msgspec.structs.replace(spec, provider_id_list=pool.provider_id_list)
         if pool.replicas is not None:
             result.status["replicas"] = pool.replicas
-        known = narrow(evidence.status, TerraformMachinePoolStatus).desired_replicas_output
-        output = None if spec.machine_pool_machines else capacity_output(pool, known)
-        result.status["desired_replicas"] = pool.replicas if output == "replicas" else pool.desired_replicas
-        result.status["desired_replicas_output"] = output
+        # The output `replicas` is never taken as the capacity. A count that falls would shrink the pool.
+        result.status["desired_replicas"] = pool.desired_replicas
+        has_capacity = pool.desired_replicas is not None and not spec.machine_pool_machines
+        result.status["desired_replicas_output"] = "desired_replicas" if has_capacity else None
         if pool.instances is not None:
             result.status["instances"] = pool.instances or None
         return result
@@ -159,20 +158,6 @@ def _write_replicas(
     if "spec" in patch:
         note = f"Wrote the desired replicas of MachinePool {name_of(pool)}: {before} → {replicas}"
         events.normal(reasons.EVENT_REPLICAS_WRITTEN_BACK, note)
-
-
-def capacity_output(pool: PoolOutputs, known: CapacityOutput | None) -> CapacityOutput | None:
-    """Return the output that has the desired capacity, or None if the module may only count its members.
-
-    Some modules report the capacity in `replicas`. That shows only while the group scales: the number is then above the
-    number of members, or below the number of running ones. `known`, the previous result, preserves the observation.
-    """
-    if pool.desired_replicas is not None:
-        return "desired_replicas"
-    if known is not None or pool.replicas is None or pool.provider_id_list is None:
-        return known
-    running = sum(one.state == "running" for one in pool.instances or ())
-    return None if running <= pool.replicas <= len(pool.provider_id_list) else "replicas"
 
 
 def replicas_patch(pool: Object, *, autoscaling: bool, replicas: int | None) -> Object | None:

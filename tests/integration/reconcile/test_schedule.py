@@ -12,7 +12,7 @@ from tests.support.environment import HEALTHY, OUTPUTS, TEAM, Harness
 from tests.support.steps import delays, do, given, reconcile, run_steps
 
 from captf_controllers.api import names
-from captf_controllers.api.kinds import MACHINE, MACHINE_POOL
+from captf_controllers.api.kinds import MACHINE, MACHINE_POOL, TERRAFORM_MACHINE_POOL
 from captf_runtime.objects import SECRET, annotations_of, name_of
 from captf_runtime.testing.faults import Match, conflict
 
@@ -217,18 +217,20 @@ def test_autoscaling_pool_writes_its_desired_capacity_to_the_machine_pool(harnes
 @pytest.mark.parametrize(
     ("reports", "sizes"),
     [
-        pytest.param([(5, 4), (5, 5), (2, 2)], [5, 5, 2], id="capacity, scaled out and in"),
-        pytest.param([(4, 4), (2, 4), (2, 2), (3, 3)], [4, 2, 2, 3], id="capacity, scaled in and out"),
+        pytest.param([(5, 4), (5, 5), (2, 2)], [5, 5, 4], id="capacity, scaled out and in"),
+        pytest.param([(4, 3), (2, 2)], [4, 4], id="count that includes a terminated member"),
         pytest.param([(4, 4), (2, 2), (0, 0)], [4, 4, 4], id="count, members fail"),
     ],
 )
-def test_output_replicas_sets_the_size_only_if_it_is_not_a_count(
+def test_output_replicas_never_lowers_the_size(
     harness: Harness, reports: list[tuple[int, int]], sizes: list[int]
 ) -> None:
     """Each report has the output `replicas` and the number of running members."""
     pool = "TerraformMachinePool", "p1"
     enable_autoscaling(harness)
     harness.settle(*pool)
+    stored_by_0_4_0 = {"status": {"desiredReplicas": 2, "desiredReplicasOutput": "replicas"}}
+    harness.client.patch(TERRAFORM_MACHINE_POOL, "p1", stored_by_0_4_0, TEAM, subresource="status")
     for (replicas, members), size in zip(reports, sizes, strict=True):
         ids = [f"noop:///{index}" for index in range(members)]
         instances = [{"provider_id": one, "state": "running"} for one in ids]
@@ -240,7 +242,7 @@ def test_output_replicas_sets_the_size_only_if_it_is_not_a_count(
         harness.settle(*pool)
         files = harness.client.get(SECRET, names.per_run_secret(name_of(harness.running_job("p1"))), TEAM)
         assert json.loads(base64.b64decode(files["data"]["terraform.tfvars.json"]))["replicas"] == size
-        assert harness.client.get(MACHINE_POOL, "p1", TEAM)["spec"]["replicas"] == size
+        assert harness.client.get(MACHINE_POOL, "p1", TEAM)["spec"]["replicas"] == 4
 
 
 def test_other_size_of_an_autoscaled_pool_starts_no_apply(harness: Harness) -> None:
