@@ -28,6 +28,7 @@ from captf_controllers.api.kinds import (
     MACHINE_OWNER_KINDS,
     MACHINE_POOL,
     TERRAFORM_CLUSTER_IDENTITY,
+    TERRAFORM_MACHINE_POOL,
     TERRAFORM_MACHINE_POOL_MACHINE,
     TERRAFORM_MACHINE_TEMPLATE,
     TERRAFORM_PLAN,
@@ -75,6 +76,7 @@ EDITABLE: Final = tuple(
 )
 
 #: The manager's minimal permissions: no `watch` on resources that it does not cache, and no `deletecollection`.
+#: A new permission must be optional; see `captf_controllers.manager.permissions`.
 MANAGER_RULES: Final = (
     rule("", ["configmaps"], "create delete get list update watch"),
     rule("", ["limitranges"], "list watch"),
@@ -121,6 +123,8 @@ VIEWER_RULES: Final = (
     rule(GROUP, [f"{kind.plural}/status" for kind in WITH_STATUS], "get"),
 )
 EDITOR_RULES: Final = (rule(GROUP, _plurals(*EDITABLE), "create delete patch update"),)
+#: The cluster autoscaler watches the kind that the `infrastructureRef` of a node group names.
+AUTOSCALER_RULES: Final = (rule(GROUP, _plurals(TERRAFORM_MACHINE_TEMPLATE, TERRAFORM_MACHINE_POOL), READ),)
 PLAN_APPROVER_RULES: Final = (rule(GROUP, _plurals(TERRAFORM_PLAN), "get list patch update watch"),)
 
 
@@ -168,6 +172,7 @@ def access() -> dict[str, list[Object]]:
             _role("ClusterRole", "editor-role", EDITOR_RULES, aggregated_into=("edit", "admin"))
         ],
         "plan_approver_role.yaml": [_role("ClusterRole", "plan-approver-role", PLAN_APPROVER_RULES)],
+        "autoscaler_role.yaml": [_role("ClusterRole", "autoscaler-role", AUTOSCALER_RULES)],
     }
 
 

@@ -9,3 +9,4 @@ resources:
 - viewer_role.yaml
 - editor_role.yaml
 - plan_approver_role.yaml
+- autoscaler_role.yaml

@@ -6,7 +6,7 @@ import re
 
 import pytest
 import yaml
-from hack import release
+from hack import manifests, release
 
 from captf_runtime.objects import Object
 
@@ -19,8 +19,12 @@ TIMEOUTS = {
 
 
 def generate(name: str, variables: dict[str, str]) -> list[Object]:
+    return substitute(release.template(name), variables)
+
+
+def substitute(text: str, variables: dict[str, str]) -> list[Object]:
     """Return a template's objects. A variable without a value or a default is replaced by its name."""
-    text, count = release.template(name), 1
+    count = 1
     while count:
         text, count = re.subn(
             r"\$\{(\w+)(?::=([^${}]*))?\}", lambda found: variables.get(found[1], found[2] or found[1]), text
@@ -79,3 +83,16 @@ def test_terminated_instances_are_replaced_without_the_node_timeout(name: str) -
 def test_flux_does_not_replace_the_credentials_with_the_empty_secret(name: str) -> None:
     (secret,) = [obj for obj in generate(name, {}) if obj["kind"] == "Secret"]
     assert secret["metadata"]["annotations"]["kustomize.toolkit.fluxcd.io/ssa"] == "IfNotPresent"
+
+
+@pytest.mark.parametrize("name", [name for name in FLAVORS if "topology" not in name])
+def test_autoscaler_can_read_the_size_of_a_worker(name: str) -> None:
+    objects = generate(name, {"WORKER_NODE_CPU": "4", "WORKER_NODE_MEMORY": "16Gi"})
+    (workers,) = [obj for obj in objects if obj["kind"] in ("MachineDeployment", "MachinePool")]
+    (rule,) = manifests.AUTOSCALER_RULES
+    assert f"{workers['spec']['template']['spec']['infrastructureRef']['kind'].lower()}s" in rule["resources"]
+    if workers["kind"] == "MachinePool":
+        assert workers["metadata"]["annotations"] == {
+            "capacity.cluster-autoscaler.kubernetes.io/cpu": "4",
+            "capacity.cluster-autoscaler.kubernetes.io/memory": "16Gi",
+        }
