@@ -7,7 +7,7 @@ spec:
     templateRef:
       apiVersion: infrastructure.cluster.x-k8s.io/v1alpha1
       kind: TerraformClusterTemplate
-      name: terraform
+      name: terraform-v2
   controlPlane:
     templateRef:
       apiVersion: controlplane.cluster.x-k8s.io/v1beta2
@@ -141,7 +141,8 @@ spec:
 apiVersion: infrastructure.cluster.x-k8s.io/v1alpha1
 kind: TerraformClusterTemplate
 metadata:
-  name: terraform
+  # A template is immutable, so a changed spec needs a new name. Cluster API updates the TerraformClusters in place.
+  name: terraform-v2
 spec:
   template:
     spec:
