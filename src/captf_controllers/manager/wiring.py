@@ -14,7 +14,7 @@ from typing import Any
 
 from captf_controllers import __version__
 from captf_controllers.api import names
-from captf_controllers.api.kinds import TERRAFORM_MACHINE, WORKLOAD_KINDS
+from captf_controllers.api.kinds import TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL_MACHINE, WORKLOAD_KINDS
 from captf_controllers.cache.rollback import RollbackDetector
 from captf_controllers.cache.version_lookups import VersionInformers
 from captf_controllers.controllers.job_exit import job_exit_controller
@@ -36,6 +36,7 @@ from captf_controllers.jobs.podspec import CP_PATH, RUNNER_PATH
 from captf_controllers.jobs.slots import JobSlots
 from captf_controllers.manager.build_info import CONTRACT, commit
 from captf_controllers.manager.options import ManagerOptions
+from captf_controllers.manager.permissions import denied_watches
 from captf_controllers.manager.sweeper import Sweeper
 from captf_controllers.metrics import Metrics
 from captf_controllers.reconcile.environment import Environment, Options
@@ -170,7 +171,8 @@ def build_manager(options: ManagerOptions, *, clock: Clock = SYSTEM_CLOCK) -> Ma
         clock=clock,
     )
     cache = partial(Cache, client, resync_period=options.sync_period, clock=clock, metrics=runtime_metrics)
-    caches, pods = Caches(cache(), cache(), options.namespace), cache()
+    caches = Caches(cache(), cache(), options.namespace, denied_watches(client, options.namespace))
+    pods = cache()
     metrics, slots = runtime_metrics.own, JobSlots(clock, options.namespace_max_active_jobs)
     metrics.active_jobs = lambda: slots.active() if caches.main.has_synced() else {}
     metrics.build_info(__version__, commit(), CONTRACT)
@@ -211,8 +213,10 @@ def build_manager(options: ManagerOptions, *, clock: Clock = SYSTEM_CLOCK) -> Ma
     for controller in (*workloads, identities, templates, emptied_namespace_controller(env, caches)):
         manager.add(controller)
     manager.add(protection_controller(env, caches))
-    manager.add(pool_machine_controller(env, caches))
-    manager.add(job_exit_controller(env, caches, pods))
+    if TERRAFORM_MACHINE_POOL_MACHINE not in caches.denied:
+        manager.add(pool_machine_controller(env, caches))
+    if POD not in caches.denied:
+        manager.add(job_exit_controller(env, caches, pods))
     sources = source_watches(env, client, caches, identities, workloads)
     manager.add(sources, name="identity-sources")
     machines = next(controller for controller in workloads if controller.kind == TERRAFORM_MACHINE)

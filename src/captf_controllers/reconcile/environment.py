@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from captf_controllers.cache.contents import ContentCache
@@ -13,9 +13,11 @@ from captf_controllers.jobs.leases import LeaseMemory
 from captf_controllers.jobs.slots import JobSlots
 from captf_controllers.metrics import Metrics
 from captf_controllers.state.reader import StateCache
+from captf_runtime.cache import NotCached
 from captf_runtime.client import Client
 from captf_runtime.clock import Clock
 from captf_runtime.events import Recorder
+from captf_runtime.objects import LIMIT_RANGE, Object
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,3 +57,10 @@ class Environment:
     retry_jitter: RetryJitter = field(default_factory=RetryJitter)
     lease_memory: LeaseMemory = field(default_factory=LeaseMemory)
     registries: Mapping[str, Registry] = field(default_factory=dict)
+
+    def limit_ranges(self, namespace: str) -> Sequence[Object]:
+        """Return the LimitRanges of a namespace, or none if the manager may not watch them."""
+        try:
+            return self.cache.list(LIMIT_RANGE, namespace)
+        except NotCached:
+            return ()

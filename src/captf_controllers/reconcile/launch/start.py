@@ -75,7 +75,6 @@ from captf_runtime.client.errors import ApiError, Forbidden, NamespaceTerminatin
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (
     JOB,
-    LIMIT_RANGE,
     SECRET,
     Object,
     annotations_of,
@@ -302,7 +301,7 @@ def _prepare_job_request(scope: Scope, start_request: StartRequest, values: JobV
         image_pull_policy=scope.spec.source.image_pull_policy,
         runner_image=scope.env.options.runner_image,
         runner_image_has_cp=scope.env.options.runner_image_has_cp,
-        limit_ranges=scope.env.cache.list(LIMIT_RANGE, scope.namespace),
+        limit_ranges=scope.env.limit_ranges(scope.namespace),
         credentials_secret=credentials.secret_name,
         service_account=credentials.service_account,
         force_unlock=scope.lock.id if scope.lock is not None and scope.lock.kind == "stale" else "",

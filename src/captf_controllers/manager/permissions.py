@@ -1,0 +1,55 @@
+"""Finds the optional watches that the manager's ClusterRole does not allow.
+
+The role of every release must keep working, so each permission that a later release added is optional. A single
+request handles its own denial. A denied watch would stop the manager, whose caches must sync, so it is never started.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL_MACHINE
+from captf_controllers.controllers.setup import JOB_SELECTOR
+from captf_runtime.client import ApiError, Client, Forbidden
+from captf_runtime.log import get_logger
+from captf_runtime.objects import LIMIT_RANGE, POD, Kind
+
+logger = get_logger(__name__)
+
+#: The consequence of running without each watch.
+OPTIONAL_WATCHES: Final = {
+    POD: "the end of a Job is noticed about two seconds later",
+    LIMIT_RANGE: "a LimitRange with a minimum or a ratio can reject the pods of Jobs",
+    TERRAFORM_MACHINE_POOL_MACHINE: "pools cannot use spec.machinePoolMachines",
+}
+_TIMEOUT_SECONDS: Final = 5
+
+
+def denied_watches(client: Client, namespace: str) -> frozenset[Kind]:
+    """Return the kinds of `OPTIONAL_WATCHES` that the manager may not watch, and log a warning for each.
+
+    Any other error ends the check. The informers then report that error and retry.
+    """
+    denied = set()
+    for kind, consequence in OPTIONAL_WATCHES.items():
+        try:
+            client.watch(
+                kind,
+                namespace,
+                label_selector=JOB_SELECTOR,  # Keeps the response small.
+                resource_version="0",
+                metadata_only=True,
+                timeout_seconds=_TIMEOUT_SECONDS,
+                read_timeout=_TIMEOUT_SECONDS,
+            ).close()
+        except Forbidden:
+            denied.add(kind)
+            logger.warning(
+                "Running without an optional permission. To grant it, update the manager's ClusterRole from "
+                "config/rbac/manager_role.yaml and restart the manager",
+                resource=kind.resource,
+                consequence=consequence,
+            )
+        except ApiError:
+            break
+    return frozenset(denied)

@@ -1,0 +1,61 @@
+"""The manager and its Jobs work with the ClusterRoles of every release."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import yaml
+from hack.compat.releases import RELEASES, check_out
+from tests.system.cloud import Cloud
+from tests.system.tenant import Tenant
+from tests.system.test_rbac import create_and_delete_pool
+
+from captf_controllers.localenv.environment import LocalEnvironment, find_runtime
+from captf_controllers.manager.permissions import OPTIONAL_WATCHES
+from captf_runtime.objects import CLUSTER_ROLE, name_of
+
+pytestmark = pytest.mark.slow
+
+#: The first release has the fewest permissions.
+TESTED = [*RELEASES] if os.environ.get("CI") else [*RELEASES][:1]
+
+
+@pytest.fixture(scope="module")
+def local_env(images: dict[str, Path]) -> Iterator[LocalEnvironment]:
+    """Start a local environment in which RBAC may deny requests of the manager."""
+    with LocalEnvironment(runtime=find_runtime(), modules=images) as local_env:
+        yield local_env
+
+
+@pytest.mark.parametrize("release", TESTED)
+def test_every_kind_is_created_and_destroyed(
+    local_env: LocalEnvironment, release: str, tmp_path: Path
+) -> None:
+    folder = check_out(release, tmp_path, "config/rbac") / "config/rbac"
+    manager, runner = (
+        next(yaml.safe_load_all((folder / f"{name}_role.yaml").read_text())) for name in ("manager", "runner")
+    )
+    for role in (manager, runner):
+        local_env.client.patch(CLUSTER_ROLE, f"captf-{name_of(role)}", {"rules": role["rules"]})
+    tenant = Tenant(local_env, release.replace(".", "-"), Cloud(tmp_path / "cloud"))
+    tenant.prepare()
+    process = local_env.start_manager()
+    try:
+        cluster = tenant.ready_cluster()
+        machine = tenant.machine("m1")
+        create_and_delete_pool(tenant)
+        machine.wait_ready()
+        for workload in (machine, cluster):
+            workload.delete()
+            workload.wait_deleted()
+        assert tenant.cloud.servers() == []
+    finally:
+        local_env.stop_manager()
+
+    watched = {name for rule in manager["rules"] if "watch" in rule["verbs"] for name in rule["resources"]}
+    log = process.log.read_text()
+    for kind, consequence in OPTIONAL_WATCHES.items():
+        assert (consequence in log) == (kind.plural not in watched)
