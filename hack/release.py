@@ -38,6 +38,7 @@ TEMPLATES: Final = {
     "cluster-template.yaml": ("identity", "cluster", "machinedeployment", *DEPLOYMENT_CHECKS),
     "cluster-template-machinepool.yaml": ("identity", "cluster", "machinepool", *POOL_CHECKS),
     "cluster-template-topology.yaml": ("identity", "topology"),
+    "cluster-template-vms.yaml": ("identity", "vms/cluster", "vms/machinedeployment", *DEPLOYMENT_CHECKS),
     "cluster-template-aws.yaml": ("identity", "aws/cluster", "aws/machinedeployment", *DEPLOYMENT_CHECKS),
     "cluster-template-aws-machinepool.yaml": ("identity", "aws/cluster", "aws/machinepool", *POOL_CHECKS),
     "cluster-template-docker.yaml": ("identity", "docker/cluster", "machinedeployment", *DEPLOYMENT_CHECKS),

@@ -1,0 +1,136 @@
+apiVersion: cluster.x-k8s.io/v1beta2
+kind: Cluster
+metadata:
+  name: ${CLUSTER_NAME}
+spec:
+  clusterNetwork:
+    pods:
+      cidrBlocks:
+      - ${POD_CIDR:=10.244.0.0/16}
+    services:
+      cidrBlocks:
+      - ${SERVICE_CIDR:=10.128.0.0/12}
+  controlPlaneRef:
+    apiGroup: controlplane.cluster.x-k8s.io
+    kind: KubeadmControlPlane
+    name: ${CLUSTER_NAME}-control-plane
+  infrastructureRef:
+    apiGroup: infrastructure.cluster.x-k8s.io
+    kind: TerraformCluster
+    name: ${CLUSTER_NAME}
+---
+apiVersion: infrastructure.cluster.x-k8s.io/v1alpha1
+kind: TerraformCluster
+metadata:
+  name: ${CLUSTER_NAME}
+spec:
+  source:
+    image: ${CLUSTER_MODULE_IMAGE}
+  controlPlaneEndpoint:
+    host: ${CONTROL_PLANE_ENDPOINT_IP}
+    port: 6443
+  identityRef:
+    kind: ${IDENTITY_KIND:=Secret}
+    name: ${IDENTITY_NAME:=${CLUSTER_NAME}-credentials}
+  jobs:
+    automountServiceAccountToken: false
+  defaults:
+    # Have a MachineHealthCheck replace a machine as soon as its instance is terminated. Lower the two numbers to also
+    # replace machines that the module reports as unhealthy.
+    remediation:
+      annotateMachine: true
+      unhealthyThreshold: 100
+      healthCheckIntervalSeconds: 86400
+---
+apiVersion: controlplane.cluster.x-k8s.io/v1beta2
+kind: KubeadmControlPlane
+metadata:
+  name: ${CLUSTER_NAME}-control-plane
+spec:
+  version: ${KUBERNETES_VERSION:=v1.34.0}
+  replicas: ${CONTROL_PLANE_MACHINE_COUNT}
+  kubeadmConfigSpec:
+    # cloud-init fills in the host name. The machine module must output the same provider ID.
+    initConfiguration:
+      nodeRegistration:
+        name: "{{ v1.local_hostname }}"
+        kubeletExtraArgs:
+        - name: provider-id
+          value: captf://{{ v1.local_hostname }}
+    joinConfiguration:
+      nodeRegistration:
+        name: "{{ v1.local_hostname }}"
+        kubeletExtraArgs:
+        - name: provider-id
+          value: captf://{{ v1.local_hostname }}
+    preKubeadmCommands:
+    # cloud-init continues after a failed command, but a node that cannot hold the virtual IP must not join.
+    - sh /etc/keepalived/configure.sh ${CONTROL_PLANE_ENDPOINT_IP} ${VIRTUAL_ROUTER_ID:=auto} || exit 1
+    files:
+    - path: /etc/keepalived/configure.sh
+      content: |
+        # Starts keepalived, which assigns the virtual IP to one of the nodes whose API server is ready.
+        set -eu
+        address=$1
+        router_id=$2
+
+        fail() {
+          echo "Cannot set up the virtual IP $address: $1" >&2
+          exit 1
+        }
+
+        command -v keepalived >/dev/null || fail "install keepalived in the machine image."
+        curl=$(command -v curl) || fail "install curl in the machine image."
+        interface=$(ip -4 route show match "$address" scope link | awk '$1 != "default" { print $3; exit }')
+        [ -n "$interface" ] || fail "it must be an IPv4 address in a subnet of this machine."
+        if [ "$router_id" = auto ]; then
+          router_id=$(echo "$address" | cut -d . -f 4)
+        fi
+        [ "$router_id" -ge 1 ] && [ "$router_id" -le 255 ] || fail "set VIRTUAL_ROUTER_ID to a number from 1 to 255."
+
+        cat >/etc/keepalived/keepalived.conf <<END
+        global_defs {
+          enable_script_security
+          script_user nobody
+        }
+        vrrp_script api_server {
+          script "$curl --silent --fail --insecure --output /dev/null https://127.0.0.1:6443/readyz"
+          interval 3
+          fall 4
+          init_fail
+        }
+        vrrp_instance control_plane {
+          interface $interface
+          virtual_router_id $router_id
+          state BACKUP
+          nopreempt
+          virtual_ipaddress {
+            $address
+          }
+          track_script {
+            api_server
+          }
+        }
+        END
+        systemctl enable keepalived
+        systemctl restart keepalived
+  machineTemplate:
+    spec:
+      infrastructureRef:
+        apiGroup: infrastructure.cluster.x-k8s.io
+        kind: TerraformMachineTemplate
+        name: ${CLUSTER_NAME}-control-plane
+---
+apiVersion: infrastructure.cluster.x-k8s.io/v1alpha1
+kind: TerraformMachineTemplate
+metadata:
+  name: ${CLUSTER_NAME}-control-plane
+spec:
+  template:
+    spec:
+      source:
+        image: ${MACHINE_MODULE_IMAGE}
+      addressesFromPools:
+      - apiGroup: ${IP_POOL_API_GROUP:=ipam.cluster.x-k8s.io}
+        kind: ${IP_POOL_KIND:=InClusterIPPool}
+        name: ${IP_POOL_NAME}

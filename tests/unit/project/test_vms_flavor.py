@@ -1,0 +1,71 @@
+"""The provider IDs of the flavor `vms`, and the script that sets up its virtual IP."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+from tests.unit.project.test_templates import generate
+
+from captf_controllers.authoring.provider_ids import HOST_NAME_PROVIDER_ID
+from captf_runtime.objects import Object
+
+ROUTES = "default dev ppp0\n10.0.0.0/16 dev ens19 proto kernel src 10.0.0.5"
+
+
+def bootstrap_configs(**variables: str) -> tuple[Object, Object]:
+    """Return the bootstrap configurations of the control plane and the workers."""
+    specs = {obj["kind"]: obj.get("spec", {}) for obj in generate("cluster-template-vms.yaml", variables)}
+    return specs["KubeadmControlPlane"]["kubeadmConfigSpec"], specs["KubeadmConfigTemplate"]["template"][
+        "spec"
+    ]
+
+
+def boot(folder: Path, address: str, routes: str, **variables: str) -> str:
+    """Run a control plane node's commands as cloud-init does, with stubs for its programs, and return the output."""
+    config, _ = bootstrap_configs(CONTROL_PLANE_ENDPOINT_IP=address, **variables)
+    for name, output in {"ip": routes, "keepalived": "", "curl": "", "systemctl": ""}.items():
+        (folder / name).write_text(f"#!/bin/sh\nprintf '{output}'\n")
+        (folder / name).chmod(0o755)
+    (folder / "configure.sh").write_text(config["files"][0]["content"].replace("/etc/keepalived", "."))
+    script = "\n".join([*config["preKubeadmCommands"], "echo joined"]).replace("/etc/keepalived", ".")
+    environment = {"PATH": f"{folder}:{os.defpath}"}
+    done = subprocess.run(
+        ["sh", "-c", script], cwd=folder, env=environment, capture_output=True, text=True, check=False
+    )
+    return (done.stdout + done.stderr).strip()
+
+
+def test_every_kubelet_has_the_provider_id_of_a_new_machine_module() -> None:
+    control_plane, workers = bootstrap_configs()
+    expected = HOST_NAME_PROVIDER_ID.strip('"').replace("${var.machine_name}", "{{ v1.local_hostname }}")
+    for config in (
+        control_plane["initConfiguration"],
+        control_plane["joinConfiguration"],
+        workers["joinConfiguration"],
+    ):
+        assert {"name": "provider-id", "value": expected} in config["nodeRegistration"]["kubeletExtraArgs"]
+
+
+@pytest.mark.parametrize(("variables", "router_id"), [({}, 42), ({"VIRTUAL_ROUTER_ID": "7"}, 7)])
+def test_virtual_ip_uses_the_interface_of_its_subnet(
+    tmp_path: Path, variables: dict[str, str], router_id: int
+) -> None:
+    assert boot(tmp_path, "10.0.1.42", ROUTES, **variables) == "joined"
+    assert f"interface ens19\n  virtual_router_id {router_id}\n" in (tmp_path / "keepalived.conf").read_text()
+
+
+@pytest.mark.parametrize(
+    ("address", "routes", "fix"),
+    [
+        ("10.9.0.1", "default dev ppp0", "it must be an IPv4 address in a subnet of this machine."),
+        ("10.0.1.0", ROUTES, "set VIRTUAL_ROUTER_ID to a number from 1 to 255."),
+    ],
+    ids=["other-subnet", "router-id-zero"],
+)
+def test_node_that_cannot_hold_the_virtual_ip_does_not_join(
+    tmp_path: Path, address: str, routes: str, fix: str
+) -> None:
+    assert boot(tmp_path, address, routes) == f"Cannot set up the virtual IP {address}: {fix}"
