@@ -53,6 +53,8 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (reasons.WAITING_FOR_BOOTSTRAP_DATA, ""): _offer(do.SHOW_OWNER),
     (reasons.WAITING_FOR_CLUSTER_INFRASTRUCTURE, ""): _offer(do.WHY_CLUSTER),
     (reasons.WAITING_FOR_CLUSTER_EXPORTS, ""): _offer(do.WHY_CLUSTER),
+    (reasons.WAITING_FOR_IP_ADDRESS, ""): _offer(do.SHOW_CLAIMS),
+    (reasons.IP_ADDRESS_LOST, ""): _offer(do.SHOW_CLAIMS),
     (reasons.VARIABLES_SOURCE_NOT_FOUND, ""): _offer(do.FIX_SOURCES),
     (reasons.IDENTITY_NOT_FOUND, ""): _offer(*do.SHOW_IDENTITY),
     (reasons.NAMESPACE_NOT_ALLOWED, ""): _offer(*do.SHOW_IDENTITY),

@@ -303,6 +303,10 @@ WHY_CLUSTER = _safe(
 SHOW_OWNER = _safe(
     "list the $owner_kind objects that may own it", "kubectl get $owner_resource -n $namespace"
 )
+SHOW_CLAIMS = _safe(
+    "list the claims and their addresses",
+    "kubectl get ipaddressclaims,ipaddresses.ipam.cluster.x-k8s.io -n $namespace",
+)
 SHOW_IDENTITY = (
     _safe("check the Secret in spec.identityRef", "kubectl get secret -n $namespace $local_secret"),
     _safe("list the existing identities", "kubectl get terraformclusteridentities", when="no_identity"),

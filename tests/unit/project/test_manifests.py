@@ -94,6 +94,8 @@ infrastructure.cluster.x-k8s.io | terraformmachinepools/status, terraformmachine
 infrastructure.cluster.x-k8s.io | terraformclusteridentities/status, terraformplans/status | patch
 infrastructure.cluster.x-k8s.io | terraformmachinepoolmachines | create, delete, list, patch, watch
 infrastructure.cluster.x-k8s.io | terraformmachinepoolmachines/status | patch
+ipam.cluster.x-k8s.io | ipaddressclaims | create, delete, get, list, patch, watch
+ipam.cluster.x-k8s.io | ipaddresses | get, list, watch
 rbac.authorization.k8s.io | clusterroles | bind
 rbac.authorization.k8s.io | rolebindings | create, delete, get, list, update, watch
 """
