@@ -66,6 +66,7 @@ nav:
   - How-to guides:
       - operate.md
       - ip-addresses.md
+      - plain-vms.md
       - pools.md
       - identities.md
       - monitoring.md
@@ -73,6 +74,7 @@ nav:
       - gitops.md
       - existing-infrastructure.md
       - captf-io.md
+      - Example VM: repository/examples/vm/README.md
       - Docker modules: repository/examples/modules/docker/README.md
       - AWS modules: repository/examples/modules/aws/README.md
   - Runbooks:

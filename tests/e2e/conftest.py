@@ -42,6 +42,8 @@ ORDER = (
     "three_control_planes",
     "self_hosted",
     "real_deletion",
+    "plain_vms",
+    "quickstart_clean",
 )
 #: The output folder: the clusterctl repository, the logs, and a dump for each failed scenario.
 FOLDER = REPOSITORY / ".e2e"

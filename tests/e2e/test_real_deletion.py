@@ -1,11 +1,11 @@
-"""Deletes the cluster with real nodes, and removes the quick start."""
+"""Deletes the cluster with real nodes."""
 
 from __future__ import annotations
 
 import pytest
 from tests.e2e.artifacts import Artifacts
 from tests.e2e.cluster import Report
-from tests.e2e.conftest import KEEP, is_installed
+from tests.e2e.conftest import KEEP
 from tests.e2e.real_cluster import RealCluster, docker
 from tests.e2e.test_logs import problems_in_logs
 
@@ -26,14 +26,3 @@ def test_deleted_cluster_leaves_no_container(real: RealCluster, artifacts: Artif
     assert not volumes & set(docker("volume", "ls", "--quiet").split())
     assert real.management.list("secret", real.name, "tfstate=true") == []
     assert problems_in_logs(artifacts) == []
-
-
-def test_quickstart_clean_removes_what_the_quick_start_created(real: RealCluster, report: Report) -> None:
-    report("make quickstart-clean")
-    real.make("quickstart-clean")
-    assert not real.management_kubeconfig.exists()
-    if real.existing:
-        assert real.management.get("namespace", "", real.name) is None
-        assert is_installed(real.management) == real.found_captf_installed
-    else:
-        assert docker("ps", "--all", "--quiet", f"--filter=name={real.name}") == ""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import shlex
 import struct
 import subprocess
@@ -13,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 from click.testing import CliRunner, Result
-from tests.support.paths import REPOSITORY
 
 from captf_controllers.cli.captf import main
 
@@ -74,9 +72,3 @@ def image_files() -> dict[str, tuple[int, bytes]]:
                 if entry.isfile() and (content := archive.extractfile(entry)):
                     files[entry.name] = (entry.mode, content.read())
     return files
-
-
-def tutorial_blocks(language: str) -> list[str]:
-    """Return the code blocks of a language from the module tutorial."""
-    page = (REPOSITORY / "docs" / "tutorial-module.md").read_text()
-    return re.findall(rf"```{language}\n(.*?)```", page, re.DOTALL)
