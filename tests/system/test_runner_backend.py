@@ -22,7 +22,7 @@ from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_runtime.client import Client
 from captf_runtime.objects import LEASE, NAMESPACE, SECRET, Object
 from captf_runtime.testing.apiserver import ApiServer
-from captf_runtime.testing.faults import Match, internal_error
+from captf_runtime.testing.faults import Match, forbidden, too_many_requests
 from captf_runtime.testing.waiting import eventually
 
 NAMESPACE_NAME = "team-a"
@@ -122,7 +122,7 @@ def test_state_is_uploaded_after_the_backend_write_fails(cluster: Cluster) -> No
     cluster.run("apply")
     cluster.image.configure(extra_resources=1)
     # The runtime updates an existing state once, at the end of the apply, with three attempts.
-    cluster.server.faults.add(Match(verb="update,patch", resource="secrets"), internal_error(), times=3)
+    cluster.server.faults.add(Match(verb="update,patch", resource="secrets"), forbidden(), times=3)
     failed = cluster.run("apply")
     assert failed.steps[-2:] == [("apply", 1), ("state-push", 0)], failed.log
     assert (failed.error["kind"], failed.error["step"]) == ("step", "apply")
@@ -167,3 +167,17 @@ def test_proxy_of_the_module_is_not_used_for_the_state(cluster: Cluster) -> None
         ran = cluster.run("apply")
     assert ran.exit == 0, ran.log
     assert cluster.state()["resources"]
+
+
+def test_rejected_lock_is_reported_with_its_cause(cluster: Cluster) -> None:
+    cluster.run("refresh")
+    cluster.server.faults.add(Match(verb="update", resource="leases"), forbidden("needs a cost center"))
+    assert "needs a cost center" in cluster.run("apply").error["tail"].splitlines()[0]
+
+
+def test_throttled_job_succeeds(cluster: Cluster) -> None:
+    faults = cluster.server.faults
+    at_start = faults.add(Match(resource="secrets"), too_many_requests(1), times=1)
+    at_unlock = faults.add(Match(verb="update", resource="leases"), too_many_requests(1), times=3, after=2)
+    ran = cluster.run("apply")
+    assert (ran.exit, at_start.hits, at_unlock.hits, cluster.holder) == (0, 1, 3, "")

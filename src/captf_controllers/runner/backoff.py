@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from http import HTTPStatus
 from typing import TypeVar
 
 from captf_controllers.runner.service_account import ApiError
 
 _FIRST_DELAY = 0.5
 _MAX_DELAY = 10.0
+_REJECTED = (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND)
 
 T = TypeVar("T")
 
@@ -28,6 +30,6 @@ def retry(attempt: Callable[[], T], should_retry: Callable[[ApiError], bool]) ->
 
 
 def for_seconds(seconds: float) -> Callable[[ApiError], bool]:
-    """Return a `should_retry` function that allows retries for the given time from now."""
+    """Return a `should_retry` function that allows retries for the given time from now, but not of a rejection."""
     deadline = time.monotonic() + seconds
-    return lambda _error: time.monotonic() < deadline
+    return lambda error: error.status not in _REJECTED and time.monotonic() < deadline

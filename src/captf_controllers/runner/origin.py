@@ -13,7 +13,7 @@ JOB_UID_VARIABLE = "CAPTF_JOB_UID"
 JOB_UID_FILE = "job-uid"
 SECRET_NAME_FILE = "secret-name"
 
-_TIMEOUT = 35.0
+_TIMEOUT = 120.0
 
 
 def expected_job_uid(root: Path) -> str:

@@ -163,6 +163,9 @@ class Run:
                     self._submit_for_approval(self._plan())
                 case "restore":
                     self._restore()
+        except Failure as failure:
+            self.backend.explain(failure)
+            raise
         finally:
             self.backend.close()
 

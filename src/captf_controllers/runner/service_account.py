@@ -1,4 +1,13 @@
-"""Sends requests to the API server as the pod's ServiceAccount."""
+"""Sends requests to the API server as the pod's ServiceAccount.
+
+All requests have one retry policy, which ends at `ServiceAccount.retry_until`:
+
+- A throttled request, which has status 429 or a `Retry-After` header, is repeated after the requested delay.
+- A server error or a failed connection is retried twice. A longer outage is reported, because the caller knows best
+  whether to wait for its end.
+
+Repeating a write whose response was lost is safe. It fails with a conflict, or writes the same content again.
+"""
 
 from __future__ import annotations
 
@@ -8,15 +17,21 @@ import ssl
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
 from captf_controllers import __version__
 from captf_controllers.runner.executable import NAME
+from captf_controllers.runner.rejections import without_secret_data
+from captf_controllers.runner.text import elide_middle, json_object, list_at, printable, text_at
 
 DIRECTORY = "/var/run/secrets/kubernetes.io/serviceaccount"
 DIRECTORY_VARIABLE = "CAPTF_SERVICE_ACCOUNT_DIR"
+_ERROR_DELAYS = (0.25, 1.0)
+_MAX_STATUS_BYTES = 8 << 20
+_MAX_CAUSE_BYTES = 256
 _HEADERS = {
     "Accept": "application/json",
     "Content-Type": "application/json",
@@ -32,6 +47,12 @@ class ApiError(Exception):
         self.status = status
 
 
+class _ThrottledError(ApiError):
+    def __init__(self, text: str, status: int, retry_after: str) -> None:
+        super().__init__(text, status)
+        self.delay = max(float(retry_after), 1.0) if retry_after.isdecimal() else 1.0
+
+
 def service_account_directory(environ: Mapping[str, str]) -> Path:
     """Return the directory with the pod's ServiceAccount token and CA certificate."""
     return Path(environ.get(DIRECTORY_VARIABLE) or DIRECTORY)
@@ -42,7 +63,7 @@ def path_of(api: str, namespace: str, *resource: str) -> str:
     return "/".join([api, "namespaces", *(quote(part, safe="") for part in (namespace, *resource))])
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class ServiceAccount:
     """The address of the API server and the pod's credentials. Create it with `of`."""
 
@@ -50,6 +71,8 @@ class ServiceAccount:
     port: int
     folder: Path
     tls: ssl.SSLContext
+    #: No retry starts after this monotonic time. The sidecar sets it for each request that it serves.
+    retry_until: float = 0.0
 
     @classmethod
     def of(cls, environ: Mapping[str, str]) -> ServiceAccount:
@@ -74,12 +97,28 @@ class ServiceAccount:
     def request(
         self, method: str, path: str, body: object = None, *, about: str, timeout: float
     ) -> dict[str, Any]:
-        """Send one request on a new connection, and return the JSON response.
+        """Send a request, with retries, and return the JSON response. Raise `ApiError` if it fails.
 
         Args:
             about: the name of the requested object in the message of an `ApiError`.
             timeout: the seconds to wait for the response to start, and for each later read.
         """
+        error_delays = list(_ERROR_DELAYS)
+        while True:
+            try:
+                return self._attempt(method, path, body, about, timeout)
+            except ApiError as error:
+                if isinstance(error, _ThrottledError):
+                    delay = error.delay
+                elif error_delays and (error.status == 0 or error.status >= HTTPStatus.INTERNAL_SERVER_ERROR):
+                    delay = error_delays.pop(0)
+                else:
+                    raise
+                if time.monotonic() + delay > self.retry_until:
+                    raise
+            time.sleep(delay)
+
+    def _attempt(self, method: str, path: str, body: object, about: str, timeout: float) -> dict[str, Any]:
         done = {"GET": "listed" if "?" in path else "read", "DELETE": "deleted"}.get(method, "written")
         connection = http.client.HTTPSConnection(self.host, self.port, timeout=timeout, context=self.tls)
         deadline = time.monotonic() + timeout
@@ -90,11 +129,26 @@ class ServiceAccount:
             connection.request(method, path, None if body is None else json.dumps(body).encode(), headers)
             connection.sock.settimeout(max(deadline - time.monotonic(), 0.01))
             with connection.getresponse() as response:
-                status, content = response.status, response.read()
-            if 200 <= status < 300:
-                return dict(json.loads(content))
+                if 200 <= (status := response.status) < 300:
+                    return dict(json.loads(response.read()))
+                cause = _cause(status, response.read(_MAX_STATUS_BYTES), secret="/secrets" in path)
+                retry_after = response.getheader("Retry-After", "")
         except (OSError, http.client.HTTPException, ValueError, TypeError) as error:
             raise ApiError(f"{about} could not be {done}: {type(error).__name__}") from None
         finally:
             connection.close()
-        raise ApiError(f"{about} could not be {done}: the API server returned status {status}", status)
+        text = f"{about} could not be {done}: {cause}"
+        if retry_after or status == HTTPStatus.TOO_MANY_REQUESTS:
+            raise _ThrottledError(text, status, retry_after)
+        raise ApiError(text, status)
+
+
+def _cause(status: int, content: bytes, *, secret: bool) -> str:
+    """Describe an error response in one line."""
+    document = json_object(content)
+    message = text_at(document, "message")
+    if secret:
+        fields = (text_at(cause, "field") for cause in list_at(document, "details", "causes"))
+        message = without_secret_data(message, fields, invalid=status == HTTPStatus.UNPROCESSABLE_ENTITY)
+    line = printable(" ".join(elide_middle(message, _MAX_CAUSE_BYTES).split()))
+    return f"{line} (status {status})" if line else f"the API server returned status {status}"

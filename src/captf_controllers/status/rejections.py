@@ -7,9 +7,9 @@ denied it, or to the paths of the invalid fields.
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
+from captf_controllers.runner.rejections import without_secret_data
 from captf_controllers.status.conditions import MAX_NOTE_BYTES, legible
 from captf_runtime.client.errors import (
     ApiError,
@@ -28,9 +28,6 @@ REJECTION_ADVICE: Final = "change the quota, policy, admission webhook or permis
 """The recovery option for every rejection, as a clause to append to a message."""
 
 _REJECTIONS: Final = (BadRequest, Forbidden, InternalError, Invalid, RequestTooLarge)
-
-#: In the response of an admission webhook or policy, this phrase follows its name and precedes its own text.
-_DENIED: Final = re.compile(r"\bdenied (?:the )?request\b")
 
 
 def is_rejection(error: Exception) -> bool:
@@ -53,15 +50,6 @@ def safe_message(error: ApiError, limit: int = MAX_NOTE_BYTES) -> str:
     if isinstance(error, NamespaceTerminating):
         text = error.plain_message
     elif "/secrets" in error.path:
-        text = _redacted_secret_message(error)
+        fields = (cause.field for cause in error.causes)
+        text = without_secret_data(text, fields, invalid=isinstance(error, Invalid))
     return legible(text, limit).rstrip(". \n")
-
-
-def _redacted_secret_message(error: ApiError) -> str:
-    denied = _DENIED.search(error.message)
-    if denied is not None:
-        return error.message[: denied.end()]
-    if not isinstance(error, Invalid):
-        return error.message
-    fields = ", ".join(dict.fromkeys(cause.field for cause in error.causes if cause.field))
-    return "the Secret is invalid" + (f" in {fields}" if fields else "")

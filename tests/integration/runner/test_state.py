@@ -166,14 +166,17 @@ def test_restore_writes_directly_only_over_an_unlocked_unreadable_state(
     assert not error or error in ran.error["tail"]
 
 
-def test_denied_write_fails_the_run_without_quoting_the_state(pod: Pod) -> None:
-    pod.server.faults.add(Match(verb="create", resource="secrets"), forbidden())
-    outcome = pod.restore(STATE)
-    assert outcome.exit == 1
-    assert (outcome.error["step"], outcome.error["tail"]) == (
-        "prepare",
-        "the state's Secrets could not be written: the API server returned status 403",
-    )
+QUOTA = "exceeded quota: team, requested: secrets=1"
+WEBHOOK = 'admission webhook "cost-center" denied the request'
+
+
+@pytest.mark.parametrize(("message", "shown"), [(QUOTA, QUOTA), (f"{WEBHOOK}: found hunter2", WEBHOOK)])
+def test_denied_write_reports_its_cause_without_quoting_the_state(pod: Pod, message: str, shown: str) -> None:
+    denial = pod.server.faults.add(Match(verb="create", resource="secrets"), forbidden(message))
+    ran = pod.restore(STATE)
+    assert (ran.exit, ran.error["step"], denial.hits) == (1, "prepare", 1)
+    assert ran.error["tail"].startswith("the state's Secrets could not be written: ")
+    assert ran.error["tail"].endswith(f"{shown} (status 403)")
 
 
 def destroy(pod: Pod, lineage: str = LINEAGE) -> Any:

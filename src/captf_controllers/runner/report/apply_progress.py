@@ -24,7 +24,7 @@ from __future__ import annotations
 import json
 import time
 import uuid
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -45,8 +45,8 @@ MAX_BYTES = 96 << 10
 #: The request timeout is short, because the runner reads no output and forwards no signal during a request.
 _TIMEOUT = 5.0
 _CONFLICT_ATTEMPTS = 5
-_BEGIN_RETRY_SECONDS = 3.0
-_END_RETRY_SECONDS = 15.0
+#: Before and after the runtime runs, a write outlasts throttling or an outage of this length.
+_RETRY_SECONDS = 15.0
 _COUNT_PERIOD = 30.0
 
 
@@ -79,6 +79,7 @@ class Progress:
     _creating: dict[str, str] = field(default_factory=dict)
     _replacing: set[str] = field(default_factory=set)
     _version: str = ""
+    _timeout: float = _TIMEOUT
     _dirty: bool = False
     _pause_until: float = 0.0
     _count: tuple[int, int] = (0, 0)
@@ -88,7 +89,7 @@ class Progress:
     def begin(self) -> None:
         """Record that the apply starts. The apply must not start if this raises `ApiError` or `RecordMismatchError`."""
         self._since = _now()
-        retry(self._write, for_seconds(_BEGIN_RETRY_SECONDS))
+        self._retry(self._write, _RETRY_SECONDS)
 
     def plan_creation(self, address: str, replaces: bool) -> None:
         """Add a resource that the plan will create to the apply's progress record.
@@ -144,7 +145,7 @@ class Progress:
             self._creating = {name: since for name, since in self._creating.items() if name in unknown}
             self._ended, self._uncertain, self._dirty = not self._creating, "", True
         if self._dirty:
-            self._flush(_END_RETRY_SECONDS if state_saved else 0.0)
+            self._flush(_RETRY_SECONDS if state_saved else 0.0)
 
     def mark_restored(self) -> None:
         """Write to the apply's progress annotation that this Job is a copy, such as one from a cluster backup.
@@ -159,11 +160,15 @@ class Progress:
                 self._put(version, {"since": _now(), **recorded, "uncertain": note})
 
         with suppress(RecordMismatchError):
-            retry(mark, for_seconds(_END_RETRY_SECONDS))
+            self._retry(mark, _RETRY_SECONDS)
+
+    def _retry(self, write: Callable[[], None], seconds: float) -> None:
+        self._timeout = max(2 * seconds, _TIMEOUT)
+        retry(write, for_seconds(seconds))
 
     def _flush(self, retry_seconds: float) -> None:
         try:
-            retry(self._write, for_seconds(retry_seconds))
+            self._retry(self._write, retry_seconds)
         except (ApiError, RecordMismatchError) as error:
             self.log.warning("the progress of the apply could not be recorded", reason=str(error))
             self._pause_until = time.monotonic() + _TIMEOUT
@@ -180,11 +185,11 @@ class Progress:
 
     def _put(self, version: str, document: dict[str, Any]) -> str:
         body = {"version": version, "document": document}
-        return str(self.sidecar.call("PUT", "/progress", body, timeout=_TIMEOUT)["version"])
+        return str(self.sidecar.call("PUT", "/progress", body, timeout=self._timeout)["version"])
 
     def _read(self) -> tuple[str, dict[str, Any]]:
         """Return the Secret's resourceVersion and the recorded progress."""
-        found = self.sidecar.call("GET", "/progress", timeout=_TIMEOUT)
+        found = self.sidecar.call("GET", "/progress", timeout=self._timeout)
         version, recorded = found["version"], found["document"]
         if recorded.get("job") != self.job:
             raise RecordMismatchError(

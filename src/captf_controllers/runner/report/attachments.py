@@ -14,7 +14,6 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Literal
 
-from captf_controllers.runner.backoff import for_seconds, retry
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
@@ -28,9 +27,8 @@ VARIABLE = "CAPTF_REPORTS"
 MAX_DEBUG_BYTES = 4 << 20
 _MAX_COMPRESSED_BYTES = 256 << 10
 
-# Both limits are short, because the pod may be in its grace period.
-_TIMEOUT = 5.0
-_RETRY_SECONDS = 3.0
+# The timeout is short, because the pod may be in its grace period.
+_TIMEOUT = 15.0
 
 
 def save_debug_log(path: Path, redact: Callable[[str], str], environ: Mapping[str, str], log: Log) -> None:
@@ -52,18 +50,12 @@ def read_plan_report(environ: Mapping[str, str], log: Log) -> dict[str, str]:
     if not text_at(json_object(environ.get(VARIABLE, "")), "plan"):
         return {}
     try:
-        sidecar = Sidecar.of(environ)
-        data = retry(lambda: sidecar.call("GET", "/reports/plan", timeout=_TIMEOUT), _while_transient())
+        data = Sidecar.of(environ).call("GET", "/reports/plan", timeout=_TIMEOUT)
     except ApiError as error:
         if error.status != HTTPStatus.NOT_FOUND:
             log.warning("the previous plan could not be read", reason=str(error))
         return {}
     return {key: base64.b64decode(value).decode(errors="replace") for key, value in data.items()}
-
-
-def _while_transient() -> Callable[[ApiError], bool]:
-    in_time = for_seconds(_RETRY_SECONDS)
-    return lambda error: error.status not in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND) and in_time(error)
 
 
 def save_report(
@@ -84,7 +76,6 @@ def save_report(
         for key, text in data.items()
     }
     try:
-        sidecar = Sidecar.of(environ)
-        retry(lambda: sidecar.call("PUT", f"/reports/{report}", body, timeout=_TIMEOUT), _while_transient())
+        Sidecar.of(environ).call("PUT", f"/reports/{report}", body, timeout=_TIMEOUT)
     except ApiError as error:
         log.warning(f"the {report} of this run could not be saved", reason=str(error))

@@ -18,6 +18,8 @@ from captf_controllers.runner.text import json_object, text_at
 #: The environment variable with the path of the file in which the sidecar publishes its `Sidecar` record.
 VARIABLE = "CAPTF_SIDECAR"
 HOST = "127.0.0.1"
+#: The header with the seconds for which the sidecar may retry its own requests.
+RETRY_HEADER = "Captf-Retry-Seconds"
 
 _USER = "runner"
 _POLL_SECONDS = 0.02
@@ -71,13 +73,16 @@ class Sidecar:
     def call(self, method: str, path: str, body: object = b"", *, timeout: float = 10.0) -> dict[str, Any]:
         """Send one request and return the JSON response. A `body` that is not bytes is sent as JSON.
 
+        The sidecar may use half of the `timeout` for retries.
+
         Raises:
             ApiError: the sidecar is unreachable or rejected the request, or its own Kubernetes request failed.
         """
         content = body if isinstance(body, bytes) else json.dumps(body).encode()
         connection = http.client.HTTPConnection(HOST, self.port, timeout=timeout)
         try:
-            connection.request(method, path, content, {"Authorization": self.authorization})
+            headers = {"Authorization": self.authorization, RETRY_HEADER: str(int(timeout / 2))}
+            connection.request(method, path, content, headers)
             with connection.getresponse() as response:
                 status, document = response.status, json_object(response.read()) or {}
         except (OSError, http.client.HTTPException) as error:

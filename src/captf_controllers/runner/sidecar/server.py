@@ -11,9 +11,11 @@ import json
 import secrets
 import signal
 import sys
+import time
 import uuid
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler
@@ -24,13 +26,15 @@ from typing import Any, NamedTuple
 from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.service_account import ApiError, ServiceAccount
-from captf_controllers.runner.sidecar.client import HOST, VARIABLE, Sidecar
+from captf_controllers.runner.sidecar.client import HOST, RETRY_HEADER, VARIABLE, Sidecar
 from captf_controllers.runner.sidecar.records import REPORTS, Records
 from captf_controllers.runner.sidecar.state_lock import StateLock, StateLockedError
 from captf_controllers.runner.sidecar.state_secrets import StateSecrets
 from captf_controllers.runner.sidecar.state_store import StateStore
 from captf_controllers.runner.state.restoration import MAX_STORED_BYTES
 
+#: The longest time for retries during one request. Terraform sets no timeout of its own.
+_MAX_RETRY_SECONDS = 60
 _SMALL_BYTES = 16 << 10
 _PROGRESS_BYTES = 128 << 10
 #: One Secret, in base64.
@@ -47,6 +51,18 @@ class Endpoint(NamedTuple):
 Endpoints = dict[tuple[str, str], Endpoint]
 
 
+@dataclass(frozen=True, slots=True)
+class _Service:
+    """The values that all requests share."""
+
+    account: ServiceAccount
+    endpoints: Endpoints
+    authorization: str
+    log: Log
+    #: For each method, why its latest request for the state failed. Terraform reports only the status code.
+    state_errors: dict[str, str]
+
+
 def serve(settings: Settings, environ: Mapping[str, str], log: Log) -> int:
     """Serve one Job until SIGTERM, which the kubelet sends only after the module's container has exited."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
@@ -55,8 +71,7 @@ def serve(settings: Settings, environ: Mapping[str, str], log: Log) -> int:
     except ApiError:
         sidecar = Sidecar(0, secrets.token_hex(16), str(uuid.uuid4()))
     try:
-        endpoints = _endpoints(settings, environ, sidecar.lock_id)
-        server = _Server((HOST, sidecar.port), partial(_Handler, endpoints, sidecar.authorization, log))
+        server = _Server((HOST, sidecar.port), partial(_Handler, _service(settings, environ, sidecar, log)))
         Sidecar(server.server_address[1], sidecar.password, sidecar.lock_id).publish(Path(environ[VARIABLE]))
     except (ApiError, OSError) as error:
         log.error("the sidecar cannot start", reason=str(error))
@@ -66,12 +81,13 @@ def serve(settings: Settings, environ: Mapping[str, str], log: Log) -> int:
     return 0
 
 
-def _endpoints(settings: Settings, environ: Mapping[str, str], lock_id: str) -> Endpoints:
+def _service(settings: Settings, environ: Mapping[str, str], sidecar: Sidecar, log: Log) -> _Service:
     account = ServiceAccount.of(environ)
     records = Records(account, settings, environ)
     state_secrets = StateSecrets.of(account, settings.backend_config)
-    lock = StateLock(state_secrets, environ, lock_id)
+    lock = StateLock(state_secrets, environ, sidecar.lock_id)
     store = StateStore(state_secrets, lock, settings)
+    state_errors: dict[str, str] = {}
     endpoints = {
         ("GET", "/origin"): Endpoint(lambda _: {"copy": records.is_copy()}),
         ("GET", "/progress"): Endpoint(lambda _: records.read_progress()),
@@ -80,17 +96,18 @@ def _endpoints(settings: Settings, environ: Mapping[str, str], lock_id: str) -> 
         ("GET", "/reports/plan"): Endpoint(lambda _: records.read_report("plan")),
         ("POST", "/state/open"): Endpoint(lambda _: store.open()),
         ("GET", "/state/lineage"): Endpoint(lambda _: store.lineage()),
+        ("GET", "/state/errors"): Endpoint(lambda _: state_errors),
         # The protocol of Terraform's `http` backend.
         ("GET", "/state"): Endpoint(lambda _: store.read()),
         ("POST", "/state"): Endpoint(store.write, MAX_STORED_BYTES),
         ("LOCK", "/state"): Endpoint(lock.acquire, _SMALL_BYTES),
-        ("UNLOCK", "/state"): Endpoint(lambda _: lock.release(lock_id), _SMALL_BYTES),
+        ("UNLOCK", "/state"): Endpoint(lambda _: lock.release(lock.id), _SMALL_BYTES),
     }
     for report in REPORTS:
         endpoints["PUT", f"/reports/{report}"] = Endpoint(
             partial(records.write_report, report), _REPORT_BYTES
         )
-    return endpoints
+    return _Service(account, endpoints, sidecar.authorization, log, state_errors)
 
 
 class _Server(TCPServer):
@@ -109,8 +126,8 @@ class _Server(TCPServer):
 class _Handler(BaseHTTPRequestHandler):
     timeout = 30
 
-    def __init__(self, endpoints: Endpoints, authorization: str, log: Log, *request: object) -> None:
-        self._endpoints, self._authorization, self._log = endpoints, authorization, log
+    def __init__(self, service: _Service, *request: object) -> None:
+        self._service = service
         super().__init__(*request)  # type: ignore[arg-type]
 
     def _respond(self) -> None:
@@ -122,7 +139,9 @@ class _Handler(BaseHTTPRequestHandler):
         except ApiError as error:
             status, response = error.status or HTTPStatus.SERVICE_UNAVAILABLE, {"message": str(error)}
             if status != HTTPStatus.NOT_FOUND:
-                self._log.warning("a request failed", method=self.command, path=path[:64], reason=str(error))
+                self._service.log.warning(
+                    "a request failed", method=self.command, path=path[:64], reason=str(error)
+                )
         content = response if isinstance(response, bytes) else json.dumps(response or {}).encode()
         with suppress(OSError):  # The client has stopped waiting.
             self.send_response(status)
@@ -134,10 +153,10 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _dispatch(self, path: str) -> object:
         if not hmac.compare_digest(
-            self.headers.get("Authorization", "").encode(), self._authorization.encode()
+            self.headers.get("Authorization", "").encode(), self._service.authorization.encode()
         ):
             raise ApiError("the password is wrong", HTTPStatus.UNAUTHORIZED)
-        if (endpoint := self._endpoints.get((self.command, path))) is None:
+        if (endpoint := self._service.endpoints.get((self.command, path))) is None:
             # Not 404, which Terraform would take for an empty state.
             raise ApiError("the sidecar has no such endpoint", HTTPStatus.BAD_REQUEST)
         length = self.headers.get("Content-Length", "0")
@@ -146,7 +165,17 @@ class _Handler(BaseHTTPRequestHandler):
             raise ApiError(text, HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
         if len(body := self.rfile.read(int(length))) != int(length):
             raise ApiError("the request is incomplete", HTTPStatus.BAD_REQUEST)
-        return endpoint.handle(body)
+        requested = self.headers.get(RETRY_HEADER, "")
+        seconds = min(float(requested), _MAX_RETRY_SECONDS) if requested.isdecimal() else _MAX_RETRY_SECONDS
+        self._service.account.retry_until = time.monotonic() + seconds
+        errors = self._service.state_errors if path == "/state" else {}
+        errors.pop(self.command, None)
+        try:
+            return endpoint.handle(body)
+        except ApiError as error:
+            if error.status != HTTPStatus.LOCKED:  # Terraform describes a foreign lock itself.
+                errors[self.command] = str(error)
+            raise
 
     def log_message(self, *_: object) -> None:
         """Keep the access log off."""

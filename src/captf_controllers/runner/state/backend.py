@@ -9,11 +9,12 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from captf_controllers.runner.backoff import for_seconds, retry
+from captf_controllers.runner.backoff import retry
 from captf_controllers.runner.report.document import Failure
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
@@ -21,7 +22,7 @@ from captf_controllers.runner.state.state_upload import STATE_TIMEOUT, StateUplo
 from captf_controllers.runner.terraform.runtime import Runtime
 from captf_controllers.runner.terraform.workspace import PrepareError, drop_checksums, write_private
 
-_UNLOCK_RETRY_SECONDS = 3.0
+_EXPLAIN_TIMEOUT = 2.0
 _SIDECAR_START_SECONDS = 120.0
 # Per operation: the verb for "nothing was ...", and the consequence of a run on the wrong state.
 _CONSEQUENCES = {
@@ -73,11 +74,18 @@ class Backend:
         self._may_hold_lock = True
         StateUploader(self.runtime, self._sidecar).upload(path, on_delay)
 
+    def explain(self, failure: Failure) -> None:
+        """Add to a failure why the sidecar could not serve the state. Terraform reports only a status code."""
+        with suppress(ApiError):
+            for cause in self._sidecar.call("GET", "/state/errors", timeout=_EXPLAIN_TIMEOUT).values():
+                if cause not in failure.tail:
+                    failure.tail = f"{cause}\n{failure.tail}"
+
     def close(self) -> None:
         """Release the state lock that an upload took. If that fails, the next Job releases it as a stale lock."""
         if self._may_hold_lock:
             try:
-                retry(lambda: self._sidecar.call("UNLOCK", "/state"), for_seconds(_UNLOCK_RETRY_SECONDS))
+                self._sidecar.call("UNLOCK", "/state")
             except ApiError as error:
                 self.log.warning("the state lock could not be released", reason=str(error))
 

@@ -1,0 +1,22 @@
+"""Removes the data of a Secret from the API server's reason for rejecting a request."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+#: In the response of an admission webhook or policy, this phrase follows its name and precedes its own text.
+_DENIED = re.compile(r"\bdenied (?:the )?request\b")
+
+
+def without_secret_data(message: str, fields: Iterable[str], *, invalid: bool) -> str:
+    """Reduce a message that may quote the Secret to the name of the webhook or policy, or to the invalid `fields`.
+
+    Other messages, such as those of a quota or of RBAC, are returned unchanged.
+    """
+    if denied := _DENIED.search(message):
+        return message[: denied.end()]
+    if not invalid:
+        return message
+    paths = ", ".join(dict.fromkeys(filter(None, fields)))
+    return "the Secret is invalid" + (f" in {paths}" if paths else "")
