@@ -228,6 +228,10 @@ class LeaderElector:
         try:
             lease = self._client.get(LEASE, self._name, self._namespace, timeout=timeout)
         except NotFound:
+            if self._reported_holder and self._clock.monotonic() < self._observed.expires(
+                self._times.lease_duration
+            ):
+                return False  # The holder of the deleted Lease may still be working, and then recreates it.
             self._lease = self._client.create(LEASE, self._new_lease(), self._namespace, timeout=timeout)
             return True
         now = self._clock.monotonic()
@@ -332,16 +336,19 @@ class LeaderElector:
 
     def _write_renewal(self, timeout: float) -> None:
         assert self._lease is not None
-        try:
+        # The update of a deleted Lease is a conflict too, because its UID acts as a precondition.
+        with suppress(Conflict, NotFound):
             self._lease = self._client.update(LEASE, renewed(self._lease, self._clock.now()), timeout=timeout)
-        except NotFound:
-            # The Lease was deleted. If another candidate recreates it first, the next renewal detects that.
-            self._lease = self._client.create(LEASE, self._new_lease(), self._namespace, timeout=timeout)
-        except Conflict:
+            return
+        try:
             current = self._client.get(LEASE, self._name, self._namespace, timeout=timeout)
-            if holder_of(current) != self.identity:
-                raise LeadershipLost(f"the holder of the Lease changed to {holder_of(current)!r}") from None
-            self._lease = self._client.update(LEASE, renewed(current, self._clock.now()), timeout=timeout)
+        except NotFound:
+            # If another candidate recreates the Lease first, the next renewal detects that.
+            self._lease = self._client.create(LEASE, self._new_lease(), self._namespace, timeout=timeout)
+            return
+        if holder_of(current) != self.identity:
+            raise LeadershipLost(f"the holder of the Lease changed to {holder_of(current)!r}")
+        self._lease = self._client.update(LEASE, renewed(current, self._clock.now()), timeout=timeout)
 
     def _run_watchdog(self) -> None:
         """End leadership at the renew deadline, even if the renewing thread is blocked in a request."""

@@ -49,3 +49,20 @@ def test_partitioned_leader_stops_leading_before_it_is_replaced(
     second.wait_until_leading().end()
     eventually(lambda: first.clock.advance(200) or (first.done() and first.exits))
     assert isinstance(first.exception(), LeadershipLost)
+
+
+def test_deleted_lease_is_recreated_by_the_leader_or_after_it_would_have_expired(
+    client: Client, namespace: str
+) -> None:
+    first = Candidate(client, VirtualClock(), "first", namespace=namespace, times=TIMES).wait_until_leading()
+    second = Candidate(client, VirtualClock(), "second", namespace=namespace, times=TIMES)
+    second.advance()
+    client.delete(LEASE, "leader", namespace, propagation_policy="Background")
+    second.advance(200)
+    first.advance(200)
+    assert client.get(LEASE, "leader", namespace)["spec"]["holderIdentity"] == "first"
+    assert (first.elector.is_leader, second.elector.is_leader) == (True, False)
+    first.end()
+    client.delete(LEASE, "leader", namespace, propagation_policy="Background")
+    second.advance(1300)
+    second.wait_until_leading().end()
