@@ -11,6 +11,7 @@ next step and the delay before it:
 | 410, or "resourceVersion too large" | list without a version | none, or backoff if it recurs immediately |
 | A line could not be decoded | watch, or list after the third time | backoff |
 | 429 | the same step | backoff, at least `Retry-After` |
+| The server failed four watches in a row from one version | list without a version | backoff |
 | Any other error | the same step | backoff |
 
 For ten seconds after a watch delivered a change, the backoff stays at its initial value. A server that makes progress
@@ -73,6 +74,7 @@ started may send none. A timeout therefore counts in `captf_runtime_watch_idle_t
 SHORT_WATCH = 1.0
 REQUESTS_PER_SECOND = 5
 DECODE_FAILURES = 3
+WATCH_FAILURES = 4
 OUTDATED_PERIOD = 10.0
 PROGRESS_PERIOD = 10.0
 FRESH_VERSION = 1.0
@@ -205,6 +207,8 @@ class Reflector:
         self._progress_at = float("-inf")
         self._completed_at = float("-inf")
         self._decode_failures = 0
+        self._watch_failures = 0
+        self._failed_version = ""
         self.last_error: LastError | None = None
         #: The most objects that one list has returned so far. A list that fails and starts again does not raise it.
         self.longest_list = 0
@@ -266,7 +270,7 @@ class Reflector:
             self._logger.debug("watch was interrupted: reopening it", err=error)
             return 0.0
         except ApiError as error:
-            return self._record_failure(error)
+            return self._handle_failed_watch(error) if self._listed else self._record_failure(error)
 
     # List
 
@@ -421,9 +425,10 @@ class Reflector:
                 self._logger.info("watch was idle for too long: reopening it")
         else:
             if events == 0 and self._clock.monotonic() - started < SHORT_WATCH:
-                return self._record_failure(
+                return self._handle_failed_watch(
                     TransportError("the server closed the watch immediately", ambiguous=False)
                 )
+        self._watch_failures = 0
         self.last_error = None
         return 0.0
 
@@ -495,6 +500,16 @@ class Reflector:
         self._listed = False
         self._list_version = None
         return self._record_failure(error) if again else 0.0
+
+    def _handle_failed_watch(self, error: ApiError) -> float:
+        """Schedule a relist if the server repeatedly cannot serve the changes after our version. Return the delay."""
+        self._watch_failures = self._watch_failures + 1 if self._version == self._failed_version else 1
+        self._failed_version = self._version
+        if self._watch_failures >= WATCH_FAILURES:
+            self._watch_failures = 0
+            self._listed = False
+            self._list_version = None
+        return self._record_failure(error)
 
     def _handle_decode_error(self, error: WatchDecodeError) -> float:
         self._decode_errors.inc()

@@ -294,6 +294,17 @@ def test_watch_resumes_from_the_last_version_after_the_expected_delay(
         assert (len(run.lists), run.count("informer_reconnects_total")) == (lists, len(watches))
 
 
+@pytest.mark.parametrize(
+    "failure", [BROKEN, [("ERROR", status(500))], [bookmark(5), ("ERROR", status(500))], [END]]
+)
+def test_watch_that_keeps_failing_is_replaced_by_a_consistent_list(failure: Any) -> None:
+    lists = [listing(item("a", 1), version=5), listing(item("b", 8), version=9)]
+    with running(lists, *[failure] * 4, SILENT) as run:
+        run.wait_for_requests(watches=5)
+        assert [watch["resourceVersion"] for watch in run.watches] == list("55559")
+        assert (run.lists[1:], run.stored) == ([{"limit": "500"}], {"b": 8})
+
+
 def test_replayed_add_events_do_not_advance_the_version() -> None:
     watches = [added("a", 90), added("b", 10), END], [added("a", 90), ("MODIFIED", item("b", 91)), END]
     with running([{"metadata": {}, "items": []}], *watches, SILENT) as run:
