@@ -12,13 +12,10 @@ Invariants:
 from __future__ import annotations
 
 import os
-import signal
-import socket
 import threading
-import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 from wsgiref.types import StartResponse, WSGIApplication
@@ -40,6 +37,7 @@ from captf_runtime.events import Recorder
 from captf_runtime.log import get_logger
 from captf_runtime.manager.probes import Check, Probes
 from captf_runtime.manager.runnables import Group, Runnable, Running
+from captf_runtime.manager.signals import stop_on_signals
 from captf_runtime.metrics import CONTENT_TYPE, Metrics
 from captf_runtime.objects import Object
 from captf_runtime.serving import HttpServer, parse_bind_address
@@ -50,10 +48,6 @@ GRACE_PERIOD: Final = 20.0
 CACHE_SYNC_TIMEOUT: Final = 120.0
 _READY_POLL: Final = 0.02
 _ELECTION_CONNECTIONS: Final = 2
-_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
-#: A repeat of the same signal within this many seconds counts as one signal. A terminal sends it to the whole process
-#: group, and a wrapper process may then forward it too.
-_DUPLICATE_SIGNAL_WINDOW: Final = 0.25
 _LATE: Final = "runnable did not stop within the grace period"
 _logger = get_logger(__name__)
 
@@ -186,7 +180,8 @@ class Manager:
 
         Args:
             runnable: A controller or another object that implements `Runnable`.
-            group: The startup group. Defaults to `LEADERS` if the runnable needs leadership, and otherwise to `OTHERS`.
+            group: The startup group. Defaults to `LEADERS` if the runnable needs leadership, to `CACHES` for a `Cache`,
+                and otherwise to `OTHERS`. Later groups wait until each `Cache` in `CACHES` has synced.
             needs_leader: Overrides the runnable's own `needs_leader` attribute, which defaults to False.
             name: The name in logs and in `failures`. Defaults to the runnable's `name` attribute or its class name.
 
@@ -200,7 +195,8 @@ class Manager:
         if needs_leader is None:
             needs_leader = bool(getattr(runnable, "needs_leader", False))
         if group is None:
-            group = Group.LEADERS if needs_leader else Group.OTHERS
+            on_every_replica = Group.CACHES if isinstance(runnable, Cache) else Group.OTHERS
+            group = Group.LEADERS if needs_leader else on_every_replica
         with self._lock:
             if self._stopping:
                 raise RuntimeError("cannot add a runnable: the manager is stopping")
@@ -229,6 +225,16 @@ class Manager:
     def failures(self) -> list[tuple[str, BaseException]]:
         """The errors that stopped the manager, each with the name of its runnable. Empty if nothing failed."""
         return list(self._failures)
+
+    @property
+    def started(self) -> bool:
+        """Whether `run` has been called."""
+        return self._ran
+
+    @property
+    def grace_period(self) -> float:
+        """The time limit for the whole shutdown, in seconds."""
+        return self._grace_period
 
     @property
     def is_leader(self) -> bool:
@@ -261,7 +267,7 @@ class Manager:
         self._hard_exit = hard_exit
         if stop is None:
             self._hard_exit = hard_exit or os._exit
-            with _signals(self._hard_exit, self.metrics) as stop:
+            with stop_on_signals(self._hard_exit, self.metrics) as stop:
                 return self._run(stop)
         return self._run(stop)
 
@@ -331,6 +337,9 @@ class Manager:
             self._started.add(group)
             waiting, self._waiting[group] = self._waiting[group], []
             started = [self._start_one(name, runnable, group) for name, runnable in waiting]
+        caches = {name: runnable for name, runnable in waiting if isinstance(runnable, Cache)}
+        if group is Group.CACHES and caches and not self._await_caches(caches):
+            return False
         return self._await(lambda: all(running.is_ready for running in started))
 
     def _await(self, ready: Callable[[], bool]) -> bool:
@@ -348,13 +357,15 @@ class Manager:
     def _start_caches(self) -> bool:
         for cache in self.caches.values():
             cache.start(self._cache_stop)
+        return self._await_caches(self.caches)
 
+    def _await_caches(self, caches: Mapping[str, CacheRunnable]) -> bool:
         def sync() -> None:
-            for name, cache in self.caches.items():
+            for name, cache in caches.items():
                 try:
                     self._wait_for_sync(cache)
                 except Exception as error:
-                    if not self._cache_stop.is_set():
+                    if not self._stopping:
                         self._record_failure(name, error)
                         _logger.exception("cache failed to sync", cache=name)
                     break
@@ -370,7 +381,7 @@ class Manager:
                 return cache.wait_for_sync(self._sync_timeout)
             except SyncTimeout as error:
                 advanced = [one.sync_progress > progress for one, progress in before if not one.has_synced]
-                if self._cache_stop.is_set() or not before or (advanced and not any(advanced)):
+                if self._stopping or not before or (advanced and not any(advanced)):
                     raise
                 _logger.info("the cache is still loading its initial list", err=error)
 
@@ -478,36 +489,3 @@ class Manager:
         if environ.get("PATH_INFO") != "/metrics":
             return respond_text(start_response, 404, "not found")
         return respond(start_response, "200 OK", self.metrics.exposition(), CONTENT_TYPE)
-
-
-@contextmanager
-def _signals(hard_exit: Callable[[int], object], metrics: Metrics) -> Iterator[threading.Event]:
-    """Yield an event that SIGTERM or SIGINT sets. A second signal calls `hard_exit`.
-
-    A Python signal handler runs only in the main thread, and can be delayed indefinitely if that thread is just
-    entering a lock wait. The signal number is therefore passed through a socket to a dedicated thread.
-    """
-    if threading.current_thread() is not threading.main_thread():
-        raise RuntimeError("signals can be handled in the main thread only: pass a stop event to run()")
-    stop = threading.Event()
-    reader, writer = socket.socketpair()
-
-    def read() -> None:
-        first, since = 0, 0.0
-        for (number,) in iter(lambda: reader.recv(1), b""):
-            if number not in _SIGNALS:
-                continue
-            if not stop.is_set():
-                first, since = number, time.monotonic()
-                stop.set()
-            elif number != first or time.monotonic() - since > _DUPLICATE_SIGNAL_WINDOW:
-                _logger.error("second signal, exiting at once")
-                hard_exit(1)
-
-    with reader, ExitStack() as undo:
-        undo.callback(start_thread("manager-signals", read, metrics=metrics).join)
-        undo.enter_context(writer).setblocking(False)
-        undo.callback(signal.set_wakeup_fd, signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False))
-        for each in _SIGNALS:
-            undo.callback(signal.signal, each, signal.signal(each, lambda *_: None))
-        yield stop

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import threading
+from types import SimpleNamespace
+
+import pytest
 
 from captf_runtime.cache import Cache
 from captf_runtime.client import Client
-from captf_runtime.manager import Manager
+from captf_runtime.manager import Group, Manager
 from captf_runtime.objects import CONFIG_MAP
 from captf_runtime.testing.fake import FakeApiServer
+from captf_runtime.testing.faults import Match, internal_error
 from captf_runtime.testing.waiting import eventually
 
 #: The number of objects that an informer delivers before it counts them as progress.
@@ -40,3 +44,16 @@ def test_manager_waits_for_another_timeout_while_the_initial_list_makes_progress
         assert manager.run(threading.Event()) == 1
     assert "handlers are still processing" in str(manager.failures[0][1])
     assert steps == []
+
+
+@pytest.mark.parametrize("group", [Group.CACHES, None])
+def test_added_cache_syncs_before_its_readers_start(group: Group | None) -> None:
+    stop = threading.Event()
+    with FakeApiServer() as server, Client.from_config(kubeconfig=server.kubeconfig()) as client:
+        server.faults.add(Match(verb="list"), internal_error(), times=1)
+        cache = Cache(client)
+        cache.informer(CONFIG_MAP)
+        manager = Manager()
+        manager.add(SimpleNamespace(run=lambda _: (cache.list(CONFIG_MAP), stop.set())))
+        manager.add(cache, group=group)
+        assert (manager.run(stop), manager.failures) == (0, [])

@@ -467,19 +467,29 @@ def test_signals_need_the_main_thread() -> None:
 
 
 PROGRAM = """
-    import signal, sys, threading
+    import multiprocessing, signal, sys, threading
     from captf_runtime import log
-    from captf_runtime.manager import Manager
+    from captf_runtime.manager import Manager, signals
 
     class RecordingRunnable:
         def run(self, stop):
+            if sys.argv[1] == "forked":
+                fork = multiprocessing.get_context("fork")
+                # This child is still alive when the manager stops.
+                fork.Process(target=threading.Event().wait, args=(120,), daemon=True).start()
+                for _ in range(5):
+                    child = fork.Process(target=threading.Event().wait, args=(10,))
+                    child.start()
+                    child.terminate()
+                    child.join()
+                    assert (child.exitcode, stop.is_set()) == (-signal.SIGTERM, False)
             print("running", flush=True)
             stop.wait()
             print("stopping", flush=True)
             if sys.argv[1] == "stuck":
                 threading.Event().wait()
             if sys.argv[1] == "echoed":
-                sys.modules[Manager.__module__]._DUPLICATE_SIGNAL_WINDOW = 600  # Cannot expire in this test.
+                signals._DUPLICATE_SIGNAL_WINDOW = 600  # Cannot expire in this test.
                 signal.raise_signal(signal.SIGINT)
 
     log.configure("info", "json", sys.stderr)
@@ -491,7 +501,12 @@ PROGRAM = """
 
 @pytest.mark.parametrize(
     ("how", "number", "code"),
-    [("clean", signal.SIGTERM, 0), ("echoed", signal.SIGINT, 0), ("stuck", signal.SIGTERM, 1)],
+    [
+        ("clean", signal.SIGTERM, 0),
+        ("forked", signal.SIGTERM, 0),
+        ("echoed", signal.SIGINT, 0),
+        ("stuck", signal.SIGTERM, 1),
+    ],
 )
 def test_first_signal_stops_the_process_and_a_second_one_exits_immediately(
     tmp_path: Path, how: str, number: signal.Signals, code: int
