@@ -52,3 +52,21 @@ def test_both_versions_share_the_webhooks(client: Client, start_operator: Callab
         ALPHA_TOKEN.delete(client, "ci", "default")
     client.patch(TOKEN, "ci", {"spec": {"protected": False}}, "default")
     TOKEN.delete(client, "ci", "default")
+
+
+def test_manifest_with_null_annotations_is_converted(
+    client: Client, start_operator: Callable[..., None]
+) -> None:
+    start_operator(operator)
+    for kind, spec in (
+        (ALPHA_TOKEN, {"ttlMinutes": 5}),
+        (ALPHA_TOKEN, {"ttlMinutes": 6}),
+        (TOKEN, {"protected": True}),
+    ):
+        manifest = {"metadata": {"annotations": None, "labels": None}, "spec": spec}
+        client.patch(
+            kind, "ci", manifest, "default", patch_type="apply", field_manager=kind.version, force=True
+        )
+        eventually(lambda: TOKEN.get(client, "ci", "default").conditions.is_true("Ready"))
+    stored = TOKEN.get(client, "ci", "default").spec
+    assert (stored.rotation, stored.protected) == (Rotation(6), True)

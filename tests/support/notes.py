@@ -17,6 +17,7 @@ class NoteSpec(Wire, frozen=True):
 class NoteStatus(Wire, frozen=True):
     text: str = ""
     ticks: int = 0
+    server: str = ""
 
 
 Note = Typed[NoteSpec, NoteStatus]

@@ -6,6 +6,7 @@ the workers start. After the stop signal no new reconcile starts, and `run` retu
 
 from __future__ import annotations
 
+import itertools
 import random
 import threading
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
@@ -221,6 +222,10 @@ class Controller:
         self._logger = get_logger(name)
         self._started = False
         self._workers: list[ManagedThread] = []
+        self._workers_lock = threading.Lock()
+        self._worker_numbers = itertools.count()
+        self._replaced: set[threading.Thread] = set()
+        self._stop = threading.Event()
         self._conflicts: dict[Request, int] = {}
         self._running: dict[threading.Thread, _Run] = {}
         # Request the informers now, so that the caches sync before this process becomes the leader.
@@ -266,12 +271,24 @@ class Controller:
         finally:
             self.queue.shutdown()
             sources.close()
-            for worker in self._workers:
+            with self._workers_lock:
+                workers = self._workers
+            for worker in workers:
                 worker.join()
 
     def threads(self) -> list[ManagedThread]:
         """Return the worker threads that are still running."""
         return [worker for worker in self._workers if worker.is_alive()]
+
+    def replace_worker(self, worker: threading.Thread) -> None:
+        """Start a new worker in place of one whose reconcile is stuck. Any other thread is ignored.
+
+        The old worker exits when its reconcile ends. Until then, no other worker receives the same request.
+        Only one thread may call this method.
+        """
+        if worker in self._running and worker not in self._replaced:
+            self._start_worker()
+            self._replaced.add(worker)
 
     # Sources
 
@@ -357,18 +374,22 @@ class Controller:
 
     def _start_workers(self, stop: threading.Event) -> None:
         _logger.info("starting workers", controller=self.name, workers=self.concurrency)
-        for number in range(self.concurrency):
-            self._workers.append(
-                start_thread(
-                    f"controller-{self.name}",
-                    lambda: self._work(stop),
-                    metrics=self._known_metrics,
-                    stop=stop,
-                    restart=True,
-                    clock=self._clock,
-                    name=f"controller-{self.name}-{number}",
-                )
+        self._stop = stop
+        for _ in range(self.concurrency):
+            self._start_worker()
+
+    def _start_worker(self) -> None:
+        with self._workers_lock:
+            worker = start_thread(
+                f"controller-{self.name}",
+                lambda: self._work(self._stop),
+                metrics=self._known_metrics,
+                stop=self._stop,
+                restart=True,
+                clock=self._clock,
+                name=f"controller-{self.name}-{next(self._worker_numbers)}",
             )
+            self._workers = [*self.threads(), worker]
 
     def _work(self, stop: threading.Event) -> None:
         # Nothing in this loop blocks while requests are ready, so one worker runs short reconciles back to back.
@@ -378,6 +399,9 @@ class Controller:
             # `stop` is set slightly before the queue shuts down, so check both.
             while (item := self.queue.get(item)) and not stop.is_set():
                 self._handle(item, stop, me)
+                if me in self._replaced:
+                    self._replaced.remove(me)
+                    return
         finally:
             if item is not None:
                 self.queue.done(item.key)

@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import gc
 import json
+import re
 import sys
-from collections.abc import Sequence
-from typing import Protocol
+from collections.abc import Callable, Sequence
+from typing import Any, Protocol
 
 import click
 
 from captf_runtime import log
 from captf_runtime.client import Client, ConfigError, RequestMetrics
-from captf_runtime.manager import Manager
+from captf_runtime.election import ElectionTimes
+from captf_runtime.manager import LeaderElectionConfig, Manager
 from captf_runtime.metrics import Metrics
 from captf_runtime.objects import Object
 
 _GC_THRESHOLD = 10_000
+_DURATION_PART = r"(\d{1,9}(?:\.\d+)?)(ms|s|m|h)"
+_UNIT_SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
+_TIMES = ElectionTimes()
 _logger = log.get_logger(__name__)
 _watch_namespace = click.option(
     "--watch-namespace",
@@ -46,11 +51,30 @@ class _Operator(Protocol):
         metrics: Metrics,
         *,
         watch_namespaces: Sequence[str],
-        metrics_bind_address: str,
-        health_probe_bind_address: str,
+        **options: Any,
     ) -> Manager: ...
 
     def serve(self, manager: Manager, address: str, namespace: str) -> object: ...
+
+
+def _seconds(duration: str) -> float:
+    """Parse a duration in the notation of Go."""
+    if not re.fullmatch(f"({_DURATION_PART})+", duration):
+        raise click.BadParameter(f"must be a duration such as 15s or 1m30s, got {duration!r}")
+    return sum(float(number) * _UNIT_SECONDS[unit] for number, unit in re.findall(_DURATION_PART, duration))
+
+
+def _election_time(name: str, default: float, description: str) -> Callable[[Any], Any]:
+    """Return the option for one of the `ElectionTimes`."""
+    return click.option(
+        f"--leader-elect-{name}",
+        name.replace("-", "_"),
+        callback=lambda _context, _option, text: _seconds(text),
+        default=f"{default:g}s",
+        show_default=True,
+        metavar="DURATION",
+        help=description,
+    )
 
 
 def _describe_scope(watched: Sequence[str], from_namespace_flag: bool) -> str:
@@ -112,6 +136,25 @@ def build_cli(operator: _Operator) -> click.Group:
         "--health", default="", metavar="HOST:PORT", help="Serve /healthz and /readyz at this address."
     )
     @click.option("--webhook", default="", metavar="HOST:PORT", help="Serve the webhooks at this address.")
+    @click.option(
+        "--leader-elect",
+        type=bool,
+        is_flag=False,
+        flag_value="true",
+        metavar="[true|false]",
+        help="Use leader election. Turn it off only if two processes never run at once.  [default: true]",
+    )
+    @_election_time(
+        "lease-duration", _TIMES.lease_duration, "How long a standby waits for a leader that has failed."
+    )
+    @_election_time(
+        "renew-deadline",
+        _TIMES.renew_deadline,
+        "The leader exits if it cannot renew the Lease for this long.",
+    )
+    @_election_time(
+        "retry-period", _TIMES.retry_period, "The time between attempts to acquire or renew the Lease."
+    )
     def run(
         namespace: str,
         watch_namespaces: Sequence[str],
@@ -120,6 +163,10 @@ def build_cli(operator: _Operator) -> click.Group:
         metrics: str,
         health: str,
         webhook: str,
+        leader_elect: bool | None,
+        lease_duration: float,
+        renew_deadline: float,
+        retry_period: float,
     ) -> None:
         """Run the operator, in a Pod or against the cluster of $KUBECONFIG."""
         # Decoded objects are freed by reference counting, so frequent collections find nothing. 0 means disabled.
@@ -139,7 +186,13 @@ def build_cli(operator: _Operator) -> click.Group:
         )
         namespace = operator_namespace or namespace or operator.namespace
         registry = Metrics(process=True)
+        options: dict[str, Any] = {}
         try:
+            times = ElectionTimes(lease_duration, renew_deadline, retry_period)
+            if leader_elect is False:
+                options["leader_election"] = None
+            elif times != _TIMES:
+                options["leader_election"] = LeaderElectionConfig(namespace, operator.name, times=times)
             client = Client.from_config(user_agent=operator.name, observer=RequestMetrics(registry))
             manager = operator.manager(
                 client,
@@ -148,6 +201,7 @@ def build_cli(operator: _Operator) -> click.Group:
                 watch_namespaces=watch_namespaces,
                 metrics_bind_address=metrics,
                 health_probe_bind_address=health,
+                **options,
             )
             if webhook:
                 operator.serve(manager, webhook, namespace)

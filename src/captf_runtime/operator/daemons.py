@@ -76,7 +76,9 @@ class _Instance:
     def _begin(self) -> None:
         invocation, restart_at = None, None
         try:
-            if self.target.wait_for_cache(self._daemon.name):
+            if self.target.state.unsaved:
+                restart_at = self._clock.monotonic() + _FIRST_RESTART_DELAY
+            elif self.target.wait_for_cache(self._daemon.name):
                 with suppress(NotFound):
                     invocation = self._prepare()
             else:
@@ -128,7 +130,7 @@ class _Instance:
     def _report(self, invocation: Invocation, outcome: Future[object], seconds: float) -> float | None:
         """Write the result of a run. Return the delay until the restart, or None for no restart."""
         try:
-            invocation.update_status(invocation.finish(outcome.result()))
+            invocation.store(partial(invocation.update_status, invocation.finish(outcome.result())))
         except BaseException as error:  # noqa: BLE001 - reported, and the daemon is restarted
             if self.cancelled or isinstance(error, NotLeader):
                 return None

@@ -12,6 +12,7 @@ from captf_runtime.metrics import Metrics
 from captf_runtime.objects import Selector
 from captf_runtime.operator.caches import Caches
 from captf_runtime.operator.event_loop import EventLoop
+from captf_runtime.operator.watchdog import Watchdog
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +23,7 @@ class Dependencies:
         name: The name of the operator, which is also its field manager for server-side apply.
         selector: The operator ignores the objects of its reconciled kinds that do not match it.
         clock: The clock of requeues, timers and condition timestamps.
+        grace_period: The time limit of the manager's shutdown, in seconds.
     """
 
     name: str
@@ -33,3 +35,5 @@ class Dependencies:
     fence: Fence
     loop: EventLoop
     clock: Clock
+    watchdog: Watchdog
+    grace_period: float

@@ -54,8 +54,11 @@ class EventLoop:
     It also runs the `on_startup` and `on_shutdown` functions. Add it to the manager in the first startup phase,
     `Group.HTTP`.
 
-    The loop and its thread are created when the first coroutine is called. The library's blocking requests use their
-    own thread pool, because the user's `asyncio.to_thread` calls can occupy all threads of asyncio's default pool.
+    The library's blocking requests use their own thread pool, because the user's `asyncio.to_thread` calls can occupy
+    all threads of asyncio's default pool.
+
+    Args:
+        host_loop: A loop that the program runs and closes. By default, the first coroutine starts a loop in a thread.
     """
 
     name = "event-loop"
@@ -65,12 +68,15 @@ class EventLoop:
         metrics: Metrics,
         startup: Sequence[Callable[[], object]] = (),
         shutdown: Sequence[Callable[[], object]] = (),
+        host_loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
         self.ready = threading.Event()
         self._metrics, self._startup, self._shutdown = metrics, startup, shutdown
         self._lock = threading.Lock()
         self._thread: ManagedThread | None = None
         self._loop: Future[asyncio.AbstractEventLoop] = Future()
+        if host_loop is not None:
+            self._loop.set_result(host_loop)
         self._closed: Future[None] = Future()
         self._pool = ThreadPoolExecutor(_REQUEST_THREADS, thread_name_prefix="operator-request")
 
@@ -109,10 +115,10 @@ class EventLoop:
                 outcome.set_exception(Stopping("the operator is stopping"))
 
         with self._lock:
-            if self._closed.done():
+            if self._closed.done() or self._is_loop_closed():
                 fail_unless_done()
                 return outcome
-            if self._thread is None:
+            if not self._loop.done():
                 self._thread = start_thread(
                     self.name, lambda: asyncio.run(self._main()), metrics=self._metrics
                 )
@@ -143,9 +149,15 @@ class EventLoop:
                 for function in self._startup:
                     self.call(function, stopping=stop.is_set)
             except Stopping:
+                if not stop.is_set():
+                    raise
                 return
             self.ready.set()
-            stop.wait()
+            while not stop.wait(1.0):
+                if self._is_loop_closed():
+                    raise RuntimeError(
+                        "the event loop was closed while the operator was running: stop the manager first"
+                    )
             # The functions run in reverse order, and all of them run even if one raises.
             with ExitStack() as handlers:
                 for function in self._shutdown:
@@ -156,6 +168,9 @@ class EventLoop:
             if self._thread is not None:
                 self._thread.join()
             self._pool.shutdown()
+
+    def _is_loop_closed(self) -> bool:
+        return self._loop.done() and self._loop.result().is_closed()
 
     async def _main(self) -> None:
         self._loop.set_result(asyncio.get_running_loop())

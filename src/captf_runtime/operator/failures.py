@@ -6,12 +6,19 @@ import re
 from typing import Final
 
 from captf_runtime.client import ApiError, Forbidden, NotFound
-from captf_runtime.controller import ReconcileError, TerminalError
+from captf_runtime.controller import ReconcileError, ReconcileTimeout, TerminalError
 from captf_runtime.operator.registration import Registration
 from captf_runtime.resources import AlreadyOwned, ObjectShapeError
 
 #: The messages of these errors are written for users. Any other message could quote a secret, so it is only logged.
-_USER_FACING: Final = (ReconcileError, TerminalError, AlreadyOwned, ObjectShapeError, ApiError)
+_USER_FACING: Final = (
+    ReconcileError,
+    ReconcileTimeout,
+    TerminalError,
+    AlreadyOwned,
+    ObjectShapeError,
+    ApiError,
+)
 _RBAC_DENIAL: Final = re.compile(r'cannot (\w+) resource "([^"]+)" in API group "([^"]*)"')
 _SECRET_PATH: Final = re.compile(r"/api/v1(/namespaces/[^/]+)?/secrets(/.*)?")
 #: Server-side apply reports a schema violation only in its message. The rejected value follows the match.

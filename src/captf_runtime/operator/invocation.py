@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
+import copy
 import inspect
+import math
+import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from captf_runtime.client import BadRequest, Forbidden, Invalid, NotFound
-from captf_runtime.controller import Context, ReconcileError, Result, TerminalError
+from captf_runtime.controller import (
+    Context,
+    ReconcileError,
+    ReconcileTimeout,
+    Result,
+    Stopping,
+    TerminalError,
+)
 from captf_runtime.controller.outcome import outcome_of
 from captf_runtime.objects import Object, generation_of, uid_of
 from captf_runtime.operator.children import Children
@@ -21,6 +32,11 @@ from captf_runtime.operator.object_state import RECONCILE, Failure, ObjectState
 from captf_runtime.operator.read_tracker import Query
 from captf_runtime.operator.registration import HandlerFunction, Registration, handler_argument
 from captf_runtime.operator.status import FAILED, READY, ConditionValue, StatusWriter
+from captf_runtime.operator.unsaved import is_temporary
+from captf_runtime.threads import stack_of
+
+_FINISH_SHARE: Final = 0.75
+"""The share of the grace period in which an async handler may finish. The rest is for its cleanup and the exit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +78,8 @@ class Invocation:
         track: Called with each cache query of the handler.
 
     Attributes:
+        context: The context of the handler. Its deadline does not apply to `client`, so a late result is stored too.
+        timeout: The time limit of the handler in seconds, or None.
         handler_failed: Whether the handler itself raised, as opposed to a write that the operator made for it.
         result: The requeue that the handler requested.
         conditions: The conditions that the handler has set.
@@ -85,10 +103,16 @@ class Invocation:
         self.result: Result | None = None
         self.conditions: dict[str, ConditionValue] = {}
         self.in_flight: InFlight | None = None
+        self.timeout: float | None = None
+        self._worker_context = context
+        self._is_running = False
+        self._cancel_at = math.inf
         self._target, self._state, self._handler = target, target.state, handler
         kind = self.registration.kind
         own_fields = self._state.daemon_fields.setdefault(handler, set()) if is_daemon else set()
-        self.status = StatusWriter(self.client, self.dependencies.clock, kind, obj, self._state, own_fields)
+        self.status = StatusWriter(
+            self.client, self.dependencies.name, self.dependencies.clock, kind, obj, self._state, own_fields
+        )
         previous = self._state.applied.get(handler, {})
         self.children = Children(
             self.client, self.dependencies.name, kind, obj, previous, self.dependencies.caches.child_labels
@@ -103,18 +127,81 @@ class Invocation:
         """Request another run. Of several delays, the shortest wins."""
         self.result = Result(min(delay, self.delay) if self.result else delay, requeue=True)
 
-    def call(self, function: HandlerFunction, run: object) -> object:
+    def call(
+        self, function: HandlerFunction, make_run: Callable[[Invocation], object], timeout: float | None
+    ) -> object:
         """Call the user's function and wait for it. Return the status that it returned, or None.
 
-        An `async def` function is cancelled when the context is stopping.
+        An `async def` function is cancelled after `timeout` seconds, when leadership is lost, and late in a shutdown.
         """
-        returned = self.begin(function, run)
-        if self.in_flight:
-            try:
-                returned = self.dependencies.loop.wait(returned, lambda: self.context.stopping)
-            finally:
-                self.drain()
+        if timeout is not None:
+            self.timeout = timeout
+            self.context = copy.copy(self.context)
+            self.context.deadline = self.dependencies.clock.monotonic() + timeout
+        self._is_running = True
+        self.dependencies.watchdog.watch(self)
+        try:
+            returned = self.begin(function, make_run(self))
+            if self.in_flight:
+                returned = self.dependencies.loop.wait(returned, self._must_cancel)
+        except (Stopping, ReconcileTimeout) as error:
+            if self.is_overdue:
+                raise self._timeout_error() from error
+            raise
+        finally:
+            self.drain()
+            self._worker_context.timed_out = self.is_overdue  # The controller counts the timeouts.
+            self._is_running = False
+            self.dependencies.watchdog.forget(self)
         return self.finish(returned)
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether the user's function is still running although its timeout has passed."""
+        return self._is_running and self.context.remaining() == 0
+
+    def _must_cancel(self) -> bool:
+        if self.context.stopping:
+            now = time.monotonic()
+            self._cancel_at = min(self._cancel_at, now + _FINISH_SHARE * self.dependencies.grace_period)
+            if now >= self._cancel_at or not self.dependencies.fence.is_open:
+                return True
+        return self.is_overdue
+
+    def _timeout_error(self) -> ReconcileTimeout:
+        return ReconcileTimeout(f"the handler exceeded its timeout of {self.timeout:g} s")
+
+    def report_timeout(self, worker: threading.Thread) -> None:
+        """Log the stack of the handler and set Ready to False, unless the handler has ended meanwhile."""
+        with self._state.lock:
+            if self._is_running:
+                self.context.logger.error(
+                    "handler is still running after its timeout",
+                    handler=self._handler,
+                    namespace=self._target.namespace,
+                    name=self._target.name,
+                    stack=stack_of(worker),
+                )
+                self.report_failure(self._timeout_error())
+
+    def report_stuck(self, seconds: float) -> None:
+        """Record a warning event for a handler that has no timeout. The controller logs its stack."""
+        note = (
+            f"The {self._handler} handler has been running for {seconds:.0f} s and occupies a worker. "
+            "Check the operator's log, or give the handler a timeout."
+        )
+        self.event("HandlerStuck", note, warning=True)
+
+    def store(self, write: Callable[[], None]) -> None:
+        """Write the result of the finished handler. After a temporary error, the next reconcile repeats the write."""
+        try:
+            write()
+        except Exception as error:
+            if not is_temporary(error):
+                raise
+            self.context.logger.warning("cannot store the result of the handler: retrying", err=error)
+            self._state.unsaved.append(write)
+            self._target.enqueue(0)
 
     def begin(self, function: HandlerFunction, run: object) -> Any:
         """Call the user's function. Return its result, which the caller must await if it is awaitable."""
@@ -128,7 +215,7 @@ class Invocation:
     def drain(self) -> None:
         """Wait for the writes that an `async def` function left running when it ended."""
         if self.in_flight:
-            self.in_flight.drain(close=self.context.stopping)
+            self.in_flight.drain(close=self.context.stopping or self.is_overdue)
 
     def finish(self, returned: object) -> object:
         """Check the result of the user's function. Return the status that it returned, or None."""
@@ -179,7 +266,7 @@ class Invocation:
         failed = {READY: FAILED._replace(message=message)}
         reported = {
             type_: value
-            for type_, value in self.conditions.items()
+            for type_, value in self.conditions.copy().items()
             if (type_, value.status) != (READY, "True")
         }
         with suppress(NotFound):

@@ -13,6 +13,7 @@ from captf_runtime.operator.admission import Hook
 from captf_runtime.operator.registration import Registration
 from captf_runtime.operator.versions import Versions
 from captf_runtime.resources import Resource
+from captf_runtime.resources.conditions import RETURNED_CONDITIONS
 from captf_runtime.webhook.certificate import CONFIGURATIONS
 
 _PORTS: Final = {"metrics": 8080, "health": 9440, "webhook": 9443}
@@ -68,9 +69,21 @@ def crds(installation: Installation) -> Iterator[Object]:
                 "clientConfig": _client_config(installation, versions.path),
             }
             crd["spec"]["conversion"] = {"strategy": "Webhook", "webhook": webhook}
-            yield crd
+            yield _with_condition_record(crd, versions.hub)
         elif isinstance(kind, Resource):
-            yield kind.crd()
+            yield _with_condition_record(kind.crd(), kind)
+
+
+def _with_condition_record(crd: Object, reconciled: Resource[Any, Any]) -> Object:
+    """Add the status field `RETURNED_CONDITIONS` to each version of a CRD, if the handler can return conditions."""
+    for version in crd["spec"]["versions"] if reconciled.declares_conditions else ():
+        if status := version["schema"]["openAPIV3Schema"]["properties"].get("status"):
+            status["properties"][RETURNED_CONDITIONS] = {
+                "description": "For each operator, the condition types that it removes when they no longer apply.",
+                "type": "object",
+                "additionalProperties": {"type": "array", "items": {"type": "string"}},
+            }
+    return crd
 
 
 def _rule(kind: Kind, *verbs: str, **more: Any) -> Object:

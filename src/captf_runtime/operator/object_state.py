@@ -1,9 +1,10 @@
-"""The in-memory state that an operator keeps for each object. Losing it in a restart is harmless."""
+"""The in-memory state that an operator keeps for each object."""
 
 from __future__ import annotations
 
 import math
 import threading
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -59,6 +60,8 @@ class ObjectState:
         failures: The handlers whose last run failed.
         timers_due: The next run of each timer, on the monotonic clock. Empty while timers are stopped.
         returned_conditions: The types of the conditions that the reconcile handler put into its last returned status.
+        record_is_pruned: Whether the installed CRD lacks the status field that stores `returned_conditions`.
+        unsaved: The writes of handler results that failed with a temporary error, oldest first.
         daemon_fields: The status fields that each daemon has changed.
     """
 
@@ -71,6 +74,8 @@ class ObjectState:
     failures: dict[str, Failure] = field(default_factory=dict)
     timers_due: dict[str, float] = field(default_factory=dict)
     returned_conditions: tuple[str, ...] = ()
+    record_is_pruned: bool = False
+    unsaved: list[Callable[[], None]] = field(default_factory=list)
     daemon_fields: dict[str, set[FieldPath]] = field(default_factory=dict)
 
     def reset(self, uid: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import math
 import re
@@ -44,6 +45,7 @@ from captf_runtime.operator.reconciler import KindReconciler
 from captf_runtime.operator.registration import Daemon, Finalizer, Registration, Timer
 from captf_runtime.operator.status import check_conditions_field
 from captf_runtime.operator.versions import AnyResource, Versions
+from captf_runtime.operator.watchdog import Watchdog
 from captf_runtime.queue.workqueue import check_fairness_key
 from captf_runtime.resources import Resource, Typed
 from captf_runtime.resources.fields import DNS_LABEL
@@ -128,6 +130,7 @@ class Operator:
         label_selector: str = "",
         when: Callable[[Typed[Spec, Status]], bool] | None = None,
         fairness_key: Callable[[Typed[Spec, Status]], Hashable] | None = None,
+        timeout: float | None = None,
     ) -> Decorator[TypedHandler[Spec, Status]]: ...
     @overload
     def reconcile(
@@ -141,6 +144,7 @@ class Operator:
         label_selector: str = "",
         when: Callable[[Object], bool] | None = None,
         fairness_key: Callable[[Object], Hashable] | None = None,
+        timeout: float | None = None,
     ) -> Decorator[ObjectHandler]: ...
     def reconcile(
         self,
@@ -153,6 +157,7 @@ class Operator:
         label_selector: str = "",
         when: Callable[[Any], bool] | None = None,
         fairness_key: Callable[[Any], Hashable] | None = None,
+        timeout: float | None = None,
     ) -> Decorator[Any]:
         """Register `handler(obj, run)`, which makes the actual state match the spec. It must be idempotent.
 
@@ -173,12 +178,16 @@ class Operator:
             when: Handle only the objects for which this function returns True.
             fairness_key: Returns the group of an object, such as its namespace or tenant. Groups take turns, so a
                 burst in one does not delay the others. It must not block. By default, the order is FIFO.
+            timeout: The seconds after which a running handler makes Ready False and stops counting towards
+                `concurrency`. An `async def` handler is cancelled and retried. A plain function ends at its next
+                `run.context.sleep` or `run.context.check`. If it returns instead, its result is stored.
         """
         if any(isinstance(kinds, Kind) for kinds in (owns, reads, writes)):
             raise TypeError("owns, reads and writes are lists of kinds, as in owns=[SECRET]")
         for each in (kind, *owns, *reads, *writes):
             check_kind(each)
         check_fairness_key(fairness_key)
+        _check_timeout(timeout)
         selector = parse_label_selector(label_selector)
         if isinstance(kind, Resource):
             check_conditions_field(kind)
@@ -190,18 +199,20 @@ class Operator:
                     "them and register convert handlers for the others"
                 )
             self._registrations[kind] = Registration(
-                kind, function, owns, reads, writes, concurrency, selector, when, fairness_key
+                kind, function, owns, reads, writes, concurrency, selector, when, fairness_key, timeout
             )
 
         return _decorator(register, "obj", "run")
 
     @overload
     def finalize(  # type: ignore[overload-overlap]
-        self, kind: Resource[Spec, Status], finalizer: str
+        self, kind: Resource[Spec, Status], finalizer: str, *, timeout: float | None = None
     ) -> Decorator[TypedHandler[Spec, Status]]: ...
     @overload
-    def finalize(self, kind: Kind, finalizer: str) -> Decorator[ObjectHandler]: ...
-    def finalize(self, kind: Kind, finalizer: str) -> Decorator[Any]:
+    def finalize(
+        self, kind: Kind, finalizer: str, *, timeout: float | None = None
+    ) -> Decorator[ObjectHandler]: ...
+    def finalize(self, kind: Kind, finalizer: str, *, timeout: float | None = None) -> Decorator[Any]:
         """Register `handler(obj, run)`, which cleans up when an object is deleted. It must be idempotent.
 
         Each object that the reconcile handler selects gets the finalizer. It is removed when the handler returns
@@ -210,7 +221,9 @@ class Operator:
         Args:
             kind: A kind that has a reconcile handler.
             finalizer: The name of the finalizer, with a domain: `example.com/cleanup`.
+            timeout: The time limit of one call in seconds. See `reconcile`.
         """
+        _check_timeout(timeout)
         check_kind(kind)
         if "/" not in finalizer:
             raise ValueError(
@@ -220,19 +233,26 @@ class Operator:
         def register(function: Any) -> None:
             if kind in self._finalizers:
                 raise ValueError(f"{kind.kind} already has a finalize handler: call this function from it")
-            self._finalizers[kind] = Finalizer(finalizer, function)
+            self._finalizers[kind] = Finalizer(finalizer, function, timeout)
 
         return _decorator(register, "obj", "run")
 
     @overload
     def timer(  # type: ignore[overload-overlap]
-        self, kind: Resource[Spec, Status], *, interval: float, initial_delay: float = 0.0
+        self,
+        kind: Resource[Spec, Status],
+        *,
+        interval: float,
+        initial_delay: float = 0.0,
+        timeout: float | None = None,
     ) -> Decorator[TypedHandler[Spec, Status]]: ...
     @overload
     def timer(
-        self, kind: Kind, *, interval: float, initial_delay: float = 0.0
+        self, kind: Kind, *, interval: float, initial_delay: float = 0.0, timeout: float | None = None
     ) -> Decorator[ObjectHandler]: ...
-    def timer(self, kind: Kind, *, interval: float, initial_delay: float = 0.0) -> Decorator[Any]:
+    def timer(
+        self, kind: Kind, *, interval: float, initial_delay: float = 0.0, timeout: float | None = None
+    ) -> Decorator[Any]:
         """Register `handler(obj, run)`, which runs periodically for each object until the object is deleted.
 
         A timer never runs at the same time as the reconcile handler or another timer of the same object. It can
@@ -244,7 +264,9 @@ class Operator:
             kind: A kind that has a reconcile handler. The filters and declared kinds of that handler apply.
             interval: The seconds between the end of one run and the start of the next.
             initial_delay: The seconds between the first reconcile of the object in this process and the first run.
+            timeout: The time limit of one call in seconds. See `reconcile`.
         """
+        _check_timeout(timeout)
         check_kind(kind)
         if not (0 < interval < math.inf and 0 <= initial_delay < math.inf):
             raise ValueError(
@@ -253,7 +275,7 @@ class Operator:
 
         def register(function: Any) -> None:
             name = _unique_name("timer", function, self._timers[kind])
-            self._timers[kind].append(Timer(name, function, interval, initial_delay))
+            self._timers[kind].append(Timer(name, function, interval, initial_delay, timeout))
 
         return _decorator(register, "obj", "run")
 
@@ -359,6 +381,9 @@ class Operator:
         The handler returns the spec of the target version, and the status is copied. If the status types differ, it
         returns a tuple of the spec and the status. Changes to the labels and annotations of `obj.object` are kept, so
         an annotation can carry a field that the target version does not have.
+
+        The handler must be pure. During a server-side apply, it can get placeholders such as `1` or `"1"` for required
+        fields, and the results that depend on them are discarded. If it raises for a placeholder, that apply fails.
         """
         if not (isinstance(source, Resource) and isinstance(target, Resource)):
             raise TypeError("convert: the source and the target must each be a Resource")
@@ -444,6 +469,7 @@ class Operator:
         *,
         watch_namespaces: Sequence[str] = (),
         handler_clock: Clock = SYSTEM_CLOCK,
+        event_loop: asyncio.AbstractEventLoop | None = None,
         **options: Any,
     ) -> Manager:
         """Return a manager with the controllers of the operator. `main` does this for you.
@@ -453,8 +479,10 @@ class Operator:
             namespace: The namespace of the leader election Lease.
             metrics: The metrics to record to.
             watch_namespaces: Overrides the argument of the constructor.
-            handler_clock: The clock of requeues, retries, timers and condition timestamps. Watches and leader election
-                do not use it, so a test can advance it freely.
+            handler_clock: The clock of requeues, retries, timers, timeouts and condition timestamps. Watches and
+                leader election do not use it, so a test can advance it freely.
+            event_loop: The loop for all `async def` handlers. It must run until `Manager.run`, which needs another
+                thread, has returned. By default, the operator runs its own loop.
             options: Further arguments for `Manager`.
 
         Raises:
@@ -462,23 +490,78 @@ class Operator:
         """
         installation = self._installation(namespace, watch_namespaces)
         metrics = metrics or Metrics()
-        indexes = {
-            kind: self._indexes.get(kind, {}) for each in installation.registrations for kind in each.watched
-        }
-        caches = Caches(client, metrics, installation.watch_namespaces, indexes, self._child_labels)
-        events = client.dedicated(pool_size=1)
-        recorder = Recorder(events, controller=self.name, instance=default_identity(), metrics=metrics)
+        caches = self._caches(installation, client, metrics)
+        recorder = self._recorder(client, metrics)
         if installation.registrations:
             options.setdefault("leader_election", LeaderElectionConfig(installation.namespace, self.name))
         manager = Manager(client=client, caches=caches.all, recorder=recorder, metrics=metrics, **options)
-        loop = self._loop_of(manager)
+        self._add_handlers(manager, installation, caches, recorder, handler_clock, event_loop)
+        return manager
+
+    def add_to(
+        self,
+        manager: Manager,
+        *,
+        handler_clock: Clock = SYSTEM_CLOCK,
+        event_loop: asyncio.AbstractEventLoop | None = None,
+    ) -> None:
+        """Add the handlers to an existing manager. Call `serve` afterwards if the operator has webhooks.
+
+        The operator uses the manager's client, leader election and metrics, and adds its own caches. The client needs
+        the RBAC rules of `manifests`. See `Operator.manager` for the other arguments.
+
+        Raises:
+            ValueError: The handlers are inconsistent, or the manager has no client, has started or has this operator.
+        """
+        if manager.client is None:
+            raise ValueError("manager: needs a client: pass Manager(client=...)")
+        if manager.started or manager in self._loops:
+            raise ValueError("manager: call add_to once, before Operator.serve and Manager.run")
+        installation = self._installation("", ())
+        # These caches export no metrics, which would overwrite those of the manager's informers for the same kinds.
+        caches = self._caches(installation, manager.client, Metrics())
+        recorder = self._recorder(manager.client, manager.metrics)
+        self._add_handlers(manager, installation, caches, recorder, handler_clock, event_loop)
+        manager.add(recorder, name=f"{self.name}-event-recorder")
+        for cache in caches.all:
+            manager.add(cache, name=f"{self.name}-{cache.name}")
+
+    def _caches(self, installation: Installation, client: Client, metrics: Metrics) -> Caches:
+        indexes = {
+            kind: self._indexes.get(kind, {}) for each in installation.registrations for kind in each.watched
+        }
+        return Caches(client, metrics, installation.watch_namespaces, indexes, self._child_labels)
+
+    def _recorder(self, client: Client, metrics: Metrics) -> Recorder:
+        events = client.dedicated(pool_size=1)
+        return Recorder(events, controller=self.name, instance=default_identity(), metrics=metrics)
+
+    def _add_handlers(
+        self,
+        manager: Manager,
+        installation: Installation,
+        caches: Caches,
+        recorder: Recorder,
+        clock: Clock,
+        event_loop: asyncio.AbstractEventLoop | None,
+    ) -> None:
         dependencies = Dependencies(
-            self.name, self._selector, client, caches, recorder, metrics, manager.fence, loop, handler_clock
+            name=self.name,
+            selector=self._selector,
+            client=manager.client,
+            caches=caches,
+            recorder=recorder,
+            metrics=manager.metrics,
+            fence=manager.fence,
+            loop=self._loop_of(manager, event_loop),
+            clock=clock,
+            watchdog=Watchdog(),
+            grace_period=manager.grace_period,
         )
         for registration in installation.registrations:
             for runnable in KindReconciler(dependencies, registration).runnables:
                 manager.add(runnable)
-        return manager
+        manager.add(dependencies.watchdog)
 
     def serve(
         self, manager: Manager, address: str, namespace: str, hosts: Sequence[str] = ()
@@ -486,7 +569,7 @@ class Operator:
         """Add a webhook server and a self-managed certificate to a manager. `main` does this for `--webhook`.
 
         Args:
-            manager: The result of `Operator.manager`.
+            manager: The result of `Operator.manager`, or the argument of `add_to`.
             address: The listen address, such as ":9443".
             namespace: The namespace of the certificate Secret and of the webhook Service.
             hosts: The names in the certificate. The default is the DNS name of the Service.
@@ -503,7 +586,10 @@ class Operator:
             server.register_conversion(versions.path, partial(versions.convert, call=call))
         manager.add(certificate, group=Group.HTTP)
         manager.add(server, group=Group.WEBHOOKS)
-        manager.add_ready_check("webhook", server.check_serving)
+        try:
+            manager.add_ready_check("webhook", server.check_serving)
+        except ValueError:  # The manager has another webhook server.
+            manager.add_ready_check(installation.webhook_name, server.check_serving)
         return server
 
     def main(self, arguments: Sequence[str] | None = None) -> NoReturn:
@@ -512,9 +598,9 @@ class Operator:
 
         build_cli(self).main(arguments)
 
-    def _loop_of(self, manager: Manager) -> EventLoop:
+    def _loop_of(self, manager: Manager, host_loop: asyncio.AbstractEventLoop | None = None) -> EventLoop:
         if manager not in self._loops:
-            self._loops[manager] = EventLoop(manager.metrics, self._startup, self._shutdown)
+            self._loops[manager] = EventLoop(manager.metrics, self._startup, self._shutdown, host_loop)
             manager.add(self._loops[manager], group=Group.HTTP)
         return self._loops[manager]
 
@@ -600,6 +686,11 @@ def _decorator(register: Callable[[Any], None], *parameters: str) -> Decorator[A
         return function
 
     return decorate
+
+
+def _check_timeout(timeout: float | None) -> None:
+    if timeout is not None and not (isinstance(timeout, (int, float)) and 0 < timeout < math.inf):
+        raise ValueError(f"timeout: must be a positive number of seconds or None, got {timeout!r}")
 
 
 def _name_of(function: object) -> str:

@@ -1,8 +1,8 @@
 """The reconciler that calls the reconcile and finalize handlers of one kind.
 
 - The finalizer is stored before any handler runs. It is removed only after the finalize handler has succeeded.
-- A reconcile writes the status once, at its end, and only if the object has not changed since the handler read it.
-  A status update of a daemon does not count as a change.
+- A reconcile writes the status once, at its end. If the object has changed meanwhile, the handler's changes are
+  stored on top of it, with the generation that the handler saw.
 - A reconcile does not start until the cache has the status and the children that the previous one wrote.
 - Ready is never True while the last run of any handler has failed.
 
@@ -16,7 +16,7 @@ from collections.abc import Hashable, Iterator
 from functools import partial
 from typing import Final
 
-from captf_runtime.cache import Deleted, Event
+from captf_runtime.cache import Deleted, Event, Updated
 from captf_runtime.client import Conflict, NotFound, add_finalizer, remove_finalizer
 from captf_runtime.controller import (
     Context,
@@ -52,10 +52,14 @@ from captf_runtime.operator.registration import HandlerFunction, Registration, h
 from captf_runtime.operator.run import Run
 from captf_runtime.operator.status import DELETING, READY, RECONCILED
 from captf_runtime.operator.timers import TimerReconciler
+from captf_runtime.operator.unsaved import FinalWrites, store_unsaved
 from captf_runtime.queue import LOW
 
 _IMMEDIATE_RETRIES: Final = 3
 """After this many consecutive conflicts, a reconcile is retried with backoff instead of immediately."""
+
+_FINAL_WRITES_SHARE: Final = 0.1
+"""The share of the grace period in which a shutdown repeats the failed writes of results."""
 
 
 class KindReconciler:
@@ -76,10 +80,13 @@ class KindReconciler:
             timer.name: TimerReconciler(dependencies, registration, timer, self._targets)
             for timer in registration.timers
         }
-        self.runnables: list[Runnable] = [
-            self._controller,
-            *(timer.controller for timer in self._timers.values()),
-        ]
+        controllers = [self._controller, *(timer.controller for timer in self._timers.values())]
+        dependencies.watchdog.controllers += controllers
+        final_writes = FinalWrites(
+            lambda: {request: target.state for request, target in self._targets.copy().items()},
+            _FINAL_WRITES_SHARE * dependencies.grace_period,
+        )
+        self.runnables: list[Runnable] = [*controllers, final_writes]
         if registration.daemons:
             self.runnables.append(self._daemons)
 
@@ -87,6 +94,8 @@ class KindReconciler:
         registration, covering = self._registration, self._dependencies.caches.covering
         # Without this predicate, a status that contains a timestamp would trigger its own reconcile forever.
         ignore_status = any_of(generation_changed(resyncs=True), labels_changed(), annotations_changed())
+        if registration.finalizer:
+            ignore_status = any_of(ignore_status, partial(self._lost_finalizer, registration.finalizer.name))
         predicates = [ignore_status] if registration.has_status else []
         first, *others = covering(self._kind)
         watches = [Watch(self._kind, enqueue_own(), predicates, cache) for cache in others]
@@ -104,6 +113,14 @@ class KindReconciler:
             fairness_key=self._fairness_key if registration.fairness_key else None,
             clock=self._dependencies.clock,
         )
+
+    def _lost_finalizer(self, finalizer: str, event: Event) -> bool:
+        """Return whether an update, such as `kubectl replace`, has removed the finalizer from a handled object."""
+        target = self._targets.get(Request(*event.obj.key))
+        if not (target and isinstance(event, Updated)) or has_finalizer(event.new.decode(), finalizer):
+            return False
+        # One event can cover both the addition and the removal. But the report of a failed addition is no removal.
+        return RECONCILE not in target.state.failures or has_finalizer(event.old.decode(), finalizer)
 
     def _on_owned_event(self, event: Event) -> Iterator[Request]:
         """Yield the owner and the readers of a changed object.
@@ -145,6 +162,7 @@ class KindReconciler:
             target.exclusion.release()
 
     def _reconcile_exclusively(self, ctx: Context, request: Request, target: Target) -> Result | None:
+        store_unsaved(target.state)
         if not target.wait_for_cache(RECONCILE):
             ctx.logger.info("waiting for the cache to catch up with the previous reconcile")
             target.enqueue(0)
@@ -204,10 +222,10 @@ class KindReconciler:
         # Schedule the timers now, so that their delays start before the status is visible. They wait for the exclusion.
         for timer in self._timers.values():
             timer.start(request, target)
-        status = self._call(target, invocation, self._registration.function)
+        status = self._call(target, invocation, self._registration.function, self._registration.timeout)
         if target.state.failures:
             self._review_failures(request, target, generation_of(invocation.obj))
-        invocation.status.replace(status, invocation.conditions, RECONCILED)
+        invocation.store(partial(invocation.status.replace, status, invocation.conditions, RECONCILED))
         return invocation.result
 
     def _reconcile_delete(self, request: Request, target: Target, invocation: Invocation) -> Result | None:
@@ -222,14 +240,23 @@ class KindReconciler:
             waiting = DELETING._replace(message=f"Waiting for {', '.join(running)} to stop.")
             invocation.status.merge(None, {READY: waiting})
             return None
-        status = self._call(target, invocation, finalizer.function)
+        if state.unsaved or invocation.status.is_behind():
+            target.enqueue(0)  # A daemon has just ended, and the cleanup needs its result.
+            return None
+        status = self._call(target, invocation, finalizer.function, finalizer.timeout)
         if invocation.result is None:
             state.finalized = True
-            stored = remove_finalizer(invocation.client, self._kind, invocation.status.obj, finalizer.name)
-            state.written = resource_version_of(stored)
+            invocation.store(partial(self._remove_finalizer, target, invocation, finalizer.name))
         else:
-            invocation.status.replace(status, invocation.conditions, DELETING)
+            invocation.store(partial(invocation.status.replace, status, invocation.conditions, DELETING))
         return invocation.result
+
+    def _remove_finalizer(self, target: Target, invocation: Invocation, finalizer: str) -> None:
+        def write() -> None:
+            stored = remove_finalizer(invocation.client, self._kind, invocation.status.obj, finalizer)
+            target.state.written = resource_version_of(stored)
+
+        invocation.status.write_to_latest(write)
 
     def _awaits_finalizer(self, target: Target, invocation: Invocation, finalizer: str) -> bool:
         """Return whether the API server has the terminating object with the finalizer, as after a failed write."""
@@ -239,9 +266,11 @@ class KindReconciler:
             return False
         return uid_of(live) == target.state.uid and is_deleting(live) and has_finalizer(live, finalizer)
 
-    def _call(self, target: Target, invocation: Invocation, function: HandlerFunction) -> object:
+    def _call(
+        self, target: Target, invocation: Invocation, function: HandlerFunction, timeout: float | None
+    ) -> object:
         try:
-            status = invocation.call(function, Run(invocation))
+            status = invocation.call(function, Run, timeout)
         finally:
             # Schedule now, so that the delay also applies after a failure and starts before the status is visible.
             if invocation.delay:
@@ -283,7 +312,7 @@ class KindReconciler:
     def _release(self, request: Request, target: Target) -> Result | None:
         """Stop the timers and daemons of an object that was deleted or no longer matches the operator's filters."""
         target.state.timers_due.clear()
-        if not self._daemons.stop(request):
+        if not (self._daemons.stop(request) or target.state.unsaved):
             del self._targets[request]
         return None
 

@@ -20,6 +20,7 @@ class Finalizer:
 
     name: str
     function: HandlerFunction
+    timeout: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +31,7 @@ class Timer:
     function: HandlerFunction
     interval: float
     initial_delay: float
+    timeout: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +58,7 @@ class Registration:
     selector: Selector
     when: Callable[[Any], bool] | None
     fairness_key: Callable[[Any], Hashable] | None = None
+    timeout: float | None = None
     finalizer: Finalizer | None = None
     timers: Sequence[Timer] = field(default_factory=tuple)
     daemons: Sequence[Daemon] = field(default_factory=tuple)

@@ -37,13 +37,14 @@ class Run:
 
     `apply`, `delete` and `update_status` block while they call the API server. In an `async def` handler, await
     `apply_async`, `delete_async` and `update_status_async` instead, and call the methods of `client` with
-    `asyncio.to_thread`. The other methods use only memory.
+    `asyncio.to_thread`. For a kind in `cache_only_children`, `get` also sends a request if the name is not cached.
+    The other methods use only memory.
 
     Attributes:
         client: An uncached client for the kinds in `writes`. It sends no requests after leadership is lost.
         log: A logger whose lines name the object.
         context: `context.stopping` is true when the handler should return. `context.sleep(seconds)` ends the handler
-            as soon as that happens.
+            as soon as that happens, or at its timeout. `context.remaining()` returns the seconds until the timeout.
         clock: The clock of the operator. Use `clock.now()` for timestamps, so that a test can control them.
     """
 
@@ -156,6 +157,10 @@ class Run:
 
         The child gets a controller owner reference with `blockOwnerDeletion`. A child that this operator created and
         that was orphaned is adopted again, unless the reconciled object is being deleted.
+
+        If another client created the child and set its owner reference, the applied fields are taken over from that
+        client. A field that was never applied stays, and so does a nested object in which the creator has further
+        fields, such as a probe with its defaults. Remove such fields once with `kubectl edit`.
 
         Args:
             kind: A kind in `owns`.

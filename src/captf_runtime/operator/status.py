@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
-from captf_runtime.client import Conflict, ContextClient, NotFound, patch_object, retry_on_conflict
+from captf_runtime.client import ContextClient, NotFound, patch_object, retry_on_conflict
 from captf_runtime.clock import Clock
 from captf_runtime.controller import TerminalError
 from captf_runtime.objects import (
@@ -14,7 +14,6 @@ from captf_runtime.objects import (
     compare_resource_versions,
     format_time,
     generation_of,
-    metadata,
     name_of,
     namespace_of,
     resource_version_of,
@@ -23,7 +22,7 @@ from captf_runtime.objects import (
 from captf_runtime.operator.live_reads import read_live
 from captf_runtime.operator.object_state import ObjectState
 from captf_runtime.resources import Resource
-from captf_runtime.resources.conditions import legible
+from captf_runtime.resources.conditions import RETURNED_CONDITIONS, legible
 from captf_runtime.resources.encoding import (
     FieldPath,
     all_fields,
@@ -70,6 +69,7 @@ class StatusWriter:
     It does nothing for a kind without a status.
 
     Args:
+        operator: The name of the operator.
         own_fields: The fields that the function has changed so far. Each write restores and extends them.
 
     Attributes:
@@ -79,6 +79,7 @@ class StatusWriter:
     def __init__(
         self,
         client: ContextClient,
+        operator: str,
         clock: Clock,
         kind: Kind,
         obj: Object,
@@ -87,6 +88,7 @@ class StatusWriter:
     ) -> None:
         self.obj, self._own_fields = obj, own_fields
         self._client, self._clock, self._kind, self._state = client, clock, kind, state
+        self._operator = operator
         self._resource = kind if isinstance(kind, Resource) and kind.status else None
         self._seen = obj  # The object as the handler knows it. A new status is a change relative to this.
 
@@ -107,40 +109,31 @@ class StatusWriter:
         """Write the status that a reconcile function returned.
 
         `ready` becomes the Ready condition, unless the function set that condition itself.
-
-        Raises:
-            Conflict: The object was modified after the handler read it, so the result may be outdated. A status
-                update of a daemon is not a conflict, because a busy daemon would keep every reconcile from finishing.
+        If the object was modified after the function read it, only the function's changes are written.
         """
         if self._resource is None:
             return
         returned = self._returned_conditions(status)
         if not (returned and READY in returned and returned[READY].get("reason") not in _OWN_REASONS):
             conditions = {**conditions, READY: conditions.get(READY, ready)}
-        with self._state.lock:
-            if self._is_behind() and _outside_status(latest := self._read()) == _outside_status(self.obj):
-                self.advance(latest)
-            if returned is None:
-                self._write(status, _by_type(self.obj), conditions)
-                own = self._state.returned_conditions
-            else:
-                entries, own = self._replace_conditions(returned, ready_is_set=READY in conditions)
-                self._write(status, entries, conditions)
-            self._state.returned_conditions = own and tuple(type_ for type_ in own if type_ not in conditions)
+
+        def write() -> None:
+            entries = _by_type(self.obj)
+            own = {*self._state.returned_conditions, *_record(self.obj).get(self._operator, ())}
+            if returned is not None:
+                entries, own = self._replace_conditions(returned, own, ready_is_set=READY in conditions)
+            types = sorted(own.difference(conditions, [READY]))
+            self._write(status, entries, conditions, None if self._state.record_is_pruned else types)
+            self._state.returned_conditions = tuple(types)
+            self._state.record_is_pruned = bool(types) and self._operator not in _record(self.obj)
+
+        self.write_to_latest(write)
 
     def merge(self, status: object, conditions: Mapping[str, ConditionValue]) -> None:
         """Write only the fields and conditions that the handler changed, on top of the current status."""
         if self._resource is None:
             return
         returned = self._returned_conditions(status) or {}
-
-        def attempt() -> None:
-            try:
-                self._write(status, _by_type(self.obj) | own, conditions)
-            except Conflict:
-                self.refresh()
-                raise
-
         with self._state.lock:
             given = self._given_conditions() if returned else {}
             own = {
@@ -149,9 +142,7 @@ class StatusWriter:
                 if entry != given.get(type_) or ("conditions", type_) in self._own_fields
             }
             seen = self._seen
-            if self._is_behind():
-                self.refresh()
-            retry_on_conflict(attempt)
+            self.write_to_latest(lambda: self._write(status, _by_type(self.obj) | own, conditions))
             if status is not None:
                 new = all_fields(status)
                 paths = {*self._own_fields, *changed_paths(self._fields(seen), new)}
@@ -161,6 +152,25 @@ class StatusWriter:
                     path for path in paths if path[0] != "conditions" and value_at(new, path) is not None
                 )
                 self._own_fields.update(("conditions", type_) for type_ in own)
+
+    def write_to_latest(self, write: Callable[[], None]) -> None:
+        """Call a function that makes a write conditional on `obj`. After a conflict, update `obj` and call it again.
+
+        Raises:
+            NotFound: The object was deleted or replaced by a new one.
+            Conflict: Five attempts conflicted.
+        """
+        with self._state.lock:
+            is_stale = self.is_behind()
+
+            def attempt() -> None:
+                nonlocal is_stale
+                if is_stale:
+                    self.refresh()
+                is_stale = True
+                write()
+
+            retry_on_conflict(attempt)
 
     def refresh(self) -> None:
         """Read the object from the API server. Raises NotFound if it was deleted or replaced by a new one."""
@@ -180,26 +190,28 @@ class StatusWriter:
     def _read(self) -> Object:
         return read_live(self._client, self._kind, name_of(self.obj), namespace_of(self.obj))
 
-    def _is_behind(self) -> bool:
+    def is_behind(self) -> bool:
         """Return whether another handler has written a newer version than `obj`."""
         written = self._state.written
         return bool(written) and compare_resource_versions(written, resource_version_of(self.obj)) == 1
 
     def _replace_conditions(
-        self, returned: dict[str, Object], *, ready_is_set: bool
-    ) -> tuple[dict[str, Object], tuple[str, ...]]:
+        self, returned: dict[str, Object], earlier: set[str], *, ready_is_set: bool
+    ) -> tuple[dict[str, Object], set[str]]:
         """Return the conditions to store, and the types among them that belong to the handler's returned status.
 
         A new list removes only the conditions that the handler returned earlier. A list that contains the stored Ready
         condition, which the operator wrote, is an edited copy of the stored list: the handler removed the missing
         conditions on purpose, and it only passes on the unchanged ones.
         """
-        given, earlier = self._given_conditions(), self._state.returned_conditions
+        given = self._given_conditions()
         is_copy = ready_is_set and READY in given and returned.get(READY) == given[READY]
         changed = {type_: entry for type_, entry in returned.items() if entry != given.get(type_)}
         removed = {*(given if is_copy else earlier)} - returned.keys()
         kept = {type_: entry for type_, entry in _by_type(self.obj).items() if type_ not in removed}
-        own = tuple(type_ for type_ in returned if not is_copy or type_ in changed or type_ in earlier)
+        own = {type_ for type_ in returned if not is_copy or type_ in changed or type_ in earlier}
+        if not ready_is_set and kept.get(READY, {}).get("reason") == FAILED.reason:
+            changed[READY] = returned[READY]  # A timeout was reported while the handler ran.
         return kept | changed, own
 
     def _given_conditions(self) -> dict[str, Object]:
@@ -217,9 +229,19 @@ class StatusWriter:
         return by_type
 
     def _write(
-        self, status: object, entries: dict[str, Object], conditions: Mapping[str, ConditionValue]
+        self,
+        status: object,
+        entries: dict[str, Object],
+        conditions: Mapping[str, ConditionValue],
+        returned_types: list[str] | None = None,
     ) -> None:
-        """Patch the status if it changes. `entries` are the conditions to keep, and `conditions` the new ones."""
+        """Patch the status if it changes.
+
+        Args:
+            entries: The conditions to keep.
+            conditions: The conditions to set.
+            returned_types: The operator's new entry in `RETURNED_CONDITIONS`, or None to keep the entry.
+        """
         assert self._resource is not None
         entries = entries | {type_: self._entry(type_, value) for type_, value in conditions.items()}
         failure = next(iter(self._state.failures.values()), None)
@@ -227,6 +249,9 @@ class StatusWriter:
             entries[READY] = self._entry(READY, FAILED._replace(message=failure.message))
         seen = self._seen if status is None else self._resource.changed(self._seen, status=status)
         fields = self._merged_fields(status, seen.get("status") or {})
+        if returned_types is not None and returned_types != _record(self.obj).get(self._operator, []):
+            record = _record(self.obj) | {self._operator: returned_types or None}
+            fields = fields | {RETURNED_CONDITIONS: record if any(record.values()) else None}
         after = self.obj | {"status": fields | ({"conditions": [*entries.values()]} if entries else {})}
         stored = patch_object(self._client, self._kind, self.obj, after, optimistic_lock=True)
         if stored is not self.obj:
@@ -271,12 +296,8 @@ class StatusWriter:
         return stored if entry == stored else entry
 
 
-def _outside_status(obj: Object) -> Object:
-    """Return the parts of an object that a status update does not change."""
-    return obj | {
-        "status": None,
-        "metadata": metadata(obj) | {"resourceVersion": None, "managedFields": None},
-    }
+def _record(obj: Object) -> Object:
+    return (obj.get("status") or {}).get(RETURNED_CONDITIONS) or {}
 
 
 def _by_type(obj: Object) -> dict[str, Object]:

@@ -13,6 +13,7 @@ from captf_runtime.operator.exclusion import keep_backoff
 from captf_runtime.operator.invocation import Invocation, Target
 from captf_runtime.operator.registration import Registration, Timer
 from captf_runtime.operator.run import Run
+from captf_runtime.operator.unsaved import store_unsaved
 
 
 class TimerReconciler:
@@ -64,6 +65,7 @@ class TimerReconciler:
         due = target.state.timers_due.get(self._timer.name)
         if due is None:
             return
+        store_unsaved(target.state)
         remaining = due - self._clock.monotonic()
         if remaining > 0 or not target.wait_for_cache(self._timer.name):
             self._enqueue(request, remaining)
@@ -77,9 +79,9 @@ class TimerReconciler:
 
     def _run(self, request: Request, target: Target, invocation: Invocation) -> None:
         try:
-            status = invocation.call(self._timer.function, Run(invocation))
+            status = invocation.call(self._timer.function, Run, self._timer.timeout)
             self.schedule(request, target, invocation.delay or self._timer.interval)
-            invocation.update_status(status)
+            invocation.store(partial(invocation.update_status, status))
         except BaseException as error:
             backoff = not (invocation.retries_after_delay(error) or isinstance(error, TerminalError))
             self.schedule(request, target, invocation.delay or self._timer.interval)

@@ -18,6 +18,7 @@ from captf_runtime.operator.partial_objects import (
 )
 from captf_runtime.operator.registration import handler_argument
 from captf_runtime.resources import ObjectShapeError, Resource, spec_of
+from captf_runtime.resources.conditions import RETURNED_CONDITIONS
 from captf_runtime.resources.encoding import unstructured
 from captf_runtime.resources.schema import schema_of
 from captf_runtime.webhook import ConversionError
@@ -66,6 +67,9 @@ class Versions:
         for unknown in {obj["apiVersion"], api_version} - known.keys():
             raise ConversionError(f"{self.hub.kind} has no convert handler for {unknown}")
         source, target = known[obj["apiVersion"]], known[api_version]
+        # During a server-side apply, the metadata can be absent or contain nulls, such as `annotations: null`.
+        has_metadata = "metadata" in obj
+        obj = obj | {"metadata": unstructured(obj.get("metadata") or {})}
         try:
             for step in () if source == target else ((source, self.hub), (self.hub, target)):
                 if step in self.handlers:
@@ -74,6 +78,8 @@ class Versions:
             raise ConversionError(
                 f"cannot convert {self.hub.kind} {key_of(obj)} to {api_version}: {error}"
             ) from None
+        if not (has_metadata or obj.get("metadata")):
+            obj.pop("metadata", None)
         return obj
 
     def _convert_step(
@@ -125,7 +131,9 @@ def _converted(obj: Object, target: AnyResource, returned: Any) -> Object:
         )
     converted = obj | {"apiVersion": target.api_version, "spec": unstructured(spec)}
     if status is not None and obj.get("status") is not None:
-        conditions = {key: value for key, value in obj["status"].items() if key == "conditions"}
+        conditions = {
+            key: value for key, value in obj["status"].items() if key in ("conditions", RETURNED_CONDITIONS)
+        }
         converted["status"] = conditions | {
             key: value for key, value in unstructured(status).items() if key != "conditions" or value
         }

@@ -24,6 +24,11 @@ TYPE: Final = (
     r"^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?"
     r"(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$"
 )
+RETURNED_CONDITIONS: Final = "returnedConditions"
+"""The status field in which each `Operator` lists the condition types that its reconcile handler has returned.
+
+`managedFields` cannot supply them, because one write contains both these conditions and those of `Run.set_condition`.
+"""
 _ELLIPSIS: Final = "…"
 
 # Line feeds and tabs format a message. Other control characters could manipulate the reader's terminal.

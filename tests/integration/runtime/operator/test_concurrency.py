@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 import time
+import uuid
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -18,7 +19,7 @@ from msgspec.structs import replace
 from tests.support.notes import NOTE, Note, NoteStatus, StartOperator, create_note, ready, wait_for_ready
 
 from captf_runtime import Client, Operator, ReconcileError, Run
-from captf_runtime.client import AlreadyExists, Conflict, NotFound
+from captf_runtime.client import AlreadyExists, Conflict, InternalError, NotFound
 from captf_runtime.objects import (
     CONFIG_MAP,
     LEASE,
@@ -33,6 +34,7 @@ from captf_runtime.operator.exclusion import RESERVATION
 from captf_runtime.operator.object_state import ObjectState
 from captf_runtime.testing.apiserver import ApiServer
 from captf_runtime.testing.clock import VirtualClock
+from captf_runtime.testing.faults import Match, internal_error
 from captf_runtime.testing.running_operator import running_operator
 from captf_runtime.testing.waiting import eventually
 
@@ -199,7 +201,9 @@ PROGRAM = r"""
 import asyncio, os
 from captf_runtime import Operator
 from captf_runtime.objects import CONFIG_MAP
+from captf_runtime.operator import invocation
 
+invocation._FINISH_SHARE = 0.01
 operator = Operator("maps")
 
 def report(text):
@@ -227,7 +231,9 @@ operator.main()
 """
 
 
-def test_sigterm_cancels_async_handlers_and_releases_the_lease(api_server: ApiServer, client: Client) -> None:
+def test_sigterm_cancels_hung_async_handlers_and_releases_the_lease(
+    api_server: ApiServer, client: Client
+) -> None:
     for name in ("a", "b"):
         client.create(CONFIG_MAP, {"metadata": {"name": name}}, "default")
     with subprocess.Popen(
@@ -268,6 +274,15 @@ class Model:
         self.started: defaultdict[str, Counter[str]] = defaultdict(Counter)
         self.violations: list[str] = []
         self.failure_rate = 0.15
+        self.orders: Counter[str] = Counter()
+        self.servers: dict[str, str] = {}  # The UID of the object for which each server was ordered.
+
+    def order_server(self, note: Note) -> str:
+        """Create a server in a cloud that assigns the ID, so that only the status can identify it."""
+        server = uuid.uuid4().hex
+        self.orders[uid_of(note.object)] += 1
+        self.servers[server] = uid_of(note.object)
+        return server
 
     @contextmanager
     def handler(self, name: str, note: Note) -> Iterator[float]:
@@ -308,13 +323,18 @@ class Model:
             with self.handler("reconcile", note) as seconds:
                 await asyncio.sleep(seconds)
                 await run.apply_async(CONFIG_MAP, uid_of(note.object), {"data": {"text": note.spec.text}})
-            return NoteStatus(note.spec.text)  # This overwrites the field of the async daemon.
+            if not (server := note.status.server):
+                server = self.order_server(note)
+                await asyncio.sleep(10 * seconds)
+            return NoteStatus(note.spec.text, server=server)  # This overwrites the field of the async daemon.
 
         @operator.finalize(NOTE, "example.com/notes")
         @operator.timer(NOTE, interval=0.05)
         def finalize_or_tick(note: Note, run: Run) -> None:
             with self.handler("finalize" if is_deleting(note.object) else "timer", note) as seconds:
                 time.sleep(seconds)
+            if is_deleting(note.object):
+                self.servers.pop(note.status.server, None)
 
         @operator.timer(NOTE, interval=0.07)
         async def tick(note: Note, run: Run) -> None:
@@ -333,7 +353,8 @@ class Model:
         async def count(note: Note, run: Run) -> None:
             with self.handler("async daemon", note) as seconds:
                 while True:
-                    await asyncio.to_thread(run.update_status, replace(note.status, ticks=7))
+                    with suppress(InternalError):
+                        await asyncio.to_thread(run.update_status, replace(note.status, ticks=7))
                     await asyncio.sleep(0.02 + seconds)
 
         return operator
@@ -348,13 +369,15 @@ def test_random_interleavings_follow_the_model_and_converge(
     def act() -> None:
         name, text = choices.choice("abc"), str(choices.random())
         with suppress(AlreadyExists, Conflict, NotFound):
-            match choices.choice(["create", "create", "edit", "edit", "label", "delete"]):
+            match choices.choice(["create", "create", "edit", "edit", "label", "delete", "fault"]):
                 case "create":
                     create_note(client, name, text)
                 case "edit":
                     client.patch(NOTE, name, {"spec": {"text": text}}, "default")
                 case "label":
                     client.patch(NOTE, name, {"metadata": {"labels": {"a": text}}}, "default")
+                case "fault":
+                    api_server.faults.add(Match(subresource="status"), internal_error(), times=1)
                 case "delete":
                     # Without a precondition, the API server can ignore a finalizer that is added during the request:
                     # https://github.com/kubernetes/kubernetes/issues/77988
@@ -365,7 +388,9 @@ def test_random_interleavings_follow_the_model_and_converge(
     def has_converged() -> bool:
         for note in NOTE.list(client):
             assert not is_deleting(note.object)
-            assert (note.status, note.conditions.is_true("Ready")) == (NoteStatus(note.spec.text, 7), True)
+            assert (note.status.text, note.status.ticks) == (note.spec.text, 7)
+            assert model.servers.get(note.status.server) == uid_of(note.object)
+            assert note.conditions.is_true("Ready")
             assert client.get(CONFIG_MAP, uid_of(note.object), "default")["data"] == {"text": note.spec.text}
             assert {"daemon", "async daemon"} <= model.running[uid_of(note.object)]
             assert model.started[uid_of(note.object)].keys() >= {"timer", "async timer"}
@@ -378,8 +403,11 @@ def test_random_interleavings_follow_the_model_and_converge(
             if is_last:
                 model.failure_rate = 0
                 create_note(client, "last", "text")
+                api_server.faults.clear()
                 eventually(has_converged)
+                for note in NOTE.list(client):
+                    NOTE.delete(client, note.name, "default")
+                eventually(lambda: not NOTE.list(client))
     assert model.violations == []
-    # An object that ran a handler and no longer exists was finalized.
-    deleted = model.started.keys() - {uid_of(note.object) for note in NOTE.list(client)}
-    assert [uid for uid in deleted if not model.started[uid]["finalize"]] == []
+    assert [uid for uid, started in model.started.items() if not started["finalize"]] == []
+    assert (set(model.orders.values()), model.servers) == ({1}, {})

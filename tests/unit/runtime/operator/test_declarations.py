@@ -11,6 +11,8 @@ from tests.support.notes import NOTE, NoteSpec
 
 from captf_runtime import Client, Operator
 from captf_runtime.client import ClientConfig
+from captf_runtime.election import ElectionTimes
+from captf_runtime.manager import LeaderElectionConfig, Manager
 from captf_runtime.objects import CONFIG_MAP, SECRET
 from captf_runtime.operator.cli import build_cli
 from captf_runtime.resources import Resource
@@ -39,6 +41,10 @@ def read_secrets(operator: Operator) -> Operator:
     ("mistake", "message"),
     [
         (lambda op: op.index(NOTE, "spec.the_text"), "has no the_text, only text"),
+        (lambda op: op.reconcile(SECRET, timeout=0), "timeout: must be a positive"),
+        (lambda op: op.finalize(NOTE, "a.b/c", timeout="1m"), "timeout: must be a positive"),
+        (lambda op: op.timer(NOTE, interval=1, timeout=-1), "timeout: must be a positive"),
+        (lambda op: op.add_to(Manager()), "needs a client"),
         (lambda op: op.reconcile(SECRET, owns=SECRET), "lists of kinds"),
         (lambda op: op.reconcile(SECRET)(lambda spec, **_: None), r"called as handler\(obj, run\)"),
         (lambda op: op.reconcile(SECRET)(lambda obj, run: (yield)), "cannot be a generator"),
@@ -147,3 +153,37 @@ def test_run_command_selects_namespaces(
     monkeypatch.setattr(operator, "manager", manager)
     assert CliRunner().invoke(build_cli(operator), ["run", *arguments.split()]).exit_code == 0
     assert seen == [(lease_namespace, watched)]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ("--leader-elect --log-level info", ElectionTimes()),
+        ("--leader-elect=false", None),
+        (
+            "--leader-elect-lease-duration=2m17s --leader-elect-renew-deadline 1.5m --leader-elect-retry-period 500ms",
+            ElectionTimes(137, 90, 0.5),
+        ),
+        ("--leader-elect-renew-deadline=1m", "must be longer than the renew deadline"),
+        ("--leader-elect-retry-period=2", "'--leader-elect-retry-period': must be a duration"),
+    ],
+)
+def test_run_command_configures_leader_election(
+    arguments: str, expected: ElectionTimes | str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seen = []
+
+    def manager(*, client: Client, leader_election: object, **_: object) -> None:
+        client.close()
+        seen.append(leader_election)
+        raise SystemExit(0)
+
+    monkeypatch.setattr(Client, "from_config", lambda **_: Client(ClientConfig("https://127.0.0.1:1")))
+    monkeypatch.setattr("captf_runtime.log.configure", lambda *_: None)
+    monkeypatch.setattr("captf_runtime.operator.operator.Manager", manager)
+    result = CliRunner().invoke(build_cli(note_operator()), ["run", *arguments.split()])
+    if isinstance(expected, str):
+        assert result.exit_code != 0
+        assert expected in result.output
+    else:
+        assert seen == [expected and LeaderElectionConfig("notes-system", "notes", times=expected)]

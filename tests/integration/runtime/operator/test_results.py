@@ -1,0 +1,197 @@
+"""The result of a finished handler survives concurrent changes, failed writes and restarts."""
+
+import asyncio
+import threading
+from datetime import UTC, datetime
+
+import pytest
+from tests.support.notes import NOTE, Note, NoteSpec, NoteStatus, StartOperator, create_note, wait_for_ready
+from tests.support.runnables import Running
+
+from captf_runtime import Client, Operator, Run
+from captf_runtime.objects import finalizers_of, resource_version_of
+from captf_runtime.resources import Condition, Resource, Typed, Wire
+from captf_runtime.testing.apiserver import ApiServer
+from captf_runtime.testing.faults import Match, conflict, internal_error, reset
+from captf_runtime.testing.running_operator import running_operator
+from captf_runtime.testing.waiting import eventually
+
+pytestmark = pytest.mark.api_server(controllers=False)
+
+
+def test_result_is_merged_into_a_changed_object_with_the_generation_that_the_handler_saw(
+    client: Client, start_operator: StartOperator
+) -> None:
+    operator, seen = Operator("notes"), []
+
+    @operator.reconcile(NOTE)
+    def order(note: Note, run: Run) -> NoteStatus | None:
+        if note.spec.text:
+            return seen.append(note)
+        client.patch(NOTE, "a", {"metadata": {"labels": {"a": "b"}}, "spec": {"text": "new"}}, "default")
+        theirs = {
+            "type": "Audited",
+            "status": "True",
+            "reason": "Set",
+            "message": "",
+            "lastTransitionTime": "2026-01-01T00:00:00Z",
+        }
+        client.patch(
+            NOTE, "a", {"status": {"ticks": 3, "conditions": [theirs]}}, "default", subresource="status"
+        )
+        return NoteStatus(server="one")
+
+    start_operator(operator)
+    create_note(client, "a")
+    note = eventually(lambda: seen)[0]
+    assert note.status == NoteStatus(ticks=3, server="one")
+    assert note.conditions.is_true("Audited")
+    assert note.conditions.get("Ready").observed_generation == 1
+
+
+def test_result_is_not_stored_in_a_new_object_of_the_same_name(
+    client: Client, start_operator: StartOperator
+) -> None:
+    operator = Operator("notes")
+
+    @operator.reconcile(NOTE)
+    def order(note: Note, run: Run) -> NoteStatus | None:
+        if note.spec.text:
+            return None
+        NOTE.delete(client, "a", "default")
+        create_note(client, "a", "successor")
+        return NoteStatus(server="one")
+
+    start_operator(operator)
+    create_note(client, "a")
+    wait_for_ready(client, "a")
+    assert NOTE.get(client, "a", "default").status == NoteStatus()
+
+
+@pytest.mark.parametrize(
+    ("handler", "fault"),
+    [
+        ("reconcile", conflict()),
+        ("reconcile", reset()),
+        ("timer", internal_error()),
+        ("daemon", internal_error()),
+    ],
+)
+def test_failed_write_is_repeated_instead_of_the_handler(
+    handler: str, fault: object, api_server: ApiServer, client: Client, start_operator: StartOperator
+) -> None:
+    operator, calls = Operator("notes"), []
+
+    def order(note: Note, run: Run) -> NoteStatus | None:
+        if note.status.server:
+            return None
+        calls.append("order")
+        if len(calls) == 1:
+            api_server.faults.add(Match(subresource="status"), fault, times=6)
+        return NoteStatus(server="one")
+
+    @operator.finalize(NOTE, "example.com/notes")
+    def remove(note: Note, run: Run) -> None:
+        calls.append(f"remove {note.status.server}")
+        client.patch(NOTE, "a", {"metadata": {"labels": {"a": "b"}}}, "default")
+
+    operator.reconcile(NOTE)(order if handler == "reconcile" else lambda note, run: None)
+    if handler != "reconcile":
+        (operator.timer(NOTE, interval=0.01) if handler == "timer" else operator.daemon(NOTE))(order)
+    start_operator(operator)
+    create_note(client, "a")
+    eventually(lambda: calls)
+    NOTE.delete(client, "a", "default")
+    eventually(lambda: not NOTE.list(client))
+    assert calls == ["order", "remove one"]
+
+
+def test_async_handler_finishes_during_a_shutdown_and_its_failed_write_is_repeated(
+    api_server: ApiServer, client: Client
+) -> None:
+    operator, ordered = Operator("notes"), threading.Event()
+
+    @operator.reconcile(NOTE)
+    async def order(note: Note, run: Run) -> NoteStatus:
+        ordered.set()
+        await asyncio.to_thread(eventually, lambda: run.context.stopping)
+        await asyncio.sleep(0.3)  # The worker checks several times whether to cancel the handler.
+        return NoteStatus(server="one")
+
+    with running_operator(api_server, operator):
+        api_server.faults.add(Match(resource="notes", subresource="status"), internal_error(), times=1)
+        create_note(client, "a")
+        assert ordered.wait(60)
+    assert NOTE.get(client, "a", "default").status.server == "one"
+
+
+def test_finalizer_is_restored_after_a_replace(client: Client, start_operator: StartOperator) -> None:
+    operator = Operator("notes")
+    operator.reconcile(NOTE)(lambda note, run: None)
+    operator.finalize(NOTE, "example.com/notes")(lambda note, run: None)
+    start_operator(operator)
+    manifest = create_note(client, "a").object
+    wait_for_ready(client, "a")
+    manifest["metadata"]["resourceVersion"] = resource_version_of(client.get(NOTE, "a", "default"))
+    assert not finalizers_of(client.update(NOTE, manifest))
+    eventually(lambda: finalizers_of(client.get(NOTE, "a", "default")) == ["example.com/notes"])
+
+
+class OwnStatus(Wire, frozen=True, forbid_unknown_fields=True):
+    conditions: tuple[Condition, ...] = ()
+
+
+REPORT = Resource("example.com", "v1", "Note", "notes", spec=NoteSpec, status=OwnStatus)
+
+
+def status_with(*types: str) -> OwnStatus:
+    return OwnStatus(
+        tuple(Condition(type_, "True", "Set", datetime(2026, 1, 1, tzinfo=UTC)) for type_ in types)
+    )
+
+
+def wait_for_conditions(client: Client, *types: str) -> None:
+    eventually(
+        lambda: {each.type for each in REPORT.get(client, "a", "default").conditions} == {"Ready", *types}
+    )
+
+
+def test_only_the_condition_that_the_handler_returned_is_removed_after_a_restart(
+    api_server: ApiServer, client: Client
+) -> None:
+    old, other, new = Operator("notes"), Operator("backups"), Operator("notes")
+    old.reconcile(REPORT)(
+        lambda note, run: run.set_condition("Initialized", True, "Set") or status_with("Degraded")
+    )
+    other.reconcile(REPORT)(lambda note, run: status_with("BackedUp"))
+    new.reconcile(REPORT)(lambda note, run: status_with())
+    with running_operator(api_server, old):
+        REPORT.create(client, "a", "default", spec=NoteSpec())
+        wait_for_conditions(client, "Initialized", "Degraded")
+    with running_operator(api_server, other):
+        wait_for_conditions(client, "Initialized", "Degraded", "BackedUp")
+    with running_operator(api_server, new):
+        wait_for_conditions(client, "Initialized", "BackedUp")
+    assert client.get(REPORT, "a", "default")["status"]["returnedConditions"] == {"backups": ["BackedUp"]}
+
+
+def test_crd_without_the_record_of_conditions_causes_no_further_writes(
+    api_server: ApiServer, client: Client
+) -> None:
+    operator, results = Operator("notes"), [status_with("Degraded")] * 3
+
+    @operator.reconcile(REPORT)
+    def report(note: Typed[NoteSpec, OwnStatus], run: Run) -> OwnStatus:
+        if not results:
+            return status_with()
+        run.requeue_after(0)
+        return results.pop()
+
+    api_server.apply_definition(REPORT.crd())
+    REPORT.create(client, "a", "default", spec=NoteSpec())
+    running = Running(operator.manager(client, leader_election=None))
+    try:
+        wait_for_conditions(client)
+    finally:
+        assert running.end() == 0
+    assert len(api_server.requests.select(resource="notes", subresource="status")) == 2
