@@ -118,9 +118,22 @@ nav:
           - api/log.md
           - api/metrics.md
           - api/threads.md
+          - api/backoff.md
+          - api/deprecation.md
+          - api/encoding.md
+          - api/extras.md
+          - api/locks.md
+          - api/pem.md
+          - api/queue.delays.md
+          - api/queue.policies.md
           - api/testing.apiserver.md
           - api/testing.clock.md
+          - api/testing.fake.md
           - api/testing.faults.md
+          - api/testing.kubelet.md
+          - api/testing.programs.md
+          - api/testing.running_manager.md
+          - api/testing.running_operator.md
           - api/testing.waiting.md
   - Project:
       - Changelog: repository/CHANGELOG.md

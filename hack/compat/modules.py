@@ -1,5 +1,14 @@
-"""The modules of `captf_runtime` whose exports are public. A module becomes public only by being added here."""
+"""The public Python API. A module or a name becomes public only by being added here."""
 
+#: The names of the provider that docs/embedding.md shows. The rest of their modules is internal.
+PROVIDER_NAMES = (
+    "captf_controllers.api.kinds:ALL_KINDS",
+    "captf_controllers.manager.options:ManagerOptions",
+    "captf_controllers.manager.options:problems",
+    "captf_controllers.manager.wiring:build_manager",
+)
+
+#: The modules whose exports are all public.
 PUBLIC_MODULES = (
     "captf_runtime",
     "captf_runtime.backoff",

@@ -1,7 +1,7 @@
 """Records the public Python API of the checkout, and compares the checkout with such a record.
 
-A name is public when a module in `PUBLIC_MODULES` exports it. The comparison imports each name, so deprecated aliases
-count as present.
+A name is public when it is in `PROVIDER_NAMES`, or a module in `PUBLIC_MODULES` exports it. The comparison imports each
+name, so deprecated aliases count as present.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
 
-from hack.compat.modules import PUBLIC_MODULES
+from hack.compat.modules import PROVIDER_NAMES, PUBLIC_MODULES
 
 #: The parameters of each public name (`module:name` or `module:Class.member`), or None if it is not callable.
 #: A parameter has the prefix `*` if it is keyword-only or `/` if positional-only, and the suffix `=` if optional.
@@ -25,7 +25,7 @@ _VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 
 
 def record() -> PythonApi:
-    """Return the public API of the importable `captf_runtime`."""
+    """Return the public API of the importable packages."""
     api: PythonApi = {}
     for name in sorted(public_names()):
         value = pkgutil.resolve_name(name)
@@ -90,7 +90,7 @@ def call_problem(released: list[str], function: object) -> str | None:
 
 def public_names() -> set[str]:
     """Return each public name as `module:name`."""
-    return {
+    return {*PROVIDER_NAMES} | {
         f"{name}:{export}" for name in PUBLIC_MODULES for export in _exports(importlib.import_module(name))
     }
 
@@ -115,7 +115,7 @@ def _exports(module: ModuleType) -> list[str]:
 
 
 def _is_ours(value: object) -> bool:
-    return getattr(value, "__module__", "").startswith("captf_runtime")
+    return getattr(value, "__module__", "").startswith(("captf_runtime", "captf_controllers"))
 
 
 def _members(cls: type) -> list[str]:

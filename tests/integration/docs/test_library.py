@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import re
 import textwrap
 import threading
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
-import trustme
+from hack.compat.modules import PROVIDER_NAMES, PUBLIC_MODULES
 from tests.support.deletion_case import Case
 from tests.support.environment import RUNNER_IMAGE, Harness
+from tests.support.notes import NOTE, NoteStatus, StartOperator, create_note
 from tests.support.paths import REPOSITORY
 
-from captf_runtime import Cache, Client
+from captf_runtime import Client, Operator
 from captf_runtime.objects import CONFIG_MAP
 from captf_runtime.testing.apiserver import ApiServer
 from captf_runtime.testing.waiting import eventually
@@ -26,7 +28,6 @@ from captf_runtime.testing.waiting import eventually
 GUIDE = REPOSITORY / "docs" / "embedding.md"
 TESTING = REPOSITORY / "docs" / "testing.md"
 MIRROR = REPOSITORY / "examples" / "embed" / "mirror.py"
-MIRROR_TEST = REPOSITORY / "examples" / "embed" / "test_mirror.py"
 
 
 @dataclass(frozen=True)
@@ -44,7 +45,7 @@ class Chapter:
 
 def is_excerpt(block: str) -> bool:
     """Whether a block shows a part of a file of the example; its first line then names the file."""
-    return block.startswith(("# mirror.py", "# test_mirror.py"))
+    return block.startswith("# mirror.py")
 
 
 def chapters(page: Path) -> list[Chapter]:
@@ -64,40 +65,40 @@ def programs() -> list[Any]:
     ]
 
 
-@pytest.fixture
-def server() -> Iterator[ApiServer]:
-    with ApiServer() as made:
-        with Client.from_config(kubeconfig=made.kubeconfig()) as client:
-            client.create(CONFIG_MAP, {"metadata": {"name": "settings"}, "data": {"size": "3"}}, "default")
-        yield made
-
-
-@pytest.fixture(scope="module")
-def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    folder = tmp_path_factory.mktemp("certificates")
-    certificate = trustme.CA().issue_cert("localhost")
-    certificate.cert_chain_pems[0].write_to_path(folder / "tls.crt")
-    certificate.private_key_pem.write_to_path(folder / "tls.key")
-    return folder
-
-
 @pytest.mark.parametrize("chapter", programs())
-def test_the_examples_run(
-    chapter: Chapter, server: ApiServer, certificates: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("KUBECONFIG", str(server.kubeconfig()))
-    stop = threading.Event()
-    with Client.from_config() as client:
-        cache = Cache(client)
-        cache.informer(CONFIG_MAP)
-        cache.start(stop)
-        cache.wait_for_sync(30)
-        names = {"client": client, "cache": cache, "certificates": certificates, "__name__": "example"}
-        try:
-            exec(compile(chapter.program, f"{chapter.title}.py", "exec"), names)
-        finally:
-            stop.set()
-            cache.shutdown()
+def test_the_examples_run(chapter: Chapter, api_server: ApiServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("KUBECONFIG", str(api_server.kubeconfig()))
+    exec(compile(chapter.program, f"{chapter.title}.py", "exec"), {"__name__": "example"})
+
+
+def test_each_public_module_has_an_api_page() -> None:
+    pages = re.findall(r"- api/(\S+)\.md", (REPOSITORY / "mkdocs.yml").read_text())
+    # The package itself only exports names of these modules again.
+    assert {f"captf_runtime.{page}" for page in pages} == {*PUBLIC_MODULES} - {"captf_runtime"}
+
+
+def test_each_provider_name_in_the_guide_is_checked_for_compatibility() -> None:
+    shown = re.findall(r"(captf_controllers[\w.]*)(?: import |\.)(\w+)", GUIDE.read_text())
+    assert {":".join(parts) for parts in shown} == {*PROVIDER_NAMES}
+
+
+def test_cloud_handlers_survive_a_lost_response(client: Client, start_operator: StartOperator) -> None:
+    operator, servers = Operator("notes"), []
+
+    def create(tag: str, idempotency_key: str) -> None:
+        servers.append(tag)
+        raise ConnectionResetError
+
+    cloud = SimpleNamespace(
+        create=create, delete=servers.remove, find=lambda tag: tag in servers and SimpleNamespace(id=tag)
+    )
+    (program,) = [each.program for each in chapters(REPOSITORY / "docs" / "operator.md") if each.program]
+    exec(program, {"operator": operator, "cloud": cloud, "SERVER": NOTE, "Status": NoteStatus})
+    start_operator(operator)
+    create_note(client, "a")
+    assert [eventually(lambda: NOTE.get(client, "a", "default").status.server)] == servers
+    NOTE.delete(client, "a", "default")
+    eventually(lambda: not servers)
 
 
 @pytest.mark.parametrize("name", re.findall(r"def (test_\w+)", TESTING.read_text()))
@@ -107,13 +108,16 @@ def test_the_tests_on_the_page_about_testing_pass(name: str, request: pytest.Fix
     names[name](*map(request.getfixturevalue, inspect.signature(names[name]).parameters))
 
 
-def test_embedded_provider_runs_beside_another_controller(
+def test_embedded_provider_runs_beside_a_controller_and_an_operator(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KUBECONFIG", str(harness.server.kubeconfig()))
     monkeypatch.setenv("POD_NAMESPACE", "default")
     names: dict[str, Any] = {}
-    exec(chapters(GUIDE)[-1].program, names)
+    for chapter in chapters(GUIDE)[-2:]:
+        exec(chapter.program, names)
+    operator = Operator("maps")
+    operator.reconcile(CONFIG_MAP)(lambda obj, run: asyncio.sleep(0))
     manager, stop = names["build"](RUNNER_IMAGE), threading.Event()
     case = Case(harness, "TerraformCluster")
 
@@ -124,11 +128,11 @@ def test_embedded_provider_runs_beside_another_controller(
         )
 
     with ThreadPoolExecutor(1) as thread:
-        exit_status = thread.submit(manager.run, stop)
+        exit_status = thread.submit(asyncio.run, names["serve"](operator, manager, stop))
         try:
             manager.client.create(CONFIG_MAP, {"metadata": {"name": "settings"}}, "default")
             case.add()
-            eventually(lambda: reconciles("mine") and reconciles("terraformcluster"))
+            eventually(lambda: all(map(reconciles, ("mine", "configmaps", "terraformcluster"))))
         finally:
             stop.set()
     assert exit_status.result() == 0
@@ -136,7 +140,7 @@ def test_embedded_provider_runs_beside_another_controller(
 
 def test_the_guide_shows_the_example_as_it_is() -> None:
     excerpts = [block for chapter in chapters(GUIDE) for block in chapter.blocks if is_excerpt(block)]
-    files = {"mirror.py": MIRROR.read_text(), "test_mirror.py": MIRROR_TEST.read_text()}
+    files = {"mirror.py": MIRROR.read_text()}
     assert {block.partition("\n")[0].removeprefix("# ") for block in excerpts} == set(files)
     for block in excerpts:
         name, _, shown = block.partition("\n")
