@@ -198,8 +198,14 @@ spec:
               drained:
                 description: True once Cluster API has drained the member's Node. The next apply destroys the instance.
                 type: boolean
+              drainedResources:
+                description: The number of the member's resources at the end of its drain. With fewer, it is partly
+                  destroyed.
+                type: integer
+                format: int32
+                minimum: 1
               failure:
-                description: Set while the member has no instance because its creation has failed.
+                description: Set while the creation or the destroy of the member's instance is retried.
                 type: object
                 properties:
                   count:
@@ -213,8 +219,8 @@ spec:
                     maxLength: 1024
                     minLength: 1
                   retryTime:
-                    description: The earliest time of the next attempt. While it is set, the pool applies without
-                      this member.
+                    description: The earliest time of the next attempt. Until then, applies do not repeat the failed
+                      change.
                     type: string
                     format: date-time
                 required:

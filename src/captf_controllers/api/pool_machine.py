@@ -25,13 +25,13 @@ class MemberOrigin(Wire, frozen=True):
 
 
 class MemberFailure(Wire, frozen=True):
-    """The failed attempts to create a member's instance."""
+    """The failed attempts to create or destroy a member's instance."""
 
     count: Annotated[int, integer("The number of consecutive failures.", 1)]
     message: Annotated[str, text("The error of the latest attempt, with secrets redacted.", 1, 1024)]
     retry_time: Annotated[
         datetime | None,
-        doc("The earliest time of the next attempt. While it is set, the pool applies without this member."),
+        doc("The earliest time of the next attempt. Until then, applies do not repeat the failed change."),
     ] = None
 
 
@@ -76,9 +76,17 @@ class TerraformMachinePoolMachineStatus(Wire, frozen=True):
         ),
     ] = None
     failure: Annotated[
-        MemberFailure | None, doc("Set while the member has no instance because its creation has failed.")
+        MemberFailure | None,
+        doc("Set while the creation or the destroy of the member's instance is retried."),
     ] = None
     drained: Annotated[
         bool | None,
         doc("True once Cluster API has drained the member's Node. The next apply destroys the instance."),
+    ] = None
+    drained_resources: Annotated[
+        int | None,
+        integer(
+            "The number of the member's resources at the end of its drain. With fewer, it is partly destroyed.",
+            1,
+        ),
     ] = None

@@ -89,7 +89,12 @@ class MachinePoolAdapter(Adapter):
         return pool_apply_vanished(ledger, job)
 
     def reconcile_children(self, scope: Scope) -> Children:
-        return members.reconcile_members(scope)
+        children = members.reconcile_members(scope)
+        if children.pending is None and scope.owners.owner is not None:
+            children.pending = _too_few_instances(
+                narrow(scope.spec, TerraformMachinePoolSpec), scope.owners.owner
+            )
+        return children
 
     def complete_inputs(self, scope: Scope, request: InputsRequest) -> InputsRequest:
         # The stored status does not have the size yet that a Job has just reported.
@@ -145,6 +150,19 @@ class MachinePoolAdapter(Adapter):
         except Conflict:
             # The MachinePool was modified concurrently. Read it from the API server and retry once.
             write(scope.client.get(MACHINE_POOL, name_of(pool), scope.namespace))
+
+
+def _too_few_instances(spec: TerraformMachinePoolSpec, pool: Object) -> Observation | None:
+    """Return the condition `Reconciling` if a pool is below its size, or below its minimum if the module autoscales."""
+    autoscaling = autoscaling_of(pool)
+    wanted = (
+        autoscaling.min if autoscaling.enabled and not spec.machine_pool_machines else desired_replicas(pool)
+    )
+    existing = len(spec.provider_id_list or ())
+    if existing >= wanted:
+        return None
+    text = f"The module reports {existing} of {wanted} instances in its output provider_id_list"
+    return Observation(types.RECONCILING, types.TRUE, reasons.PROGRESSING, text)
 
 
 def _write_replicas(

@@ -126,6 +126,8 @@ class Children:
     """The result of the reconcile phase that updates the objects that only one kind owns, such as a pool's members."""
 
     condition: Observation | None = None
+    #: The condition `Reconciling` or `Stalled`, if the children are not as desired even when the inputs are applied.
+    pending: Observation | None = None
     #: The children by name, if the phase read them and changed none.
     unchanged: dict[str, Object] | None = None
     #: The addresses of a machine's claims, or the reason why one is missing. None if no claim was read.

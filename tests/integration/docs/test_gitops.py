@@ -7,8 +7,10 @@ import re
 
 import pytest
 import yaml
+from tests.integration.reconcile.test_gitops_status import argo_health
 from tests.support.environment import TEAM, Harness
 from tests.support.paths import REPOSITORY
+from tests.unit.project.test_templates import FLAVORS, generate
 
 from captf_controllers.api import names
 from captf_runtime.client import Invalid
@@ -17,15 +19,6 @@ from captf_runtime.objects import LEASE, SECRET, Kind, Object, labels_of, name_o
 (SNIPPET,) = re.findall(r"```yaml\n(spec:.*?)```", (REPOSITORY / "docs/gitops.md").read_text(), re.DOTALL)
 CURRENT = {check["kind"]: check["current"] for check in yaml.safe_load(SNIPPET)["spec"]["healthCheckExprs"]}
 PROBE = Kind("test.captf.io", "v1", "HealthProbe", "healthprobes", namespaced=False)
-#: The conditions of Cluster API's objects when all machines work, and those that a failing machine changes.
-HEALTHY = {
-    "Cluster": ("Available", "ControlPlaneMachinesReady", "WorkerMachinesReady", "InfrastructureReady"),
-    "MachineDeployment": ("Available", "MachinesReady", "MachinesUpToDate"),
-}
-FAILING = {
-    "Cluster": ("ControlPlaneMachinesReady", "WorkerMachinesReady"),
-    "MachineDeployment": ("MachinesReady",),
-}
 
 
 def test_documented_commands_that_set_a_field_name_a_field_manager() -> None:
@@ -67,11 +60,10 @@ def probe_definition() -> Object:
     condition = {"type": "object", "properties": {"type": text, "status": text}}
     status = {
         "type": "object",
-        "properties": {"conditions": {"type": "array", "maxItems": 32, "items": condition}},
+        "properties": {"phase": text, "conditions": {"type": "array", "maxItems": 32, "items": condition}},
     }
     checked = {
-        kind: status
-        | {"x-kubernetes-validations": [{"rule": rule.replace("status.conditions", "self.conditions")}]}
+        kind: status | {"x-kubernetes-validations": [{"rule": rule.replace("status.", "self.")}]}
         for kind, rule in CURRENT.items()
     }
     schema = {"openAPIV3Schema": {"type": "object", "properties": checked}}
@@ -86,8 +78,31 @@ def probe_definition() -> Object:
     }
 
 
+def statuses(failing: str, *, has_pool: bool) -> dict[str, Object]:
+    """Return the statuses that Cluster API writes while the machines of the "control plane" or the "workers" fail.
+
+    The phases of a Cluster and a MachineDeployment do not change, and a Cluster's conditions ignore MachinePools.
+    """
+
+    def status(phase: str, **conditions: bool) -> Object:
+        items = [{"type": name, "status": str(value)} for name, value in conditions.items()]
+        return {"phase": phase, "conditions": items}
+
+    workers = failing != "workers"
+    return {
+        "Cluster": status(
+            "Provisioned",
+            Available=True,
+            ControlPlaneMachinesReady=failing != "control plane",
+            WorkerMachinesReady=workers or has_pool,
+        ),
+        "MachineDeployment": status("Running", Available=True, MachinesReady=workers, MachinesUpToDate=True),
+        "MachinePool": status("Running" if workers else "ScalingUp"),
+    }
+
+
 @pytest.mark.real_apiserver
-def test_health_check_expressions_fail_while_a_machine_fails(harness: Harness) -> None:
+def test_objects_of_each_template_are_healthy_only_if_all_machines_work(harness: Harness) -> None:
     def is_current(kind: str, status: Object) -> bool:
         try:
             harness.client.create(PROBE, {"metadata": {"name": "probe"}, kind: status}, dry_run=True)
@@ -97,12 +112,17 @@ def test_health_check_expressions_fail_while_a_machine_fails(harness: Harness) -
             return False
         return True
 
-    def status(kind: str, failing: str = "") -> Object:
-        return {"conditions": [{"type": name, "status": str(name != failing)} for name in HEALTHY[kind]]}
+    def is_healthy(obj: Object, status: Object) -> bool:
+        stored = obj | {"metadata": {"generation": 1}, "status": status | {"observedGeneration": 1}}
+        for_argo = argo_health(stored) == "Healthy"
+        assert is_current(obj["kind"], status) == for_argo
+        return for_argo
 
     harness.server.apply_definition(probe_definition())
-    assert CURRENT.keys() == HEALTHY.keys()
-    for kind in CURRENT:
-        assert is_current(kind, status(kind))
-        assert not is_current(kind, {})
-        assert [name for name in FAILING[kind] if is_current(kind, status(kind, name))] == []
+    for flavor in FLAVORS:
+        in_git = {obj["kind"]: obj for obj in generate(flavor, {})}
+        for failing in ("", "control plane", "workers"):
+            reported = statuses(failing, has_pool="MachinePool" in in_git)
+            results = [is_healthy(in_git[kind], reported[kind]) for kind in in_git.keys() & reported]
+            assert all(results) == (not failing), (flavor, failing)
+        assert not any(is_healthy(in_git[kind], {}) for kind in in_git.keys() & CURRENT)

@@ -11,15 +11,17 @@ from tests.integration.approvals.test_approvals import PLAN, approve, only_plan
 from tests.integration.reconcile.test_schedule import until_job
 from tests.support.environment import OUTPUTS, TEAM, Harness
 from tests.support.paths import REPOSITORY
+from tests.support.pool_cloud import NO_CAPACITY, CloudPool
+from tests.support.pool_machines import NAME, pool_outputs
 
 from captf_controllers.api.definitions import RESOURCES
-from captf_controllers.api.kinds import TERRAFORM_PLAN
+from captf_controllers.api.kinds import MACHINE_POOL, TERRAFORM_PLAN
 from captf_runtime.objects import SECRET, Object, name_of
 
 CLUSTER, MACHINE, POOL = "TerraformCluster", "TerraformMachine", "TerraformMachinePool"
 CURRENT, IN_PROGRESS, FAILED = "Current/Healthy", "InProgress/Progressing", "Failed/Degraded"
 (SNIPPET,) = re.findall(r"```yaml\n(data:.*?)```", (REPOSITORY / "docs/gitops.md").read_text(), re.DOTALL)
-(HEALTH_CHECK,) = set(yaml.safe_load(SNIPPET)["data"].values())
+HEALTH_CHECKS = yaml.safe_load(SNIPPET)["data"]
 
 
 def kstatus(obj: Object) -> str:
@@ -37,11 +39,18 @@ def kstatus(obj: Object) -> str:
     return "Current" if found.get("Ready", "True") == "True" else "InProgress"
 
 
-def verdicts(obj: Object) -> str:
-    """Return the results of kstatus and of the health check. Argo CD runs Lua 5.1."""
+def argo_health(obj: Object) -> str:
+    """Return the result of the documented health check, or Healthy without one. Argo CD runs Lua 5.1."""
+    script = HEALTH_CHECKS.get(
+        f"resource.customizations.health.{obj['apiVersion'].split('/')[0]}_{obj['kind']}"
+    )
     lua = LuaRuntime()
     lua.globals().obj = lua.table_from(obj, recursive=True)
-    return f"{kstatus(obj)}/{lua.execute(HEALTH_CHECK).status}"
+    return lua.execute(script).status if script else "Healthy"
+
+
+def verdicts(obj: Object) -> str:
+    return f"{kstatus(obj)}/{argo_health(obj)}"
 
 
 def settled(harness: Harness, kind: str) -> str:
@@ -66,7 +75,9 @@ def test_new_object_of_every_kind_is_in_progress(harness: Harness) -> None:
         kind = RESOURCES[sample["kind"]]
         sample["metadata"] = {"name": "new"}
         created = harness.client.create(kind, sample, TEAM if kind.namespaced else "")
-        assert (created["status"], verdicts(created)) == ({"observedGeneration": -1}, IN_PROGRESS)
+        assert (created["status"], kstatus(created)) == ({"observedGeneration": -1}, "InProgress")
+        in_git = kind.kind not in ("TerraformPlan", "TerraformMachinePoolMachine")
+        assert argo_health(created) == ("Progressing" if in_git else "Healthy")
 
 
 @pytest.mark.parametrize("kind", [CLUSTER, MACHINE, POOL])
@@ -157,3 +168,34 @@ def test_lost_state_is_stalled(harness: Harness) -> None:
         harness.client.delete(SECRET, name_of(secret), TEAM, propagation_policy="Background")
     assert settled(harness, MACHINE) == FAILED
     assert harness.status_and_reason(MACHINE, "x", "Ready") == "Unknown/ReadyUnknown"
+
+
+def test_pool_is_not_healthy_while_members_cannot_be_created(harness: Harness) -> None:
+    pool = CloudPool(harness)
+    pool.start(1, "a")
+    pool.run_until_ready(seconds=1)
+    pool.set_conditions(*pool.servers, NodeReady="False/NoNetworkPlugin")
+    pool.settle()
+    assert verdicts(harness.get(POOL, NAME)) == CURRENT
+    pool.full_zones = {"a"}
+    pool.change(replicas=3)
+    pool.run(3)
+    assert NO_CAPACITY in pool.condition("Stalled")[1]
+    for _ in range(10):  # Covers refreshes and retries.
+        pool.tick(40)
+        assert verdicts(harness.get(POOL, NAME)) in (FAILED, IN_PROGRESS)
+    pool.full_zones = set()
+    pool.run(12, seconds=130)
+    assert verdicts(harness.get(POOL, NAME)) == CURRENT
+
+
+def test_pool_without_machines_is_not_healthy_while_it_lacks_instances(harness: Harness) -> None:
+    harness.provisioned(POOL, "x")
+    harness.client.patch(MACHINE_POOL, "x", {"spec": {"replicas": 3}}, TEAM)
+    harness.settle(POOL, "x")
+    harness.finish_job(harness.running_job("x"), state=pool_outputs("a"))
+    assert settled(harness, POOL) == IN_PROGRESS
+    assert "1 of 3 instances" in harness.condition(POOL, "x", "Reconciling")["message"]
+    harness.finish_job(until_job(harness, POOL, "x", "refresh"))
+    harness.write_state(POOL, "x", outputs=pool_outputs("abc"))
+    assert settled(harness, POOL) == CURRENT

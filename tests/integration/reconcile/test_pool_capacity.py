@@ -134,16 +134,47 @@ def test_instance_that_cannot_be_destroyed_does_not_affect_the_others(harness: H
     pool.delete_machine(stuck)
     pool.delete_machine(removed)
     pool.run(6)
-    assert (pool.terminating(), len(pool.failing())) == ([stuck], 2)
+    assert (pool.terminating(), len(pool.failing())) == ([stuck], 3)
 
     pool.full_zones = set()
-    pool.run(6, seconds=61)
-    assert (len(pool.published()), pool.failing()) == (3, [])
+    pool.run(10, seconds=61)
+    assert (len(pool.published() - {stuck}), pool.failing()) == (3, [stuck])
     assert pool.condition()[0] == "False/MemberDestroying"
 
     pool.protected = set()
     pool.run_until_ready(seconds=300)
     assert (pool.destroyed, dead in pool.servers) == ([removed, stuck], True)
+
+
+def with_stuck_member(harness: Harness) -> tuple[CloudPool, str]:
+    """Return a pool of one member, and a second member whose first destroy has just failed."""
+    pool = ready_pool(harness, 1, "a")
+    (stuck,) = pool.protected = set(pool.servers)
+    pool.delete_machine(stuck)
+    pool.run(6)
+    assert pool.condition()[1].startswith(f"The instance of member {stuck} could not be destroyed")
+    assert pool.condition("InputsApplied")[0] == "True/InputsApplied"
+    return pool, stuck
+
+
+def test_member_that_cannot_be_destroyed_backs_off_and_does_not_stop_a_rollout(harness: Harness) -> None:
+    pool, stuck = with_stuck_member(harness)
+    applies = pool.applies
+    pool.run(14, seconds=9)
+    assert (pool.applies - applies, pool.members()[stuck]["status"]["failure"]["count"]) == (2, 2)
+    pool.change(template={"spec": {"version": "v1.34.0"}})
+    pool.run(10)
+    assert [one["kubernetes_version"] for one in pool.servers.values()] == ["v1.33.0", "v1.34.0"]
+
+
+def test_stuck_member_that_is_deleted_by_hand_is_not_created_again(harness: Harness) -> None:
+    pool, stuck = with_stuck_member(harness)
+    harness.patch(POOL, NAME, {"spec": {"membershipRefreshIntervalSeconds": 15}})
+    del pool.servers[stuck]
+    pool.run(2, seconds=20)
+    pool.change(replicas=2)
+    pool.run_until_ready(10, seconds=1)
+    assert (stuck in pool.servers, pool.destroyed) == (False, [])
 
 
 def test_failed_apply_of_all_members_keeps_its_backoff(harness: Harness) -> None:

@@ -113,7 +113,7 @@ class MemberClient:
         return patch_object(self.client, KIND, obj, after, optimistic_lock=metadata != obj["metadata"])
 
     def retry(self, member: Object) -> None:
-        """Put a member whose instance could not be created back into the module's input."""
+        """End a member's backoff, so that the next apply tries to create or destroy its instance."""
         patch = {"status": {"failure": {"retryTime": None}}}
         self.client.patch(KIND, name_of(member), patch, self.owner.namespace, subresource="status")
 

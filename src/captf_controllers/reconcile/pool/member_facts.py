@@ -3,11 +3,13 @@
 The module destroys the instance of every member that is missing from this input. A missing
 TerraformMachinePoolMachine therefore never removes a member: a move, a restore or an uninstall can lose that object.
 A member that may have an instance leaves the input only after its object has `status.drained`. A member whose instance
-could not be created is left out until its retry, so that the applies for the other members succeed.
+could not be created is left out until its retry, so that the applies for the other members succeed. For the same
+reason, a member whose instance could not be destroyed is put back until its retry.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -25,7 +27,7 @@ from captf_controllers.inputs.rendering import user_variables
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.views import fingerprint
 from captf_controllers.ledger.stored_inputs import RunInputs
-from captf_runtime.objects import Object, is_deleting
+from captf_runtime.objects import Object, is_deleting, name_of
 
 #: The value of `captf_members`: the Kubernetes version and the failure domain of each member, by name.
 MemberSettings = dict[str, Mapping[str, Any]]
@@ -53,7 +55,8 @@ class PoolFacts:
         has_applied_state: whether the state records a successful apply.
         apply_incomplete: whether an apply has failed or was interrupted since then. The outputs may then be outdated.
         instances: the instances in the module's outputs by member name, or None if the outputs are unusable.
-        addresses: the addresses of the resources in the state. They are read only after an incomplete apply.
+        addresses: the addresses of the resources in the state. They are read only after an incomplete apply, and
+            while a member is terminating.
     """
 
     name: str
@@ -123,11 +126,18 @@ class PoolFacts:
         return self._members_in_state is not None and member not in self._members_in_state
 
     @cached_property
+    def resources(self) -> Counter[str]:
+        """The number of each member's resources in `addresses`."""
+        return Counter(
+            name for one in self.addresses or () for name in set(names.member_names_in(self.name, one))
+        )
+
+    @cached_property
     def _members_in_state(self) -> frozenset[str] | None:
         """The members whose names are in the addresses of the state, or None if the module uses other keys."""
-        if self.addresses is None:
+        if self.addresses is None or not self.apply_incomplete:
             return None
-        found = frozenset(names.member_names_in(self.name, "\n".join(self.addresses)))
+        found = frozenset(self.resources)
         return found if found or (self.knows_instances and not self.instances) else None
 
     @property
@@ -142,6 +152,11 @@ class PoolFacts:
         return {
             name: line for line in lines for name in names.member_names_in(self.name, line.partition(": ")[0])
         }
+
+    @cached_property
+    def failed_removals(self) -> set[str]:
+        """The members with a resource that the failed apply could not destroy."""
+        return self.errors.keys() - self.attempted_members
 
     @cached_property
     def module_hash(self) -> str | None:
@@ -188,8 +203,32 @@ def is_drained(member: Object) -> bool:
 
 
 def is_deferred(member: Object) -> bool:
-    """Return whether the member's instance could not be created, and the next attempt has not begun."""
+    """Return whether the member's instance could not be created or destroyed, and the next attempt has not begun."""
     return at(member, "status", "failure", "retryTime") is not None
+
+
+def is_intact(pool: PoolFacts, member: Object) -> bool:
+    """Return whether a drained member still has all of its resources, so that an apply with it creates none."""
+    name = name_of(member)
+    complete = pool.resources[name] == integer_at(member, "status", "drainedResources")
+    # An apply that fails to destroy a member can write outputs without it.
+    return complete and (pool.apply_incomplete or has_instance(pool, name))
+
+
+def is_kept(pool: PoolFacts, member: Object) -> bool:
+    """Return whether a drained member is back in the module's input until the next attempt to destroy it.
+
+    Terraform orders changes by resource block, not by key. One server that cannot be destroyed would therefore stop the
+    destroy of every port, and the creation of every server.
+    """
+    return is_drained(member) and is_deferred(member) and is_intact(pool, member)
+
+
+def is_omitted(pool: PoolFacts, member: Object) -> bool:
+    """Return whether the next apply must omit the member."""
+    if is_drained(member):
+        return not is_kept(pool, member)
+    return is_deferred(member) and not has_instance(pool, name_of(member))
 
 
 def converted_pool(pool: PoolFacts) -> Gate | None:
@@ -257,7 +296,7 @@ def members_input(pool: PoolFacts, members: Mapping[str, Object]) -> dict[str, J
     """Return the value of the module input `captf_members`. `members` are the TerraformMachinePoolMachines."""
     found = dict(pool.members)
     for name, member in members.items():
-        if is_drained(member) or (is_deferred(member) and not has_instance(pool, name)):
+        if is_omitted(pool, member):
             found.pop(name, None)
         elif name in found or not is_deleting(member):
             found[name] = settings(

@@ -15,7 +15,7 @@ from captf_controllers.api.pool_machine import (
 from captf_controllers.api.workspace import Initialization
 from captf_controllers.observe.node_health import waiting_for_drain
 from captf_controllers.reconcile.pool.machines import machine_condition
-from captf_controllers.reconcile.pool.member_facts import PoolFacts, has_instance, is_deferred, is_drained
+from captf_controllers.reconcile.pool.member_facts import PoolFacts, has_instance, is_omitted
 from captf_controllers.reconcile.pool.member_view import MemberView
 from captf_controllers.reconcile.pool.next_members import Member
 from captf_controllers.state.outputs import Health, health_observation
@@ -32,20 +32,23 @@ _MAX_QUOTED_BYTES = 400
 
 
 def due_retries(pool: PoolFacts, views: Collection[MemberView]) -> set[str]:
-    """Return the members whose backoff has ended and that the next apply may try to create again.
+    """Return the members whose backoff has ended and that the next apply may try to create or destroy again.
 
-    A retry can fail the apply, so it waits until the changes of the other members are applied. It also waits while the
-    applies fail without it, unless they fail to destroy a member. Only the members of one failure domain are retried at
-    a time, because an error in the plan of one member stops the creation of all.
+    A retry can fail the apply, so it waits until the changes of the other members are applied. A creation also waits
+    while the applies fail without it, unless they fail to destroy a member. Only the creations or the destroys of one
+    failure domain are retried at a time, because an error in the plan of one member stops the changes of all.
     """
     latest = pool.attempted_members if pool.attempted is not None else pool.members
-    if latest.keys() != {one.name for one in views if not is_deferred(one.obj) and not is_drained(one.obj)}:
+    if latest.keys() != {one.name for one in views if not is_omitted(pool, one.obj)}:
         return set()
-    if pool.apply_incomplete and pool.members.keys() == latest.keys():
-        return set()
-    due = [(one.retry_at, one.name, one) for one in views if one.retry_at and one.retry_at <= one.now]
-    domain = min(due)[-1].spec.failure_domain if due else None
-    return {name for _, name, one in due if one.spec.failure_domain == domain}
+    may_create = not pool.apply_incomplete or pool.members.keys() != latest.keys()
+    due = [
+        (one.retry_at, one.name, (one.stage, one.spec.failure_domain))
+        for one in views
+        if one.retry_at and one.retry_at <= one.now and (may_create or one.stage == "drained")
+    ]
+    first = min(due)[-1] if due else None
+    return {name for _, name, group in due if group == first}
 
 
 def facts_of(view: MemberView) -> Member:
@@ -82,7 +85,7 @@ def _waiting_for(view: MemberView) -> str:
             "the Node"
         )
     if view.stage == "drained":
-        return f"Waiting for an apply to destroy the instance of member {name}; see the pool's InputsApplied"
+        return _waiting_for_destroy(view)
     if view.machine is not None and view.stage == "draining":
         return waiting_for_drain(view.machine)
     if failure := view.failure:
@@ -97,6 +100,19 @@ def _waiting_for(view: MemberView) -> str:
     if view.instance is None:
         return f'Waiting for the output instances of the module to list an instance with member = "{name}"'
     return f"Waiting for the Node of Machine {name} to become Ready"
+
+
+def _waiting_for_destroy(view: MemberView) -> str:
+    name = view.name
+    if failure := view.failure:
+        error = clamp(failure.message, _MAX_QUOTED_BYTES)
+        return f"The instance of member {name} could not be destroyed and will be retried. {error}"
+    if name in view.pool.failed_removals:
+        return (
+            f"A resource of member {name} could not be destroyed, which can block the other members. Fix the error, "
+            f"or give up the resource with captf state rm. {clamp(view.pool.errors[name], _MAX_QUOTED_BYTES)}"
+        )
+    return f"Waiting for an apply to destroy the instance of member {name}; see the pool's InputsApplied"
 
 
 def desired_status(view: MemberView) -> Object:
@@ -116,6 +132,7 @@ def desired_status(view: MemberView) -> Object:
             observed_owner=uid_of(view.pool.machine_pool) if verified else before.observed_owner,
             failure=view.failure,
             drained=view.stage == "drained" or None,
+            drained_resources=view.drained_resources,
         )
     )
 

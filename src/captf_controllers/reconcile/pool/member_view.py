@@ -23,7 +23,13 @@ from captf_controllers.inputs.contract import at
 from captf_controllers.observe.node_health import is_machine_drained
 from captf_controllers.observe.side_effects import Crd, SideEffect, caused_by_crd
 from captf_controllers.reconcile.pool.machines import is_owned, machine_condition
-from captf_controllers.reconcile.pool.member_facts import PoolFacts, has_instance, is_deferred, is_drained
+from captf_controllers.reconcile.pool.member_facts import (
+    PoolFacts,
+    has_instance,
+    is_deferred,
+    is_drained,
+    is_intact,
+)
 from captf_controllers.reconcile.pool.next_members import Stage
 from captf_runtime.objects import (
     Object,
@@ -91,11 +97,20 @@ class MemberView:
 
     @property
     def failure(self) -> MemberFailure | None:
-        """The failed attempts to create the instance. The latest apply counts if it failed for this member."""
+        """The failed attempts to create the instance or, after the drain, to destroy it.
+
+        The latest apply counts if it failed for this member. A partly destroyed member has no backoff of its own.
+        """
         pool, stored = self.pool, self.status.failure
-        if has_instance(pool, self.name):
+        if is_drained(self.obj):
+            can_wait = is_intact(pool, self.obj)
+            has_failed = self.name in pool.failed_removals
+        else:
+            can_wait = not has_instance(pool, self.name)
+            has_failed = self._failed_in_latest_apply
+        if not can_wait:
             return None
-        if is_deferred(self.obj) or pool.failed_apply is None or not self._failed_in_latest_apply:
+        if is_deferred(self.obj) or pool.failed_apply is None or not has_failed:
             return stored
         count, apply = stored.count + 1 if stored else 1, pool.failed_apply
         # The summary is more detailed, but describes only the first error.
@@ -115,6 +130,8 @@ class MemberView:
         pool = self.pool
         if self.name not in pool.attempted_members or not pool.knows_instances:
             return False
+        if pool.failed_removals and self.name not in pool.errors:
+            return False  # Terraform has skipped the member.
         return pool.has_no_resources(self.name) or (self.name in pool.errors and not self._may_run_pods)
 
     @property
@@ -124,9 +141,19 @@ class MemberView:
         return bool(self.spec.provider_id) and node_ready == types.TRUE
 
     @property
+    def drained_resources(self) -> int | None:
+        """The number of the member's resources before any apply has tried to destroy them, if it is known."""
+        pool = self.pool
+        if self.status.drained or self.stage != "drained":
+            return self.status.drained_resources
+        if self.name not in pool.attempted_members or not has_instance(pool, self.name):
+            return None
+        return pool.resources[self.name] or None
+
+    @property
     def retry_at(self) -> datetime | None:
-        """The time of the next attempt to create the instance. A change of the image or variables ends the backoff."""
-        if self.failure is None or self.failure.retry_time is None or self.stage != "active":
+        """The time of the next attempt after a failure. A change of the image or variables ends the backoff."""
+        if self.failure is None or self.failure.retry_time is None or self.stage in ("held", "draining"):
             return None
         return min(self.failure.retry_time, self.now) if self.is_stale else self.failure.retry_time
 

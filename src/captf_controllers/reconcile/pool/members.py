@@ -13,7 +13,8 @@ A member is removed in this order:
 3. The controller removes the finalizer, and Cluster API deletes the Node and the Machine.
 
 A failed apply writes no outputs, not even for the instances that it created. A member that cannot be created therefore
-gets `status.failure.retryTime`, and the pool applies again at once without it.
+gets `status.failure.retryTime`, and the pool applies again at once without it. A member that cannot be destroyed gets
+the same field, and the pool applies again at once with it.
 """
 
 from __future__ import annotations
@@ -56,6 +57,7 @@ from captf_runtime.objects import Object, deletion_timestamp_of, is_deleting, la
 from captf_runtime.resources import narrow
 
 _condition = partial(Observation, types.MEMBERS_READY)
+_stalled = partial(Observation, types.STALLED, types.TRUE, reasons.CHANGE_FAILED)
 
 
 def reconcile_members(scope: Scope) -> Children:
@@ -81,6 +83,7 @@ def reconcile_members(scope: Scope) -> Children:
     except ApiError as error:
         text = f"A request for the pool's members failed and will be retried: {safe_message(error)}"
         result.condition = _condition(types.FALSE, reasons.MEMBER_UPDATE_FAILED, text)
+        result.pending = _stalled(text)
         result.requeue_after = delays.GATE
     return result
 
@@ -105,6 +108,7 @@ def add_members_input(
         return request
     if listed is None:
         listed = _client(client, env, evidence).list_members()
+    pool = _with_addresses(client, evidence, pool, listed)
     request = replace(
         request, members=member_facts.unknown_members(pool) or member_facts.members_input(pool, listed)
     )
@@ -172,6 +176,15 @@ def _pool_facts(client: Verbs, evidence: Evidence, outputs: OutputsResult | None
     )
 
 
+def _with_addresses(
+    client: Verbs, evidence: Evidence, pool: PoolFacts, listed: Mapping[str, Object]
+) -> PoolFacts:
+    """Add the addresses in the state if a member is terminating. They show whether it is partly destroyed."""
+    if pool.apply_incomplete or not any(map(is_deleting, listed.values())):
+        return pool
+    return replace(pool, addresses=read_addresses(client, evidence.namespace, evidence.owner.suffix))
+
+
 def _client(client: Verbs, env: Environment, evidence: Evidence) -> MemberClient:
     events = Events(env.recorder, evidence.obj)
     return MemberClient(client, evidence.owner, evidence.cluster_name, events, env.metrics)
@@ -193,6 +206,7 @@ def _update_members(scope: Scope, pool: PoolFacts, result: Children) -> None:
     """Create lost member objects again, update all of them, and execute the changes of `next_members.decide`."""
     client, owner = _client(scope.client, scope.env, scope), pool.machine_pool
     listed = client.list_members()
+    pool = _with_addresses(scope.client, scope, pool, listed)
     if gate := _unknown_members(pool, listed, lambda: job_inputs.current(scope)):
         result.condition = _condition(types.UNKNOWN, gate.reason, gate.message)
         return
@@ -220,7 +234,9 @@ def _update_members(scope: Scope, pool: PoolFacts, result: Children) -> None:
             views[name] = replace(found, obj=stored)
     # The finalizer of a drained member waits for another apply, even if the latest one changed nothing.
     result.apply_due = any(
-        member_facts.is_drained(one.obj) for name, one in views.items() if name in pool.attempted_members
+        member_facts.is_drained(one.obj) and not member_facts.is_kept(pool, one.obj)
+        for name, one in views.items()
+        if name in pool.attempted_members
     )
     for one in views.values():
         client.request_remediation(one, scope.config.remediation)
@@ -229,6 +245,7 @@ def _update_members(scope: Scope, pool: PoolFacts, result: Children) -> None:
     replicas = desired_replicas(owner)
     if problem := replicas_problem(replicas):
         result.condition = _condition(types.FALSE, reasons.MEMBER_NOT_READY, problem)
+        result.pending = _stalled(problem)
         return
     members = [facts_of(one) for one in views.values()]
     members += (
@@ -244,6 +261,7 @@ def _update_members(scope: Scope, pool: PoolFacts, result: Children) -> None:
     if not pool.apply_incomplete:
         scope.update_status(stale_members=stale or None)
     result.condition = next_members.observe(members, changes, replicas, 0 if pool.apply_incomplete else stale)
+    result.pending = next_members.pending_change(members, changes)
     removable = {one.name for one in members if one.removable} & changes.remove.keys()
     # Cluster API can create a Machine from its cache after the member was deleted.
     orphans = [

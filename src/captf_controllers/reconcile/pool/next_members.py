@@ -34,7 +34,7 @@ class Member:
     """The facts about one member of a pool.
 
     Attributes:
-        failures: the number of consecutive failures to create the member's instance.
+        failures: the number of consecutive failures to create or destroy the member's instance.
         ready: the Node of the member's Machine is Ready, and the instance is not terminated.
         warming_up: the Node has been Ready for less than `minReadySeconds`.
         unhealthy: a MachineHealthCheck asks for the replacement of the Machine.
@@ -69,7 +69,7 @@ class Changes:
     Attributes:
         add: the failure domain of each member to add.
         remove: the cause of each removal, by member name.
-        retry: the members whose instances the next apply tries to create again.
+        retry: the members whose instances the next apply tries to create or destroy again.
     """
 
     add: tuple[str | None, ...]
@@ -88,6 +88,7 @@ def decide(
     - A held member is not replaced, because its instance keeps running.
     - A member whose instance could not be created is retried if it is in `due`. After repeated failures, it is
       replaced by a member in another failure domain.
+    - A member whose instance could not be destroyed is retried if it is in `due`, and does not delay a rollout.
     """
     remove = {}
     for one in members:
@@ -101,6 +102,7 @@ def decide(
     failed = [one for one in members if one.name in remove and one.failures]
     active = [one for one in members if one.stage == "active" and one.name not in remove]
     held = [one for one in members if one.stage == "held"]
+    stuck = [one for one in members if one.stage == "drained" and one.failures]
     rolling = any(one.outdated for one in active) and replicas > 0
     surplus, missing = len(active) - replicas, replicas - len(active) - len(held)
     if surplus > 0:
@@ -108,14 +110,14 @@ def decide(
             surplus -= 1
         for one in _removal_order(active, surplus):
             remove[one.name] = f"its {one.outdated} is outdated" if one.outdated else "the pool is scaled in"
-    elif missing == 0 and rolling and len(active) + len(failed) == len(members):
+    elif missing == 0 and rolling and len(active) + len(failed) + len(stuck) == len(members):
         missing = 1
     count = max(0, min(missing, MAX_BURST))
     moved = tuple(_following_domains(failed, domains))[:count]
     return Changes(
         (*moved, *_spread([*active, *held], domains, count - len(moved))),
         remove,
-        tuple(one.name for one in active if one.name in due and one.name not in remove),
+        tuple(one.name for one in (*active, *stuck) if one.name in due and one.name not in remove),
     )
 
 
@@ -186,6 +188,20 @@ def observe(members: Sequence[Member], changes: Changes, replicas: int, stale: i
             f". {stale} of them predate the current image or variables; delete their Machines to replace them"
         )
     return Observation(types.MEMBERS_READY, types.TRUE, reasons.MEMBERS_READY, text)
+
+
+def pending_change(members: Sequence[Member], changes: Changes) -> Observation | None:
+    """Return the condition `Stalled` or `Reconciling` unless the pool has exactly the instances that it should have.
+
+    The Nodes do not count. They may need a network plugin that a GitOps tool installs only when the pool is healthy.
+    """
+    if failed := next((one for one in members if one.failures), None):
+        return Observation(types.STALLED, types.TRUE, reasons.CHANGE_FAILED, failed.waiting_for)
+    settled = all(one.stage == "active" and one.has_instance and not one.outdated for one in members)
+    if settled and not changes.add and not changes.remove:
+        return None
+    text = "Members are being added or removed; see MembersReady"
+    return Observation(types.RECONCILING, types.TRUE, reasons.PROGRESSING, text)
 
 
 def _waiting(reason: str, members: Sequence[Member]) -> Observation:

@@ -67,7 +67,7 @@ def _progress(results: Results, desired: Observations) -> Observation | None:
             and outputs.reason != reasons.INSTANCE_TERMINATED
         ):
             return _stalled(reasons.CHANGE_FAILED, outputs)
-        return None
+        return results.children.pending
     if inputs is not None and inputs.reason == reasons.AWAITING_APPROVAL:
         return _reconciling(reasons.AWAITING_APPROVAL, inputs.message)
     if failure := _failure(desired, job, results.normal, results.start):
