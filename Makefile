@@ -116,6 +116,7 @@ lock: $(STAMP) ## Update the locked Python requirements (needs uv) and the locke
 	uv pip compile hack/docs-requirements.in --constraint requirements.txt --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header --quiet -o hack/docs-requirements.txt
 	uv pip compile hack/lowest-requirements.in --constraint requirements.txt --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header --quiet -o hack/lowest-requirements.txt
 	uv pip compile hack/runner-requirements.in --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header --quiet -o hack/runner-requirements.txt
+	uv pip compile hack/runner-build-requirements.in --constraint hack/runner-requirements.txt --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header --quiet -o hack/runner-build-requirements.txt
 	uv pip compile hack/setup-requirements.in --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header --quiet -o hack/setup-requirements.txt
 	$(BIN)/python -m captf_runtime.testing.programs --lock
 

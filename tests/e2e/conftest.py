@@ -47,7 +47,8 @@ ORDER = (
 )
 #: The output folder: the clusterctl repository, the logs, and a dump for each failed scenario.
 FOLDER = REPOSITORY / ".e2e"
-VERSION = f"v{__version__}"
+#: The version under which the checkout is installed. After a release, `__version__` equals the version to upgrade from.
+VERSION = f"v{__version__.rpartition('.')[0]}.999"
 #: The commands in docs/disaster-recovery.md.
 UNINSTALL = "clusterctl delete --infrastructure terraform --include-crd --include-namespace"
 UNINSTALL_ROLES = (
