@@ -11,6 +11,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 from hack import manifests as shipped
+from tests.support.ipam import Allocator, pool_ref
 from tests.support.manifests import rendered
 from tests.system.cloud import Cloud
 from tests.system.tenant import Tenant, Workload
@@ -106,7 +107,7 @@ def granted(*names: str) -> set[Grant]:
 def run_lifecycle(tenant: Tenant) -> None:
     """Run the whole lifecycle: apply, change, approve, retain, adopt and destroy."""
     cluster = tenant.ready_cluster()
-    machine = tenant.machine("m1")
+    machine = tenant.machine("m1", addressesFromPools=[pool_ref("nodes")])
     machine.wait_ready()
     retain_and_adopt(tenant, machine)
     approve_change(tenant, cluster)
@@ -239,7 +240,8 @@ def test_roles_grant_exactly_the_permissions_that_are_used(
     local_env.start_manager(*FLAGS)
     tenant = Tenant(local_env, "shipped-roles", Cloud(tmp_path / "cloud"))
     tenant.prepare()
-    run_lifecycle(tenant)
+    with Allocator(tenant.client, tenant.namespace, "nodes", ["10.0.0.10"]):
+        run_lifecycle(tenant)
     local_env.check_manager()
     series = read_metrics(local_env)
     assert 'captf_build_info{commit="unknown",contract="v1beta2"' in series
