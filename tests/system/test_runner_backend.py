@@ -181,3 +181,18 @@ def test_throttled_job_succeeds(cluster: Cluster) -> None:
     at_unlock = faults.add(Match(verb="update", resource="leases"), too_many_requests(1), times=3, after=2)
     ran = cluster.run("apply")
     assert (ran.exit, at_start.hits, at_unlock.hits, cluster.holder) == (0, 1, 3, "")
+
+
+def test_requests_of_a_clean_drift_check(cluster: Cluster) -> None:
+    cluster.run("apply")
+    lineage = cluster.state()["lineage"]
+    cluster.server.requests.clear()
+    assert not cluster.run("drift", f"--state-lineage={lineage}").result["drift"]["detected"]
+    assert [f"{entry.verb} {entry.resource}" for entry in cluster.server.requests] == [
+        "list secrets",
+        "get leases",
+        "update leases",
+        "list secrets",
+        "update leases",
+        "list secrets",
+    ]

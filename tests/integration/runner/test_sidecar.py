@@ -128,3 +128,21 @@ def test_sigterm_does_not_interrupt_a_write_between_two_chunks(pod: Pod, sidecar
     stored = pod.stored()
     assert stored[BASE] != state(), "the first chunk is written last"
     assert gzip.decompress(stored[BASE] + stored[f"{BASE}-part-1"]) == content
+
+
+def test_read_under_the_lock_sees_a_change_since_the_start(pod: Pod, sidecar: Sidecar) -> None:
+    sidecar.call("POST", "/state/open")
+    discard(pod.client, TEAM, BASE)
+    pod.put(BASE, state(serial=9))
+    sidecar.call("LOCK", "/state")
+    assert sidecar.call("GET", "/state")["serial"] == 9
+
+
+@pytest.mark.parametrize("spec", [{"leaseDurationSeconds": 1}, {"holderIdentity": "of-alice"}])
+def test_modified_lock_is_released_only_if_it_is_still_held(
+    pod: Pod, sidecar: Sidecar, spec: dict[str, object]
+) -> None:
+    sidecar.call("LOCK", "/state")
+    pod.client.patch(LEASE, f"lock-{BASE}", {"spec": spec}, TEAM)
+    sidecar.call("UNLOCK", "/state")
+    assert pod.client.get(LEASE, f"lock-{BASE}", TEAM)["spec"] == spec

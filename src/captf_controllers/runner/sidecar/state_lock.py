@@ -41,6 +41,10 @@ class StateLock:
         self._collection = path_of("/apis/coordination.k8s.io/v1", secrets.namespace, "leases")
         self._path = f"{self._collection}/{self._name}"
         self._pod = environ.get("HOSTNAME") or socket.gethostname()
+        #: The Lease as this sidecar locked it. It saves a read before the release.
+        self._locked: dict[str, Any] = {}
+        #: Whether this sidecar has tried to take the lock.
+        self.requested = False
 
     def acquire(self, request: bytes = b"") -> None:
         """Take the lock, unless this pod holds it already. `request` is Terraform's description of the lock.
@@ -48,6 +52,7 @@ class StateLock:
         Raises:
             StateLockedError: another process holds the lock.
         """
+        self.requested = True
         lease = self._read()
         if _holder(lease) == self.id:
             return
@@ -69,14 +74,23 @@ class StateLock:
             "metadata": metadata,
             "spec": {"holderIdentity": self.id},
         }
-        self._secrets.request(*(("PUT", self._path) if lease else ("POST", self._collection)), locked)
+        method, path = ("PUT", self._path) if lease else ("POST", self._collection)
+        self._locked = self._secrets.request(method, path, locked)
 
     def release(self, lock_id: str) -> None:
         """Release the lock if it has the given ID, as `terraform force-unlock` does."""
+        locked, self._locked = self._locked, {}
+        if _holder(locked) == lock_id:
+            with suppress(ApiError):  # The write conflicts if the Lease has changed since.
+                self._clear(locked)
+                return
         if _holder(lease := self._read()) == lock_id:
-            del lease["spec"]["holderIdentity"]
-            (lease["metadata"].get("annotations") or {}).pop(_LOCK_INFO, None)
-            self._secrets.request("PUT", self._path, lease)
+            self._clear(lease)
+
+    def _clear(self, lease: dict[str, Any]) -> None:
+        del lease["spec"]["holderIdentity"]
+        (lease["metadata"].get("annotations") or {}).pop(_LOCK_INFO, None)
+        self._secrets.request("PUT", self._path, lease)
 
     def _read(self) -> dict[str, Any]:
         return self._secrets.request("GET", self._path, missing_ok=True)

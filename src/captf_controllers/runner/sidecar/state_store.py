@@ -43,7 +43,7 @@ class _Version(NamedTuple):
         return cls(str(state.get("lineage", "")), serial, digest)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class StateStore:
     """Reads and writes the state of one Job. Every method raises `ApiError`.
 
@@ -53,6 +53,8 @@ class StateStore:
     secrets: StateSecrets
     lock: StateLock
     settings: Settings
+    #: The chunks that `open` found. `terraform init` reads the state right afterwards, without the lock.
+    _opened: Sequence[bytes] = ()
 
     def open(self) -> dict[str, Any]:
         """Prepare the state for `terraform init`, and return the same as `lineage`. This is idempotent.
@@ -67,6 +69,7 @@ class StateStore:
         if self.settings.force_unlock:
             self.lock.release(self.settings.force_unlock)
         if not self._needs_first_write(present):
+            self._opened = self.secrets.chunks(present)
             return found
         self.lock.acquire()
         try:
@@ -82,8 +85,10 @@ class StateStore:
         return self._describe(self.secrets.present())
 
     def read(self) -> bytes:
-        """Return the JSON of the state."""
-        chunks = self.secrets.chunks(self._present())
+        """Return the JSON of the state. Once the lock has been requested, it always comes from the API server."""
+        if self.lock.requested:
+            self._opened = ()
+        chunks = self._opened or self.secrets.chunks(self._present())
         try:
             content = decompress(chunks, MAX_STORED_BYTES)
         except PrepareError:
