@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from captf_controllers.api.catalog import Catalog
+from captf_controllers.runner import keys as runner_keys
 
 LEDGER_KEYS: Final = Catalog()
 
@@ -56,11 +57,11 @@ MADE_STATE: Final = _key(
     "The object's first applies found no state, so they created every resource in the state.",
 )
 APPLY_PROGRESS: Final = _key(
-    "captf.io/apply-progress",
+    runner_keys.APPLY_PROGRESS,
     "The progress of the most recent apply and the resources that it is creating. Written by the runner.",
 )
 DESTROY_PROGRESS: Final = _key(
-    "captf.io/destroy-progress",
+    runner_keys.DESTROY_PROGRESS,
     "The progress of the most recent destroy, for display only. Written by the runner.",
 )
 MAY_HAVE_APPLIED: Final = _key(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from captf_controllers.api.catalog import Catalog
+from captf_controllers.runner import keys as runner_keys
 
 STORAGE_KEYS: Final = Catalog()
 
@@ -53,7 +54,7 @@ LEASE_OWNER: Final = _key(
     "The full name of the object that the Lease belongs to. The label may contain only a hash.",
 )
 LEASE_ACQUIRED_AT: Final = _key("captf.io/lease-acquired-at", "The time when the Job acquired the Lease.")
-LOCK_INFO: Final = _key("app.terraform.io/lock-info", "Terraform's description of the state lock.")
+LOCK_INFO: Final = _key(runner_keys.LOCK_INFO, "Terraform's description of the state lock.")
 
 _key = STORAGE_KEYS.section("On Jobs")
 BOOKKEPT: Final = _key("captf.io/bookkept", "The controller has recorded the outcome of the Job.")

@@ -12,6 +12,7 @@ import click
 from captf_controllers.api.kinds import workload_kind
 from captf_controllers.api.names import is_valid_object_name
 from captf_controllers.cli.target import Target
+from captf_controllers.runner.text import printable
 from captf_runtime.client import Client
 from captf_runtime.client.config import ConfigError
 from captf_runtime.client.errors import ApiError, ConnectionFailed, Forbidden, NotFound, Unauthorized
@@ -99,5 +100,4 @@ def permission(error: ApiError) -> str:
 
 def one_line(text: str) -> str:
     """Return the text without line breaks and control characters, so that it is safe to print on a terminal."""
-    flat = " ".join(text.split())
-    return "".join(char if char.isprintable() else "\N{REPLACEMENT CHARACTER}" for char in flat)
+    return printable(" ".join(text.split()))

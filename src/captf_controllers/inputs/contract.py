@@ -20,6 +20,7 @@ from captf_controllers.api.hashes import CONTRACT
 from captf_controllers.api.kinds import Role
 from captf_controllers.api.machinepool import MAX_PROVIDER_IDS
 from captf_controllers.api.owner import Owner
+from captf_controllers.runner.text import at as at
 from captf_controllers.state.parsing import data_of
 from captf_controllers.status.observation import Observation
 from captf_runtime.objects import Object, annotations_of, labels_of, name_of, namespace_of
@@ -153,16 +154,6 @@ def common_inputs(obj: Object, cluster: Object) -> dict[str, Json]:
 
 
 # Reading objects -----------------------------------------------------------------------------------
-
-
-def at(obj: Mapping[str, Any], *path: str) -> Any:
-    """Return the value at a path of nested keys, or None if any key is missing."""
-    found: Any = obj
-    for part in path:
-        if not isinstance(found, Mapping):
-            return None
-        found = found.get(part)
-    return found
 
 
 def text_at(obj: Object, *path: str) -> str | None:

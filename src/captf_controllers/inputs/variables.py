@@ -33,6 +33,7 @@ from captf_controllers.api.kinds import Role
 from captf_controllers.api.workspace import VariablesSource
 from captf_controllers.inputs.contract import CONTRACT_INPUTS
 from captf_controllers.inputs.gate import Gate
+from captf_controllers.runner.text import printable
 from captf_runtime.objects import labels_of
 
 META_ARGUMENTS: Final = (
@@ -73,7 +74,7 @@ def variable_name_problem(role: Role, name: str) -> str | None:
 
 def shown_name(name: str) -> str:
     """Return a variable name for use in a message: quoted, truncated and without unprintable characters."""
-    text = "".join(char if char.isprintable() else "\ufffd" for char in name[:_MAX_SHOWN_LENGTH])
+    text = printable(name[:_MAX_SHOWN_LENGTH], keep="")
     return f'"{text}…"' if len(name) > _MAX_SHOWN_LENGTH else f'"{text}"'
 
 

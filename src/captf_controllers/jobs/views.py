@@ -15,6 +15,7 @@ import msgspec
 from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.kinds import WORKLOAD_KINDS
 from captf_controllers.api.workspace import OPERATIONS, Operation
+from captf_controllers.runner.text import at
 from captf_runtime.client import Conflict, NotFound, Reader
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (
@@ -441,9 +442,7 @@ def _source(containers: Iterable[Object] | None) -> Object:
 
 def mapping_at(obj: Mapping[str, Any], *path: str) -> Mapping[str, Any]:
     """Return the mapping at a path of nested keys, or an empty mapping if any key is missing."""
-    for name in path:
-        obj = obj.get(name) or {}
-    return obj
+    return at(obj, *path) or {}
 
 
 def created_at(obj: Mapping[str, Any]) -> datetime:

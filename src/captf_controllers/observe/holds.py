@@ -8,7 +8,6 @@ its first apply and a terminating one has nothing to destroy. If it did, the sta
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from typing import Final, Literal
@@ -16,13 +15,13 @@ from typing import Final, Literal
 from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH, StateVersion
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.unfinished import Progress, Unfinished
+from captf_controllers.runner.plan.resource_types import block_of
 from captf_controllers.state.lock import Lock, LockKind
 from captf_controllers.state.parsing import State
 from captf_controllers.status.conditions import legible
 
 _MAX_ADDRESSES: Final = 10
 _MAX_ITEM_BYTES: Final = 512
-_INDEX: Final = re.compile(r'\[(?:"(?:[^"\\]|\\.)*"|\d+)\]')
 
 HoldReason = Literal[
     "StateLost", "StateCorrupt", "StateEncrypted", "StateInconsistent", "ApplyOutcomeUnknown"
@@ -223,4 +222,4 @@ def _untracked(progress: Progress, listed: Collection[str]) -> Hold | None:
 
 def _type_of(address: str) -> str:
     """Return the resource type of an address, for example `aws_instance` for `module.role.aws_instance.web["a.b"]`."""
-    return _INDEX.sub("", address).rpartition(".")[0].rpartition(".")[2]
+    return "".join(block_of(address)[-2:-1])

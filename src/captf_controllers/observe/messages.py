@@ -8,6 +8,7 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import causes, reasons
 from captf_controllers.api.kinds import TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL
 from captf_controllers.observe.evidence import Dependent, Subject
+from captf_controllers.runner.text import join_first
 from captf_controllers.status.conditions import MAX_NOTE_BYTES, clamp
 from captf_controllers.status.observation import Observation
 from captf_runtime.objects import Object, name_of
@@ -80,9 +81,7 @@ def dependents(remaining: Sequence[Dependent]) -> str:
         names = sorted(dependent.name for dependent in remaining if dependent.kind == kind)
         if not names:
             continue
-        shown = ", ".join(names[:NAMES_SHOWN])
-        if len(names) > NAMES_SHOWN:
-            shown += f" and {len(names) - NAMES_SHOWN} more"
+        shown = join_first(names, NAMES_SHOWN)
         groups.append(f"{len(names)} {kind}{'s' if len(names) > 1 else ''} ({shown})")
     return " and ".join(groups)
 

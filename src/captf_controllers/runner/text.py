@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 # Go's JSON encoder escapes these five characters to make its output safe in HTML.
@@ -20,11 +20,13 @@ def truncate(text: str, limit: int) -> str:
     return encoded(text)[: max(limit, 0)].decode("utf-8", "ignore")
 
 
-def printable(text: str) -> str:
-    """Replace control characters, except newlines and tabs, so that the text is safe to print on a terminal."""
+def printable(text: str, *, keep: str = "\n\t", replacement: str = "\ufffd") -> str:
+    """Replace control characters, except those in `keep`, so that the text is safe to print on a terminal."""
     if text.isprintable():
         return text
-    return "".join(char if char.isprintable() or char in "\n\t" else "\ufffd" for char in text)
+    return text.translate(
+        {ord(char): replacement for char in set(text) - set(keep) if not char.isprintable()}
+    )
 
 
 def first_line(text: str) -> str:
@@ -39,6 +41,12 @@ def elide_middle(text: str, limit: int) -> str:
         return text
     half = max((limit - len(encoded("…"))) // 2, 0)
     return f"{truncate(text, half)}…{data[len(data) - half :].decode(errors='ignore')}"
+
+
+def join_first(entries: Sequence[str], count: int) -> str:
+    """Join the first `count` entries, followed by the number of omitted entries."""
+    text = ", ".join(entries[:count])
+    return f"{text} and {len(entries) - count} more" if len(entries) > count else text
 
 
 def join_limited(entries: Sequence[str], limit: int) -> str:
@@ -70,7 +78,7 @@ def json_object(text: str | bytes) -> dict[str, Any] | None:
 def at(value: object, *path: str) -> Any:
     """Return the value at a path of object keys, or None if the path does not exist."""
     for name in path:
-        value = value.get(name) if isinstance(value, dict) else None
+        value = value.get(name) if isinstance(value, (dict, Mapping)) else None
     return value
 
 

@@ -12,6 +12,7 @@ from typing import ClassVar
 
 import msgspec
 
+from captf_controllers.runner.text import printable
 from captf_controllers.state.parsing import (
     MAX_STATE_BYTES,
     Entry,
@@ -98,8 +99,4 @@ def _deposed(instance: _Instance) -> str:
 
 
 def _printable(text: str) -> str:
-    if text.isprintable():
-        return text
-    return text.translate(
-        {ord(char): "\N{REPLACEMENT CHARACTER}" for char in set(text) if not char.isprintable()}
-    )
+    return printable(text, keep="")

@@ -11,6 +11,7 @@ import msgspec
 
 from captf_controllers.api import names, storage_keys
 from captf_controllers.api.owner import Owner
+from captf_controllers.runner.text import printable
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import LEASE, POD, Object, annotations_of, resource_version_of
@@ -98,7 +99,7 @@ def parse_lock_info(text: str | None) -> LockInfo:
 
 
 def _shown(text: str) -> str:
-    return "".join(char for char in text[:_MAX_SHOWN] if char.isprintable())
+    return printable(text[:_MAX_SHOWN], keep="", replacement="")
 
 
 def holder_pod(lease: Object, owner: Owner) -> tuple[Lock, str]:

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import binascii
 import re
-import zlib
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
@@ -24,6 +23,7 @@ from typing import Annotated, Any, ClassVar, Final, TypeVar
 import msgspec
 
 from captf_controllers.api import names, reasons, storage_keys
+from captf_controllers.runner.state.chunks import CHUNK_BYTES, unpack
 from captf_runtime.objects import Object, annotations_of, name_of
 
 DATA_KEY: Final = "tfstate"
@@ -33,8 +33,6 @@ MAX_RESOURCES: Final = 250_000
 """The maximum number of resources, and of instances. Terraform cannot fit as many into `MAX_STATE_BYTES`."""
 
 MAX_OUTPUTS: Final = 10_000
-CHUNK_BYTES: Final = 1_048_576
-"""The size at which Terraform splits the compressed state. A chunk of exactly this size is followed by another."""
 
 LARGE_PAYLOAD_BYTES: Final = 900 * 1024
 """Compressed size from which the object warns that the state approaches the size of one Secret."""
@@ -49,7 +47,6 @@ PUSHED: Final = "captf_pushed"
 
 T = TypeVar("T")
 
-_GZIP = zlib.MAX_WBITS | 16
 _JSON_OBJECT = re.compile(rb'\s*\{\s*"')
 
 
@@ -292,29 +289,16 @@ def decompress(payload: Payload) -> bytes:
 
 def _first_member(payload: Payload) -> tuple[bytes, int]:
     """Return the content of the first gzip member, and the number of chunks after its end."""
-    surplus = 0
-    stream = zlib.decompressobj(_GZIP)
-    pieces: list[bytes] = []
-    left = MAX_STATE_BYTES + 1
-    for secret, chunk in zip(payload.secrets, payload.chunks, strict=True):
-        surplus += stream.eof
-        rest = chunk
-        while rest and not stream.eof:
-            try:
-                piece = stream.decompress(rest, left)
-            except zlib.error:
-                raise StateUnreadable(
-                    StateProblem.CORRUPT,
-                    f"the state cannot be decompressed: damaged gzip data up to Secret {name_of(secret)}",
-                ) from None
-            pieces.append(piece)
-            left -= len(piece)
-            if left <= 0:
-                raise _oversized(next(filter(None, pieces)))
-            rest = stream.unconsumed_tail
-    if stream.eof:
-        return b"".join(pieces), surplus
-    last = name_of(payload.secrets[-1])
+    content, count, problem = unpack(payload.chunks, MAX_STATE_BYTES)
+    if problem is None:
+        return content, len(payload.chunks) - count
+    if problem == "too large":
+        raise _oversized(content)
+    last = name_of(payload.secrets[count - 1])
+    if problem == "damaged":
+        raise StateUnreadable(
+            StateProblem.CORRUPT, f"the state cannot be decompressed: damaged gzip data up to Secret {last}"
+        )
     if len(payload.chunks) > 1 or len(payload.chunks[0]) == CHUNK_BYTES:
         raise StateUnreadable(
             StateProblem.INCONSISTENT,

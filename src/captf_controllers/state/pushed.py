@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import gzip
 import re
 from dataclasses import dataclass, field
 from typing import Final
 
 import msgspec
 
-from captf_controllers.state.parsing import CHUNK_BYTES, MAX_STATE_BYTES, PUSHED
+from captf_controllers.runner.state.chunks import pack
+from captf_controllers.state.parsing import MAX_STATE_BYTES, PUSHED
 from captf_runtime.encoding import to_utf8
 
 MODULE: Final = "module.role"
@@ -99,9 +99,7 @@ def rewrite(content: bytes, module: str, *, serial: int, guarded: bool, to_modul
     state = msgspec.json.encode(document)
     if len(state) > MAX_STATE_BYTES:
         raise InvalidStateFileError(f"it is larger than the {MAX_STATE_BYTES} bytes that CAPTF reads")
-    packed = gzip.compress(state, mtime=0)
-    chunks = [packed[at : at + CHUNK_BYTES] for at in range(0, len(packed), CHUNK_BYTES)]
-    return Pushed(chunks, len(managed) - len(document.resources))
+    return Pushed(pack(state), len(managed) - len(document.resources))
 
 
 def _moved(address: str, module: str, target: str = MODULE) -> str:

@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 from tests.support.examples import examples
 from tests.support.state_secrets import SUFFIX, chunks_of, document, gzip_bomb, payload, secret, state_secrets
 
+from captf_controllers.runner.state.chunks import CHUNK_BYTES
 from captf_controllers.state.parsing import (
-    CHUNK_BYTES,
     MAX_STATE_BYTES,
     StateProblem,
     chunk_index,

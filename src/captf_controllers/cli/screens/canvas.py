@@ -14,6 +14,8 @@ from typing import Final, Literal, NamedTuple
 
 import click
 
+from captf_controllers.runner.text import printable
+
 Tone = Literal["plain", "strong", "faint", "red", "yellow", "green", "blue", "magenta"]
 
 #: The ANSI code and the SVG colour of each tone.
@@ -115,8 +117,7 @@ def _placed(line: Line, width: int | None) -> Iterator[tuple[int, str, Tone]]:
     """Yield the start column, printable text and colour of each piece of a line, truncated at `width` characters."""
     column = 0
     for text, tone in line:
-        if not text.isprintable():
-            text = "".join(char if char.isprintable() else " " for char in text)
+        text = printable(text, keep="", replacement=" ")
         if width is not None and column + len(text) > width:
             yield column, text[: width - column - 1] + "…" if column < width else "", tone
             return

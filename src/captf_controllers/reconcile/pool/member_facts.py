@@ -27,6 +27,7 @@ from captf_controllers.inputs.rendering import user_variables
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.views import fingerprint
 from captf_controllers.ledger.stored_inputs import RunInputs
+from captf_controllers.runner.text import join_first
 from captf_runtime.objects import Object, is_deleting, name_of
 
 #: The value of `captf_members`: the Kubernetes version and the failure domain of each member, by name.
@@ -282,9 +283,8 @@ def unknown_settings(pool: PoolFacts, members: Mapping[str, Object]) -> Gate | N
     )
     if not guessed:
         return None
-    others = f" and {len(guessed) - 1} more" if guessed[1:] else ""
     message = (
-        f"The version and failure domain of member {guessed[0]}{others} are unknown. An apply could replace "
+        f"The version and failure domain of member {join_first(guessed, 1)} are unknown. An apply could replace "
         f"instances, so none starts. Restore Secret "
         f"{names.applied_inputs_secret(TERRAFORM_MACHINE_POOL.kind, pool.name)}, or restore or create the "
         "TerraformMachinePoolMachines"

@@ -10,9 +10,19 @@ from pathlib import Path
 STATE_ONLY_PROVIDERS = frozenset({"terraform", "null", "random", "time", "tls"})
 
 _INDEX = re.compile(r'\[(?:"(?:[^"\\]|\\.)*"|\d+)\]')
+_MODULES = re.compile(r"^(?:module\.[^.]+\.)*")
 _RESOURCE_HEADER = re.compile(r'^\s*resource\s+"?([\w-]+)"?\s+"?([\w-]+)"?', re.MULTILINE)
 _PROVISIONER = re.compile(r'\bprovisioner\s+"?[\w-]+"?\s*\{|"provisioner"\s*:')
 _ANY_RESOURCE = "*"
+
+
+def block_of(address: str) -> list[str]:
+    """Return the parts of an address without its modules and keys, such as `["data", "aws_ami", "base"]`."""
+    return _MODULES.sub("", _INDEX.sub("", address)).split(".")
+
+
+def is_data_source(address: str) -> bool:
+    return block_of(address)[0] == "data"
 
 
 class SideEffects:
@@ -24,7 +34,7 @@ class SideEffects:
 
     def outside_state(self, address: str) -> bool:
         """Return whether creating the resource at `address` may change something outside the state."""
-        block = ".".join(_INDEX.sub("", address).split(".")[-2:])
+        block = ".".join(block_of(address)[-2:])
         if block.partition("_")[0] not in STATE_ONLY_PROVIDERS:
             return True
         if self._provisioned is None:

@@ -37,8 +37,6 @@ from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.runner.text import truncate
 
-ANNOTATION = "captf.io/apply-progress"
-DESTROY_ANNOTATION = "captf.io/destroy-progress"
 #: The room for addresses. Kubernetes limits all annotations of an object to 256 KiB together.
 MAX_BYTES = 96 << 10
 

@@ -13,9 +13,9 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from captf_controllers.runner import origin
+from captf_controllers.runner import keys, origin
 from captf_controllers.runner.flags import Settings
-from captf_controllers.runner.report import apply_progress, attachments, events
+from captf_controllers.runner.report import attachments, events
 from captf_controllers.runner.service_account import ApiError, ServiceAccount, path_of
 from captf_controllers.runner.text import at, json_object, list_at, text_at, truncate
 
@@ -137,10 +137,10 @@ class Records:
     def _progress_target(self) -> tuple[str, str]:
         """Return the name of the Secret and of the annotation that this Job's operation may write."""
         if self._settings.op == "destroy":
-            return self._environ.get("CAPTF_PROGRESS_RECORD", ""), apply_progress.DESTROY_ANNOTATION
+            return self._environ.get("CAPTF_PROGRESS_RECORD", ""), keys.DESTROY_PROGRESS
         return (
             self._settings.attempt_record if self._settings.op == "apply" else "",
-            apply_progress.ANNOTATION,
+            keys.APPLY_PROGRESS,
         )
 
     def _secret(

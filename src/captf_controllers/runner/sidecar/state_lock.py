@@ -10,11 +10,11 @@ from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import Any
 
+from captf_controllers.runner import keys
 from captf_controllers.runner.service_account import ApiError, path_of
 from captf_controllers.runner.sidecar.state_secrets import StateSecrets
 from captf_controllers.runner.text import json_object, text_at, truncate
 
-_LOCK_INFO = "app.terraform.io/lock-info"
 _MAX_OPERATION_BYTES = 64
 
 
@@ -22,7 +22,7 @@ class StateLockedError(ApiError):
     """Another process holds the state lock. `info` describes the lock in Terraform's format."""
 
     def __init__(self, lease: dict[str, Any]) -> None:
-        found = json_object(text_at(lease, "metadata", "annotations", _LOCK_INFO))
+        found = json_object(text_at(lease, "metadata", "annotations", keys.LOCK_INFO))
         self.info = {key: text_at(found, key) for key in ("Who", "Operation", "Version")}
         self.info["ID"] = _holder(lease)
         with suppress(ValueError):  # Terraform does not wait for a lock whose time it cannot parse.
@@ -67,7 +67,7 @@ class StateLock:
             "Created": datetime.now(UTC).isoformat(),
         }
         metadata = lease.get("metadata") or {"name": self._name, "labels": self._secrets.labels}
-        metadata["annotations"] = {**(metadata.get("annotations") or {}), _LOCK_INFO: json.dumps(info)}
+        metadata["annotations"] = {**(metadata.get("annotations") or {}), keys.LOCK_INFO: json.dumps(info)}
         locked = {
             "apiVersion": "coordination.k8s.io/v1",
             "kind": "Lease",
@@ -89,7 +89,7 @@ class StateLock:
 
     def _clear(self, lease: dict[str, Any]) -> None:
         del lease["spec"]["holderIdentity"]
-        (lease["metadata"].get("annotations") or {}).pop(_LOCK_INFO, None)
+        (lease["metadata"].get("annotations") or {}).pop(keys.LOCK_INFO, None)
         self._secrets.request("PUT", self._path, lease)
 
     def _read(self) -> dict[str, Any]:

@@ -10,15 +10,12 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import quote
 
+from captf_controllers.runner import keys
 from captf_controllers.runner.service_account import ApiError, ServiceAccount, path_of
 from captf_controllers.runner.state.restoration import state_of
 
-#: The most data that one Secret holds, and the size at which Terraform splits the compressed state.
-CHUNK_BYTES = 1 << 20
-
 _TIMEOUT = 30.0
 _LABEL = re.compile(r'"((?:[^"\\]|\\.)*)"="((?:[^"\\]|\\.)*)"')
-_PROTECTION = "captf.io/state-protection"
 _SECRET = {"apiVersion": "v1", "kind": "Secret"}
 
 
@@ -79,8 +76,10 @@ class StateSecrets:
             chunks.append(secret)
             found = secret["metadata"]
             wanted = {**found, "labels": {**found.get("labels", {}), **self.labels}}
-            if _PROTECTION not in found.get("finalizers", ()) and not found.get("deletionTimestamp"):
-                wanted["finalizers"] = [*found.get("finalizers", ()), _PROTECTION]
+            if keys.STATE_PROTECTION not in found.get("finalizers", ()) and not found.get(
+                "deletionTimestamp"
+            ):
+                wanted["finalizers"] = [*found.get("finalizers", ()), keys.STATE_PROTECTION]
             if wanted != found:
                 self.request("PUT", self._path(name), {**secret, **_SECRET, "metadata": wanted})
         return self._unless_empty([*chunks, *others.values()])
@@ -118,15 +117,15 @@ class StateSecrets:
                 self.request("PUT", self._path(name), {**found, **_SECRET, "data": data})
             else:
                 like_backend = {"name": name, "labels": self.labels, "annotations": {"encoding": "gzip"}}
-                metadata = {**like_backend, "finalizers": [_PROTECTION]}
+                metadata = {**like_backend, "finalizers": [keys.STATE_PROTECTION]}
                 self.request(
                     "POST", self._path(), {**_SECRET, "metadata": metadata, "type": "Opaque", "data": data}
                 )
         # Highest index first, because a gap makes the state unreadable.
         for name in sorted(present.keys() - set(names), key=lambda name: (len(name), name), reverse=True):
             left = self.request("DELETE", self._path(name), missing_ok=True)
-            if _PROTECTION in left.get("metadata", {}).get("finalizers", ()):
-                left["metadata"]["finalizers"].remove(_PROTECTION)
+            if keys.STATE_PROTECTION in left.get("metadata", {}).get("finalizers", ()):
+                left["metadata"]["finalizers"].remove(keys.STATE_PROTECTION)
                 self.request("PUT", self._path(name), left, missing_ok=True)
 
     def request(

@@ -9,7 +9,6 @@ Guarantees:
 
 from __future__ import annotations
 
-import gzip
 import hashlib
 import json
 import uuid
@@ -22,7 +21,8 @@ from typing import Any, NamedTuple
 from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.state_lock import StateLock
-from captf_controllers.runner.sidecar.state_secrets import CHUNK_BYTES, StateSecrets
+from captf_controllers.runner.sidecar.state_secrets import StateSecrets
+from captf_controllers.runner.state.chunks import pack
 from captf_controllers.runner.state.restoration import MAX_STORED_BYTES, decompress, parse_state, read_chunks
 from captf_controllers.runner.terraform.workspace import PrepareError
 
@@ -109,7 +109,7 @@ class StateStore:
         present = self._present()
         if self.settings.op != "restore" and (theirs := _Version.of(self.secrets.document(present))):
             _check_no_conflict(ours, theirs)
-        self.secrets.replace(present, _pack(content))
+        self.secrets.replace(present, pack(content))
 
     def _present(self) -> list[dict[str, Any]]:
         return self.secrets.present() or self.secrets.claim()
@@ -125,16 +125,11 @@ class StateStore:
     def _first_chunks(self) -> list[bytes]:
         if self.settings.op != "restore":
             empty = {"version": 4, "serial": 1, "lineage": str(uuid.uuid4()), "outputs": {}, "resources": []}
-            return _pack(json.dumps(empty).encode())
+            return pack(json.dumps(empty).encode())
         try:
             return read_chunks(Path(self.settings.config), self.settings.restore_chunks)
         except PrepareError as error:
             raise _conflict(str(error)) from None
-
-
-def _pack(content: bytes) -> list[bytes]:
-    packed = gzip.compress(content, compresslevel=6, mtime=0)
-    return [packed[start : start + CHUNK_BYTES] for start in range(0, len(packed), CHUNK_BYTES)]
 
 
 def _conflict(text: str) -> ApiError:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
-import re
-import zlib
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from captf_controllers.runner.plan.resource_types import is_data_source
+from captf_controllers.runner.state.chunks import unpack
 from captf_controllers.runner.terraform.workspace import PrepareError
 from captf_controllers.runner.text import json_object
 
@@ -18,10 +18,6 @@ MAX_BYTES = 16 << 20
 MAX_STORED_BYTES = 128 << 20
 #: Bounds the memory of a parsed state. Values are estimated by counting commas and brackets.
 MAX_STORED_VALUES = 10_000_000
-
-_GZIP = 16 + zlib.MAX_WBITS
-# The leading `module.<name>` parts of an address. A quoted key may contain dots, brackets and escaped quotes.
-_MODULES = re.compile(r'^(?:module\.[^.\[\]]+(?:\[(?:"(?:[^"\\]|\\.)*"|[^\]"]*)\])?\.)*')
 
 
 def read_chunks(config: Path, chunks: int) -> list[bytes]:
@@ -62,20 +58,15 @@ def state_of(chunks: Sequence[bytes]) -> dict[str, Any] | None:
 
 def decompress(chunks: Sequence[bytes], limit: int) -> bytes:
     """Return the first gzip member of the chunks. Raise `PrepareError` if it is damaged or exceeds `limit` bytes."""
-    decompressor = zlib.decompressobj(_GZIP)
-    state = bytearray()
-    for index, chunk in enumerate(chunks):
-        if decompressor.eof:
-            break
-        try:
-            state += decompressor.decompress(chunk, limit + 1 - len(state))
-        except zlib.error:
-            raise PrepareError(f"chunk {index} of the backup is not valid gzip data") from None
-        if len(state) > limit:
+    content, count, problem = unpack(chunks, limit)
+    match problem:
+        case "damaged":
+            raise PrepareError(f"chunk {count - 1} of the backup is not valid gzip data")
+        case "too large":
             raise PrepareError(f"the backup holds more than {limit} bytes when decompressed")
-    if not decompressor.eof:
-        raise PrepareError(f"the backup ends in the middle of its gzip data after {len(chunks)} chunks")
-    return bytes(state)
+        case "truncated":
+            raise PrepareError(f"the backup ends in the middle of its gzip data after {count} chunks")
+    return content
 
 
 def assemble(chunks: Sequence[bytes], limit: int = MAX_BYTES) -> tuple[bytes, object]:
@@ -92,8 +83,4 @@ def assemble(chunks: Sequence[bytes], limit: int = MAX_BYTES) -> tuple[bytes, ob
 
 def managed_count(listing: str) -> int:
     """Count the managed resources in the output of `terraform state list`."""
-    return sum(
-        not _MODULES.sub("", line.strip()).startswith("data.")
-        for line in listing.splitlines()
-        if line.strip()
-    )
+    return sum(not is_data_source(line.strip()) for line in listing.splitlines() if line.strip())

@@ -11,12 +11,13 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
-from captf_controllers.runner.plan.resource_types import STATE_ONLY_PROVIDERS
+from captf_controllers.runner.plan.resource_types import STATE_ONLY_PROVIDERS, is_data_source
 from captf_controllers.runner.text import (
     at,
     elide_middle,
     encoded,
     first_line,
+    join_first,
     json_object,
     list_at,
     text_at,
@@ -36,7 +37,6 @@ _ANSI = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
 # This also matches errors that are not diagnostics, such as `Error loading state: …`.
 _HEADLINE = re.compile(r"(Error|Warning)(?: [a-z][a-z ]*)?: ")
 _BLOCK = re.compile(r'^(resource|data) "([^"]+)" "([^"]+)"')
-_DATA_SOURCE = re.compile(r'(module\.[\w-]+(\[\d+]|\["([^"\\]|\\.)*"])?\.)*data\.')
 # Request and resource IDs, which are ignored when errors are compared.
 _IDENTIFIER = re.compile(r"[0-9a-f]{8}[0-9a-f-]*")
 _STEPS = {"create": 1, "update": 1, "delete": 1, "replace": 2}
@@ -63,7 +63,7 @@ class Diagnostic:
     @property
     def may_come_from_data_source(self) -> bool:
         """Whether this belongs to a data source or to an expression, and not to a managed resource or a provider."""
-        return not self.address or bool(_DATA_SOURCE.match(self.address))
+        return not self.address or is_data_source(self.address)
 
     @property
     def headline(self) -> str:
@@ -245,8 +245,7 @@ def _merge_errors(errors: Sequence[tuple[str, str]]) -> str:
     """Merge equal errors, each a pair of a message and an address, into one line."""
     line = errors[0][0]
     addresses = list(dict.fromkeys(address for _, address in errors if address))
-    more = f" and {len(addresses) - 1} more" if len(addresses) > 1 else ""
-    return f"{addresses[0]}{more}: {line}" if addresses else line
+    return f"{join_first(addresses, 1)}: {line}" if addresses else line
 
 
 def _error_lines(stderr: str) -> list[str]:
