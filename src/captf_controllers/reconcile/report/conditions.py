@@ -26,6 +26,7 @@ from captf_controllers.jobs.operations import condition_type
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.views import JobView, Stop
 from captf_controllers.ledger.model import Ledger
+from captf_controllers.ledger.oversized import oversized_records
 from captf_controllers.observe import messages, recovery, waits
 from captf_controllers.observe.evidence import NO_INPUTS, retained_by
 from captf_controllers.observe.owners import GATE_REASONS, Owners
@@ -530,7 +531,9 @@ def _state_readable(results: Results, current: MaybeCondition) -> MaybeCondition
         return waits.for_state(results.owner, results.hold).conditions[0]
     if results.state is None:
         return _condition(UNKNOWN, reasons.STATE_NOT_FOUND, "No Terraform state exists yet")
-    return _condition(TRUE, reasons.STATE_READ, results.state.size_warning)
+    records = oversized_records(results.obj, results.ledger, results.config.access.environment)
+    warnings = filter(None, (results.state.size_warning, *records))
+    return _condition(TRUE, reasons.STATE_READ, ". ".join(warnings))
 
 
 def _outputs_valid(current: MaybeCondition, outputs: Outputs, *, no_state_yet: bool) -> MaybeCondition:
