@@ -9,10 +9,12 @@ from pathlib import Path
 import pytest
 import yaml
 from hack.compat.releases import RELEASES, check_out
+from tests.support.ipam import pool_ref
 from tests.system.cloud import Cloud
 from tests.system.tenant import Tenant
 from tests.system.test_rbac import create_and_delete_pool
 
+from captf_controllers.api.kinds import IP_ADDRESS_CLAIM
 from captf_controllers.localenv.environment import LocalEnvironment, find_runtime
 from captf_controllers.manager.permissions import OPTIONAL_WATCHES
 from captf_runtime.objects import CLUSTER_ROLE, name_of
@@ -40,22 +42,25 @@ def test_every_kind_is_created_and_destroyed(
     )
     for role in (manager, runner):
         local_env.client.patch(CLUSTER_ROLE, f"captf-{name_of(role)}", {"rules": role["rules"]})
+    watched = {name for rule in manager["rules"] if "watch" in rule["verbs"] for name in rule["resources"]}
     tenant = Tenant(local_env, release.replace(".", "-"), Cloud(tmp_path / "cloud"))
     tenant.prepare()
     process = local_env.start_manager()
     try:
         cluster = tenant.ready_cluster()
+        static = tenant.machine("static", addressesFromPools=[pool_ref("nodes")])
+        if IP_ADDRESS_CLAIM.plural not in watched:
+            static.wait_condition("DependenciesReady", "False/WaitingForIPAddress", containing="ClusterRole")
         machine = tenant.machine("m1")
         create_and_delete_pool(tenant)
         machine.wait_ready()
-        for workload in (machine, cluster):
+        for workload in (static, machine, cluster):
             workload.delete()
             workload.wait_deleted()
         assert tenant.cloud.servers() == []
     finally:
         local_env.stop_manager()
 
-    watched = {name for rule in manager["rules"] if "watch" in rule["verbs"] for name in rule["resources"]}
     log = process.log.read_text()
     for kind, consequence in OPTIONAL_WATCHES.items():
         assert (consequence in log) == (kind.plural not in watched)

@@ -25,6 +25,10 @@ OWNER_NAME: Final = _label(
     "captf.infrastructure.cluster.x-k8s.io/owner-name",
     "The name of that object, or its hash if the name has more than 63 characters.",
 )
+OWNER_UID: Final = _label(
+    "captf.infrastructure.cluster.x-k8s.io/owner-uid",
+    "The UID of the TerraformMachine that an IPAddressClaim belongs to.",
+)
 OP: Final = _label("captf.infrastructure.cluster.x-k8s.io/op", "The operation of a Job.")
 ATTEMPT: Final = _label("captf.infrastructure.cluster.x-k8s.io/attempt", "The attempt number of a Job.")
 
@@ -60,7 +64,7 @@ STATE_BACKUP_SUFFIX: Final = _label(
     "captf.io/state-backup-suffix", "The suffix of the state that the backup was taken from."
 )
 RETAINED_FROM_UID: Final = _label(
-    "captf.io/retained-from-uid", "The UID of the deleted object that retained the Secret or IPAddressClaim."
+    "captf.io/retained-from-uid", "The UID of the deleted object that retained the Secret."
 )
 
 VARIABLES: Final = _label(

@@ -20,7 +20,7 @@ from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.labels import MOVE, RETAINED_FROM_UID
 from captf_controllers.api.owner import Owner
 from captf_controllers.deletion.decision import Cleanup, CleanupMode
-from captf_controllers.ipam.claims import keep_claims, release_claims
+from captf_controllers.ipam.claims import release_claims
 from captf_controllers.ipam.needs import Need
 from captf_controllers.jobs.leases import Leases, LiveLease
 from captf_controllers.observe import messages
@@ -30,7 +30,7 @@ from captf_controllers.state.backups import backup_chunks
 from captf_controllers.state.ownership import repair_owners
 from captf_controllers.state.protection import discard, unprotect
 from captf_controllers.status.transitions import EventSpec
-from captf_runtime.client.errors import Forbidden, NotFound
+from captf_runtime.client.errors import NotFound
 from captf_runtime.client.patches import patch_object
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (
@@ -55,7 +55,8 @@ def clean_up(leases: Leases, mode: CleanupMode, addresses: Sequence[Need]) -> Ke
     client, owner, kept = leases.client, leases.owner, KeptSecrets()
     if lease := leases.live():
         return lease
-    clean_up_claims(client, owner, mode, addresses)  # First, because the stored inputs list the addresses.
+    if mode in ("destroyed", "no-state"):
+        release_claims(client, owner, addresses)  # First, because the stored inputs list the addresses.
     if mode == "retained":
         kept = _retain(client, owner)
     elif mode != "released":
@@ -63,21 +64,6 @@ def clean_up(leases: Leases, mode: CleanupMode, addresses: Sequence[Need]) -> Ke
     discard(client, owner.namespace, names.plan_key_secret(owner.kind, owner.name))
     leases.delete_all()
     return kept
-
-
-def clean_up_claims(client: Verbs, owner: Owner, mode: CleanupMode, addresses: Sequence[Need]) -> None:
-    """Release the addresses of a machine that was destroyed or has created nothing, and keep all others.
-
-    The permissions for claims are optional. Their absence blocks only the cleanup after a destroy.
-    """
-    try:
-        if mode in ("destroyed", "no-state"):
-            release_claims(client, owner, addresses)
-        elif mode != "released":
-            keep_claims(client, owner, addresses)
-    except Forbidden:
-        if mode == "destroyed":
-            raise
 
 
 def _remove(client: Verbs, owner: Owner) -> None:

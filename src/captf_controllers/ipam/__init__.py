@@ -5,8 +5,11 @@ therefore has no owner reference, although the IPAM contract recommends one: the
 foreground deletion, and after a restore with outdated UIDs. A label makes `clusterctl move` take the claim instead,
 and only the cleanup of the machine deletes it.
 
+A claim has the UID of its machine from its creation. However that machine disappears, a later one with its name can
+neither use nor release the claim, unless it has the same instance: after a move, a restore or an adoption.
+
 Modules:
     needs: which claims a machine needs, and whether a claim satisfies its need. Pure.
-    claims: the requests that create, read, keep and release claims.
+    claims: the requests that create, read and release claims.
     watches: the informers, which start when a machine first needs them.
 """

@@ -1,8 +1,8 @@
-"""Creates, reads, keeps and releases the IPAddressClaims of a machine. Every function is idempotent."""
+"""Creates, reads and releases the IPAddressClaims of a machine. Every function is idempotent."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 
 from captf_controllers.api import conditions as types
@@ -11,10 +11,9 @@ from captf_controllers.api.kinds import IP_ADDRESS, IP_ADDRESS_CLAIM, IPAM_GROUP
 from captf_controllers.api.owner import Owner
 from captf_controllers.inputs.contract import text_at
 from captf_controllers.inputs.gate import Gate
-from captf_controllers.ipam.needs import Need, address_for, foreign_claim, unavailable
-from captf_controllers.observe.evidence import retained_by
+from captf_controllers.ipam.needs import Need, address_for, foreign_claim, takes_over, unavailable
 from captf_controllers.status.rejections import is_rejection, safe_message
-from captf_runtime.client.errors import ApiError, NotFound
+from captf_runtime.client.errors import ApiError, Forbidden, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import Kind, Object, labels_of, name_of, namespace_of, uid_of
 
@@ -41,8 +40,10 @@ def _ensure_address(client: Verbs, machine: Object, cluster: str, need: Need) ->
         claim = _find(client, IP_ADDRESS_CLAIM, need.claim, namespace)
         if claim is None and not need.in_use:
             claim = client.create(IP_ADDRESS_CLAIM, _new_claim(machine, cluster, need))
-        elif claim is not None and need.applied is not None and retained_by([claim]):
-            _set_retained_label(client, claim, None)
+        elif claim is not None and takes_over(need, claim, uid_of(machine)):
+            patch = {"metadata": {"labels": {labels.OWNER_UID: uid_of(machine)}}}
+            with suppress(NotFound):
+                client.patch(IP_ADDRESS_CLAIM, need.claim, patch, namespace)
         reference = text_at(claim or {}, "status", "addressRef", "name")
         address = _find(client, IP_ADDRESS, reference, namespace) if reference else None
     except NotFound:
@@ -63,6 +64,7 @@ def _ensure_address(client: Verbs, machine: Object, cluster: str, need: Need) ->
 def _new_claim(machine: Object, cluster: str, need: Need) -> Object:
     claim_labels = {
         **names.owner_labels(machine["kind"], name_of(machine)),
+        labels.OWNER_UID: uid_of(machine),
         labels.CLUSTER_NAME: cluster,
         labels.MOVE_HIERARCHY: "",
     }
@@ -75,8 +77,19 @@ def _new_claim(machine: Object, cluster: str, need: Need) -> Object:
 
 
 def release_claims(client: Verbs, owner: Owner, needs: Sequence[Need]) -> None:
-    """Delete the machine's claims. No instance may have their addresses any more."""
-    for claim in _own_claims(client, owner, needs):
+    """Delete the machine's claims. No instance may have their addresses any more.
+
+    This does not wait for the IPAM provider, so that its outage blocks no deletion.
+    """
+    for need in needs:
+        try:
+            claim = _find(client, IP_ADDRESS_CLAIM, need.claim, owner.namespace)
+        except Forbidden:
+            if need.in_use:
+                raise
+            continue  # The permissions are optional, and no claim is created without them.
+        if claim is None or foreign_claim(need, claim, owner.uid):
+            continue
         with suppress(NotFound):
             client.delete(
                 IP_ADDRESS_CLAIM,
@@ -85,25 +98,6 @@ def release_claims(client: Verbs, owner: Owner, needs: Sequence[Need]) -> None:
                 propagation_policy="Background",
                 uid=uid_of(claim),
             )
-
-
-def keep_claims(client: Verbs, owner: Owner, needs: Sequence[Need]) -> None:
-    """Label the machine's claims, so that a later machine with its name uses them only if it adopts the state."""
-    for claim in _own_claims(client, owner, needs):
-        _set_retained_label(client, claim, owner.uid)
-
-
-def _own_claims(client: Verbs, owner: Owner, needs: Sequence[Need]) -> Iterator[Object]:
-    for need in needs:
-        claim = _find(client, IP_ADDRESS_CLAIM, need.claim, owner.namespace)
-        if claim is not None and foreign_claim(need, claim, owner.uid) is None:
-            yield claim
-
-
-def _set_retained_label(client: Verbs, claim: Object, uid: str | None) -> None:
-    patch = {"metadata": {"labels": {labels.RETAINED_FROM_UID: uid}}}
-    with suppress(NotFound):
-        client.patch(IP_ADDRESS_CLAIM, name_of(claim), patch, namespace_of(claim))
 
 
 def _find(client: Verbs, kind: Kind, name: str, namespace: str) -> Object | None:

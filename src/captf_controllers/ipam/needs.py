@@ -13,8 +13,8 @@ from captf_controllers.api.machine import MAX_ADDRESS_POOLS, TerraformMachineSpe
 from captf_controllers.inputs.contract import ADDRESSES_INPUT, at, text_at
 from captf_controllers.inputs.gate import Gate
 from captf_controllers.ledger.stored_inputs import RunInputs
-from captf_controllers.observe.evidence import Evidence, retained_by
-from captf_runtime.objects import Object, is_deleting
+from captf_controllers.observe.evidence import Evidence
+from captf_runtime.objects import Object, is_deleting, labels_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,9 +58,8 @@ def needs_of(evidence: Evidence) -> list[Need]:
 
 
 def _addresses_in(inputs: RunInputs) -> list[Object]:
-    if (
-        ADDRESSES_INPUT.encode() not in inputs.files.tfvars
-    ):  # Saves parsing the inputs of every other machine.
+    # Saves parsing the inputs of every other machine.
+    if ADDRESSES_INPUT.encode() not in inputs.files.tfvars:
         return []
     found = at(inputs.tfvars() or {}, ADDRESSES_INPUT)
     entries = found[:MAX_ADDRESS_POOLS] if isinstance(found, list) else []
@@ -89,17 +88,27 @@ def address_for(need: Need, claim: Object | None, address: Object | None, uid: s
 
 def foreign_claim(need: Need, claim: Object, uid: str) -> Gate | None:
     """Return why the machine with this UID may neither use nor release an existing claim, or None if it may."""
-    if need.applied is None and retained_by([claim], other_than=uid):
+    if need.in_use:
+        return None
+    if labels_of(claim).get(labels.OWNER_UID, uid) != uid:
         return unavailable(
-            f"{need} was kept for an earlier machine with this name, whose instance may still have the address. If "
-            f"it does not, or if this machine imports it, remove the claim's label {labels.RETAINED_FROM_UID}"
+            f"{need} belongs to an earlier machine with this name, whose instance may still have the address. If "
+            f"it does not, or if this machine imports it, remove the claim's label {labels.OWNER_UID}"
         )
-    if not need.in_use and at(claim, "spec", "poolRef") != need.pool:
+    if at(claim, "spec", "poolRef") != need.pool:
         return unavailable(
             f"{need} cannot be created, because a claim with this name refers to another pool. Delete that claim "
             "if no instance has its address"
         )
     return None
+
+
+def takes_over(need: Need, claim: Object, uid: str) -> bool:
+    """Return whether the machine must label an existing claim with its UID."""
+    if is_deleting(claim) or labels_of(claim).get(labels.OWNER_UID) == uid:
+        return False
+    # Without stored inputs, the evidence of an apply may be an annotation that a user removes to start fresh.
+    return need.applied is not None if need.in_use else foreign_claim(need, claim, uid) is None
 
 
 def unavailable(message: str) -> Gate:

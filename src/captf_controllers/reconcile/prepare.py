@@ -12,7 +12,8 @@ from captf_controllers.api import finalizers, labels, reasons
 from captf_controllers.api.annotations import DELETE_FOR_MOVE
 from captf_controllers.api.kinds import OWNER_KINDS
 from captf_controllers.cache.reads import CacheReader
-from captf_controllers.deletion.cleanup import clean_up, clean_up_claims
+from captf_controllers.deletion.cleanup import clean_up
+from captf_controllers.ipam.claims import release_claims
 from captf_controllers.ipam.needs import needs_of
 from captf_controllers.jobs.policy import restrict
 from captf_controllers.jobs.views import active_job, list_jobs
@@ -59,7 +60,7 @@ def run_preflight_checks(scope: Scope) -> Outcome | None:
     scope.preflight.paused = scope.paused
     if scope.deleting:
         if not owners.has_reference and _check_nothing_to_destroy(scope):
-            clean_up_claims(scope.client, scope.owner, "no-state", needs_of(scope))
+            release_claims(scope.client, scope.owner, needs_of(scope))
             why = ": the object has no owner and nothing to destroy"
             return _remove_finalizer(scope, reasons.EVENT_FINALIZER_REMOVED, why)
     elif owners.gate is not None and not (owners.owner_gone and was_reconciled(scope)):

@@ -72,6 +72,10 @@ def claims(case: Case) -> list[Object]:
     return case.harness.reader.list(IP_ADDRESS_CLAIM, TEAM)
 
 
+def claim_owners(case: Case) -> list[str]:
+    return [labels_of(claim)[labels.OWNER_UID] for claim in claims(case)]
+
+
 def delete_claim(ipam: Allocator) -> None:
     ipam.client.delete(IP_ADDRESS_CLAIM, CLAIM, TEAM, propagation_policy="Background")
 
@@ -178,10 +182,70 @@ def test_held_and_abandoned_machine_keeps_its_address_from_a_namesake(case: Case
 
     start_apply(case, ipam)
     assert case.jobs() == []
-    assert "was kept for an earlier machine" in case.message(DEPENDENCIES)
+    assert "belongs to an earlier machine" in case.message(DEPENDENCIES)
     case.delete()
     settle(case, ipam)
     assert (case.released, ipam.allocated()) == (True, RESERVED)
+
+
+def remove_finalizer_by_hand(case: Case, ipam: Allocator) -> None:
+    case.delete(keep=False)
+    case.patch({"metadata": {"finalizers": None}})
+    case.remove_secrets([*case.states(), *case.backups()])
+    case.remove_inputs()
+    settle(case, ipam)
+
+
+def test_namesake_uses_a_leftover_claim_only_if_a_user_hands_it_over(case: Case, ipam: Allocator) -> None:
+    provision(case, ipam)
+    remove_finalizer_by_hand(case, ipam)
+    start_apply(case, ipam)
+    assert case.jobs() == []
+    assert f"remove the claim's label {labels.OWNER_UID}" in case.message(DEPENDENCIES)
+
+    ipam.client.patch(IP_ADDRESS_CLAIM, CLAIM, {"metadata": {"labels": {labels.OWNER_UID: None}}}, TEAM)
+    case.settle()
+    assert passed(case, "apply") == [FIRST]
+    assert claim_owners(case) == [case.uid]
+
+
+def test_namesake_that_created_nothing_does_not_release_a_leftover_claim(case: Case, ipam: Allocator) -> None:
+    provision(case, ipam)
+    remove_finalizer_by_hand(case, ipam)
+    case.add(addressesFromPools=[*POOLS, pool_ref("missing")])
+    case.settle()
+    case.delete()
+    settle(case, ipam)
+    assert (case.released, ipam.allocated()) == (True, RESERVED)
+
+
+def test_namesake_of_a_destroyed_machine_waits_for_the_release_and_claims_again(
+    case: Case, ipam: Allocator
+) -> None:
+    provision(case, ipam)
+    case.delete(keep=False)
+    case.settle()
+    case.end()
+    case.settle()
+    case.harness.step()
+    case.add(addressesFromPools=POOLS)
+    case.settle()
+    assert case.jobs() == []
+    assert case.message(DEPENDENCIES).startswith(f"Waiting for the deletion of IPAddressClaim {CLAIM}")
+    ipam.addresses = ["10.0.0.11"]
+    settle(case, ipam)
+    assert passed(case, "apply") == [FIRST | {"address": "10.0.0.11"}]
+
+
+def test_adopted_state_without_inputs_keeps_its_address(case: Case, ipam: Allocator) -> None:
+    provision(case, ipam)
+    case.spec(deletionPolicy="Retain")
+    case.delete(keep=False)
+    settle(case, ipam)
+    case.remove_inputs()
+    case.add(addressesFromPools=POOLS, adoptRetainedState=True)
+    settle(case, ipam)
+    assert case.status_and_reason(DEPENDENCIES) == "True/DependenciesReady"
 
 
 @pytest.mark.parametrize("pools", [POOLS, [], [pool_ref("other"), *POOLS]], ids=["same", "none", "other"])
@@ -194,11 +258,11 @@ def test_adoption_takes_back_the_retained_address(case: Case, ipam: Allocator, p
     start_apply(case, ipam)  # This machine does not adopt, so its deletion leaves the claim unchanged.
     case.delete(keep=False)
     settle(case, ipam)
-    assert [labels_of(claim)[labels.RETAINED_FROM_UID] for claim in claims(case)] == [uid]
+    assert claim_owners(case) == [uid]
 
     case.add(addressesFromPools=pools, adoptRetainedState=True)
     settle(case, ipam)
-    assert [labels_of(claim).get(labels.RETAINED_FROM_UID) for claim in claims(case)] == [None]
+    assert claim_owners(case) == [case.uid]
     assert case.status_and_reason(DEPENDENCIES) == "True/DependenciesReady"
     assert ipam.allocated() == RESERVED
     destroy(case, ipam)
@@ -211,7 +275,6 @@ def test_externally_managed_machine_keeps_its_address(case: Case, ipam: Allocato
     case.delete()
     settle(case, ipam)
     assert (case.released, ipam.allocated()) == (True, RESERVED)
-    assert labels_of(claims(case)[0])[labels.RETAINED_FROM_UID] == case.uid
 
 
 def test_claim_of_another_pool_is_neither_used_nor_released(case: Case, ipam: Allocator) -> None:
@@ -238,6 +301,19 @@ def test_restore_keeps_the_address(case: Case, ipam: Allocator, tool: Tool, secr
     assert ipam.allocated() == RESERVED
     assert [is_deleting(claim) for claim in claims(case)] == [False]
     assert "IPAddress" not in case.status_and_reason(DEPENDENCIES)
+
+
+def test_restored_machine_releases_its_address(case: Case, ipam: Allocator) -> None:
+    provision(case, ipam)
+    backup = take_backup(case.harness)
+    lose_namespace(case.harness)
+    restore_backup(case.harness, backup, RestoreOptions(Tool.VELERO))
+    settle(case, ipam)
+    while case.unfinished_jobs():
+        case.end()
+        case.settle()
+    destroy(case, ipam)
+    assert ipam.allocated() == {}
 
 
 def test_lost_claim_is_reported_and_not_replaced(case: Case, ipam: Allocator) -> None:
@@ -332,7 +408,7 @@ def test_missing_crd_or_permission_is_reported_and_does_not_block_the_deletion(
     assert case.released
 
 
-def test_rejected_release_is_reported_and_retried(case: Case, ipam: Allocator) -> None:
+def test_rejected_release_is_retried(case: Case, ipam: Allocator) -> None:
     provision(case, ipam)
     fail_claim_requests(case, 403)
     case.delete()
