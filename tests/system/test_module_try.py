@@ -105,6 +105,13 @@ def test_write_to_the_module_directory_fails_the_trial(tmp_path: Path) -> None:
     assert (done.exit_code, "The cluster was destroyed" in done.stdout) == (1, True)
 
 
+@pytest.mark.slow
+def test_machine_that_needs_an_address_suggests_the_option(tmp_path: Path) -> None:
+    module = shutil.copytree(MODULES / "machine", tmp_path / "machine")
+    write_files(module, {"z.tf": 'resource "terraform_data" "nic" { input = var.captf_addresses[0] }'})
+    assert "specify --address" in captf_module(f"try {module} --no-check").stderr
+
+
 def test_no_check_skips_the_check(tmp_path: Path) -> None:
     module = shutil.copytree(MODULES / "machine", tmp_path / "machine")
     write_files(module, {"z.tf": 'variable "machine_name" {}\nvariable "size" {}'})

@@ -182,8 +182,12 @@ class Trial:
         _print(f"\nCAPTF publishes these values for the {role}", bold=True)
         _print(yaml.safe_dump(_published(obj), sort_keys=False).rstrip())
         if not _is_ready(obj):
-            _print(_failure_message(obj))
-            raise AuthoringError(f"The {role} did not become Ready.")
+            failure = _failure_message(obj)
+            _print(failure)
+            # Terraform's error does not name the list.
+            lacks_address = role == "machine" and not addresses and "Invalid index" in failure
+            hint = f" If it reads {ADDRESSES_INPUT}, specify --address." if lacks_address else ""
+            raise AuthoringError(f"The {role} did not become Ready.{hint}")
         if written := sorted({name for name, _ in _file_versions(module) - files_before}):
             raise AuthoringError(
                 f"The {role} module wrote {written[0]} below path.module, which is read-only in a real Job. "
