@@ -3,13 +3,12 @@
 # Build the runner as a static executable. Debian's interpreter is used because StaticX can link it statically.
 FROM debian:bookworm-slim AS runner
 RUN apt-get update \
- && apt-get install --yes --no-install-recommends binutils ca-certificates libc-bin libpython3.11 patchelf python3 python3-venv \
+ && apt-get install --yes --no-install-recommends \
+    binutils ca-certificates gcc libc-bin libc6-dev libpython3.11 patchelf python3 python3-venv scons \
  && rm -rf /var/lib/apt/lists/*
-# StaticX has a wheel only for amd64. Elsewhere pip compiles it.
-RUN [ "$(uname -m)" = x86_64 ] || { apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev scons; }
 WORKDIR /source
 # Copy only the runner's sources, so that other changes do not invalidate this layer.
-COPY hack/__init__.py hack/runner.py hack/runner-build-requirements.txt hack/runner-requirements.txt hack/
+COPY hack/__init__.py hack/runner.py hack/runner_signals.c hack/runner-build-requirements.txt hack/runner-requirements.txt hack/
 COPY src/captf_controllers/__init__.py src/captf_controllers/
 COPY src/captf_controllers/runner src/captf_controllers/runner
 RUN python3 -m hack.runner --output /runner

@@ -2,7 +2,7 @@
 
 PyInstaller bundles the runner with an interpreter, and StaticX removes the dependency on the image's libc. StaticX
 rejects libraries that have a RUNPATH. This rules out most self-built interpreters, but Debian's and Ubuntu's work.
-The build also needs `patchelf`. When it runs as root on such a system, it installs the missing packages.
+The build also needs `patchelf`, `gcc` and `scons`. As root on such a system, it installs the missing packages.
 
     python3 -m hack.runner [--python /usr/bin/python3] [--output dist/captf-runner]
 """
@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import platform
 import shutil
 import subprocess
 import sys
@@ -21,11 +20,12 @@ from pathlib import Path
 REPOSITORY = Path(__file__).parents[1]
 # The locked requirements, in the order of their installation.
 REQUIREMENTS = [Path(__file__).with_name(f"{name}-requirements.txt") for name in ("runner-build", "runner")]
+SIGNALS = Path(__file__).with_name("runner_signals.c")
 ENTRY = REPOSITORY / "src" / "captf_controllers" / "runner" / "__main__.py"
 
 # The Debian package of each build tool.
 TOOLS = {"patchelf": "patchelf", "objcopy": "binutils", "readelf": "binutils", "ldd": "libc-bin"}
-# StaticX has a wheel only for amd64. Elsewhere pip compiles it with these tools, and links it with the static libc.
+# The tools with which pip compiles StaticX. Its wheel lacks `SIGNALS`, and exists only for amd64.
 COMPILERS = {"gcc": ("gcc", "libc6-dev"), "scons": ("scons",)}
 
 # Parts of the standard library that hooks or guarded imports would pull in and the runner never uses.
@@ -71,8 +71,7 @@ def ensure_tools(python: str) -> None:
         BuildError: A tool is missing and cannot be installed, or the interpreter is too old.
     """
     packages = {package for tool, package in TOOLS.items() if shutil.which(tool) is None}
-    if platform.machine() != "x86_64":
-        packages.update(*(needed for tool, needed in COMPILERS.items() if shutil.which(tool) is None))
+    packages.update(*(needed for tool, needed in COMPILERS.items() if shutil.which(tool) is None))
     if shutil.which(python) is None:
         packages.add("python3")
     if shutil.which(python) is None or not _succeeds([python, "-c", "import ensurepip, venv"]):
@@ -91,14 +90,9 @@ def build(python: str, work: Path, output: Path) -> None:
     """Bundle the runner and link it statically. `output` is replaced only if the build succeeds."""
     environment = work / "venv"
     stamp = environment / ".installed"
-    if not stamp.exists() or stamp.stat().st_mtime < max(path.stat().st_mtime for path in REQUIREMENTS):
-        shutil.rmtree(environment, ignore_errors=True)
-        subprocess.run([python, "-m", "venv", str(environment)], check=True)
-        pip = [str(environment / "bin" / "python"), "-m", "pip", "--quiet", "--disable-pip-version-check"]
-        # An isolated build would download the newest setuptools, without checking its hash.
-        install = [*pip, "install", "--require-hashes", "--no-build-isolation"]
-        for path in REQUIREMENTS:
-            subprocess.run([*install, "-r", str(path)], check=True)
+    changed = max(path.stat().st_mtime for path in (*REQUIREMENTS, SIGNALS))
+    if not stamp.exists() or stamp.stat().st_mtime < changed:
+        _install_packagers(python, environment)
         stamp.touch()
     packed = work / "packed"
     freeze = [
@@ -126,6 +120,24 @@ def build(python: str, work: Path, output: Path) -> None:
     output.parent.mkdir(parents=True, exist_ok=True)
     static.chmod(0o755)
     shutil.move(static, output)
+
+
+def _install_packagers(python: str, environment: Path) -> None:
+    """Create a virtual environment with PyInstaller, and with a StaticX whose bootloader includes `SIGNALS`."""
+    shutil.rmtree(environment, ignore_errors=True)
+    subprocess.run([python, "-m", "venv", str(environment)], check=True)
+    signals = environment / "signals.o"
+    subprocess.run(["gcc", "-Wall", "-Werror", "-c", str(SIGNALS), "-o", str(signals)], check=True)
+    compiler = environment / "bootloader-cc"
+    compiler.write_text('#!/bin/sh\nexec gcc -Xlinker "${0%/*}/signals.o" "$@"\n')
+    compiler.chmod(0o755)
+    variables = {**os.environ, "BOOTLOADER_CC": str(compiler)}
+    pip = [str(environment / "bin" / "python"), "-m", "pip", "--quiet", "--disable-pip-version-check"]
+    # An isolated build would download the newest setuptools, without checking its hash. A cached wheel may have been
+    # built without `SIGNALS`.
+    options = ["--require-hashes", "--no-build-isolation", "--no-binary=staticx", "--no-cache-dir"]
+    for path in REQUIREMENTS:
+        subprocess.run([*pip, "install", *options, "-r", str(path)], check=True, env=variables)
 
 
 def _succeeds(command: Sequence[str]) -> bool:

@@ -40,7 +40,7 @@ jobs:
       - name: Install promtool, a registry and the runner's build tools
         run: |
           sudo apt-get update
-          sudo apt-get install --yes --no-install-recommends prometheus docker-registry patchelf binutils python3-venv
+          sudo apt-get install --yes --no-install-recommends prometheus docker-registry patchelf binutils scons python3-venv
       - run: make runner run test PYTHON=python
       - run: .venv/bin/python -m hack.compat.behaviour
 

@@ -7,21 +7,24 @@ skipping where it is missing.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import json
 import os
 import shutil
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NoReturn
 
 import pytest
+from hack.sidecar_api import BACKEND_FLAGS, NAMESPACE, api_access
 from tests.support.fake_runtime import FakeImage
 from tests.system.module_image import EXAMPLES, REPOSITORY, contract_inputs, render
 
+from captf_runtime.objects import LEASE
+from captf_runtime.testing.fake import FakeApiServer
 from captf_runtime.testing.programs import require
 from captf_runtime.testing.waiting import eventually
 
@@ -47,34 +50,51 @@ class Tree:
     """The root directory of a module image that has no operating system files."""
 
     root: Path
+    server: FakeApiServer
+    environ: dict[str, str]
 
     @property
     def result(self) -> dict[str, Any]:
         document: dict[str, Any] = json.loads((self.root / "tmp" / "result").read_bytes())
         return document
 
-    def start(self, *arguments: str) -> subprocess.Popen[str]:
+    @contextlib.contextmanager
+    def container(self, command: str, op: str) -> Iterator[subprocess.Popen[str]]:
         """Start the runner as an unprivileged PID 1 with this tree as its root directory."""
-        command = 'mount -t proc proc "$0/proc" && exec chroot --userspec=65532:65532 "$0" "$@"'
-        return subprocess.Popen(
-            [
-                *("unshare", "--mount", "--pid", "--fork", "sh", "-c", command, str(self.root)),
-                *("/captf/bin/runner", "--log-format=text", *arguments),
-            ],
-            env={"PATH": os.environ["PATH"], "TMPDIR": "/tmp", "HOME": "/captf/work", "TF_INPUT": "0"},
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-        )
+        script = 'mount -t proc proc "$0/proc" && exec chroot --userspec=65532:65532 "$0" "$@"'
+        arguments = [
+            *("unshare", "--mount", "--pid", "--fork", "sh", "-c", script, str(self.root)),
+            *("/captf/bin/runner", command, f"--op={op}", "--result=/tmp/result", *BACKEND_FLAGS),
+        ]
+        with subprocess.Popen(arguments, env=self.environ, text=True, start_new_session=True) as process:
+            try:
+                yield process
+            finally:
+                if process.poll() is None:
+                    os.killpg(process.pid, signal.SIGKILL)
 
-    def run(self, *arguments: str) -> tuple[int, str, str]:
-        process = self.start(*arguments)
-        stdout, stderr = process.communicate(timeout=180)
-        return process.returncode, stdout, stderr
+    def run(self, op: str) -> int:
+        """Run both containers of a Job, and return the exit status of the module's container."""
+        (self.root / "tmp" / "sidecar.json").unlink(missing_ok=True)
+        with self.container("sidecar", op) as sidecar, self.container("run", op) as module:
+            module.wait(180)
+            assert stop(sidecar) == 0
+        shutil.rmtree(self.root / "captf" / "work" / ".terraform")
+        return module.returncode
+
+
+def children_of(pid: int) -> list[int]:
+    return list(map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split()))
+
+
+def stop(container: subprocess.Popen[str]) -> int:
+    """Send one SIGTERM to PID 1, as the kubelet does, and return the exit status."""
+    os.kill(children_of(container.pid)[0], signal.SIGTERM)
+    return container.wait(60)
 
 
 @pytest.fixture
-def tree(tmp_path: Path, runner: Path) -> Tree:
+def tree(tmp_path: Path, runner: Path) -> Iterator[Tree]:
     if os.geteuid() != 0:
         unavailable("changing the root directory needs root")
     if subprocess.run(["unshare", "--mount", "--pid", "true"], check=False, capture_output=True).returncode:
@@ -86,65 +106,52 @@ def tree(tmp_path: Path, runner: Path) -> Tree:
     shutil.copy(terraform, tmp_path / "captf" / "runtime")
     shutil.copy(EXAMPLES / "cluster" / "main.tf", tmp_path / "captf" / "module")
     values = contract_inputs("cluster")
-    main = render("cluster", values, {"local": {"path": "/tmp/state"}})
+    main = render("cluster", values, {"kubernetes": {}})
     (tmp_path / "captf" / "config" / "main.tf.json").write_text(json.dumps(main))
     (tmp_path / "captf" / "config" / "terraform.tfvars.json").write_text(json.dumps(values))
     tmp_path.chmod(0o755)
     for name in ("captf/work", "tmp"):
         os.chown(tmp_path / name, 65532, 65532)
-    return Tree(tmp_path)
+    with FakeApiServer(tls=True) as server:
+        environ = api_access(server, tmp_path) | {
+            "CAPTF_SERVICE_ACCOUNT_DIR": "/",
+            "CAPTF_SIDECAR": "/tmp/sidecar.json",
+            "CHECKPOINT_DISABLE": "1",
+            "PATH": os.environ["PATH"],
+            "TMPDIR": "/tmp",
+        }
+        yield Tree(tmp_path, server, environ)
 
 
 def test_frozen_runner_works_in_an_empty_image(tree: Tree) -> None:
     for op in ("apply", "refresh", "drift", "destroy"):
-        exit, _, stderr = tree.run("run", f"--op={op}", "--result=/tmp/result")
-        assert (exit, tree.result["error"]) == (0, None), stderr
+        assert (tree.run(op), tree.result["error"]) == (0, None)
     assert tree.result["changes"] == {"add": 0, "change": 0, "destroy": 1}
-    left = sorted(path.name for path in (tree.root / "tmp").iterdir() if not path.name.startswith("state"))
-    assert left == ["result"], "the unpacked files must be removed"
+    left = sorted(path.name for path in (tree.root / "tmp").iterdir())
+    assert left == ["result", "sidecar.json"], "the unpacked files must be removed"
 
 
 def test_runner_as_pid_1_forwards_a_signal_once(tree: Tree) -> None:
-    state = tree.root / "tmp" / "state"
-    assert tree.run("run", "--op=apply", "--result=/tmp/result")[0] == 0
-    # The runtime waits for the state lock, so the signal arrives during a step. It waits only if the lock has
-    # holder information.
-    (tree.root / "tmp" / ".state.lock.info").write_text(json.dumps({"ID": "1", "Who": "the test"}))
-    with state.open("r+b") as file:
-        fcntl.lockf(file, fcntl.LOCK_EX)
-        process = tree.start("run", "--op=destroy", "--result=/tmp/result", "--lock-timeout=60s")
-        assert process.stderr is not None
-        for line in process.stderr:
-            if 'step started step="plan"' in line:
-                break
-        eventually(lambda: waits_for(process.pid, state), timeout=120)
-        os.kill(child_of(process.pid), signal.SIGTERM)
-        _, stderr = process.communicate(timeout=60)
-        fcntl.lockf(file, fcntl.LOCK_UN)
-    assert tree.result["error"]["kind"] == "interrupted", stderr
-    assert tree.result["steps"][-1] == {"name": "plan", "exit": 1, "seconds": pytest.approx(0, abs=50)}
+    assert tree.run("apply") == 0
+    # The runtime waits for the state lock, so the signal arrives during a step.
+    (lock,) = tree.server.objects.items(LEASE, NAMESPACE)
+    tree.server.objects.put(LEASE, lock | {"spec": {"holderIdentity": "of-the-test"}})
+    tree.server.requests.clear()
+    (tree.root / "tmp" / "sidecar.json").unlink()
+    with tree.container("sidecar", "destroy"), tree.container("run", "destroy") as module:
+        eventually(lambda: tree.server.requests.select(resource="leases"), timeout=120)
+        stop(module)
+    assert (tree.result["error"]["kind"], tree.result["error"]["step"]) == ("interrupted", "plan")
 
 
-def child_of(pid: int) -> int:
-    return int(Path(f"/proc/{pid}/task/{pid}/children").read_text().split()[0])
-
-
-def descendants(pid: int) -> list[int]:
-    found = []
-    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        for task in Path(f"/proc/{pid}/task").iterdir():
-            for child in map(int, (task / "children").read_text().split()):
-                found += [child, *descendants(child)]
-    return found
-
-
-def waits_for(pid: int, state: Path) -> bool:
-    """Return whether a descendant process has the state file open, which it does while it waits for the lock."""
-    found = []
-    for process in descendants(pid):
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            found += [entry.stat() for entry in Path(f"/proc/{process}/fd").iterdir()]
-    return any((entry.st_dev, entry.st_ino) == (state.stat().st_dev, state.stat().st_ino) for entry in found)
+@pytest.mark.parametrize("command", ["sidecar", "run"])
+@pytest.mark.parametrize("unpacking", ["staticx-*", "_MEI*"], ids=["StaticX", "PyInstaller"])
+def test_sigterm_stops_pid_1_while_it_unpacks_itself(tree: Tree, command: str, unpacking: str) -> None:
+    with tree.container(command, "apply") as container:
+        # A pause between the checks could miss the whole phase.
+        while not any((tree.root / "tmp").glob(unpacking)):
+            assert container.poll() is None
+        stop(container)
 
 
 def test_copy_fits_the_memory_limit_of_the_init_container(tmp_path: Path, runner: Path) -> None:
@@ -166,9 +173,15 @@ def test_copy_fits_the_memory_limit_of_the_init_container(tmp_path: Path, runner
 
 def test_runtime_environment_has_no_bootstrap_variables(tmp_path: Path, runner: Path) -> None:
     image = FakeImage(tmp_path)
-    arguments = [str(runner), *image.arguments("refresh")[3:]]
-    environ = {**image.environ, "LD_LIBRARY_PATH": "/mine", "A": "1"}
-    subprocess.run(arguments, env=environ, check=True, capture_output=True)
+    image.runner = [str(runner)]
+    image.environ |= {"LD_LIBRARY_PATH": "/mine", "A": "1"}
+    assert image.run("refresh").exit == 0
     seen = image.environment_of("init")
-    assert set(seen) - {"PWD", "SHLVL", "_", "OLDPWD"} == {*environ, "HOME", "TF_DATA_DIR", "TMPDIR"}
+    assert set(seen) - {"PWD", "SHLVL", "_", "OLDPWD"} == {
+        *image.environ,
+        "PYTHONPATH",
+        "HOME",
+        "TF_DATA_DIR",
+        "TMPDIR",
+    }
     assert seen["LD_LIBRARY_PATH"] == "/mine"

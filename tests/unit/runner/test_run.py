@@ -402,16 +402,15 @@ class TestInterruption:
             signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
             os.kill(os.getpid(), signal.SIGTERM)  # stays pending, also for the program that starts next
 
-        with image.api_server():
-            image.start_sidecar("apply")
-            process = subprocess.run(
-                image.arguments("apply"),
-                env={**image.environ, "PYTHONPATH": str(SOURCE)},
-                preexec_fn=signalled,
-                check=False,
-                capture_output=True,
-                text=True,
-            )
+        image.environ["CAPTF_SIDECAR"] = str(image.directory / "not-started")
+        process = subprocess.run(
+            image.arguments("apply"),
+            env={**image.environ, "PYTHONPATH": str(SOURCE)},
+            preexec_fn=signalled,
+            check=False,
+            capture_output=True,
+            text=True,
+        )
         ran = image.ran(process.returncode, process.stdout, process.stderr)
         assert (ran.exit, ran.error["kind"], ran.error["step"]) == (1, "interrupted", "init")
         assert (ran.steps, ran.calls) == ([("init", 1)], [])

@@ -6,7 +6,7 @@ import base64
 import http.client
 import json
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass
 from http import HTTPStatus
 from pathlib import Path
@@ -37,8 +37,10 @@ class Sidecar:
     lock_id: str
 
     @classmethod
-    def of(cls, environ: Mapping[str, str], wait: float = 0.0) -> Sidecar:
-        """Return the pod's sidecar. Raise `ApiError` if it does not listen within `wait` seconds."""
+    def of(
+        cls, environ: Mapping[str, str], wait: float = 0.0, stopped: Callable[[], bool] = lambda: False
+    ) -> Sidecar:
+        """Return the pod's sidecar. Raise `ApiError` if `wait` seconds pass or the run is `stopped` first."""
         if not (path := environ.get(VARIABLE)):
             raise ApiError(
                 f"{VARIABLE} is not set, so the Job has no sidecar: --runner-image is newer than the manager"
@@ -48,7 +50,7 @@ class Sidecar:
             try:
                 return cls(**json.loads(Path(path).read_bytes()))
             except OSError:
-                if time.monotonic() >= deadline:
+                if stopped() or time.monotonic() >= deadline:
                     raise ApiError("the sidecar has not started: check the log of container runner") from None
             time.sleep(_POLL_SECONDS)
 

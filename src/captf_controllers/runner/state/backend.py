@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from captf_controllers.runner.backoff import retry
-from captf_controllers.runner.report.document import Failure
+from captf_controllers.runner.report.document import Failure, Step
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.runner.state.state_upload import STATE_TIMEOUT, StateUploader
@@ -45,8 +45,11 @@ class Backend:
         self.runtime, self.settings, self.log = runtime, runtime.settings, runtime.log
         self._root = runtime.workspace.root
         try:
-            self._sidecar = Sidecar.of(environ, _SIDECAR_START_SECONDS)
+            self._sidecar = Sidecar.of(environ, _SIDECAR_START_SECONDS, lambda: bool(runtime.interruption))
         except ApiError as error:
+            if runtime.interruption:
+                runtime.steps.append(Step("init", 1, 0.0))
+                raise Failure("interrupted", "init", "the run was interrupted before init started") from None
             raise PrepareError(str(error)) from None
         runtime.redactor.add(self._sidecar.password)
         self._errored = self._root / "errored.tfstate"
