@@ -13,6 +13,8 @@ ANNOTATION_ONLY: Final = "AnnotationOnly"
 RESOURCES_MISSING: Final = "ResourcesMissing"
 WOULD_FORGET: Final = "WouldForget"
 PREVENT_DESTROY: Final = "PreventDestroy"
+PROTECTED: Final = "DeletionProtection"
+INIT_FAILED: Final = "InitFailed"
 
 # Deleting, in addition to the reasons of blockers and side effects
 #: Retain would lose the state with the terminating namespace.

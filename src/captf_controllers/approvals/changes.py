@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Literal
 
 import msgspec
 
@@ -36,7 +35,7 @@ class PhaseTransition:
 
     plan: PlanView
     phase: PlanPhase
-    event: Literal["", reasons.EVENT_PLAN_APPROVED, "PlanChanged", reasons.EVENT_PLAN_SUPERSEDED] = ""
+    event: str = ""
     warning: bool = False
     note: str = ""
 

@@ -14,7 +14,7 @@ import click
 
 from captf_controllers import __version__
 from captf_controllers.cli.module_commands import FILE, FOLDER, module
-from captf_controllers.cli.target import Target, parse_plan_or_target, parse_target
+from captf_controllers.cli.target import Target, parse_addresses, parse_plan_or_target, parse_target
 from captf_controllers.manager.durations import DURATION
 
 if TYPE_CHECKING:
@@ -112,6 +112,9 @@ def why(connection: Connection, target: Target, output: str) -> None:
 
     This command changes nothing. Its exit status is 0 even if the object has a problem. In a script, check the field
     "healthy" of the JSON output.
+
+    Without permission to read Secrets, the command relies on the conditions. The time of the next attempt does not
+    account for a correction or a retry request that the manager has not processed yet.
     """
     from captf_controllers.cli.diagnosis import as_json, as_text
     from captf_controllers.cli.inspection import Inspection
@@ -343,9 +346,23 @@ def tour(**options: Any) -> None:
     sys.exit(run_tour(**options))
 
 
+wait_for_restore = click.option(
+    "--wait/--no-wait", default=True, show_default=True, help="Wait for the restore Job and print its result."
+)
+ADDRESSES = (
+    NAMESPACE,
+    click.argument(
+        "selected",
+        nargs=-1,
+        metavar="KIND NAME ADDRESS...",
+        callback=lambda _context, _parameter, words: parse_addresses(words),
+    ),
+)
+
+
 @main.group("state")
 def state() -> None:
-    """Inspect the Terraform state of an object, restore a backup, or import a state file."""
+    """Inspect or edit the Terraform state of an object, restore a backup, or import a state file."""
 
 
 @command(state, "list", short_help="List the addresses of the resources in the state.")
@@ -387,9 +404,7 @@ def backups(connection: Connection, target: Target, output: str) -> None:
     required=True,
     help="Serial of the backup, as listed by captf state backups.",
 )
-@click.option(
-    "--wait/--no-wait", default=True, show_default=True, help="Wait for the restore Job and print its result."
-)
+@wait_for_restore
 @timeout
 @yes
 def restore(connection: Connection, target: Target, serial: int, **flags: Any) -> None:
@@ -398,7 +413,7 @@ def restore(connection: Connection, target: Target, serial: int, **flags: Any) -
     The command shows which resources the restore adds to the state or removes from it, asks for confirmation, sets the
     annotation captf.io/restore-state, and waits for the restore Job. The exit status is 1 if the restore fails.
     """
-    from captf_controllers.cli.state_commands import restore as restore_state
+    from captf_controllers.cli.state_restore import restore as restore_state
     from captf_controllers.cli.watching import ConfirmOptions
 
     restore_state(connection, target, serial, ConfirmOptions(**flags))
@@ -420,9 +435,7 @@ def restore(connection: Connection, target: Target, serial: int, **flags: Any) -
     metavar="module.NAME",
     help="Put the resources into this module call. Use module.this if the image has a wrapper from captf module init.",
 )
-@click.option(
-    "--wait/--no-wait", default=True, show_default=True, help="Wait for the restore Job and print its result."
-)
+@wait_for_restore
 @timeout
 @yes
 def push(
@@ -432,11 +445,61 @@ def push(
 
     Create the object paused, or it creates all resources again. The next apply waits for approval if it would change or
     destroy a resource. Deleting the object before that apply destroys nothing.
+
+    An edited copy from captf state pull keeps the outputs. After a failed destroy, push such a copy to change an
+    attribute, such as a deletion protection. The destroy then continues.
     """
-    from captf_controllers.cli.state_commands import push as push_state
+    from captf_controllers.cli.state_edits import push as push_state
     from captf_controllers.cli.watching import ConfirmOptions
 
     push_state(connection, target, file, from_module, to_module, ConfirmOptions(**flags))
+
+
+@command(state, "pull", short_help="Print the state as JSON.")
+def pull(connection: Connection, target: Target) -> None:
+    """Print the state of an object, as terraform state pull does. The output contains secrets.
+
+    The command reads up to 128 MiB, so it also works for a state that is too large for the controller.
+    """
+    from captf_controllers.cli import state_edits
+
+    state_edits.pull(connection, target)
+
+
+@command(state, "rm", about=ADDRESSES, short_help="Stop tracking resources without destroying them.")
+@wait_for_restore
+@timeout
+@yes
+def remove(connection: Connection, selected: tuple[Target, Sequence[str]], **flags: Any) -> None:
+    """Remove resources from the state. They keep running untracked, and a failed destroy continues at once.
+
+    An ADDRESS is an instance from captf state list, or a whole resource or module, as in terraform state rm.
+
+    The command shows what it removes, asks for confirmation, and backs up the state. A restore Job stores the result,
+    and the event ResourcesForgotten names the resources. Nothing changes if an address matches nothing, a Job is
+    running, or the state changes in the meantime.
+    """
+    from captf_controllers.cli import state_edits
+    from captf_controllers.cli.watching import ConfirmOptions
+
+    state_edits.remove(connection, *selected, ConfirmOptions(**flags))
+
+
+@command(state, "taint", about=ADDRESSES, short_help="Replace resources of a cluster or pool.")
+@wait_for_restore
+@timeout
+@yes
+def taint(connection: Connection, selected: tuple[Target, Sequence[str]], **flags: Any) -> None:
+    """Mark resource instances as tainted, and start an apply that replaces them.
+
+    An ADDRESS is an instance from captf state list. The command asks for confirmation and backs up the state. The apply
+    of a cluster waits for approval; until then, restoring the backup undoes the taint. The apply of a pool does not
+    wait, and drains no Node. A machine is applied only once: replace its Machine instead.
+    """
+    from captf_controllers.cli import state_edits
+    from captf_controllers.cli.watching import ConfirmOptions
+
+    state_edits.taint(connection, *selected, ConfirmOptions(**flags))
 
 
 if __name__ == "__main__":

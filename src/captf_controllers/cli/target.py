@@ -61,6 +61,14 @@ def parse_plan_or_target(arguments: Sequence[str]) -> Target | str:
     raise click.UsageError("specify exactly one plan as PLAN, or one object as KIND NAME or KIND/NAME")
 
 
+def parse_addresses(arguments: Sequence[str]) -> tuple[Target, Sequence[str]]:
+    """Parse an object as `parse_target` does, followed by at least one resource address."""
+    length = 1 if arguments and "/" in arguments[0] else 2
+    if len(arguments) <= length:
+        raise click.UsageError("specify an object and at least one address from captf state list")
+    return parse_target(arguments[:length]), arguments[length:]
+
+
 def parse_target(arguments: Sequence[str]) -> Target:
     """Parse ``KIND NAME`` or ``KIND/NAME``.
 

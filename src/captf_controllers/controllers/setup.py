@@ -292,11 +292,13 @@ def emptied_namespace_controller(env: Environment, caches: Caches) -> Controller
     )
 
 
-def copy_controller(env: Environment, caches: Caches, versions: VersionInformers) -> Controller:
+def copy_controller(
+    env: Environment, caches: Caches, versions: VersionInformers, workloads: Sequence[Controller]
+) -> Controller:
     """Build the controller that updates the copy of a Secret or ConfigMap as soon as its original changes.
 
-    Otherwise a prune shortly after a rotation would leave the destroy with a revoked key. Call this after
-    `versions.register`.
+    Otherwise a prune shortly after a rotation would leave the destroy with a revoked key. The change also enqueues the
+    failing objects of the namespace. Call this after `versions.register`.
     """
 
     def update(ctx: Context, request: Request) -> Result | None:
@@ -316,6 +318,9 @@ def copy_controller(env: Environment, caches: Caches, versions: VersionInformers
         copy = names.reference_copy(kind.kind, header.name)
         if watches.is_change(event) and versions.lookup(Read(True, SECRET, header.namespace, copy)):
             controller.enqueue(Request(header.namespace, copy))
+            for workload in workloads:
+                for request in watches.DependencyIndex(caches.main, workload.kind).failing(header.namespace):
+                    workload.enqueue(request)
 
     controller = caches.controller(
         NAMESPACE, "reference-copy", reconciler=update, predicates=[lambda event: False]
@@ -376,6 +381,8 @@ def source_watches(
             dependents = watches.DependencyIndex(caches.main, controller.kind)
             for request in dependents.by_identity({"metadata": {"name": identity}}):
                 controller.enqueue(request, priority=LOW)  # The whole fleet may use this identity.
+            for request in dependents.failing():
+                controller.enqueue(request, priority=LOW)
 
     built = SourceWatches(client, wake, env.clock)
     caches.main.informer(TERRAFORM_CLUSTER_IDENTITY).add_handler(built, name="identity-sources")

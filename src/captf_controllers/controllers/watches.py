@@ -47,6 +47,8 @@ class DependencyIndex:
         """Yield one index value for each dependency of a Terraform object."""
         namespace, spec, cluster = namespace_of(obj), mapping_at(obj, "spec"), _cluster_of(obj)
         yield f"cluster {cluster}"
+        if mapping_at(obj, "status").get("failures"):
+            yield from ("failing ", f"failing {namespace}")
         if identity := _identity(obj, "spec"):
             yield f"identity {identity}"
         elif self._kind != TERRAFORM_CLUSTER:
@@ -81,6 +83,13 @@ class DependencyIndex:
         return [
             Request(one.namespace, one.name) for one in self._cache.headers(self._kind, name_of(namespace))
         ]
+
+    def failing(self, namespace: str = "") -> list[Request]:
+        """Return the objects with a failed Job, whose backoff a new key may end, in one or all namespaces.
+
+        Their spec does not show which key they use, because most Jobs run with the applied identity.
+        """
+        return self._lookup(f"failing {namespace}")
 
     def by_identity(self, identity: Object) -> Iterator[Request]:
         """Yield the objects that refer to an identity or may inherit it."""

@@ -21,6 +21,7 @@ from captf_controllers.inputs.gate import Gate
 from captf_controllers.ledger.exports import applied_exports, applied_exports_hash
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.state.outputs import read_domain_names, read_exports
+from captf_controllers.state.parsing import PUSHED
 from captf_controllers.state.reader import StateCache, read_state
 from captf_controllers.state.shapes import ContractError
 from captf_runtime.client.verbs import Verbs
@@ -61,7 +62,7 @@ def read_cluster_exports(
             name, f"its state cannot be read: {reading.message}" if reading.message else "it has no state yet"
         )
     outputs = reading.state.outputs
-    if not outputs or reading.state.pushed:
+    if outputs.keys() <= {PUSHED}:
         return _wait(name, "its state has no outputs yet")
     try:
         exports = read_exports(outputs)

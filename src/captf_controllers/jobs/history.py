@@ -27,6 +27,7 @@ from captf_controllers.jobs.views import (
     next_attempt,
     try_decode,
 )
+from captf_controllers.state.adoption import Writer, hash_to_record
 from captf_runtime.objects import format_time
 
 #: Bounds of the fields of `status.failures`.
@@ -68,6 +69,22 @@ class History:
     def retry_at(self, op: str, limit: int) -> datetime | None:
         """Return when the backoff of an operation ends, or None if it has no failures. A restore is never retried."""
         return retry_time(self.failures(op), limit) if op != "restore" else None
+
+    def edited_after_failure(self, op: str) -> bool:
+        """Return whether a user has edited the state since the operation last failed, which ends its backoff."""
+        job = self.newest(op, "restore")
+        if job is None or not (job.succeeded and job.edit):
+            return False
+        return job.finished_at >= (self.failures(op).newest_finish or job.finished_at)
+
+    def state_hash(self, recorded: str) -> str:
+        """Return the inputs hash of the Job that wrote the state, or else the one that is recorded on the state."""
+        writers = (
+            Writer(job.order, job.op == "apply", job.job.annotations.get(storage_keys.INPUTS_HASH))
+            for job in (self.newest("apply"), self.newest("restore"))
+            if job is not None and job.succeeded
+        )
+        return hash_to_record(writers, recorded)
 
     def to_record(self) -> tuple[OperationFailures, ...]:
         """Return the new value of `status.failures`. Recording the same Jobs again changes nothing."""

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from datetime import datetime
 from typing import Final
 
-from captf_controllers.api import conditions, storage_keys
+from captf_controllers.api import conditions
 from captf_controllers.api.workspace import Operation
-from captf_controllers.jobs.views import JobView, try_decode
 from captf_runtime.objects import format_time
 
 MUTATING: Final[frozenset[str]] = frozenset({"apply", "destroy", "restore"})
@@ -50,13 +48,3 @@ def tick_for(
     if op in BACKGROUND:
         return stamp
     return f"remediate/{stamp}" if remediation and op in ("apply", "plan") else ""
-
-
-def next_image(job: JobView, spec_image: str, unpullable: Iterable[str]) -> str:
-    """Return the next fallback image for a Job that cannot pull its image, or "" if none is left."""
-    failed = {*unpullable, job.image}
-    candidates = (
-        *(try_decode(job.annotations.get(storage_keys.IMAGE_FALLBACKS), tuple[str, ...]) or ()),
-        spec_image,
-    )
-    return next((image for image in candidates if image and image not in failed), "")

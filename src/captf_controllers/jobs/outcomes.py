@@ -19,6 +19,7 @@ from captf_controllers.jobs.views import JobPhase, JobView, PodFacts, list_pods,
 from captf_controllers.ledger.unfinished import Progress
 from captf_controllers.metrics import JobResult
 from captf_controllers.state.lock import lock_unchanged, lock_version
+from captf_controllers.state.restore import StateEdit, parse_edit
 from captf_runtime.client.errors import ApiError, Conflict, Invalid, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import get_logger
@@ -120,6 +121,11 @@ class FinishedJob:
         """The value of the `result` label in the Job metrics."""
         flags: tuple[JobResult, ...] = ("succeeded", "blocked", "plan_changed", "deadline", "interrupted")
         return next((flag for flag in flags if getattr(self, flag)), "failed")
+
+    @property
+    def edit(self) -> StateEdit | None:
+        """The user's edit of the state, if this is a restore Job that stores one."""
+        return parse_edit(self.job.annotations.get(keys.STATE_EDIT))
 
     @property
     def plan_hash(self) -> str:

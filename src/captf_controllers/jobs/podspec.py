@@ -105,6 +105,8 @@ class Restore:
     serial: int
     chunk_secrets: tuple[str, ...]
     resources: int
+    #: The value of `captf.io/state-edit`, if the backup is an edit of the current state.
+    edit: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,6 +233,7 @@ def _annotations(request: JobRequest) -> Object:
     fallbacks = request.op in FALLBACK_OPS and request.image_fallbacks
     common = {
         storage_keys.RESTORE_SERIAL: request.restore and str(request.restore.serial),
+        keys.STATE_EDIT: request.restore and request.restore.edit,
         storage_keys.IMAGE_FALLBACKS: fallbacks and msgspec.json.encode(fallbacks).decode(),
         storage_keys.STATE_LINEAGE: request.lineage,
         storage_keys.SERVES_REQUESTS: request.serves_requests,

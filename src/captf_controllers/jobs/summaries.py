@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from datetime import datetime
 
@@ -17,12 +18,15 @@ from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.result import RunResult
 from captf_controllers.jobs.views import Stop
 from captf_controllers.metrics import Changes, Drifted, JobSample
+from captf_controllers.runner.terraform.diagnostics import PREVENT_DESTROY
 from captf_controllers.status.conditions import job_message
 from captf_controllers.status.observation import Observation
 
 RETAIN_HINT = "to delete the object without a destroy, set spec.deletionPolicy: Retain"
 """The recovery option that is appended to the message of every failed destroy."""
 
+#: Words by which providers name an attribute that must be applied before a destroy. A match only adds advice.
+_PROTECTION = re.compile(r"protect|force_destroy|final_snapshot|disableApiTermination", re.IGNORECASE)
 _DEADLINE_EXCEEDED = "stopped because it exceeded spec.jobs.activeDeadlineSeconds"
 
 
@@ -77,9 +81,11 @@ def _destroy_cause(job: FinishedJob) -> str:
         return ""
     if error.known_kind == "blocked":
         return causes.WOULD_FORGET
-    # The summary of Terraform is "Instance cannot be destroyed". OpenTofu's starts with "Resource instance".
-    prevented = error.step == "plan" and "instance cannot be destroyed" in error.tail.lower()
-    return causes.PREVENT_DESTROY if prevented else ""
+    if error.step == "init":
+        return causes.INIT_FAILED
+    if PREVENT_DESTROY in error.tail.lower():
+        return causes.PREVENT_DESTROY
+    return causes.PROTECTED if _PROTECTION.search(error.tail) else ""
 
 
 def ineffective_destroy_observation(job: str) -> Observation:

@@ -253,6 +253,11 @@ def state_restored(ledger: Ledger) -> Ledger:
     return with_marks(ledger, unconfirmed_apply=None, started_apply=None, observed_state=None)
 
 
+def state_edited(ledger: Ledger) -> Ledger:
+    """Record a user's edit of the state. The remaining resources still have the values that were applied."""
+    return with_marks(ledger, observed_state=None)
+
+
 # A destroy starts or fails
 
 

@@ -59,7 +59,7 @@ class Situation:
         obj: the object, whose annotations and corrections give values for the Job.
         state_hash: the inputs hash of the state, or "" if it has none or was not read.
         state_is_empty: whether the state was read and lists no resources.
-        applied_image_failed: whether the image of the last successful apply has rejected the inputs of a destroy.
+        applied_image_failed: whether the image of the last successful apply rejected the inputs or state of a destroy.
     """
 
     obj: Object = field(repr=False)
@@ -195,7 +195,14 @@ def _to_restore(ledger: Ledger, spec: SpecValues, situation: Situation, access: 
     """A restore does not run the module, so a cluster or pool may fall back to an image that was never applied."""
     known = ledger.applied or ledger.durable
     spec_image = spec.image if known is None or ledger.mutable else ""
-    return _in_image(ledger, situation, access, BACKEND_ONLY, known.image if known else "", spec_image)
+    values = _in_image(ledger, situation, access, BACKEND_ONLY, known.image if known else "", spec_image)
+    # Only the image of a partly applied upgrade is known to have every provider of the current state.
+    upgrade = _upgrade_image(ledger, situation)
+    if upgrade and upgrade not in ledger.unpullable_images:
+        return replace(
+            values, image=upgrade, image_reference=upgrade, fallbacks=(values.image, *values.fallbacks)
+        )
+    return values
 
 
 def _to_check(ledger: Ledger, spec: SpecValues, situation: Situation, access: Access) -> JobValues | None:
@@ -239,7 +246,7 @@ def _with_corrections(ledger: Ledger, spec: SpecValues, situation: Situation, va
     """Overlay the applied files and image of a destroy with those that a user gave.
 
     After a partly applied upgrade, the destroy runs the image of the last successful apply until that image rejects
-    the inputs.
+    the inputs, or cannot read the state because it lacks a provider.
     """
     stored = values.stored
     assert stored is not None
@@ -257,7 +264,9 @@ def _with_corrections(ledger: Ledger, spec: SpecValues, situation: Situation, va
         )
     if files != stored.files or image not in (applied_image, stored.image):
         return replace(
-            values, warning="uses your corrections of the image or variables instead of the applied values"
+            values,
+            warning="uses your corrections of the image or variables. A destroy applies nothing, so an attribute such "
+            "as deletion protection keeps its value in the state",
         )
     if values.upgrade_image:
         return replace(values, warning=f"runs {image}, the image of an upgrade that was only partly applied")
@@ -266,10 +275,14 @@ def _with_corrections(ledger: Ledger, spec: SpecValues, situation: Situation, va
 
 def needs_upgrade_image(ledger: Ledger, situation: Situation) -> bool:
     """Return whether a destroy must switch to the image of an upgrade that was only partly applied."""
-    if not (ledger.mutable and situation.applied_image_failed and ledger.applied):
-        return False
+    return situation.applied_image_failed and bool(_upgrade_image(ledger, situation))
+
+
+def _upgrade_image(ledger: Ledger, situation: Situation) -> str:
     found = find_applied_values(ledger, situation.state_hash)
-    return found is not None and found.inputs.image != ledger.applied.image
+    if not (ledger.mutable and ledger.applied and found):
+        return ""
+    return "" if found.inputs.image == ledger.applied.image else found.inputs.image
 
 
 def _in_image(

@@ -224,7 +224,7 @@ def build_manager(options: ManagerOptions, *, clock: Clock = SYSTEM_CLOCK) -> Ma
     manager.add(addresses, name="address-watches")
     versions.register(caches.main, caches.variables, sources, addresses, caches.namespace)
     manager.add(versions, name="version-informers")
-    manager.add(copy_controller(env, caches, versions))
+    manager.add(copy_controller(env, caches, versions, workloads))
     rollbacks = RollbackDetector(
         client,
         lambda: [*versions.all_informers(), *pods.informers],

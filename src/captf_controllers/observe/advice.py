@@ -34,6 +34,7 @@ def _held(why: str, *options: Option) -> Advice:
 USER_ACTS: Final = "you take one of the steps below"
 #: These apply only to a terminating object.
 _NO_DESTROY: Final = (*do.RETAIN, do.ABANDON)
+_GIVE_UP: Final = (*do.GIVE_UP_RESOURCES, *_NO_DESTROY)
 _UNREADABLE: Final = _offer(*do.RESTORE, do.DELETE_HELD, *_NO_DESTROY)
 #: The infrastructure is probably in use, so the work to finish is the recovery and not the destroy.
 _IN_USE: Final = (*do.RETAIN, do.DESTROY_ANYWAY, do.ABANDON_ANYWAY)
@@ -70,14 +71,16 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
         for cause in ("", reasons.DESTROY_FAILED, DRAIN_BLOCKED)
     },
     (reasons.APPLY_FAILED, ""): _offer(*do.LOGS, do.RETRY),
-    (reasons.JOB_DEADLINE_EXCEEDED, ""): _offer(*do.LOGS, do.RETRY, *_NO_DESTROY),
+    (reasons.JOB_DEADLINE_EXCEEDED, ""): _offer(*do.LOGS, do.RETRY, *_GIVE_UP),
     (reasons.IMAGE_PULL_FAILED, ""): _offer(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
     (reasons.IMAGE_INVALID, ""): _offer(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
     (reasons.JOB_CANNOT_START, ""): _offer(do.RETRY, *_NO_DESTROY),
     (reasons.INPUTS_TOO_LARGE, ""): _offer(*_NO_DESTROY),
     (reasons.IDENTITY_NOT_ALLOWED, ""): _offer(*do.SHOW_IDENTITY, *_NO_DESTROY),
-    (reasons.DESTROY_FAILED, ""): _offer(*do.LOGS, do.RETRY, *_NO_DESTROY),
-    (reasons.DESTROY_FAILED, causes.PREVENT_DESTROY): _offer(do.UNGUARDED_IMAGE, *_NO_DESTROY),
+    (reasons.DESTROY_FAILED, ""): _offer(*do.LOGS, do.RETRY, *_GIVE_UP),
+    (reasons.DESTROY_FAILED, causes.PROTECTED): _offer(*do.LOGS, *do.UNPROTECT, *_GIVE_UP),
+    (reasons.DESTROY_FAILED, causes.INIT_FAILED): _offer(*do.LOGS, do.RETRY, do.OTHER_IMAGE, *_NO_DESTROY),
+    (reasons.DESTROY_FAILED, causes.PREVENT_DESTROY): _offer(do.UNGUARDED_IMAGE, *_GIVE_UP),
     (reasons.DESTROY_FAILED, causes.WOULD_FORGET): _offer(do.ALLOW_FORGET, do.RETRY, *_NO_DESTROY),
     (reasons.DESTROY_FAILED, causes.RESOURCES_MISSING): _offer(
         *do.LOGS, do.RETRY, do.ALLOW_MISSING, *_NO_DESTROY

@@ -217,7 +217,7 @@ def situation_of(evidence: Evidence) -> Situation:
     error = (
         last_run.error if last is not None and last_run is not None and last_run.job == last.name else None
     )
-    rejected = error is not None and (error.kind == "image-layout" or error.step == "validate")
+    rejected = error is not None and (error.kind == "image-layout" or error.step in ("init", "validate"))
     return Situation(
         obj=evidence.obj,
         state_hash=evidence.state_hash,

@@ -48,7 +48,7 @@ from captf_controllers.observe.previous import FailedJob, read_previous
 from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.state.lock import Lock, LockKind
 from captf_controllers.state.parsing import State
-from captf_controllers.state.restore import RestoreEvaluation
+from captf_controllers.state.restore import RestoreEvaluation, StateEdit, parse_edit
 from captf_controllers.status.observation import Observation
 from captf_runtime.objects import (
     Object,
@@ -278,6 +278,12 @@ class Evidence:
         return bool(wanted) and wanted == self.annotation(keys.PUSHED_STATE)
 
     @property
+    def state_edit(self) -> StateEdit | None:
+        """The edit of the state that the restore annotation requests, if it requests one."""
+        edit = parse_edit(self.annotation(keys.STATE_EDIT))
+        return edit if edit and str(edit.serial) == self.annotation(keys.RESTORE_STATE) else None
+
+    @property
     def provisioned(self) -> bool:
         return bool(self.status.initialization and self.status.initialization.provisioned)
 
@@ -342,7 +348,9 @@ def gather_facts(evidence: Evidence, policy: DeletionPolicy, failed_limit: int) 
         ),
         resources_missing=newest is not None and newest.op == "destroy" and newest.unverified,
         drain=_unfinished_drain(evidence),
-        destroy_backoff=backoff_remaining(failures, failed_limit, evidence.now),
+        destroy_backoff=0.0
+        if evidence.jobs.edited_after_failure("destroy")
+        else backoff_remaining(failures, failed_limit, evidence.now),
         next_attempt=format_time(due) if due else "",
     )
 

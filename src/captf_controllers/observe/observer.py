@@ -142,6 +142,7 @@ def find_restore(client: Verbs, evidence: Evidence, policy: DeletionPolicy) -> R
         deleting=evidence.deleting,
         held=evidence.hold is not None,
         retain=policy == "Retain",
+        edit=evidence.state_edit,
     )
     return evaluate_restore(client, evidence.owner, request, restore_has_run)
 

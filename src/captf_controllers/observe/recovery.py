@@ -164,6 +164,29 @@ OTHER_IMAGE = Option(f"destroy with another module image ({_DESTROY_IMAGE})", wh
 UNGUARDED_IMAGE = Option(
     f"destroy everything with a module image that has no prevent_destroy ({_DESTROY_IMAGE})"
 )
+_GIVE_UP = "leave only the resources that cannot be destroyed running and untracked, and destroy the rest"
+_REMOVE = f"captf state rm {_TARGET}"
+_PULL = f"captf state pull {_TARGET} > $name.tfstate"
+GIVE_UP_RESOURCES = (
+    Option(_GIVE_UP, f"{_REMOVE} $failed_addresses", when="can_edit"),
+    Option(
+        f"{_GIVE_UP} ({_REMOVE} ADDRESS; see captf state list)", when="can_edit", unless="failed_addresses"
+    ),
+)
+UNPROTECT = (
+    Option(
+        "retry, after you have turned the protection off at the cloud provider (a changed variable needs an "
+        "apply, and none runs during a deletion)",
+        f"captf retry {_TARGET}",
+    ),
+    Option(
+        "turn the protection off in the state, if it is only a setting of the Terraform provider",
+        _PULL,
+        "$${EDITOR:-vi} $name.tfstate",
+        f"captf state push {_TARGET} -f $name.tfstate && rm $name.tfstate",
+        when="can_edit",
+    ),
+)
 ALLOW_MISSING = _set(
     "continue the destroy, if you have checked that the missing resources no longer exist",
     f"{keys.DESTROY_INFRASTRUCTURE}=$uid{keys.ALLOW_MISSING}",
@@ -266,8 +289,8 @@ DELETE_HELD = Option(
     unless="deleting",
 )
 SHRINK = Option(
-    "save the state with terraform state pull and make it smaller with terraform state rm (see "
-    "docs/state-storage.md); do not replace it with a backup, which may list fewer resources"
+    f"save the state ({_PULL}) and stop tracking its largest resources ({_REMOVE} ADDRESS); "
+    "do not replace it with a backup, which may list fewer resources"
 )
 START_FRESH = Option(
     "start fresh with a first apply, only if none of the infrastructure exists",

@@ -45,7 +45,7 @@ from captf_controllers.status.observation import Observation, Observations
 #: The credential conditions that can block a Job.
 CREDENTIALS: Final = (types.IDENTITY_ALLOWED, types.CREDENTIALS_MIRRORED, types.RUNNER_RBAC_READY)
 
-_SHRUNK: Final = "you make the state smaller with terraform state rm"
+_SHRUNK: Final = "you make the state smaller with captf state rm"
 #: The cause of a backoff whose failed Job was deleted before the status reported it.
 _UNKNOWN_FAILURE: Final = "the last destroy failed"
 

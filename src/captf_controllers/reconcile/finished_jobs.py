@@ -91,10 +91,11 @@ def _delete_run_secrets(
 
 
 def _events_of(job: FinishedJob) -> Iterator[EventSpec]:
-    if job.result is not None and job.result.forgotten:
+    forgotten = job.edit.untracked if job.edit and job.succeeded else job.result and job.result.forgotten
+    if forgotten:
         note = (
             f"Job {job.name} removes resources from the state without destroying them, so they keep running "
-            f"untracked: {job.result.forgotten}"
+            f"untracked: {forgotten}"
         )
         yield EventSpec("Warning", reasons.EVENT_RESOURCES_FORGOTTEN, note)
     if job.op == "restore" and job.succeeded:
@@ -141,7 +142,9 @@ def _consume_restore(scope: Scope) -> None:
     scope.update_status(last_restored_serial=serial)
     if not restore.succeeded:
         return
-    scope.record(transitions.state_restored(scope.ledger))
+    transition = transitions.state_edited if restore.edit else transitions.state_restored
+    scope.record(transition(scope.ledger))
     if serial is None or requested_serial(scope.annotation(keys.RESTORE_STATE) or "") != serial:
         return
-    scope.finished.restore_consumed = writes.consume_annotations(scope, keys.RESTORE_STATE)
+    request = (key for key in (keys.RESTORE_STATE, keys.STATE_EDIT) if scope.annotation(key))
+    scope.finished.restore_consumed = writes.consume_annotations(scope, *request)

@@ -14,9 +14,10 @@ from captf_controllers import delays
 from captf_controllers.api import names, reasons
 from captf_controllers.api.annotations import BLOCK_MOVE
 from captf_controllers.api.workspace import ActiveJob
+from captf_controllers.inputs.rendering import BACKEND_ONLY
 from captf_controllers.jobs import stuck
 from captf_controllers.jobs.leases import Leases
-from captf_controllers.jobs.operations import FALLBACK_OPS, next_image
+from captf_controllers.jobs.operations import FALLBACK_OPS
 from captf_controllers.jobs.uncached import (
     delete_stuck,
     find_uncached_job,
@@ -26,6 +27,8 @@ from captf_controllers.jobs.uncached import (
 )
 from captf_controllers.jobs.views import SOURCE_CONTAINER, JobView, PodFacts, Stop, list_pods
 from captf_controllers.ledger import transitions
+from captf_controllers.ledger.values import SpecValues, choose_values
+from captf_controllers.observe.config import situation_of
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.launch import job_inputs, start
 from captf_controllers.reconcile.report.emission import log_job
@@ -132,17 +135,27 @@ def _check_active_job(scope: Scope, job: JobView) -> bool:
     return False
 
 
-def _fallback_image(evidence: Evidence, job: JobView, pods: Sequence[PodFacts]) -> str:
+def _fallback_image(scope: Scope, job: JobView, pods: Sequence[PodFacts]) -> str:
     """Return the image for the next Job if this Job's image cannot be pulled, or "" if there is no such image."""
     if (
-        job.op not in FALLBACK_OPS
-        or evidence.ledger.durable is None
-        or evidence.now - job.created < stuck.FALLBACK_AGE
+        not job.op
+        or job.op not in FALLBACK_OPS
+        or scope.ledger.durable is None
+        or scope.now - job.created < stuck.FALLBACK_AGE
     ):
         return ""
     if not any(pod.pull_failure and pod.pull_failure.name == SOURCE_CONTAINER for pod in pods):
         return ""
-    return next_image(job, job_inputs.fallback_image(evidence, job.op), evidence.ledger.unpullable_images)
+    ledger = transitions.image_unpullable(scope.ledger, job.image)
+    # Only the image matters here, so the spec is not rendered.
+    spec = SpecValues(
+        files=BACKEND_ONLY,
+        inputs_hash=scope.state_hash,
+        image=scope.spec.source.image,
+        access=scope.config.access,
+    )
+    values = choose_values(job.op, ledger, spec, situation_of(scope))
+    return values.image if values is not None and values.image not in ledger.unpullable_images else ""
 
 
 def _stop_for_fallback(client: Verbs, events: Events, job: JobView, fallback: str) -> None:

@@ -11,7 +11,7 @@ from itertools import takewhile
 
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import reasons, storage_keys
+from captf_controllers.api import reasons
 from captf_controllers.deletion.cleanup import adopt_secrets
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.leases import Leases
@@ -26,7 +26,7 @@ from captf_controllers.observe.observer import find_hold, find_restore
 from captf_controllers.reconcile import writes
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.scope import Outcome, Scope
-from captf_controllers.state.adoption import Writer, adopt, hash_to_record
+from captf_controllers.state.adoption import adopt
 from captf_controllers.state.backups import BackupOutcome, list_backups, status_backups, take_backup
 from captf_controllers.state.lock import read_lock
 from captf_controllers.state.ownership import chunk_repairs, metadata_changes, relabel, repair_owners
@@ -152,13 +152,8 @@ def _accept_state(scope: Scope) -> None:
 
 def _inputs_hash_of(state: State, jobs: History) -> str:
     """Return the inputs hash that the state should carry, according to the Job that wrote it."""
-    writers = (
-        Writer(job.order, job.op == "apply", job.job.annotations.get(storage_keys.INPUTS_HASH))
-        for job in (jobs.newest("apply"), jobs.newest("restore"))
-        if job is not None and job.succeeded
-    )
     # A pushed state was not produced by an apply, even if its restore Job failed after writing it.
-    return "" if state.pushed else hash_to_record(writers, state.inputs_hash)
+    return "" if state.pushed else jobs.state_hash(state.inputs_hash)
 
 
 def _back_up(client: Verbs, env: Environment, logger: Logger, evidence: Evidence) -> BackupOutcome:

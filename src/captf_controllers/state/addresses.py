@@ -81,9 +81,16 @@ def managed_addresses(base: str, secrets: Sequence[Object]) -> tuple[str, ...]:
 
 
 def _addresses(resource: _Resource) -> list[str]:
-    head = f"{resource.module}." if resource.module else ""
-    base = _printable(f"{head}{resource.type}.{resource.name}")
-    return [base + _key(instance.index_key) + _deposed(instance) for instance in resource.instances]
+    return [
+        instance_address(resource.module, resource.type, resource.name, instance.index_key)
+        + _deposed(instance)
+        for instance in resource.instances
+    ]
+
+
+def instance_address(module: str, type_: str, name: str, key: float | str | None) -> str:
+    """Return the printable address of a resource instance."""
+    return _printable(f"{module}.{type_}.{name}" if module else f"{type_}.{name}") + _key(key)
 
 
 def _key(key: float | str | None) -> str:

@@ -349,7 +349,7 @@ class BackupWriter:
             BackupNameConflictError: Other Secrets already use both possible names.
             ApiError: A request failed.
         """
-        serial, digest = self.state.serial, sha256(b"".join(self.payload.chunks)).hexdigest()
+        serial, digest = self.state.serial, self.payload.digest
         if any(item.complete and item.serial == serial and item.digest == digest for item in sets):
             return None
         plain = names.state_backup(self.owner.suffix, serial)

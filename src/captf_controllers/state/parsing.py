@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from enum import StrEnum
+from hashlib import sha256
 from types import MappingProxyType
 from typing import Annotated, Any, ClassVar, Final, TypeVar
 
@@ -43,7 +44,7 @@ LARGE_STATE_BYTES: Final = MAX_STATE_BYTES * 3 // 4
 STATE_VERSION: Final = b"4"
 
 PUSHED: Final = "captf_pushed"
-"""The name of the only output of a pushed state. The root module does not declare it, so the first apply removes it."""
+"""The name of the output that marks a pushed state. The root module does not declare it, so an apply removes it."""
 
 T = TypeVar("T")
 
@@ -190,6 +191,11 @@ class Payload:
         """Compressed size over all chunks."""
         return sum(len(chunk) for chunk in self.chunks)
 
+    @property
+    def digest(self) -> str:
+        """The SHA-256 of the concatenated chunks."""
+        return sha256(b"".join(self.chunks)).hexdigest()
+
 
 def classify(suffix: str, secrets: Sequence[Object]) -> StateReading:
     """Parse a state from its Secrets, which may be in any order.
@@ -278,22 +284,22 @@ def _payload_of(secret: Object) -> bytes:
         ) from None
 
 
-def decompress(payload: Payload) -> bytes:
+def decompress(payload: Payload, limit: int = MAX_STATE_BYTES) -> bytes:
     """Decompress the first gzip member. Any data after it is left over from an older, larger state.
 
     Raises:
         StateUnreadable: The stream is damaged, truncated or too large.
     """
-    return _first_member(payload)[0]
+    return _first_member(payload, limit)[0]
 
 
-def _first_member(payload: Payload) -> tuple[bytes, int]:
+def _first_member(payload: Payload, limit: int) -> tuple[bytes, int]:
     """Return the content of the first gzip member, and the number of chunks after its end."""
-    content, count, problem = unpack(payload.chunks, MAX_STATE_BYTES)
+    content, count, problem = unpack(payload.chunks, limit)
     if problem is None:
         return content, len(payload.chunks) - count
     if problem == "too large":
-        raise _oversized(content)
+        raise _oversized(content, limit)
     last = name_of(payload.secrets[count - 1])
     if problem == "damaged":
         raise StateUnreadable(
@@ -311,9 +317,9 @@ def _first_member(payload: Payload) -> tuple[bytes, int]:
     )
 
 
-def _oversized(beginning: bytes) -> StateUnreadable:
-    """Return the error for a payload that exceeds `MAX_STATE_BYTES`, given its first decompressed bytes."""
-    limit = f"the {MAX_STATE_BYTES} bytes ({MAX_STATE_BYTES >> 20} MiB) that CAPTF reads"
+def _oversized(beginning: bytes, size: int) -> StateUnreadable:
+    """Return the error for a payload that exceeds `size` bytes, given its first decompressed bytes."""
+    limit = f"the {size} bytes ({size >> 20} MiB) that CAPTF reads"
     if not _JSON_OBJECT.match(beginning):
         return StateUnreadable(StateProblem.CORRUPT, f"the data is not a state, and is larger than {limit}")
     message = f"the state is too large: it shows no damage, but decompresses to more than {limit}"
@@ -384,7 +390,7 @@ def parse_payload(payload: Payload) -> State:
         StateUnreadable: The state is damaged or encrypted, or has an unsupported version.
     """
     base = payload.secrets[0]
-    content, surplus = _first_member(payload)
+    content, surplus = _first_member(payload, MAX_STATE_BYTES)
     try:
         document = decode_limited(_decode_document, content)
     except (msgspec.DecodeError, UnicodeDecodeError):

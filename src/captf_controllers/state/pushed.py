@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import re
+from base64 import b64encode
 from dataclasses import dataclass, field
 from typing import Final
 
 import msgspec
 
+from captf_controllers.api import names
 from captf_controllers.runner.state.chunks import pack
-from captf_controllers.state.parsing import MAX_STATE_BYTES, PUSHED
+from captf_controllers.state.parsing import DATA_KEY, MAX_STATE_BYTES, PUSHED, Payload, State
 from captf_runtime.encoding import to_utf8
 
 MODULE: Final = "module.role"
@@ -59,7 +61,15 @@ class Pushed:
     left_out: int
 
 
-def rewrite(content: bytes, module: str, *, serial: int, guarded: bool, to_module: str = "") -> Pushed:
+def rewrite(
+    content: bytes,
+    module: str,
+    *,
+    serial: int,
+    guarded: bool,
+    to_module: str = "",
+    stored: State | None = None,
+) -> Pushed:
     """Move the managed resources of a state file into `MODULE`. The next apply recreates outputs and data sources.
 
     Args:
@@ -68,6 +78,7 @@ def rewrite(content: bytes, module: str, *, serial: int, guarded: bool, to_modul
         serial: The serial of the new state.
         guarded: Whether to mark the state as pushed, so that changing or destroying its resources needs approval.
         to_module: The module inside `MODULE` that receives the resources, such as `module.this` in a wrapper.
+        stored: The current state. An edited copy of it keeps its outputs, which machines and pools depend on.
 
     Raises:
         InvalidStateFileError: The file is not a state, is too large, or has no resources in `module`.
@@ -96,10 +107,28 @@ def rewrite(content: bytes, module: str, *, serial: int, guarded: bool, to_modul
         raise InvalidStateFileError(f"it lists no managed resources{where}")
     document.serial = serial
     document.outputs = {PUSHED: {"value": True, "type": "bool"}} if guarded else {}
-    state = msgspec.json.encode(document)
+    if stored is not None and stored.lineage == document.lineage:
+        document.outputs |= {
+            name: {"value": msgspec.Raw(one.value), "type": msgspec.Raw(one.type), "sensitive": one.sensitive}
+            for name, one in stored.outputs.items()
+        }
+    return Pushed(pack_limited(msgspec.json.encode(document)), len(managed) - len(document.resources))
+
+
+def pack_limited(state: bytes) -> list[bytes]:
+    """Compress a state into chunks. Raise `InvalidStateFileError` if the controller could not read it."""
     if len(state) > MAX_STATE_BYTES:
         raise InvalidStateFileError(f"it is larger than the {MAX_STATE_BYTES} bytes that CAPTF reads")
-    return Pushed(pack(state), len(managed) - len(document.resources))
+    return pack(state)
+
+
+def as_payload(base: str, chunks: list[bytes]) -> Payload:
+    """Return chunks as if they had been read from the Secrets of the state `base`."""
+    secrets = (
+        {"metadata": {"name": names.chunk_name(base, index)}, "data": {DATA_KEY: b64encode(chunk).decode()}}
+        for index, chunk in enumerate(chunks)
+    )
+    return Payload(tuple(secrets), tuple(chunks))
 
 
 def _moved(address: str, module: str, target: str = MODULE) -> str:

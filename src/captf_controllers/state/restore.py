@@ -10,16 +10,50 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+import msgspec
+
 from captf_controllers.api import annotations as keys
+from captf_controllers.api import names
 from captf_controllers.api.kinds import workload_kind
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import StateBackup
 from captf_controllers.state.backups import BackupSet, list_backups, status_backups, verify_backup
+from captf_controllers.state.parsing import StateUnreadable, assemble
+from captf_controllers.state.reader import fetch_state
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import Object, annotations_of, uid_of
 
 _MAX_INT64 = 2**63 - 1
+_MAX_EDIT_LENGTH = 4096
+_STALE_EDIT = (
+    "The state changed after the edit with serial {serial}, so the edit was not applied. Run the captf state command "
+    f"again, or remove the annotation {keys.RESTORE_STATE}"
+)
+
+
+class StateEdit(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The value of `captf.io/state-edit` on an object and its restore Job.
+
+    Unlike an older backup, an edit is also restored before the destroy of a readable state, and keeps the ledger.
+
+    Attributes:
+        serial: The serial of the backup that has the edited state.
+        base: The digest of the state that was edited. The edit replaces no other state.
+        untracked: The resources that the edit removes, for the event.
+    """
+
+    serial: int
+    base: str
+    untracked: str = ""
+
+
+def parse_edit(text: str | None) -> StateEdit | None:
+    """Parse the annotation. Return None if it is absent, too long or malformed."""
+    try:
+        return msgspec.json.decode(text, type=StateEdit) if text and len(text) <= _MAX_EDIT_LENGTH else None
+    except ValueError:
+        return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +66,7 @@ class RestoreFacts:
         deleting: Whether the object is terminating.
         held: Whether the state is lost or unreadable.
         retain: Whether the effective deletion policy is Retain.
+        edit: Set if the request is an edit.
     """
 
     annotation: str | None
@@ -39,6 +74,7 @@ class RestoreFacts:
     deleting: bool = False
     held: bool = False
     retain: bool = False
+    edit: StateEdit | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +83,7 @@ class RestoreRequest:
 
     serial: int
     backup: BackupSet
+    edit: StateEdit | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +126,15 @@ def not_found_message(value: str) -> str:
     )
 
 
+def _state_digest(client: Verbs, owner: Owner) -> str:
+    try:
+        return assemble(
+            names.state_secret(owner.suffix), fetch_state(client, owner.namespace, owner.suffix)
+        ).digest
+    except StateUnreadable:
+        return ""
+
+
 def evaluate_restore(
     client: Verbs, owner: Owner, facts: RestoreFacts, has_run: Callable[[Object, int], bool]
 ) -> RestoreEvaluation:
@@ -104,7 +150,7 @@ def evaluate_restore(
     """
     if not facts.annotation:
         return RestoreEvaluation(forget=True)
-    if facts.deleting and (facts.retain or not facts.held):
+    if facts.deleting and (facts.retain or not (facts.held or facts.edit)):
         return RestoreEvaluation()
     serial = requested_serial(facts.annotation)
     if serial is None:
@@ -117,6 +163,8 @@ def evaluate_restore(
     listed = status_backups(sets)
     if backup is None:
         return RestoreEvaluation(not_found=not_found_message(facts.annotation), backups=listed)
+    if facts.edit and facts.edit.base != _state_digest(client, owner):
+        return RestoreEvaluation(not_found=_STALE_EDIT.format(serial=serial), backups=listed)
     try:
         live = client.get(workload_kind(owner.kind), owner.name, owner.namespace)
     except NotFound:
@@ -126,4 +174,6 @@ def evaluate_restore(
         and annotations_of(live).get(keys.RESTORE_STATE) == facts.annotation
         and not has_run(live, serial)
     )
-    return RestoreEvaluation(RestoreRequest(serial, backup) if still_requested else None, backups=listed)
+    return RestoreEvaluation(
+        RestoreRequest(serial, backup, facts.edit) if still_requested else None, backups=listed
+    )

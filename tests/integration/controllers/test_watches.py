@@ -48,6 +48,10 @@ def test_event_enqueues_the_objects_that_depend_on_it(harness: Harness) -> None:
     harness.add("TerraformMachine", "own", cluster="prod", identityRef={"name": "gcp"})
     done = {"status": {"initialization": {"provisioned": True}}}
     harness.client.patch(TERRAFORM_MACHINE, "done", done, TEAM, subresource="status")
+    failure = {"operation": "apply", "count": 1, "lastAttempt": 1, "lastFailureTime": "2026-01-01T00:00:00Z"}
+    harness.client.patch(
+        TERRAFORM_MACHINE, "far", {"status": {"failures": [failure]}}, TEAM, subresource="status"
+    )
     suffix = names.state_suffix(TEAM, "TerraformCluster", "prod")
     of_state = names.state_labels("TerraformCluster", "prod", "prod") | {labels.TFSTATE_SECRET_SUFFIX: suffix}
     state = stored(SECRET, names.state_secret(suffix), {"namespace": TEAM, "labels": of_state})
@@ -75,6 +79,9 @@ def test_event_enqueues_the_objects_that_depend_on_it(harness: Harness) -> None:
             (machines.by_source("configMapRef", named("a")), ""),
             (machines.by_identity(named("aws")), "done new"),
             (machines.by_identity(named("gcp")), "own"),
+            (machines.failing(), "far"),
+            (machines.failing(TEAM), "far"),
+            (machines.failing("other"), ""),
             (machines.by_cluster(named("dev")), "far"),
             (machines.by_namespace(named(TEAM)), "done far new own"),
             (machines.by_sibling({"metadata": {"namespace": TEAM, **owned(CLUSTER, "dev")}}), "far"),

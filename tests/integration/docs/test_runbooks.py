@@ -18,11 +18,11 @@ from tests.support.environment import IDENTITY, KINDS, TEAM, Harness
 from tests.support.flux import sync_like_flux
 from tests.support.kubectl import Shell
 from tests.support.runbooks import PAGE, RUNBOOKS
-from tests.support.situations import DELETIONS, Situation, found_retained, paused_deletion
+from tests.support.situations import DELETIONS, Situation, found_retained
 from tests.support.steps import do, given, inject, reconcile, run_steps
 
 from captf_controllers.api.kinds import CLUSTER, OWNER_KINDS, TERRAFORM_CLUSTER_IDENTITY
-from captf_runtime.objects import LEASE, labels_of, owner_reference_to
+from captf_runtime.objects import labels_of, owner_reference_to
 
 pytestmark = pytest.mark.real_apiserver
 
@@ -70,19 +70,6 @@ def destroy_starts(case: Case, _: str) -> None:
     assert case.created_jobs()[-1].startswith(f"captf-{case.short}-{case.name}-destroy-a")
 
 
-def says(*texts: str) -> Callable[[Case, str], None]:
-    def check(_: Case, printed: str) -> None:
-        for text in texts:
-            assert text in printed
-
-    return check
-
-
-def is_unlocked(case: Case, _: str) -> None:
-    lease = case.harness.client.get(LEASE, f"lock-tfstate-default-{case.suffix}", TEAM)
-    assert "holderIdentity" not in lease["spec"]
-
-
 def is_adopted(case: Case, _: str) -> None:
     assert case.status_and_reason("StateReadable") == "True/StateRead"
     assert not any("captf.io/retained-from-uid" in labels_of(item) for item in case.states())
@@ -90,11 +77,6 @@ def is_adopted(case: Case, _: str) -> None:
 
 def starts_fresh(case: Case, _: str) -> None:
     assert case.jobs("apply")
-
-
-def is_unpaused(case: Case, _: str) -> None:
-    assert case.harness.client.get(CLUSTER, case.cluster, TEAM)["spec"]["paused"] is False
-    destroy_starts(case, _)
 
 
 def follows(case: Case, _: str) -> None:
@@ -113,26 +95,20 @@ def is_let_in_beside_the_others(case: Case, _: str) -> None:
 WITH = {
     "bring-back": Runbook(DELETIONS["state lost"], destroy_starts),
     "state-lost": Runbook(DELETIONS["state lost"], destroy_starts),
-    "state-lost-annotation": Runbook(DELETIONS["state lost"], destroy_starts),
     "state-inconsistent": Runbook(DELETIONS["state inconsistent"], destroy_starts),
-    "outcome-unknown": Runbook(DELETIONS["outcome unknown"], released),
-    "destroy-fails": Runbook(DELETIONS["destroy failed"], says("boom", "x.r0")),
     "identity-refused": Runbook(DELETIONS["identity refused"], is_let_in_beside_the_others),
-    "locked": Runbook(DELETIONS["state locked"], is_unlocked),
-    "paused": Runbook(paused_deletion, is_unpaused),
     "left-behind-follow": Runbook(DELETIONS["left behind"], follows),
-    "left-behind-destroy": Runbook(DELETIONS["left behind"], destroy_starts),
     "namespace": Runbook(DELETIONS["namespace terminating"], released),
     "adopt": Runbook(found_retained, is_adopted),
     "discard": Runbook(found_retained, starts_fresh),
-    "retain-patch": Runbook(DELETIONS["state lost"], released),
     "abandon-annotation": Runbook(DELETIONS["state lost"], released),
     "strip": Runbook(DELETIONS["state lost"], released),
 }
 
 
 def test_every_command_of_the_page_is_run() -> None:
-    assert set(RUNBOOKS) == {*WITH, "save"}, "the test of bring-back runs save first"
+    # The test of bring-back runs save first. tests/system/test_failed_destroys.py runs the other two.
+    assert set(RUNBOOKS) == {*WITH, "save", "give-up", "unprotect"}
     marked = set(RUNBOOKS.values())
     rest = [block for block in BLOCK.findall(PAGE.read_text()) if block not in marked]
     assert [block.splitlines()[0] for block in rest] == [
@@ -164,9 +140,10 @@ def test_runbook(name: str, harness: Harness, tmp_path: Path) -> None:
         case.provision()
         copy = case.states()
         assert shell.run(RUNBOOKS["save"]).code == 0
-        for file in ("state.yaml", "backups.yaml", "records.yaml"):
+        for file in ("state.yaml", "backups.yaml", "inputs.yaml"):
             assert "kind: List" in (tmp_path / file).read_text()
         case.remove_secrets(copy)
+        case.remove_inputs()
         case.delete()
         case.reconcile()
     else:

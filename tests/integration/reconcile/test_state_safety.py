@@ -128,7 +128,7 @@ def test_oversized_state_is_not_offered_to_be_overwritten(case: Case, deleting: 
     case.settle()
     message = case.message("StateReadable")
     assert "too large: it shows no damage" in message
-    assert "terraform state rm" in message
+    assert "captf state rm" in message
     assert "restore" not in message
 
 

@@ -225,7 +225,7 @@ def test_apply_that_starts_during_the_prompt_cancels_the_push(
     case: Case, push: Callable[[], str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     case.add()
-    monkeypatch.setattr("captf_controllers.cli.state_commands.ask", lambda *_: case.settle())
+    monkeypatch.setattr("captf_controllers.cli.state_edits.ask", lambda *_: case.settle())
     assert "Error: an apply is running" in push()
     assert case.harness.backups(case.kind, case.name) == []
 

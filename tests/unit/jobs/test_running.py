@@ -9,7 +9,6 @@ from tests.support.memory_api import MemoryApi
 from captf_controllers.api import names, storage_keys
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.owner import Owner
-from captf_controllers.jobs.operations import next_image
 from captf_controllers.jobs.outcomes import classify, crashed, may_have_applied_now
 from captf_controllers.jobs.stuck import lacks_secret
 from captf_controllers.jobs.uncached import delete_stuck, has_vanished, is_orphaned
@@ -135,13 +134,3 @@ class TestImages:
 
     def test_no_choice_without_a_known_image(self):
         assert choose_image("", "", "") is None
-
-    def test_next_image_skips_unpullable_images(self):
-        view = job(image="p", job_annotations={storage_keys.IMAGE_FALLBACKS: '["r","s"]'})
-        assert next_image(view, "s", ()) == "r"
-        assert next_image(view, "t", ("r", "s")) == "t"
-        assert next_image(view, "", ("r", "s")) == ""
-
-    @pytest.mark.parametrize("text", ["", "{", "[1]", '"x"', "null"])
-    def test_malformed_fallback_annotation_is_ignored(self, text):
-        assert next_image(job(job_annotations={storage_keys.IMAGE_FALLBACKS: text}), "", ()) == ""

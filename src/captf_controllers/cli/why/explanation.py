@@ -5,6 +5,7 @@ An option is omitted if the user may not read one of its values.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
@@ -28,6 +29,8 @@ from captf_controllers.jobs.views import list_pods
 from captf_controllers.observe.advice import advice_for, options_for
 from captf_controllers.observe.config import job_access
 from captf_controllers.observe.recovery import Context, context_of
+from captf_controllers.state.edits import is_address
+from captf_controllers.state.pushed import MODULE
 from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import Forbidden, NotFound
 from captf_runtime.objects import CONFIG_MAP, SECRET, labels_of, name_of
@@ -98,6 +101,8 @@ def read_context(found: Inspection, condition: Observation) -> Context:
             or found.paused
             or found.conditions.reason(types.STATE_READABLE) in reasons.STATE_HOLDS
         ),
+        can_edit=found.deleting and not found.namespace_terminating,
+        failed_addresses=_failed_addresses(found, condition.job),
         can_remediate=found.mutable and found.config.drift_action != "Remediate",
         pod_started=found.pod and found.pod.source_ever_started,
         pod_pending=found.pod is None or found.pod.phase == "Pending",
@@ -124,10 +129,10 @@ def _on_demand(read: Callable[[], str]) -> Callable[[], str]:
 
 def _backups(found: Inspection) -> Context:
     state = found.recorded_conditions.get(types.STATE_READABLE)
-    if state and state.cause == causes.TOO_LARGE:
-        return {
-            "serial": ""
-        }  # No finding, such as that of a failed restore, may offer to replace an intact state.
+    lost = found.hold or (state and state.reason in reasons.STATE_HOLDS)
+    # No finding, such as that of a failed restore or edit, may offer to replace an intact state.
+    if (state and state.cause == causes.TOO_LARGE) or (found.state_edit and not lost):
+        return {"serial": ""}
     if serials := found.complete_serials:
         return {"serial": str(serials[0]), "backups": f"available serials: {', '.join(map(str, serials))}"}
     damaged = ", and the existing backups are damaged" if found.damaged else ""
@@ -171,6 +176,16 @@ def _logs(found: Inspection, condition: Observation) -> Context:
         "logged_job": _on_demand(logged_job),
         "saved_job": _on_demand(saved_job),
     }
+
+
+def _failed_addresses(found: Inspection, job: str) -> str:
+    """Return the managed resources that a Job's errors name, as shell arguments."""
+    run = found.status.last_run
+    lines = (run.error.resources or ()) if run and run.job == job and run.error else ()
+    named = dict.fromkeys(line.partition(": ")[0] for line in lines)
+    return shlex.join(
+        one for one in named if is_address(one) and one.startswith(f"{MODULE}.") and ".data." not in one
+    )
 
 
 def _pending_plan(found: Inspection) -> str:

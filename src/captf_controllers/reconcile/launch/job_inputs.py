@@ -112,15 +112,6 @@ def values_for(
     return values
 
 
-def fallback_image(evidence: Evidence, operation: str) -> str:
-    """Return the spec's image if the operation may run it when no recorded image can be pulled, else "".
-
-    Only a restore may, because it does not run the module. The spec's image may never have been applied.
-    """
-    allowed = operation == "restore" and evidence.mutable and not destroy_image(evidence.obj)
-    return evidence.spec.source.image if allowed else ""
-
-
 def uses(
     client: Verbs,
     env: Environment,
@@ -186,7 +177,7 @@ def backoff(
     No API request is made unless the operation is in backoff.
     """
     failures, limit = evidence.jobs.failures(op), config.jobs.failed_limit
-    if failures.n and run_requests.served_by(evidence, op):
+    if failures.n and (run_requests.served_by(evidence, op) or evidence.jobs.edited_after_failure(op)):
         return 0.0
     left = backoff_for(
         failures, limit, evidence.now, lambda: uses(client, env, evidence, config, inputs, waiting=True)

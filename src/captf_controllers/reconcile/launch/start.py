@@ -13,6 +13,7 @@ from functools import partial
 from shlex import quote
 
 from captf_controllers import delays
+from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons
 from captf_controllers.api.annotations import (
     ABANDON_INFRASTRUCTURE,
@@ -308,7 +309,14 @@ def _prepare_job_request(scope: Scope, start_request: StartRequest, values: JobV
         guard=_guard(scope.adapter, scope, values, inputs, decision) if apply else None,
         approval=_approval(decision) if apply else None,
         has_resources=apply and scope.state is not None and scope.state.managed_resources > 0,
-        restore=Restore(backup.serial, backup.chunks, backup.resources) if backup is not None else None,
+        restore=Restore(
+            backup.serial,
+            backup.chunks,
+            backup.resources,
+            scope.annotation(keys.STATE_EDIT) if scope.state_edit else None,
+        )
+        if backup is not None
+        else None,
         runner_events=scope.env.options.runner_events and op not in BACKGROUND,
         image_fallbacks=values.fallbacks,
         drift_remediation=apply and remediation,

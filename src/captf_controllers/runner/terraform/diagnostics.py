@@ -40,6 +40,8 @@ _BLOCK = re.compile(r'^(resource|data) "([^"]+)" "([^"]+)"')
 # Request and resource IDs, which are ignored when errors are compared.
 _IDENTIFIER = re.compile(r"[0-9a-f]{8}[0-9a-f-]*")
 _STEPS = {"create": 1, "update": 1, "delete": 1, "replace": 2}
+#: The part of the summary of a `prevent_destroy` error that Terraform and OpenTofu share, in lowercase.
+PREVENT_DESTROY = "instance cannot be destroyed"
 _PROVIDER_CRASHED = "Plugin did not respond"
 
 
@@ -63,6 +65,8 @@ class Diagnostic:
     @property
     def may_come_from_data_source(self) -> bool:
         """Whether this belongs to a data source or to an expression, and not to a managed resource or a provider."""
+        if PREVENT_DESTROY in self.summary.lower():
+            return False  # This error of a managed resource has no address.
         return not self.address or is_data_source(self.address)
 
     @property

@@ -1,0 +1,277 @@
+"""``captf state pull``, ``rm``, ``taint`` and ``push``.
+
+No command writes the state. It stores the new state as a backup and requests its restore, so that the change takes the
+object's leases and the state lock like any other Job.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import BinaryIO
+
+import click
+import msgspec
+
+from captf_controllers.api import annotations as keys
+from captf_controllers.api import names, storage_keys
+from captf_controllers.api.owner import Owner
+from captf_controllers.cli.connection import Connection, one_line
+from captf_controllers.cli.inspection import Inspection
+from captf_controllers.cli.state_restore import check_restorable, preview, print_addresses, request_restore
+from captf_controllers.cli.target import Target
+from captf_controllers.cli.watching import ConfirmOptions, ask
+from captf_controllers.observe.observer import find_restore
+from captf_controllers.runner.text import join_limited
+from captf_controllers.state.addresses import managed_addresses
+from captf_controllers.state.backups import BackupNameConflictError, BackupWriter
+from captf_controllers.state.edits import StateDocument
+from captf_controllers.state.parsing import (
+    Payload,
+    State,
+    StateUnreadable,
+    assemble,
+    decompress,
+    parse_payload,
+)
+from captf_controllers.state.pushed import (
+    MAX_FILE_BYTES,
+    InvalidStateFileError,
+    as_payload,
+    pack_limited,
+    rewrite,
+)
+from captf_controllers.state.reader import fetch_state
+from captf_controllers.state.restore import StateEdit
+from captf_runtime.objects import annotations_of
+
+#: The room for addresses in the message of an event.
+_UNTRACKED_BYTES = 320
+
+
+def pull(connection: Connection, target: Target) -> None:
+    """Print the stored state, even if it is too large for the controller."""
+    with _errors("the state cannot be read"):
+        click.echo(
+            decompress(_stored(connection, Owner.of(connection.get(target))), MAX_FILE_BYTES), nl=False
+        )
+
+
+def remove(connection: Connection, target: Target, addresses: Sequence[str], flags: ConfirmOptions) -> None:
+    """Remove resources from the state without destroying them."""
+    inspection = Inspection.of(connection, target)
+    _check_editable(inspection)
+
+    def change(document: StateDocument) -> StateDocument:
+        document.remove(addresses)
+        if inspection.mutable and not inspection.deleting:
+            click.echo("The next apply creates a removed resource again if the module still declares it.")
+        elif not inspection.deleting:
+            click.echo("If you remove its instance, the machine counts as terminated and may be replaced.")
+        return document
+
+    _edit(inspection, change, flags)
+
+
+def taint(connection: Connection, target: Target, addresses: Sequence[str], flags: ConfirmOptions) -> None:
+    """Mark resources of a cluster or pool for replacement, and cause an apply."""
+    inspection = Inspection.of(connection, target)
+    if not inspection.mutable:
+        raise click.ClickException(
+            "a machine is applied only once, so a tainted resource would never be replaced. Replace its Machine "
+            "instead: delete the Machine, and its MachineSet or control plane creates a new one"
+        )
+    if inspection.deleting:
+        raise click.ClickException(
+            f"{inspection.short} is being deleted, so no apply would replace the resource"
+        )
+    _check_editable(inspection)
+
+    def change(document: StateDocument) -> StateDocument:
+        document.taint(addresses)
+        print_addresses("marked for replacement", set(addresses))
+        is_cluster = inspection.owner.role == "cluster"
+        click.echo(
+            f"An apply follows. {'It waits for approval.' if is_cluster else 'It does not drain any Node.'}"
+        )
+        return document
+
+    _edit(inspection, change, flags, then_apply=True)
+
+
+def push(
+    connection: Connection, target: Target, file: BinaryIO, module: str, to_module: str, flags: ConfirmOptions
+) -> None:
+    """Replace the state with a file. A deletion that is not held accepts only an edited copy of its own state."""
+    inspection = Inspection.of(connection, target)
+    content = file.read(MAX_FILE_BYTES + 1)
+    if inspection.deleting and inspection.state and not (inspection.hold or module or to_module):
+        _check_editable(inspection)
+        _edit(inspection, lambda stored: _edited_copy(stored, StateDocument(content)), flags)
+        return
+    _check_pushable(inspection)
+    serial = _next_serial(inspection, inspection.state.serial if inspection.state else 0)
+    with _errors("the state was not pushed"):
+        pushed = rewrite(
+            content,
+            module,
+            serial=serial,
+            guarded=not inspection.deleting,
+            to_module=to_module,
+            stored=inspection.state,
+        )
+        base = names.state_secret(inspection.suffix)
+        payload = as_payload(base, pushed.chunks)
+        preview(
+            inspection, f"the file, restored as serial {serial}", managed_addresses(base, payload.secrets)
+        )
+        if pushed.left_out:
+            click.echo(f"Resources outside of {module}, which are not imported: {pushed.left_out}.")
+        if not inspection.deleting:
+            click.echo(
+                "An apply follows. It waits for approval if it would change or destroy any of these resources."
+            )
+        _confirm(inspection, flags, "Push this state?", _check_pushable)
+        _back_up(inspection, payload, parse_payload(payload))
+    request_restore(
+        inspection, serial, flags, {} if inspection.deleting else {keys.PUSHED_STATE: str(serial)}
+    )
+
+
+def _edited_copy(stored: StateDocument, copy: StateDocument) -> StateDocument:
+    if copy.lineage != stored.lineage or copy.serial < stored.serial:
+        raise InvalidStateFileError(
+            "the object is being deleted and its deletion is not held, so the file must be a copy of its current "
+            "state. Run captf state pull, and edit that output"
+        )
+    return copy
+
+
+def _edit(
+    inspection: Inspection,
+    change: Callable[[StateDocument], StateDocument],
+    flags: ConfirmOptions,
+    *,
+    then_apply: bool = False,
+) -> None:
+    """Show a change of the stored state, ask for confirmation, back up both versions, and request the new one."""
+    with _errors("the state was not changed"):
+        stored = _stored(inspection.connection, inspection.owner)
+        document = StateDocument(decompress(stored, MAX_FILE_BYTES))
+        before, lookups = document.addresses(), document.addresses("data")
+        click.echo(f"{inspection.title}, state with serial {document.serial}:")
+        edited = change(document)
+        untracked = before - edited.addresses()
+        for what, addresses in (
+            ("removed from the state, and left running untracked", untracked),
+            ("data sources removed from the state", lookups - edited.addresses("data")),
+            ("added to the state", edited.addresses() - before),
+        ):
+            if addresses:
+                print_addresses(what, addresses, len(addresses))
+        serial = _next_serial(inspection, document.serial)
+        payload = as_payload(names.state_secret(inspection.suffix), pack_limited(edited.encode(serial)))
+        inputs_hash = inspection.jobs.state_hash(
+            annotations_of(stored.secrets[0]).get(storage_keys.INPUTS_HASH, "")
+        )
+        state = replace(parse_payload(payload), inputs_hash=inputs_hash)
+        if inspection.deleting:
+            click.echo("The destroy of all resources in the new state follows.")
+        _confirm(inspection, flags, "Change the state?", _check_editable)
+        _back_up(
+            inspection,
+            stored,
+            replace(state, serial=document.serial, managed_resources=document.managed_resources),
+        )
+        click.echo(f"The previous state is saved as the backup with serial {document.serial}.")
+        # A state without an inputs hash is applied again.
+        _back_up(inspection, payload, replace(state, inputs_hash="") if then_apply else state)
+    edit = StateEdit(serial, stored.digest, join_limited(sorted(untracked), _UNTRACKED_BYTES))
+    request_restore(inspection, serial, flags, {keys.STATE_EDIT: msgspec.json.encode(edit).decode()})
+
+
+@contextmanager
+def _errors(result: str) -> Iterator[None]:
+    try:
+        yield
+    except (InvalidStateFileError, StateUnreadable, BackupNameConflictError) as error:
+        raise click.ClickException(f"{result}: {one_line(str(error))}") from None
+
+
+def _stored(connection: Connection, owner: Owner) -> Payload:
+    if secrets := fetch_state(connection.client, owner.namespace, owner.suffix):
+        return assemble(names.state_secret(owner.suffix), secrets)
+    raise click.ClickException(f"{owner.kind} {owner.namespace}/{owner.name} has no state")
+
+
+def _next_serial(inspection: Inspection, current: int) -> int:
+    return (
+        max(
+            current,
+            inspection.status.last_restored_serial or 0,
+            *(one.serial for one in inspection.backups or ()),
+        )
+        + 1
+    )
+
+
+def _back_up(inspection: Inspection, payload: Payload, state: State) -> None:
+    writer = BackupWriter(inspection.owner, inspection.cluster_name, payload, state, inspection.now)
+    writer.store(inspection.client, inspection.backups or ())
+
+
+def _confirm(
+    inspection: Inspection, flags: ConfirmOptions, question: str, check: Callable[[Inspection], None]
+) -> None:
+    """Ask for confirmation, and then verify that the preview still holds."""
+    ask(flags.yes, question)
+    now = Inspection.of(inspection.connection, Target(inspection.kind.kind, inspection.name))
+    check(now)
+    versions = {
+        (one.uid, one.deleting, one.paused, one.state and (one.state.lineage, one.state.serial))
+        for one in (inspection, now)
+    }
+    if len(versions) > 1:
+        raise InvalidStateFileError(
+            "the object or its state changed after the preview; run the command again"
+        )
+
+
+def _check_pushable(inspection: Inspection) -> None:
+    if inspection.facts is None:
+        raise click.ClickException(f"you may not {', '.join(inspection.not_read)}, which a push needs")
+    check_restorable(inspection)
+    if any(view.op == "apply" and not view.is_finished for view in inspection.jobs.views):
+        raise click.ClickException(
+            "an apply is running, and the pushed state would miss the resources that it creates: wait for it to finish"
+        )
+    if not (inspection.mutable or inspection.deleting) and inspection.ledger.applied:
+        raise click.ClickException(
+            "this machine has already been applied and is immutable: restore a backup, or push to a new machine"
+        )
+
+
+def _check_editable(inspection: Inspection) -> None:
+    if inspection.facts is None:
+        raise click.ClickException(
+            f"you may not {', '.join(inspection.not_read)}, which an edit of the state needs"
+        )
+    check_restorable(inspection, edit=True)
+    if job := inspection.active:
+        problem = f"{job.op} Job {job.name} is running; wait for it to finish"
+    elif lock := inspection.foreign_lock:
+        problem = f"it is locked by {lock.holder}"
+    elif inspection.hold and not inspection.hold.too_large:
+        problem = inspection.hold.cause
+    elif inspection.side_effect:
+        problem = f"the deletion is held: {inspection.side_effect.message}"
+    elif inspection.namespace_terminating:
+        problem = "no Job can start in a terminating namespace; run captf rescue first"
+    elif (
+        inspection.push_pending or find_restore(inspection.client, inspection, inspection.facts.policy).start
+    ):
+        problem = f"an earlier change is pending; wait for it, or remove the annotation {keys.RESTORE_STATE}"
+    else:
+        return
+    raise click.ClickException(f"the state was not changed: {one_line(problem)}. {inspection.owner.details}")

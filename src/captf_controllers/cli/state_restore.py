@@ -1,0 +1,181 @@
+"""``captf state restore``, and the request for a restore on which the commands that change a state build."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import click
+
+from captf_controllers.api import annotations as keys
+from captf_controllers.api import conditions as types
+from captf_controllers.api import reasons, storage_keys
+from captf_controllers.api.workspace import Condition
+from captf_controllers.cli import inventory
+from captf_controllers.cli.connection import Connection, one_line
+from captf_controllers.cli.diagnosis import when
+from captf_controllers.cli.inspection import Inspection
+from captf_controllers.cli.target import Target
+from captf_controllers.cli.watching import ConfirmOptions, ask, patch_inspected, poll_until
+from captf_controllers.jobs.views import JobPhase
+from captf_controllers.state.backups import (
+    BackupSet,
+    verify_backup,
+)
+from captf_runtime.objects import Object
+
+#: The maximum number of added or removed addresses to print.
+SHOWN = 20
+
+
+def restore(connection: Connection, target: Target, serial: int, flags: ConfirmOptions) -> None:
+    """Request the restore of a backup, and optionally wait for the result."""
+    inspection = Inspection.of(connection, target)
+    backup = _select_backup(inspection, serial)
+    check_restorable(inspection)
+    if inspection.paused:
+        raise click.ClickException(f"{inspection.short} is paused: no restore starts until it is unpaused")
+    what = f"the backup with serial {serial}, taken {when(backup.taken_at, inspection.now)}"
+    preview(inspection, what, inventory.of_backup(connection.client, inspection.namespace, backup))
+    if inspection.mutable and not inspection.deleting:
+        click.echo("An apply follows if the current inputs differ from the inputs of the restored state.")
+    ask(flags.yes, f"Restore serial {serial}?")
+    request_restore(inspection, serial, flags, {})
+
+
+def request_restore(inspection: Inspection, serial: int, flags: ConfirmOptions, annotations: Object) -> None:
+    """Request the restore of a backup, set further annotations with the same patch, and wait as `flags` say."""
+    if inspection.status.last_restored_serial == serial:
+        # The controller restores a serial only once per request, so the old request must be removed first.
+        click.echo("An earlier request already restored this serial or failed. Removing that request first.")
+        patch_inspected(inspection, {keys.RESTORE_STATE: None})
+        if (
+            poll_until(inspection, flags.timeout, lambda now: None if now.status.last_restored_serial else "")
+            is None
+        ):
+            raise click.ClickException("the object was deleted while waiting")
+    earlier = frozenset(view.name for view in inspection.jobs.views if view.op == "restore")
+    before = inspection.conditions.get(types.RESTORE_JOB_SUCCEEDED)
+    patch_inspected(inspection, {keys.RESTORE_STATE: str(serial), keys.STATE_EDIT: None, **annotations})
+    if inspection.paused:
+        click.echo(
+            "The state is stored. When you unpause the object, it is restored before any other Job runs."
+        )
+        return
+    click.echo(f"{keys.RESTORE_STATE}={serial} is set.")
+    if not flags.wait:
+        return
+    result = poll_until(inspection, flags.timeout, lambda now: _outcome(now, serial, earlier, before))
+    if result is None:
+        click.echo("The object has been deleted. A deletion continues automatically after a restore.")
+    elif result:
+        raise click.ClickException(result)
+    else:
+        click.echo(f"Serial {serial} is restored.")
+        if inspection.deleting:
+            click.echo("The destroy starts next. Run captf why to see its progress.")
+
+
+def _backup_sets(inspection: Inspection) -> Sequence[BackupSet]:
+    if inspection.backups is None:
+        raise click.ClickException(f"you may not {', '.join(inspection.not_read)}, which a restore needs")
+    return inspection.backups
+
+
+def _select_backup(inspection: Inspection, serial: int) -> BackupSet:
+    sets = _backup_sets(inspection)
+    listed = ", ".join(map(str, inspection.complete_serials)) or "none"
+    same = [item for item in sets if item.serial == serial]
+    complete = [item for item in same if item.complete]
+    if not complete:
+        why = "the backup is incomplete" if same else "no backup has this serial"
+        raise click.ClickException(f"serial {serial}: {why}; complete backups: {listed}")
+    for item in complete:
+        if verify_backup(inspection.client, inspection.namespace, item):
+            return item
+    raise click.ClickException(
+        f"serial {serial}: the backup is damaged (digest mismatch); complete backups: {listed}"
+    )
+
+
+def check_restorable(inspection: Inspection, *, edit: bool = False) -> None:
+    """Raise `click.ClickException` if the controller would ignore the request."""
+    name, facts = inspection.short, inspection.facts
+    if inspection.external:
+        raise click.ClickException(f"{name} is externally managed ({keys.MANAGED_BY}): no restore starts")
+    if facts is None:
+        return
+    if facts.retained_by:
+        raise click.ClickException(
+            f"{name} found the state of an earlier object: adopt it with spec.adoptRetainedState: true, or "
+            "delete its Secrets, before anything is restored"
+        )
+    if not inspection.deleting:
+        return
+    if not inspection.held_by_captf:
+        raise click.ClickException(f"CAPTF has already removed its finalizer from {name}: no restore starts")
+    if facts.policy == "Retain":
+        raise click.ClickException(f"{name} is being deleted with deletionPolicy Retain: no restore starts")
+    if facts.hold is None and not edit:
+        raise click.ClickException(
+            f"{name} is being deleted and its deletion is not held: a restore would be ignored"
+        )
+    if facts.abandon_requested:
+        raise click.ClickException(
+            f"{name} is about to be abandoned: remove the annotation {keys.ABANDON_INFRASTRUCTURE} first"
+        )
+
+
+def preview(inspection: Inspection, what: str, then: Sequence[str] | None) -> None:
+    click.echo(f"{inspection.title}: its state will be replaced with {what}.")
+    now = inventory.of_state(inspection.client, inspection) if inspection.state else None
+    if (reading := inspection.reading) and not inspection.state:
+        click.echo(
+            "The current state is missing." if reading.no_state else "The current state is unreadable."
+        )
+    if now is not None and then is not None:
+        click.echo(f"Changes compared with {now.source}:")
+        print_addresses("removed from the state", set(now.addresses) - set(then))
+        print_addresses("added to the state", set(then) - set(now.addresses))
+    elif then is not None:
+        print_addresses("resources in the new state", set(then))
+    if inspection.deleting:
+        click.echo("The deletion is held; the destroy starts when the state is readable again.")
+
+
+def print_addresses(what: str, addresses: set[str], limit: int = SHOWN) -> None:
+    click.echo(f"  {what}: {len(addresses) or 'none'}")
+    for address in sorted(addresses)[:limit]:
+        click.echo(f"    {address}")
+    if len(addresses) > limit:
+        click.echo(f"    … and {len(addresses) - limit} more")
+
+
+def _outcome(now: Inspection, serial: int, earlier: frozenset[str], before: Condition | None) -> str | None:
+    """Return "" if the requested state restore succeeded, its error message if it failed, or None while it is pending.
+
+    The Job of this request is the restore Job that is not in ``earlier``. If it has been pruned, the condition still
+    names it. ``before`` is the condition of an earlier request and is ignored.
+    """
+    condition = now.conditions.get(types.RESTORE_JOB_SUCCEEDED)
+    for view in now.jobs.views:
+        if view.op != "restore" or view.name in earlier or not view.is_finished:
+            continue
+        if view.annotations.get(storage_keys.RESTORE_SERIAL) != str(serial):
+            continue
+        if view.phase is JobPhase.SUCCEEDED:
+            return ""
+        # The next reconcile reports the error in the condition.
+        reported = (
+            condition is not None
+            and condition != before
+            and now.recorded_conditions[condition.type].job == view.name
+        )
+        return one_line(condition.message) if condition is not None and reported else None
+    if condition is None or condition == before:
+        return None
+    if condition.reason == reasons.RESTORE_BACKUP_NOT_FOUND:
+        return one_line(condition.message)
+    job = now.recorded_conditions[condition.type].job
+    if not job or job in earlier or any(view.name == job for view in now.jobs.views):
+        return None
+    return "" if condition.status == types.TRUE else one_line(condition.message)

@@ -1,0 +1,135 @@
+"""Edits a state document as `terraform state rm` and `terraform taint` do. The module does no I/O.
+
+Everything else in the document is kept, including its outputs, unknown fields and the precision of numbers.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import msgspec
+
+from captf_controllers.state.addresses import instance_address
+from captf_controllers.state.parsing import MAX_RESOURCES
+from captf_controllers.state.pushed import MAX_FILE_BYTES, MODULE, InvalidStateFileError
+from captf_runtime.encoding import to_utf8
+
+_MAX_ADDRESS_LENGTH: Final = 4096
+#: Bounds the memory of a parsed document. Objects are estimated by counting braces.
+_MAX_OBJECTS: Final = 20 * MAX_RESOURCES
+_NAME: Final = r"[^\W\d][\w-]*"
+_KEY: Final = r'(?:\[(?:"(?:[^"\\]|\\.)*"|\d+)\])?'
+_MODULE: Final = rf"module\.{_NAME}{_KEY}"
+_ADDRESS: Final = re.compile(
+    rf"(?:{_MODULE}\.)*(?:{_MODULE}|(?:data\.)?(?!module\.|data\.){_NAME}\.{_NAME}{_KEY})"
+)
+
+_Fields = dict[str, msgspec.Raw]
+
+
+class _Header(msgspec.Struct):
+    version: int
+    serial: int
+    lineage: str
+    resources: list[_Fields]
+
+
+class _Resource(msgspec.Struct):
+    mode: str
+    type: str
+    name: str
+    instances: list[_Fields]
+    module: str = ""
+
+    def addressed(self) -> Iterator[tuple[str, _Fields]]:
+        type_ = f"data.{self.type}" if self.mode == "data" else self.type
+        for instance in self.instances:
+            key = msgspec.json.decode(instance.get("index_key", b"null"), type=int | str | None)
+            yield instance_address(self.module, type_, self.name, key), instance
+
+
+def is_address(text: str) -> bool:
+    """Return whether the text is the address of a module, a resource or an instance of either."""
+    return len(text) <= _MAX_ADDRESS_LENGTH and _ADDRESS.fullmatch(text) is not None
+
+
+class StateDocument:
+    """A state that can be edited. Every method raises `InvalidStateFileError`, which never quotes an attribute."""
+
+    def __init__(self, content: bytes) -> None:
+        if len(content) > MAX_FILE_BYTES or content.count(b"{") > _MAX_OBJECTS:
+            raise InvalidStateFileError(
+                f"it exceeds the {MAX_FILE_BYTES >> 20} MiB or {_MAX_OBJECTS} objects that this command reads"
+            )
+        try:
+            content = to_utf8(content)
+            header = msgspec.json.decode(content, type=_Header)
+            if header.version != 4:
+                raise ValueError
+            self._fields = msgspec.json.decode(content, type=_Fields)
+            self._resources = [
+                (fields, resource.mode, list(resource.addressed()))
+                for fields in header.resources
+                for resource in [msgspec.json.decode(msgspec.json.encode(fields), type=_Resource)]
+            ]
+        except (ValueError, RecursionError):
+            raise InvalidStateFileError("it is not an unencrypted version 4 state") from None
+        self.serial = header.serial
+        self.lineage = header.lineage
+        #: The number of managed resources before any edit.
+        self.managed_resources = sum(mode == "managed" for _, mode, _ in self._resources)
+
+    def addresses(self, mode: str = "managed") -> set[str]:
+        """Return the addresses of the instances of all managed resources, or of all data sources."""
+        return {
+            address for _, found, instances in self._resources if found == mode for address, _ in instances
+        }
+
+    def remove(self, patterns: Sequence[str]) -> None:
+        """Remove all instances at or below the addresses, including deposed ones. Each address must match."""
+        known = self.addresses() | self.addresses("data")
+        removed = {address for pattern in patterns for address in _select(known, pattern)}
+        for _, _, instances in self._resources:
+            instances[:] = [item for item in instances if item[0] not in removed]
+
+    def taint(self, addresses: Sequence[str]) -> None:
+        """Mark instances of managed resources, so that the next apply replaces them."""
+        current = {
+            address: instance
+            for _, mode, instances in self._resources
+            for address, instance in instances
+            if mode == "managed" and "deposed" not in instance
+        }
+        for address in addresses:
+            if address not in current:
+                example = min(_select(set(current), address))
+                raise InvalidStateFileError(
+                    f"{address} is not a single instance: name each one, such as {example}"
+                )
+            current[address]["status"] = msgspec.Raw(b'"tainted"')
+
+    def encode(self, serial: int) -> bytes:
+        """Return the document as JSON, with a new serial."""
+        resources = [
+            {**fields, "instances": [instance for _, instance in instances]}
+            for fields, _, instances in self._resources
+            if instances
+        ]
+        return msgspec.json.encode({**self._fields, "serial": serial, "resources": resources})
+
+
+def _select(known: set[str], pattern: str) -> list[str]:
+    def below(prefix: str) -> list[str]:
+        return [address for address in known if f"{address}.".startswith((f"{prefix}.", f"{prefix}["))]
+
+    if not is_address(pattern):
+        raise InvalidStateFileError(
+            f"{pattern[:200]!r} is not a resource address. Put an address with a key in single quotes, as in "
+            f"""'{MODULE}.aws_subnet.this["a"]'"""
+        )
+    if found := below(pattern):
+        return found
+    hint = f"Did you mean {MODULE}.{pattern}?" if below(f"{MODULE}.{pattern}") else "Run captf state list"
+    raise InvalidStateFileError(f"{pattern} matches no resource in the state. {hint}")

@@ -1,0 +1,101 @@
+"""The advice of ``captf why`` is ordered, safe for an unknown cause, and compatible for users with any permissions."""
+
+from __future__ import annotations
+
+import gzip
+import re
+from collections.abc import Iterable
+
+import pytest
+from tests.integration.cli.test_why import inspect
+from tests.support.command_line import CommandLine
+from tests.support.deletion_case import Case
+from tests.support.situations import DELETIONS, LIVE
+
+from captf_controllers.api.reasons import REASONS
+from captf_controllers.cli.why.explanation import explain
+from captf_controllers.observe import recovery
+from captf_controllers.observe.advice import CATALOG
+from captf_controllers.state.parsing import MAX_STATE_BYTES
+from captf_controllers.status.observation import Observation
+from captf_runtime.testing.faults import Match, forbidden
+
+KEYS = sorted({*CATALOG, *((reason, "") for reason in REASONS)})
+READS = re.compile(r"kubectl (get|logs|describe) |captf (why|logs|plan show|state (list|backups)) ")
+
+
+def changes(commands: Iterable[str]) -> list[str]:
+    """Return the commands that change something. Only a reader of Secrets learns the serials of the backups."""
+    return [
+        re.sub(r"restore-state=\d+", "restore-state=<serial>", one)
+        for one in commands
+        if not READS.match(one)
+    ]
+
+
+def deny_secrets(case: Case) -> None:
+    case.harness.server.faults.add(Match(resource="secrets"), forbidden())
+
+
+@pytest.mark.parametrize("situation", [LIVE["healthy"], DELETIONS["destroy failed"]])
+def test_every_reason_has_the_same_advice_without_secrets(
+    captf: CommandLine, machine_case: Case, situation
+) -> None:
+    def advice(cause_override: str = "") -> dict[tuple[str, str], list[str]]:
+        found = inspect(captf, machine_case)
+        found.client = machine_case.harness.client
+        return {
+            (reason, cause): changes(
+                command
+                for option in explain(
+                    found,
+                    Observation("", "False", reason, "", "j", cause_override or cause),
+                    abandonable=found.deleting,
+                ).options
+                for command in option.commands
+            )
+            for reason, cause in KEYS
+        }
+
+    situation(machine_case)
+    of_administrator = advice()
+    harmless = re.compile(r'captf (retry|refresh|drift) |"Retain"|restore-state-$')
+    assert [
+        one for offered in advice("FromANewerManager").values() for one in offered if not harmless.search(one)
+    ] == []
+    deny_secrets(machine_case)
+    assert advice() == of_administrator
+
+
+def oversized(case: Case) -> None:
+    case.provision()
+    payload = gzip.compress(b'{"version": 4' + b" " * MAX_STATE_BYTES + b"}", 1)
+    case.harness.write_state(case.kind, case.name, cluster=case.cluster, payload=payload)
+    case.restore(99)  # The advice for this request must not offer another backup either.
+
+
+def oversized_and_deleted(case: Case) -> None:
+    oversized(case)
+    case.delete()
+
+
+@pytest.mark.parametrize("situation", [*DELETIONS.values(), *LIVE.values(), oversized, oversized_and_deleted])
+def test_user_without_secrets_gets_no_step_that_an_administrator_does_not(
+    captf: CommandLine, case: Case, situation
+) -> None:
+    situation(case)
+    case.settle()
+    complete, has_backups = changes(captf.commands(case)), bool(case.backups())
+    deny_secrets(case)
+    # Without a backup, no serial exists that the user could fill in.
+    limited = [one for one in changes(captf.commands(case)) if has_backups or "<serial>" not in one]
+    assert set(limited) <= set(complete)
+    if situation in (oversized, oversized_and_deleted):
+        assert "restore-state=" not in str(complete)
+        assert "captf state rm" in str(captf.why(case)["findings"][0]["exits"])
+
+
+def test_retain_and_then_abandon_are_the_last_options() -> None:
+    last = (*recovery.RETAIN, recovery.ABANDON)
+    for key, advice in CATALOG.items():
+        assert recovery.ABANDON not in advice.options or advice.options[-len(last) :] == last, key

@@ -1,0 +1,183 @@
+"""``captf state rm``, ``taint`` and ``push`` change only the state that the user saw, and keep its outputs."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from tests.support import situations
+from tests.support.command_line import CommandLine, CommandResult
+from tests.support.deletion_case import Case, image_of
+
+from captf_controllers.api import annotations as keys
+
+
+def edit(captf: CommandLine, case: Case, verb: str = "rm", address: str = "x.r0") -> CommandResult:
+    case.advance(1)
+    return captf.run("state", verb, f"{case.kind}/{case.name}", address, "--yes", "--no-wait")
+
+
+def finish_restore(case: Case) -> None:
+    case.settle()
+    case.harness.finish_job(case.job("restore"))
+    case.advance(1)
+    case.settle()
+
+
+def grow_state(case: Case) -> None:
+    case.harness.write_state(case.kind, case.name, cluster=case.cluster, resources=2)
+
+
+def test_rm_backs_up_the_state_and_ends_the_backoff_once(captf: CommandLine, case: Case) -> None:
+    case.destroying()
+    grow_state(case)
+    case.fail(3)
+    before = case.states()[0]["data"]
+    assert "left running untracked: 1\n    x.r0\n" in edit(captf, case).text
+    assert before in [backup["data"] for backup in case.backups()]
+    assert captf.why(case)["findings"][0]["code"] == "RestoreDue"
+    assert "an earlier change is pending" in edit(captf, case, address="x.r1").text
+    finish_restore(case)
+    assert captf.on(case, "state list").text == "x.r1\n"
+    (event,) = case.event_messages("ResourcesForgotten")
+    assert event.endswith("untracked: x.r0")
+    assert not {keys.STATE_EDIT, keys.RESTORE_STATE} & case.annotations.keys()
+    case.harness.finish_job(case.job("destroy"), "failed")
+    assert case.settle() == 600
+
+
+def test_rm_on_a_live_object_keeps_its_outputs_and_starts_no_apply(captf: CommandLine, case: Case) -> None:
+    case.add()
+    case.settle()
+    case.end(resources=2)
+    case.settle()
+    outputs = captf.on(case, "state pull").json["outputs"]
+    edit(captf, case)
+    finish_restore(case)
+    assert captf.on(case, "state pull").json["outputs"] == outputs
+    assert (case.status_and_reason("Ready"), case.unfinished_jobs()) == ("True/Ready", []), case.message(
+        "Ready"
+    )
+
+
+def test_rm_keeps_the_values_of_a_partly_applied_upgrade(captf: CommandLine, cluster_case: Case) -> None:
+    case, image = cluster_case, "example.com/upgrade:v2"
+    case.provision()
+    case.advance(1)
+    case.spec(source={"image": image}, variables={"region": "west"})
+    case.settle()
+    case.fail()
+    edit(captf, case)
+    case.delete()
+    case.settle()
+    assert image_of(case.job("restore")) == image
+    finish_restore(case)
+    assert b"west" in case.run_files(case.job("destroy"))["terraform.tfvars.json"]
+
+
+@pytest.mark.parametrize(
+    ("situation", "verb", "address", "error"),
+    [
+        (situations.failed_destroy, "rm", "x.r9", "x.r9 matches no resource"),
+        (situations.destroying, "rm", "x.r0", "is running; wait for it"),
+        (situations.locked, "rm", "x.r0", "locked by alice"),
+        (situations.state_lost, "rm", "x.r0", "is missing"),
+        (situations.left_behind, "rm", "x.r0", "the deletion is held"),
+        (situations.namespace_terminating, "rm", "x.r0", "captf rescue"),
+        (situations.found_retained, "rm", "x.r0", "an earlier object"),
+        (situations.healthy, "taint", "x.r0", "Replace its Machine"),
+    ],
+)
+def test_rejected_edit_writes_nothing(
+    captf: CommandLine,
+    machine_case: Case,
+    situation: situations.Situation,
+    verb: str,
+    address: str,
+    error: str,
+) -> None:
+    situation(machine_case)
+    result = edit(captf, machine_case, verb, address)
+    assert result.code == 1
+    assert error in result.text
+    assert {one.verb for one in captf.harness.server.requests if "captf-cli" in one.user_agent} == {
+        "get",
+        "list",
+    }
+
+
+def test_edit_needs_a_confirmation_for_the_current_state(
+    captf: CommandLine, machine_case: Case, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    situations.failed_destroy(case := machine_case)
+    assert "pass --yes" in captf.run("state", "rm", case.kind, case.name, "x.r0").text
+    monkeypatch.setattr("captf_controllers.cli.state_edits.ask", lambda *_: grow_state(case))
+    assert "changed after the preview" in edit(captf, case).text
+    assert (len(case.backups()), case.annotations.get(keys.RESTORE_STATE)) == (1, None)
+
+
+@pytest.mark.parametrize("situation", [situations.healthy, situations.failed_destroy])
+def test_controller_rejects_an_edit_of_an_older_state(
+    captf: CommandLine, case: Case, situation: situations.Situation
+) -> None:
+    situation(case)
+
+    def write_first(seconds: float) -> None:
+        grow_state(case)
+        case.advance(seconds)
+        case.settle()
+
+    for _ in range(2):
+        result = captf.run("state", "rm", case.kind, case.name, "x.r0", "--yes", between=write_first)
+        assert (result.code, case.jobs("restore")) == (1, [])
+        assert "The state changed after the edit" in result.text.splitlines()[-1]
+    assert "restore-state=" not in str(captf.commands(case))
+    edit(captf, case)
+    finish_restore(case)
+    assert captf.on(case, "state list").text == "x.r1\n"
+
+
+def test_failed_edit_reports_no_untracked_resource_and_can_be_repeated(
+    captf: CommandLine, case: Case
+) -> None:
+    situations.failed_destroy(case)
+    edit(captf, case)
+    case.settle()
+    case.end("failed")
+    case.settle()
+    assert (case.event_messages("ResourcesForgotten"), case.unfinished_jobs()) == ([], [])
+    edit(captf, case)
+    finish_restore(case)
+    assert case.job("destroy")
+
+
+def test_taint_causes_an_apply(captf: CommandLine, mutable_case: Case) -> None:
+    mutable_case.provision()
+    edit(captf, mutable_case, "taint")
+    finish_restore(mutable_case)
+    assert '"status":"tainted"' in captf.on(mutable_case, "state pull").text
+    assert mutable_case.job("apply")
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"), [({}, "DependenciesReady"), ({"lineage": "other"}, "WaitingForClusterExports")]
+)
+def test_machines_get_the_exports_of_a_pushed_copy(
+    captf: CommandLine, machine_case: Case, tmp_path: Path, change: dict[str, str], reason: str
+) -> None:
+    machine_case.add()
+    harness, cluster = captf.harness, ("TerraformCluster", "prod")
+    (file := tmp_path / "copy").write_text(json.dumps(captf.run("state", "pull", *cluster).json | change))
+    captf.run("state", "push", *cluster, "-f", str(file), "--yes", "--no-wait")
+    harness.settle(*cluster)
+    harness.finish_job(harness.running_job("prod", op="restore"))
+    machine_case.settle()
+    assert machine_case.status_and_reason("DependenciesReady").endswith(f"/{reason}")
+
+
+def test_deletion_rejects_an_outdated_copy(captf: CommandLine, machine_case: Case, tmp_path: Path) -> None:
+    situations.failed_destroy(machine_case)
+    (file := tmp_path / "copy").write_text(captf.on(machine_case, "state pull").text)
+    grow_state(machine_case)
+    assert "must be a copy of its current state" in captf.on(machine_case, f"state push -y -f {file}").text
