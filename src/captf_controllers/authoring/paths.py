@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from captf_controllers.authoring.findings import Finding, Rule
-from captf_controllers.authoring.source import Module, is_inside
+from captf_controllers.authoring.source import Module, called_directory, is_inside
 from captf_controllers.authoring.syntax import Node, Place
 from captf_controllers.runner.terraform.working_files import working_directory
 
@@ -41,13 +41,17 @@ class FileRead(NamedTuple):
         """Whether the path is relative to the working directory."""
         return not self.text.startswith((_MODULE, "~", "/"))
 
-    def target(self, working: Path) -> Path:
-        """Return the file, or its directory if the rest is unknown. Symbolic links are not resolved."""
+    def route(self, working: Path) -> tuple[Path, str]:
+        """Return the directory at which the path starts, and the known part of the rest."""
         known, unknown, _ = self.text.partition(_UNKNOWN)
         path = os.path.dirname(known) if unknown else known
         if path.startswith(_MODULE):
-            return Path(os.path.normpath(f"{self.place.file.parent}/{path.removeprefix(_MODULE)}"))
-        return Path(os.path.normpath(working / os.path.expanduser(path)))
+            return self.place.file.parent, path.removeprefix(_MODULE).lstrip("/")
+        return working, path
+
+    def target(self, working: Path) -> Path:
+        """Return the file, or its directory if the rest is unknown. Symbolic links are not resolved."""
+        return called_directory(*self.route(working))
 
 
 def file_reads(module: Module) -> Iterator[FileRead]:

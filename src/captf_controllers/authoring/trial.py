@@ -92,7 +92,9 @@ def trial(
             if role in modules:
                 _print(f"Installing the providers of {modules[role]}")
                 fetch_providers(Runtime(runtime), copies[image], folder / role, providers)
+                shutil.rmtree(folder / role / "modules")  # A working file may need this name.
             mirrors[image].mkdir(exist_ok=True)
+            copy_working_files(copies[image], folder / role)
         try:
             local_env = stack.enter_context(
                 LocalEnvironment(runtime=runtime, modules=copies, providers=mirrors)
@@ -114,7 +116,6 @@ def _remove_copies(folder: Path, runtime: Path) -> None:
     """
     lines = []
     for root in sorted((main.parent for main in folder.glob(f"*/{MAIN_FILE}")), reverse=True):
-        copy_working_files(root / "module", root)
         run = shlex.join([str(runtime), f"-chdir={root}"])
         lines.append(f"  {run} init -plugin-dir=providers && {run} destroy")
     if lines:

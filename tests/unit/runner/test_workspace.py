@@ -3,9 +3,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from tests.support.modules import write_files
 
 from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.log import Log
+from captf_controllers.runner.origin import JOB_UID_FILE, SECRET_NAME_FILE
+from captf_controllers.runner.plan.verification import REQUEST_FILE
 from captf_controllers.runner.terraform.workspace import (
     PrepareError,
     Workspace,
@@ -40,6 +43,32 @@ def test_only_regular_files_of_the_secret_volume_are_copied(tmp_path: Path) -> N
     assert not (workspace.root / "main.tf.json").is_symlink()
     assert mode(workspace.root) == 0o700
     assert mode(workspace.root / "main.tf.json") == 0o600
+
+
+@pytest.mark.parametrize(
+    ("marker", "expected"),
+    [("\ufeffwrapped\r\n", {"disk.img": True, "keys/a.pub": False}), ("../module/wrapped", {}), ("gone", {})],
+)
+def test_working_files_are_added_without_changing_the_root_module(
+    tmp_path: Path, marker: str, expected: dict[str, bool]
+) -> None:
+    loaded = [
+        "a.tf",
+        "a.tofu.json",
+        "terraform.tfvars",
+        "a.auto.tfvars",
+        "errored.tfstate",
+        "tests/a.tftest.hcl",
+    ]
+    loaded += [".terraform.lock.hcl", JOB_UID_FILE, SECRET_NAME_FILE, REQUEST_FILE]
+    module = write_files(tmp_path / "module", {"captf-workdir": marker, "wrapped/disk.img": bytes(2 << 20)})
+    write_files(module / "wrapped", dict.fromkeys([*loaded, "keys/a.pub"], ""))
+    root = prepare(
+        Settings(config=str(tmp_path), workdir=f"{tmp_path}/work", module=str(module)), {}, Log()
+    ).root
+    assert {
+        str(path.relative_to(root)): path.is_symlink() for path in root.rglob("*") if path.is_file()
+    } == expected
 
 
 def test_environment_is_forced_and_filtered(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.download_root import DownloadRoot
 from captf_controllers.authoring.paths import file_reads
 from captf_controllers.authoring.runtime import Runtime
-from captf_controllers.authoring.source import Module, module_tree, read_module
+from captf_controllers.authoring.source import Module, called_directory, module_tree, read_module
 from captf_controllers.authoring.vendoring import VENDOR_DIRECTORY, installed_modules
 
 _LINKS = Path("wrapped")
@@ -74,23 +74,23 @@ def _local(directory: Path, *, tofu: bool) -> Configuration:
     reads = (
         read for module in modules for read in file_reads(module) if not read.text.startswith(("~", "/"))
     )
-    files = {read.target(directory) for read in reads}
+    routes = [read.route(directory) for read in reads]
+    files = {called_directory(*route) for route in routes}
     needed = {module.directory for module in modules} | {
         file for file in files if os.path.exists(file) and not directory.is_relative_to(file)
     }
     outermost = sorted(path for path in needed if needed.isdisjoint(path.parents))
-    base = os.path.commonpath([*outermost, *_turning_points(modules)])
+    for module in modules:
+        routes += [(module.directory, source.text) for source in module.files.find("module", "*", "source")]
+    base = os.path.commonpath([*outermost, *(_highest_directory(*route) for route in routes)])
     location = _LINKS / directory.relative_to(base)
     links = {_LINKS / path.relative_to(base): path for path in outermost}
     return Configuration(modules, {"source": f"./{location.as_posix()}"}, location, links)
 
 
-def _turning_points(modules: Sequence[Module]) -> Iterator[str]:
-    """Yield the highest directory that each module source passes. `../../envs/common` needs the name `envs`."""
-    for module in modules:
-        for source in module.files.find("module", "*", "source"):
-            levels = Path(os.path.normpath(source.text)).parts.count("..")
-            yield os.path.normpath(module.directory.joinpath(*[".."] * levels))
+def _highest_directory(start: Path, relative: str) -> Path:
+    """Return the highest directory that a path passes. From `envs/prod`, `../../envs/common` needs the name `envs`."""
+    return called_directory(start, "../" * Path(os.path.normpath(relative)).parts.count(".."))
 
 
 def _remote(call: Mapping[str, str], runtime: Runtime, scratch: Path) -> Configuration:

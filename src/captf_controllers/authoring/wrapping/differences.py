@@ -38,6 +38,7 @@ def differences(configuration: Configuration, values: Object) -> list[str]:
     for module in configuration.modules:
         found += _workspace(module)
         found += _stored_paths(module, is_root=module is root)
+        found += _paths_in_arguments(module)
         found += _local_files(module)
         found += _unpacked_files(module, configuration)
     start = Path() if configuration.links else root.directory
@@ -82,10 +83,9 @@ def _local_files(module: Module) -> _Warnings:
 
 
 def _unpacked_files(module: Module, configuration: Configuration) -> _Warnings:
-    """Report files of this machine that the module uses and the image will not have."""
+    """Report files of this machine that the module uses and the image will not have, or must not have."""
     root = configuration.modules[0].directory
-    reads = list(file_reads(module))
-    for read in reads:
+    for read in file_reads(module):
         if read.text.startswith("~"):  # The check reports it.
             continue
         target = read.target(root)
@@ -96,7 +96,23 @@ def _unpacked_files(module: Module, configuration: Configuration) -> _Warnings:
         for name in Path(os.path.relpath(target, root)).parts:
             if name != ".." and is_excluded_by_name(Path(name), (), hidden=bool(configuration.links)):
                 yield read.place, f"The build excludes {name}. If it has no secrets, use --include {name}."
-    reported = {read.place for read in reads} | {
+        if _is_private_key(target):
+            yield (
+                read.place,
+                f"{target.name} contains a private key. Keep it out of the image, and use a variable.",
+            )
+
+
+def _is_private_key(path: Path) -> bool:
+    if not os.path.isfile(path):
+        return False
+    with path.open("rb") as file:
+        return b"PRIVATE KEY-----" in file.read(8192)
+
+
+def _paths_in_arguments(module: Module) -> _Warnings:
+    """Report paths outside of the configuration that a provider may read."""
+    reported = {read.place for read in file_reads(module)} | {
         source.place for source in module.files.find("module", "*", "source")
     }
     for block in module.files.find("*"):

@@ -30,7 +30,7 @@ def working_directory(module: Path) -> Path | None:
 
 
 def copy_working_files(module: Path, root: Path) -> None:
-    """Copy the module's working files, if it has any, into the directory of the root module."""
+    """Copy the module's working files, if any, into the directory of the root module. Existing paths are kept."""
     if source := working_directory(module):
         _copy(source.absolute(), root, Path())
 
@@ -39,12 +39,12 @@ def _copy(source: Path, root: Path, directory: Path) -> None:
     for entry in (source / directory).iterdir():
         relative = directory / entry.name
         target = root / relative
-        if _RESERVED.fullmatch(relative.as_posix()) or target.is_symlink() or target.is_file():
+        if _RESERVED.fullmatch(relative.as_posix()) or os.path.lexists(target):
             continue
         if entry.is_symlink() or entry.stat().st_size > _MAX_COPIED_BYTES:
             target.symlink_to(entry)
         elif entry.is_dir():
-            target.mkdir(exist_ok=True)
+            target.mkdir()
             _copy(source, root, relative)
         else:
             shutil.copy(entry, target)

@@ -1,0 +1,167 @@
+"""What `captf module init --wrap` carries over and reports. `tests/system` applies such wrappers."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+import yaml
+from tests.support.modules import build, captf_module, image_config, image_files, write_files
+
+from captf_controllers.authoring.runtime import Runtime
+from captf_controllers.authoring.variables import read_values
+
+
+def wrap(files: dict[str, str], options: str = "", source: str = "old") -> str:
+    """Write files below `old`, wrap them as the machine module `new`, and return the output."""
+    write_files("old", files)
+    result = captf_module(f"init --role machine --wrap {source} new {options}")
+    assert result.exit_code == 0, result.stderr
+    return result.stdout
+
+
+def arguments() -> dict[str, str]:
+    return dict(re.findall(r"(?m)^  (\w+) += (.*)", Path("new/main.tf").read_text()))
+
+
+def stored(expression: str) -> str:
+    return f'resource "terraform_data" "a" {{ input = {expression} }}'
+
+
+def test_connections_are_printed_and_can_be_chosen_and_declined() -> None:
+    text = """
+variable "address" {}
+variable "machine_name" {}
+variable "kubernetes_version" {}
+variable "control_plane" { type = object({ count = number }) }
+variable "failure_domain" { default = "a" }
+variable "tags" { type = map(string) }
+"""
+    output = wrap(
+        {"main.tf": text, "terraform.tfvars.json": '{"failure_domain": "b", "address": "10.0.0.1"}'},
+        "--connect address=var.captf_addresses[0].address --no-connect kubernetes_version",
+    )
+    assert re.findall(r"(?m)^Connected (\w+)", output) == ["address", "machine_name", "tags"]
+    renamed = ["wrapped_control_plane", "wrapped_failure_domain", "wrapped_kubernetes_version"]
+    assert sorted(re.findall(r"Users set it as (\w+)", output)) == renamed
+    assert arguments()["address"] == "var.captf_addresses[0].address"
+    assert arguments()["kubernetes_version"] == "var.wrapped_kubernetes_version"
+    assert build(directory="new").exit_code == 0
+    schema = json.loads(image_config()["config"]["Labels"]["io.captf.variables-schema"])
+    assert list(schema["properties"]) == schema["required"] == ["tags", *renamed]
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("--connect name", "must be VARIABLE=EXPRESSION"),
+        ("--connect name=1 --connect name=2", "once for each variable"),
+        ("--connect nme=1", "no variable nme. Its variables are: name."),
+        ("--no-connect nme", "no variable nme"),
+        ("--connect name=1 --no-connect name", "in both"),
+        ("--connect name=machine_name", "needs a Terraform expression"),
+        ("--connect 'name=1\ncount = 2'", "needs a Terraform expression"),
+        ("--connect name=var.machine", "the wrapper has no variable machine."),
+        ("--var-file old/bad.json", "bad.json:1: invalid JSON"),
+    ],
+)
+def test_invalid_option_writes_nothing(options: str, message: str) -> None:
+    write_files("old", {"main.tf": 'variable "name" {}', "bad.json": "{"})
+    assert message in captf_module(f"init --role machine --wrap old new {options}").stderr
+    assert not Path("new").exists()
+
+
+def test_values_are_saved_privately_with_the_precedence_of_terraform(
+    runtime: Runtime, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    order = ["terraform.tfvars.json", "a.auto.tfvars.json", "b.auto.tfvars.json", "prod.json"]
+    files = {file: json.dumps(dict.fromkeys("bcde"[index:], file)) for index, file in enumerate(order)}
+    files["main.tf"] = "".join(f'variable "{name}" {{}}\n' for name in [*"abcdey", "api_token"])
+    files["zones.tf"] = 'variable "zones" { type = list(string) }'
+    files["terraform.tfvars"] = "\ufeffa = 1\r\nb = 1\r\ny = 0.00001\r\nundeclared = 1\r\n"
+    for name, value in {"a": "0", "zones": '["x"]', "api_token": "hunter2"}.items():
+        monkeypatch.setenv(f"TF_VAR_{name}", value)
+    assert "hunter2" not in wrap(files, "--var-file old/prod.json")
+    manifest = Path("new/.variables.yaml")
+    expected = {"a": 1, "y": 0.00001, "zones": ["x"], "api_token": "hunter2"}
+    assert read_values(manifest, runtime) == expected | dict(zip("bcde", order, strict=True))
+    assert yaml.safe_load(manifest.read_text())["items"][1]["stringData"] == {"api_token": '"hunter2"'}
+    assert manifest.stat().st_mode & 0o777 == 0o600
+    assert Path("new/.gitignore").read_text().split() == [manifest.name]
+
+
+def test_provider_blocks_of_the_wrapper_configure_the_wrapped_provider(runtime: Runtime) -> None:
+    entry = 'vm = { source = "acme/vm", configuration_aliases = [vm.east] }'
+    wrap({"main.tf": f"terraform {{\nrequired_providers {{ {entry} }}\n}}"})
+    write_files("new", {"z.tf": 'provider "vm" { site = "north" }\n'})
+    runtime.run(Path("new"), Path("data"), "get")
+    assert set(re.findall(r"\w+/vm", runtime.run(Path("new"), Path("data"), "providers"))) == {"acme/vm"}
+    assert arguments()["providers"] == "{ vm.east = vm.east }"
+
+
+@pytest.mark.parametrize(
+    ("text", "used"),
+    [
+        ('module "a" { source = "../../envs/common" }', "envs/common/main.tf"),
+        (stored('file("${path.module}/../../envs/cidr.txt")'), "envs/cidr.txt"),
+    ],
+)
+def test_only_the_used_parts_of_a_repository_are_packed(text: str, used: str) -> None:
+    wrap({"envs/prod/main.tf": text, used: "", "envs/dev/main.tf": ""}, source="old/envs/prod")
+    assert "file-path" not in build("--no-verify", "new").stderr
+    packed = {name.partition("/wrapped/")[2] for name in image_files() if "/wrapped/" in name}
+    assert packed == {"envs/prod/main.tf", used}
+
+
+@pytest.mark.parametrize(
+    ("text", "warning"),
+    [
+        (stored("terraform.workspace"), 'always "default"'),
+        (stored("local.a") + '\nlocals { a = "${path.module}/disk.img" }', "Use path.root"),
+        (stored("basename(path.cwd)"), "path.cwd has another value"),
+        (stored('file("/srv/a")'), "/srv/a is not in the image"),
+        (stored('file(".version")'), "--include .version"),
+        (stored('file("id_rsa")'), "contains a private key"),
+        (stored('file(pathexpand("~/.ssh/id.pub"))'), "in your home directory"),
+        (stored('file("../cli.tfrc")'), 'Use "${path.module}/../cli.tfrc"'),
+        (stored('"../disk.img"'), "a Job cannot read it"),
+        ('variable "a" { default = "~/.ssh/id.pub" }', "The value of a is a path"),
+        ('resource "local_file" "a" { filename = "a" }', "lost when a Job ends"),
+        ('data "terraform_remote_state" "a" { backend = "local" }', "local state file"),
+        ('provider "aws" {}', "Without .terraform.lock.hcl"),
+        ('module "vpc" { source = "a/vpc/aws" }', 'Set version = "5.1.0"'),
+        ('module "vpc" {\nsource = "a/vpc/aws"\nversion = "5.1.0"\n}', ""),
+        (stored('[file("${path.module}/main.tf"), file("main.tf"), "${path.root}/a", "/dev/sda"]'), ""),
+    ],
+)
+def test_init_or_check_reports_each_difference_once(text: str, warning: str) -> None:
+    installed = {"Modules": [{"Key": "vpc", "Source": "a/vpc/aws", "Version": "5.1.0", "Dir": "vpc"}]}
+    files = {
+        ".terraform/modules/modules.json": json.dumps(installed),
+        "id_rsa": "-----BEGIN PRIVATE KEY-----",
+    }
+    output = wrap({"main.tf": text, **files}) + captf_module("check new").stdout
+    found = re.findall(r"main.tf:1: warning: (.*)", output)
+    assert [warning in line for line in found] == ([True] if warning else []), output
+
+
+def test_lock_file_of_the_other_runtime_is_reported(runtime: Runtime) -> None:
+    host = "registry.terraform.io" if runtime.is_tofu else "registry.opentofu.org"
+    wrap({"main.tf": "", ".terraform.lock.hcl": f'provider "{host}/a/b" {{ version = "1.0.0" }}'})
+    assert f"The lock file is for {host}" in captf_module("check new --runtime ./arm64").stdout
+
+
+@pytest.mark.parametrize("release", ["v0.3.0", "v0.4.0"])
+def test_wrapper_of_an_earlier_release_is_checked_and_built(release: str) -> None:
+    released = Path(__file__).with_name("released_wrappers")
+    Path("new").mkdir()
+    shutil.copy(released / f"{release}.tf", "new")
+    write_files("old", {"main.tf": 'variable "kubernetes_version" { default = "1" }\nvariable "tags" {}'})
+    Path("new/wrapped").symlink_to("../old")
+    result = build("--strict", "new")
+    assert result.exit_code == 0, result.stderr
+    write_files("old", {"z.tf": stored('file("main.tf")')})
+    assert 'Use "${path.module}/main.tf"' in captf_module("check new").stdout
