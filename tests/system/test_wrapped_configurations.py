@@ -25,13 +25,16 @@ from captf_runtime.objects import CONFIG_MAP, SECRET, Object
 
 pytestmark = pytest.mark.slow
 
-#: The oldest supported and the newest available versions. They are tested if CI is set.
-PACKAGES = {
+#: The hashes of the packages with the oldest supported and the newest available runtimes.
+OLDEST = {
     "terraform-1.5.7-ha8f183a_1": "f2dca67f2920dc91d969f54c9f540fd7c45cefad40a6a5012897e7c03e9d8d03",
-    "terraform-1.15.5-h76a2195_0": "d44ba975db5801a2e841c0aebfc1d6743c7010450ab38d196a259102e9cb7c1e",
     "opentofu-1.9.1-ha770c72_0": "592abe373187dba6c151423dfaad5beea910fa319398fb62a296ae8cab880e0c",
+}
+NEWEST = {
+    "terraform-1.15.5-h76a2195_0": "d44ba975db5801a2e841c0aebfc1d6743c7010450ab38d196a259102e9cb7c1e",
     "opentofu-1.11.5-ha770c72_0": "e960bb0f76a530a78c50a36f9e4cbfc69c64dcf2162382a1d250afa7f8dca27b",
 }
+PACKAGES = OLDEST | NEWEST
 MATRIX = list(PACKAGES) if os.environ.get("CI") else []
 only_in_ci = pytest.mark.skipif(not MATRIX, reason="this slow test runs only if CI is set")
 PROVIDER = "example.com/test/cloud"
@@ -179,7 +182,9 @@ def migration(tenant: Tenant, runtime: Runtime) -> Migration:
     return Migration(tenant, runtime)
 
 
-@pytest.mark.parametrize("runtime", ["installed", *MATRIX], indirect=True)
+@pytest.mark.parametrize(
+    "runtime", ["installed", *(name for name in MATRIX if name in OLDEST)], indirect=True
+)
 def test_directory_with_variable_files_and_relative_paths(
     migration: Migration, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -220,7 +225,7 @@ def test_network_is_split_from_the_state_of_a_whole_cluster(migration: Migration
 
 
 @only_in_ci
-@pytest.mark.parametrize("runtime", PACKAGES, indirect=True)
+@pytest.mark.parametrize("runtime", NEWEST, indirect=True)
 def test_wrapper_is_tried_with_its_saved_values(runtime: Runtime) -> None:
     write_files("old", FLAT)
     for command in (

@@ -95,7 +95,7 @@ def draft_wrapper(
             renamed = {names[name]: value for name, value in values.items()}
             files[MANIFEST_FILE] = manifest(directory, renamed, {names[name] for name in secret})
             draft.notes.append(
-                f"Saved the values of these variables, which are now required: {', '.join(renamed)}\n"
+                f"Saved the values of these variables, which each object must now set: {', '.join(renamed)}\n"
                 f"  They are not in the image. Follow the comment in {directory / MANIFEST_FILE}."
             )
         if configuration.location:
@@ -159,6 +159,8 @@ def _variables(module: Module, names: Mapping[str, str], values: Object) -> str:
             # replaces a null with the wrapped module's default if that variable is not nullable.
             arguments.pop("default", None)
             arguments.pop("nullable", None)
+            if values[name] is None:  # `spec.variables` cannot pass a null.
+                arguments["default"] = "null"
         blocks.append(format_block(f'variable "{exposed}"', arguments))
     return format_file("The variables of the wrapped module. Users set them in spec.variables.", blocks)
 
