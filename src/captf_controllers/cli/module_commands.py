@@ -34,8 +34,12 @@ _directory = click.argument("directory", type=FOLDER, metavar="DIR")
 _role = click.option(
     "--role", type=_ROLE, help="The module's role. By default it is detected from the outputs."
 )
-_providers = click.option("--providers", type=FOLDER, help="Take the providers from this filesystem mirror.")
-_ignore = click.option("--ignore", multiple=True, metavar="RULE", help="Suppress a rule of the check.")
+_providers = click.option(
+    "--providers", type=FOLDER, help="Take the providers from this output of terraform providers mirror."
+)
+_ignore = click.option(
+    "--ignore", multiple=True, metavar="RULE", help="Suppress rules of the check, separated by commas."
+)
 _strict = click.option("--strict", is_flag=True, help="Fail on warnings too.")
 _include = click.option(
     "--include",
@@ -225,7 +229,11 @@ def init(
 @_ignore
 @_strict
 @click.option(
-    "-o", "--output", type=click.Choice(["text", "json"]), default="text", help="The output format."
+    "-o",
+    "--output",
+    type=click.Choice(["text", "json"]),
+    default="text",
+    help="JSON has role, passed and findings, each with file, line, rule, severity and message.",
 )
 @_user_errors()
 def check(
@@ -275,7 +283,11 @@ def check(
     "-o", "--output", type=click.Path(path_type=Path), help="Save the image to a directory or a .tar archive."
 )
 @click.option("--push", is_flag=True, help="Push the image with the credentials of docker login.")
-@click.option("--plain-http", is_flag=True, help="Connect to the registry of --tag without TLS.")
+@click.option(
+    "--plain-http",
+    is_flag=True,
+    help="Connect to the registry of --tag without TLS, as is the default for localhost.",
+)
 @click.option(
     "--base", metavar="IMAGE", help="Build on this image, to provide a shell, a libc or other tools."
 )
@@ -292,10 +304,14 @@ def check(
     "--capacity",
     multiple=True,
     metavar="NAME=QUANTITY,...",
-    help="The resources of one machine, for the autoscaler.",
+    help="The resources of one machine, such as cpu=4,memory=16Gi, for the autoscaler.",
 )
 @click.option("--node-platform", metavar="OS/ARCH", help="The platform of the machines, for the autoscaler.")
-@click.option("--no-check", is_flag=True, help="Skip the check against the contract. Requires --role.")
+@click.option(
+    "--no-check",
+    is_flag=True,
+    help="Skip the check against the contract, except import-block, needs-shell and tofu-file. Requires --role.",
+)
 @click.option("--no-verify", is_flag=True, help="Do not run init and validate on the packed files.")
 @_user_errors()
 def build(
@@ -320,6 +336,9 @@ def build(
     """Check a module, pack it with its runtime, providers and called modules, and verify the result.
 
     Prints REF@DIGEST, for use in spec.source.image.
+
+    If the image's runtime does not run on this machine, the installed terraform or tofu downloads and verifies the
+    files. A variable whose validation rejects its default is recorded as required.
     """
     from captf_controllers.api.images import is_image_reference, is_registry
     from captf_controllers.authoring.build import BuildOptions, build_image, select_runtimes
@@ -400,9 +419,16 @@ def _machine_labels(capacity: tuple[str, ...], node_platform: str | None) -> dic
 @module.command("try", short_help="Apply modules, show what CAPTF publishes, and destroy them.")
 @click.argument("directories", type=FOLDER, metavar="DIR...", nargs=-1, required=True)
 @click.option(
-    "--var", multiple=True, metavar="NAME=VALUE", help="Set a variable in each module that declares it."
+    "--var",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Set a variable in each module that declares it. The value is JSON unless the type is string.",
 )
-@click.option("--var-file", type=FILE, help="Read variables from a YAML, JSON or .tfvars file.")
+@click.option(
+    "--var-file",
+    type=FILE,
+    help="Read variables from a YAML, JSON or .tfvars file of up to 1 MiB, or a wrapper's .variables.yaml.",
+)
 @click.option(
     "--env", multiple=True, metavar="NAME", help="Pass environment variables to the modules, such as 'AWS_*'."
 )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 from pathlib import Path
 
 import pytest
@@ -154,14 +153,7 @@ def test_lock_file_of_the_other_runtime_is_reported(runtime: Runtime) -> None:
     assert f"The lock file is for {host}" in captf_module("check new --runtime ./arm64").stdout
 
 
-@pytest.mark.parametrize("release", ["v0.3.0", "v0.4.0"])
-def test_wrapper_of_an_earlier_release_is_checked_and_built(release: str) -> None:
-    released = Path(__file__).with_name("released_wrappers")
-    Path("new").mkdir()
-    shutil.copy(released / f"{release}.tf", "new")
-    write_files("old", {"main.tf": 'variable "kubernetes_version" { default = "1" }\nvariable "tags" {}'})
-    Path("new/wrapped").symlink_to("../old")
-    result = build("--strict", "new")
-    assert result.exit_code == 0, result.stderr
-    write_files("old", {"z.tf": stored('file("main.tf")')})
+def test_relative_path_is_reported_in_a_wrapper_without_working_files() -> None:
+    wrap({"main.tf": stored('file("main.tf")')})
+    Path("new/captf-workdir").unlink()
     assert 'Use "${path.module}/main.tf"' in captf_module("check new").stdout

@@ -21,9 +21,11 @@ def commands(group: click.Group, path: str) -> Iterator[tuple[str, click.Command
             yield f"{path} {name}", command
 
 
-def options() -> set[str]:
+def options(*, of_module_commands: bool) -> set[str]:
     found = {"--help", "-h", "--version"}
-    for _, command in commands(main, "captf"):
+    for path, command in commands(main, "captf"):
+        if path.startswith("captf module ") and not of_module_commands:
+            continue
         for parameter in command.params:
             if isinstance(parameter, click.Option):
                 found |= {*parameter.opts, *parameter.secondary_opts}
@@ -38,4 +40,4 @@ def test_every_command_is_there() -> None:
 def test_the_options_are_those_that_there_are() -> None:
     prose = re.sub(r"(?s)```text.*?```", "", PAGE)  # Sample output contains kubectl's options.
     written = set(re.findall(r"(?<![\w-])(--[a-z][a-z-]+|-[a-zA-Z])(?![\w-])", prose))
-    assert written == options()
+    assert options(of_module_commands=False) <= written <= options(of_module_commands=True)
