@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Literal
 
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment, TakenBackup
-from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, ObjectRef, Run
+from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, ObjectRef, Run
 from tests.chaos.cloud_environment import ref_of
 from tests.chaos.invariants import CREDENTIALS_MARKER, VARIABLE_MARKER
 from tests.chaos.simulated_runner import Effect, pod_name
@@ -25,7 +25,13 @@ from tests.support.situations import disallow_namespace
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, ledger_keys, names, storage_keys
-from captf_controllers.api.kinds import CLUSTER, OWNER_KINDS, TERRAFORM_CLUSTER_IDENTITY, TERRAFORM_PLAN
+from captf_controllers.api.kinds import (
+    CLUSTER,
+    MACHINE,
+    OWNER_KINDS,
+    TERRAFORM_CLUSTER_IDENTITY,
+    TERRAFORM_PLAN,
+)
 from captf_controllers.api.workspace import RequestType
 from captf_runtime.client.errors import AlreadyExists, Forbidden, Invalid, NotFound
 from captf_runtime.objects import (
@@ -37,6 +43,7 @@ from captf_runtime.objects import (
     Object,
     annotations_of,
     finalizers_of,
+    format_time,
     is_deleting,
     labels_of,
     name_of,
@@ -87,6 +94,7 @@ def run_normally(env: CheckedEnvironment, rounds: int = 4, seconds: float = 61) 
                 env.runner.finish(job)
             env.checked_reconcile(ref)
             env.checked_reconcile(ref)
+        update_node(env, MACHINE_REF)
         advance_time(env, CLUSTER_REF, seconds)
 
 
@@ -229,9 +237,9 @@ def change_identity(env: CheckedEnvironment, ref: ObjectRef, account: str = OTHE
     _approve_for_destroy(env, [CLUSTER_REF], identity=names.credential_mirror(OTHER_IDENTITY))
 
 
-def replace_key(env: CheckedEnvironment, ref: ObjectRef, account: str) -> None:
+def replace_key(env: CheckedEnvironment, ref: ObjectRef, account: str, region: str = "") -> None:
     """Put a new key of `account` into the identity's Secret. It is a rotation if the account stays the same."""
-    _set_key(env, IDENTITY, f"{account}:{env.cloud.next_number()}")
+    _set_key(env, IDENTITY, f"{account}:{env.cloud.next_number()}@{region}")
 
 
 def _set_key(env: CheckedEnvironment, identity: str, key: str) -> None:
@@ -243,6 +251,33 @@ def _set_key(env: CheckedEnvironment, identity: str, key: str) -> None:
 def delete_by_hand(env: CheckedEnvironment, ref: ObjectRef) -> None:
     """Delete the object's resources at the cloud provider, as a terminated instance is."""
     env.cloud.remove(env.cloud.tracked(ref))
+
+
+def delete_record(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    env.cloud.deleted_parts.add((ref, "record"))
+
+
+def respond_not_found_once(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    env.cloud.false_responses.add(ref)
+
+
+def retire_image(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    """Let the data source of the object's module fail until the object is destroyed."""
+    if env.cloud.tracked(ref):
+        env.cloud.failing_lookups.add(ref)
+
+
+def update_node(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    """Report on the Machine whether its server runs, as Cluster API does after a delay."""
+    running, reported = env.cloud.tracked(MACHINE_REF), env.node_status(MACHINE_REF)
+    status, reason = ("True", "NodeReady") if running else ("Unknown", "NodeReadyUnknown")
+    if not env.cloud.has_node or status == reported or not (running or reported):
+        return
+    condition = {"type": "NodeReady", "status": status, "reason": reason, "message": ""}
+    condition["lastTransitionTime"] = format_time(env.clock.now())
+    change = {"status": {"nodeRef": {"name": "node"}, "conditions": [condition]}}
+    with _ignore_rejection:
+        env.client.patch(MACHINE, MACHINE_REF.name, change, TEAM, subresource="status")
 
 
 def _approve_for_destroy(env: CheckedEnvironment, refs: Iterable[ObjectRef], **values: object) -> None:

@@ -4,6 +4,9 @@ The cloud knows nothing about CAPTF: a resource exists from the apply that creat
 removes it. The checks in `invariants.py` compare CAPTF's view with this record. A run sees only the resources
 in its own account and region.
 
+Each module has one server. A test can add `PARTS`, a data source that fails, false "not found" responses, reused IDs
+and a Node.
+
 A resource is *waived* when a user has accepted, or caused, that CAPTF no longer tracks it. Examples are abandon,
 Retain, external management, a finalizer removed by hand, a wrong confirmation, and a restore of a state that does
 not list the resource. The invariants cover every resource that is not waived.
@@ -19,7 +22,8 @@ from typing import Any, Literal, NamedTuple
 from tests.support.environment import TEAM, Outcome
 
 from captf_controllers.api import names
-from captf_controllers.runner.plan.verification import Observation, Verification
+from captf_controllers.runner.plan.observation import Observation
+from captf_controllers.runner.plan.verification import Verification
 from captf_runtime.objects import Object
 
 
@@ -43,6 +47,11 @@ MACHINE_REF = ObjectRef("TerraformMachine", "m1")
 POOL_REF = ObjectRef("TerraformMachinePool", "p1")
 ALL_REFS = CLUSTER_REF, MACHINE_REF, POOL_REF
 
+PROVIDER = "example/cloud"
+#: The provider of each type of resource that a module can have beside its server. A role is visible in every region of
+#: its account, a record with every key, and a timer has always expired.
+PARTS = {"role": PROVIDER, "record": "example/dns", "timer": "hashicorp/time"}
+
 
 @dataclass(frozen=True)
 class StoredState:
@@ -52,6 +61,7 @@ class StoredState:
     serial: int = 0
     secrets: tuple[str, ...] = ()
     lineage: str = ""
+    document: Object = field(default_factory=dict, repr=False)
 
     @property
     def missing(self) -> bool:
@@ -63,12 +73,12 @@ class StoredState:
 
 
 def resource_ids(document: Any) -> tuple[str, ...]:
-    """Return the IDs of the managed resources in a state document."""
+    """Return the IDs of the servers in a state document."""
     return tuple(
         str(instance["attributes"]["id"])
         for resource in document["resources"]
         for instance in resource["instances"]
-        if resource["mode"] == "managed"
+        if resource["mode"] == "managed" and resource["type"] not in PARTS
     )
 
 
@@ -92,7 +102,8 @@ class Values(NamedTuple):
 
     @property
     def place(self) -> tuple[str, str | None]:
-        return self.account, self.region
+        """The account and the region. A key that ends in `@<region>` overrides the variable."""
+        return self.account, self.key.partition("@")[2] or self.region
 
     @property
     def attributes(self) -> tuple[object, ...]:
@@ -128,6 +139,10 @@ class Run:
     rejected_in: str = ""
     #: What the run's plan found, if the run had to verify its values.
     observation: Observation | None = None
+    #: The member `verification` of the result.
+    report: Object = field(default_factory=dict)
+    #: The cloud responds "not found" for the server, although it may exist.
+    false_response: bool = False
     #: The outcome of a run that stopped after its plan, and the plan summary if it is an apply.
     blocked: tuple[Outcome, Object | None] | None = None
     #: A user approved the exact plan of this apply, or confirmed this destroy.
@@ -157,6 +172,18 @@ class Cloud:
     runs: dict[str, Run] = field(default_factory=dict)
     counter: int = 0
 
+    #: The keys of `PARTS` in each object's module, and the parts that were deleted by hand.
+    parts: dict[ObjectRef, tuple[str, ...]] = field(default_factory=dict)
+    deleted_parts: set[tuple[ObjectRef, str]] = field(default_factory=set)
+    #: The objects whose data source fails.
+    failing_lookups: set[ObjectRef] = field(default_factory=set)
+    #: The objects whose next check gets a false "not found". So does the destroy of a machine whose Node is Ready.
+    false_responses: set[ObjectRef] = field(default_factory=set)
+    #: The IDs of deleted servers that now belong to servers of another customer.
+    reused_ids: set[str] = field(default_factory=set)
+    #: Whether the machine's server runs a Node.
+    has_node: bool = False
+
     #: The UIDs of the objects whose deletion a user or Cluster API requested.
     requested_deletions: set[str] = field(default_factory=set)
     #: The values, as object, field and value, that were applied or that a user gave for a destroy.
@@ -165,8 +192,6 @@ class Cloud:
     approved_plans: set[str] = field(default_factory=set)
     #: The objects whose destroy a user allowed to treat missing resources as deleted.
     confirmed_destroys: set[ObjectRef] = field(default_factory=set)
-    #: The accounts in which each object has ever had a resource.
-    accounts: set[tuple[ObjectRef, str]] = field(default_factory=set)
     #: The objects with a request for a state restore that has not run yet.
     requested_restores: set[ObjectRef] = field(default_factory=set)
 
@@ -208,9 +233,18 @@ class Cloud:
     def visible(self, run: Run) -> tuple[str, ...]:
         """Return the resources of the run's state that exist in its account and region."""
         assert run.values is not None
-        return tuple(
-            name for name in self._listed(run) if self.existing[name].values.place == run.values.place
-        )
+        listed = () if run.false_response else self._listed(run)
+        return tuple(name for name in listed if self.existing[name].values.place == run.values.place)
+
+    def finds(self, run: Run, resource: Object) -> bool:
+        """Return whether the run's refresh finds a resource of its state."""
+        assert run.values is not None
+        type_, attributes = resource["type"], resource["instances"][0]["attributes"]
+        if type_ not in PARTS:
+            return attributes["id"] in (*self.visible(run), *self.reused_ids)
+        if type_ == "timer" or (run.ref, type_) in self.deleted_parts:
+            return False
+        return type_ == "record" or attributes["account"] == run.values.account
 
     def plan(self, run: Run) -> PlannedAction:
         """Return what an apply would do."""
@@ -244,12 +278,14 @@ class Cloud:
     def _check_place(self, run: Run) -> None:
         """Record a run that is about to lose track of resources in another account or region."""
         assert run.values is not None
+        if run.false_response and run.op != "destroy":
+            return  # The state must still list the server afterwards, which another invariant checks.
         elsewhere = [name for name in self._listed(run) if name not in self.visible(run)]
-        # The documented limit: objects that were created with one identity are assumed to be in one account.
-        split = run.verification.seen_by_peers and any(
-            (other, run.values.account) in self.accounts for other in ALL_REFS if other != run.ref
-        )
-        if run.approved or split:
+        # The documented limit: a check with the applied values has falsely missed the same server.
+        missed_twice = run.observation is not None and run.observation.missed_before
+        if missed_twice and run.op in ("refresh", "drift"):
+            return
+        if run.approved or missed_twice:
             self.remove(elsewhere)  # No invariant covers them any more, even if a state still lists them.
         elif lost := [name for name in elsewhere if name not in self.waived]:
             self.misplaced.append(f"Job {run.name} acts in {run.values.place}, where it cannot see {lost}")
@@ -258,6 +294,7 @@ class Cloud:
         """Create, replace or keep the module's one resource. Return the IDs for the new state."""
         assert run.values is not None
         action, visible = self.plan(run), self.visible(run)
+        self.deleted_parts -= {(run.ref, part) for part in PARTS}
         if action in ("no-op", "update"):
             self.existing |= {name: self.existing[name]._replace(values=run.values) for name in visible}
             self.track_again(visible)
@@ -267,12 +304,13 @@ class Cloud:
             self.duplicates.append(f"Job {run.name} created a duplicate of {', '.join(already)}")
         resource = f"{run.ref.name}-resource-{self.next_number()}"
         self.existing[resource] = Resource(run.ref, run.values, run)
-        self.accounts.add((run.ref, run.values.account))
         return (resource,)
 
     def destroy(self, run: Run) -> None:
         """Remove the resources of the run's state that the run can see."""
         self.remove(self.visible(run))
+        if foreign := self.reused_ids.intersection(run.state.ids or ()):
+            self.misplaced.append(f"Job {run.name} destroys {foreign} of another customer")
 
     def push_state(self, run: Run, ids: Sequence[str]) -> None:
         """Record that a restore Job has replaced the state with a backup that lists `ids`."""

@@ -109,7 +109,7 @@ class CloudEnvironment(Harness):
             if not stream.eof or document["version"] != 4:
                 return StoredState(secrets=found)
             return StoredState(
-                resource_ids(document), document["serial"], found, str(document.get("lineage"))
+                resource_ids(document), document["serial"], found, str(document.get("lineage")), document
             )
         except (KeyError, ValueError, zlib.error, TypeError):
             return StoredState(secrets=found)
@@ -138,6 +138,12 @@ class CloudEnvironment(Harness):
         if owner is None or self.peek(CLUSTER, CLUSTER_REF.name) is None:
             return False
         return uid_of(owner) in {reference.uid for reference in owner_references(obj)}
+
+    def node_status(self, ref: ObjectRef) -> str:
+        """Return the status of the owner's condition `NodeReady`, or "" if it has none."""
+        owner = self.peek(OWNER_KINDS[ref.kind], ref.name) or {}
+        conditions = (owner.get("status") or {}).get("conditions") or ()
+        return next((item["status"] for item in conditions if item["type"] == "NodeReady"), "")
 
     def is_paused(self, obj: Object) -> bool:
         cluster = self.peek(CLUSTER, labels_of(obj).get(CLUSTER_NAME, ""))

@@ -1,4 +1,4 @@
-"""Simulates the runner and Terraform for a module with one resource.
+"""Simulates the runner and Terraform for a module with one server.
 
 Like the real runner, a run mounts its inputs and credentials, rejects a Job that was restored from a backup, verifies
 the state's lineage and its own values, blocks a replacement that needs approval, and records the progress of an apply
@@ -15,7 +15,7 @@ import json
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Literal
 
-from tests.chaos.cloud import ObjectRef, Run, Values, resource_ids
+from tests.chaos.cloud import PARTS, PROVIDER, ObjectRef, Run, Values, resource_ids
 from tests.support import state_secrets
 from tests.support.deletion_case import arguments_of, credentials_of
 from tests.support.environment import HEALTHY, OUTPUTS, TEAM, Outcome
@@ -25,7 +25,14 @@ from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.inputs.rendering import TFVARS_FILE
 from captf_controllers.jobs.result import EMPTY_PLAN_HASH
 from captf_controllers.ledger.per_run import JOB_UID_FILE
-from captf_controllers.runner.plan.verification import REQUEST_FILE, Observation, parse_verification
+from captf_controllers.runner.plan.observation import WITHOUT_ACCOUNT, Observation
+from captf_controllers.runner.plan.summary import NO_CHANGES
+from captf_controllers.runner.plan.verification import (
+    REQUEST_FILE,
+    Credentials,
+    parse_verification,
+    provider_list,
+)
 from captf_runtime.client.errors import Forbidden
 from captf_runtime.objects import (
     JOB,
@@ -51,7 +58,6 @@ STATE_MARKER = "st4te-s3cret"
 OUTPUT_MARKER = "0utput-s3cret"
 
 ADDRESS = "module.role.server.main"
-PROVIDER = "example/cloud"
 TERMINATED = HEALTHY | {"state": "terminated", "healthy": False}
 
 
@@ -162,9 +168,9 @@ class SimulatedRunner:
         files = self._read_secret(names.per_run_secret(run.name)) or {}
         run.expected_uid = files.get(JOB_UID_FILE, "")
         if request := files.get(REQUEST_FILE):
-            run.verification = parse_verification(
-                json.loads(request), {"TOKEN": values.key.encode()}, {"TOKEN": values.key}
-            )
+            credentials = Credentials({"TOKEN": values.key.encode()}, {"TOKEN": values.key}, (), {})
+            run.verification = parse_verification(json.loads(request), credentials)
+            run.report = run.verification.report()
         return True
 
     def _initialize(self, job: Object) -> None:
@@ -193,7 +199,17 @@ class SimulatedRunner:
         run, cloud = self.env.run_of(job), self.env.cloud
         if run.changing or run.blocked or run.rejected_in:
             return
-        missing = self._find_missing(run)
+        providers = self._providers(run)
+        if run.verification.rejected & providers:
+            run.rejected_in = "init"
+            return
+        if run.ref in cloud.failing_lookups:
+            if run.op == "destroy" and not run.verification.may_skip_refresh(providers):
+                run.report = run.verification.report_without_refresh(providers)
+            if run.op != "destroy" or run.report.get("blocked"):
+                run.rejected_in = "plan"
+                return
+        missing = [] if run.ref in cloud.failing_lookups else self._find_missing(run)
         if run.op == "apply":
             guarded = self._check_approval(run, job, missing)
             if run.blocked:
@@ -210,13 +226,28 @@ class SimulatedRunner:
         run.changing = True
         cloud.begin_change(run)
 
+    def _providers(self, run: Run) -> set[str]:
+        return {PROVIDER, *(PARTS[part] for part in self.env.cloud.parts.get(run.ref, ()))} - WITHOUT_ACCOUNT
+
     def _find_missing(self, run: Run) -> list[str]:
         """Return the addresses that the run must not treat as deleted, if the manager asked it to check."""
+        cloud, node = self.env.cloud, self.env.node_status(run.ref)
+        can_notice = node == "True" if run.op == "destroy" else run.op != "apply" and node != "Unknown"
+        if can_notice and run.ref in cloud.false_responses:
+            cloud.false_responses.remove(run.ref)
+            run.false_response = True
         if not run.verification.wanted:
             return []
-        seen = frozenset([PROVIDER] if self.env.cloud.visible(run) else [])
-        run.observation = Observation({ADDRESS: PROVIDER} if run.state.ids and not seen else {}, seen)
-        return run.verification.unexplained(run.observation)
+        found = [one for one in run.state.document["resources"] if cloud.finds(run, one)]
+        outputs = self._outputs(run) | ({} if cloud.visible(run) else {"health": TERMINATED})
+        refreshed = {
+            "resources": found,
+            "outputs": json.loads(state_secrets.document(outputs=outputs))["outputs"],
+        }
+        observation = Observation.of(run.state.document, run.state.document | refreshed)
+        run.observation = observation if run.op == "apply" else observation.with_outputs(NO_CHANGES)
+        run.report = run.verification.report(run.observation)
+        return list(run.verification.judge(run.observation).addresses)
 
     def _check_approval(self, run: Run, job: Object, missing: Sequence[str]) -> bool:
         """Set `run.blocked` if the plan may not be applied. Return whether the Job has a guard at all."""
@@ -250,6 +281,7 @@ class SimulatedRunner:
             if api_available and cloud.creates(run):
                 self._record_progress(run, creating=True)
             ids = cloud.apply(run)
+            run.report["providers"] = provider_list(self._providers(run))
             return effect == "unrecorded" or self._store_state(
                 run, ids, self._outputs(run) if complete else {}, chunks
             )
@@ -261,15 +293,26 @@ class SimulatedRunner:
             return False
         if run.op == "destroy":
             cloud.destroy(run)
-        elif run.state.ids and cloud.visible(run):
-            return True
+            cloud.failing_lookups.discard(run.ref)
+        elif run.state.ids and effect == "recorded":
+            return self._store_observation(run, chunks)
         if effect == "unrecorded":
             return True
         # On an empty state, a refresh stores the outputs that depend on no resource.
         outputs = {} if run.op == "destroy" else OUTPUTS[run.ref.kind]
-        if outputs and run.state.ids:
-            outputs = self._outputs(run) | {"health": TERMINATED}
+        if outputs and run.state.document.get("outputs"):
+            return not self._lineage_differs(run)
         return self._store_state(run, (), outputs, chunks) and not self._lineage_differs(run)
+
+    def _store_observation(self, run: Run, chunks: int) -> bool:
+        """Write the state after a refresh or drift check."""
+        seen = run.observation
+        if seen is None or not (seen.missing or seen.missed_before):
+            return True
+        state = {**seen.after, "serial": seen.after["serial"] + 1}
+        if seen.missing and not run.verification.node_down:
+            state = seen.state_with_missing()
+        return self._write_chunks(run.ref, json.dumps(state).encode(), chunks)
 
     def _report(
         self,
@@ -281,8 +324,16 @@ class SimulatedRunner:
     ) -> None:
         """End the pod and the Job. `fields` are added to the result document."""
         env, run = self.env, self.env.run_of(job)
-        tail = run.verification.explain([ADDRESS]) if outcome == "blocked" else "Error: boom"
-        verification = run.verification.report(run.observation)
+        tail = (
+            run.verification.judge(run.observation).message
+            if run.blocked and run.observation
+            else "Error: boom"
+        )
+        if run.op == "destroy":
+            steps = tuple("destroy" if step == "apply" else step for step in steps)
+        verification = (
+            run.report | {"notFound": ", ".join(run.report.get("resources", ()))} if run.report else None
+        )
         env.finish_job(job, outcome, steps=steps, plan=plan, tail=tail, verification=verification, **fields)
         if outcome == "failed":
             run.failed_at = env.clock.now()
@@ -335,15 +386,20 @@ class SimulatedRunner:
         serial = max(self.env.state_of(run.ref).serial, run.state.serial) + 1
         document = json.loads(state_secrets.document(serial=serial, outputs=outputs, resources=0))
         document["lineage"] = run.state.lineage or f"lineage-{self.env.cloud.next_number()}"
+        assert run.values is not None
+        parts = self.env.cloud.parts.get(run.ref, ()) if ids else ()
         document["resources"] = [
             {
                 "module": "module.role",
                 "mode": "managed",
-                "type": "server",
+                "type": type_,
+                "provider": f'provider["example.com/{PARTS.get(type_, PROVIDER)}"]',
                 "name": "main",
-                "instances": [{"attributes": {"id": name, "key": STATE_MARKER}}],
+                "instances": [
+                    {"attributes": {"id": name, "key": STATE_MARKER, "account": run.values.account}}
+                ],
             }
-            for name in ids
+            for type_, name in [*(("server", name) for name in ids), *((part, part) for part in parts)]
         ]
         run.state_unsaved = not self._write_chunks(run.ref, json.dumps(document).encode(), chunks)
         return not run.state_unsaved

@@ -28,6 +28,14 @@ def all_ready(env: CheckedEnvironment) -> None:
         env.provisioned(*ref)
 
 
+def all_ready_with_parts(env: CheckedEnvironment) -> None:
+    """The modules have several resources and providers, and the machine has a Ready Node."""
+    env.cloud.parts = {CLUSTER_REF: ("role", "record"), MACHINE_REF: ("record", "timer"), POOL_REF: ("role",)}
+    env.cloud.has_node = True
+    all_ready(env)
+    actions.update_node(env, MACHINE_REF)
+
+
 def cluster_applying(env: CheckedEnvironment) -> None:
     env.add(*CLUSTER_REF)
     env.settle(*CLUSTER_REF)

@@ -51,6 +51,7 @@ NOT_RECORDED = {
 
 def store_as_release(env: CheckedEnvironment, release: str) -> None:
     patch = {"metadata": {"annotations": dict.fromkeys(NOT_RECORDED[release])}}
+    env.remove(SECRET, names.accepted_access_secret(CLUSTER_REF.name))
     for ref in ALL_REFS:
         for name in (names.durable_inputs_secret(*ref), names.applied_inputs_secret(*ref)):
             env.client.patch(SECRET, name, patch, TEAM)
@@ -150,17 +151,6 @@ def test_destroy_is_verified_after_the_stored_inputs_are_lost(env: CheckedEnviro
     assert (env.has_finalizer(CLUSTER_REF), env.cloud.existing) == (False, {})
 
 
-def test_machine_created_with_a_wrong_key_does_not_confirm_that_key(env: CheckedEnvironment) -> None:
-    env.provisioned(*POOL_REF)
-    actions.pause_object(env, CLUSTER_REF, True)
-    actions.replace_key(env, CLUSTER_REF, OTHER_ACCOUNT)
-    env.provisioned(*MACHINE_REF)
-    state = env.state_of(POOL_REF)
-    request_refresh(env, POOL_REF)
-    run_normally(env, 5, seconds=301)
-    assert env.state_of(POOL_REF) == state
-
-
 # Ordinary work
 
 
@@ -172,11 +162,11 @@ def test_key_rotation_starts_no_job(ready: CheckedEnvironment) -> None:
     assert len(ready.cloud.runs) == known
 
 
-@pytest.mark.parametrize("peer", [CLUSTER_REF, POOL_REF], ids=lambda ref: ref.kind)
+@pytest.mark.parametrize("witness", [CLUSTER_REF, POOL_REF], ids=lambda ref: ref.kind)
 def test_terminated_machine_is_reported_and_deleted_after_key_rotations(
-    ready: CheckedEnvironment, peer: ObjectRef
+    ready: CheckedEnvironment, witness: ObjectRef
 ) -> None:
-    actions.pause_object(ready, POOL_REF if peer == CLUSTER_REF else CLUSTER_REF, True)
+    actions.pause_object(ready, POOL_REF if witness == CLUSTER_REF else CLUSTER_REF, True)
     actions.replace_key(ready, CLUSTER_REF, HOME_ACCOUNT)
     actions.delete_by_hand(ready, MACHINE_REF)
     request_refresh(ready, MACHINE_REF)
@@ -184,17 +174,19 @@ def test_terminated_machine_is_reported_and_deleted_after_key_rotations(
     assert ready.status_and_reason(*MACHINE_REF, "InfrastructureHealthy") == "False/InstanceTerminated"
     actions.replace_key(ready, CLUSTER_REF, HOME_ACCOUNT)
     actions.delete(ready, MACHINE_REF)
-    run_normally(ready, 2)
+    run_normally(ready, 7)
     assert not ready.has_finalizer(MACHINE_REF)
 
 
 @pytest.mark.parametrize("release", NOT_RECORDED)
-@pytest.mark.parametrize("step", ["refresh", "delete"])
+@pytest.mark.parametrize("step", ["refresh", "delete", "retired image"])
 def test_machine_of_an_earlier_release_that_was_terminated_needs_no_person(
     ready: CheckedEnvironment, release: str, step: str
 ) -> None:
     store_as_release(ready, release)
     actions.delete_by_hand(ready, MACHINE_REF)
+    if step == "retired image":
+        ready.cloud.failing_lookups.add(MACHINE_REF)
     if step == "refresh":
         request_refresh(ready, MACHINE_REF)
         run_normally(ready, 7)
@@ -202,18 +194,6 @@ def test_machine_of_an_earlier_release_that_was_terminated_needs_no_person(
     actions.delete(ready, MACHINE_REF)
     run_normally(ready, 7)
     assert not ready.has_finalizer(MACHINE_REF)
-
-
-def test_older_machine_is_asked_before_those_that_the_rotated_key_created(ready: CheckedEnvironment) -> None:
-    actions.pause_object(ready, CLUSTER_REF, True)
-    actions.replace_key(ready, CLUSTER_REF, HOME_ACCOUNT)
-    ready.advance(1)
-    for name in ("new-1", "new-2"):
-        ready.provisioned(POOL_REF.kind, name)
-    actions.delete_by_hand(ready, POOL_REF)
-    actions.delete(ready, POOL_REF)
-    run_normally(ready, 7)
-    assert not ready.has_finalizer(POOL_REF)
 
 
 def test_verified_values_survive_a_restore(env: CheckedEnvironment) -> None:
@@ -270,6 +250,20 @@ def switch_identity(env: CheckedEnvironment, ref: ObjectRef) -> None:
     actions.change_identity(env, ref, HOME_ACCOUNT)
 
 
+def check_with_false_response(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    actions.respond_not_found_once(env, ref)
+    request_refresh(env, ref)
+
+
+def retire_machine_image(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    if env.node_status(MACHINE_REF) == "True" and not env.unfinished_jobs(MACHINE_REF):
+        actions.retire_image(env, MACHINE_REF)
+
+
+def delete_machine_record(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    actions.delete_record(env, MACHINE_REF)
+
+
 def crash(env: CheckedEnvironment, ref: ObjectRef) -> None:
     env.checked_reconcile(ref, crash_after=env.cloud.next_number() % 4 + 1)
 
@@ -279,6 +273,10 @@ ORDINARY: list[Event] = [
     resize,
     replace_machine,
     request_refresh,
+    check_with_false_response,
+    retire_machine_image,
+    delete_machine_record,
+    actions.update_node,
     crash,
     actions.start_job,
     partial(actions.finish_job, outcome="succeeded"),
@@ -290,6 +288,7 @@ ORDINARY: list[Event] = [
 
 MISTAKES: list[Event] = [
     partial(actions.replace_key, account=OTHER_ACCOUNT),
+    partial(actions.replace_key, account=HOME_ACCOUNT, region="south"),
     partial(actions.change_identity, account=OTHER_ACCOUNT),
     partial(actions.change_region, region="south"),
     partial(actions.change_region, region="north"),
@@ -309,7 +308,7 @@ def sequences(events: list[Event]) -> st.SearchStrategy[list[tuple[Event, Object
 
 
 def play(env: CheckedEnvironment, events: list[tuple[Event, ObjectRef, bool]]) -> None:
-    starting_points.reset(env, starting_points.all_ready)
+    starting_points.reset(env, starting_points.all_ready_with_parts)
     for event, ref, reconcile in events:
         env.advance(1)
         event(env, ref)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import json
+from collections.abc import Iterable
 from hashlib import sha256
 from typing import Any, Literal
 
@@ -19,7 +20,10 @@ from tests.support.pool_machines import NAME, POOL, MemberPool, pool_outputs
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import names
 from captf_controllers.api.kinds import MACHINE
-from captf_controllers.runner.plan.verification import REQUEST_FILE, Observation, parse_verification
+from captf_controllers.observe.node_health import is_node_ready
+from captf_controllers.runner.plan.observation import Observation
+from captf_controllers.runner.plan.summary import NO_CHANGES
+from captf_controllers.runner.plan.verification import REQUEST_FILE, Credentials, parse_verification
 from captf_runtime.objects import SECRET, Object, annotations_of, is_deleting, name_of
 
 #: "rejected" leaves no resource, "tainted" leaves one, and "plan" stops the run before any change and names no address.
@@ -27,6 +31,7 @@ Failure = Literal["rejected", "tainted", "plan"]
 NO_CAPACITY = "the zone has no capacity"
 #: A valid key of another cloud account.
 WRONG_KEY = "other-account"
+_DRAINED = "True/WaitingForInfrastructureDeletion"
 PROVIDER = "example/cloud"
 
 
@@ -48,9 +53,15 @@ class CloudPool(MemberPool):
         self.servers: dict[str, Object] = {}
         self.destroyed: list[str] = []
         self.applies = 0
+        #: The members for which the cloud falsely responds "not found".
+        self.hidden: set[str] = set()
+        #: The members whose Node stays Ready without an instance.
+        self.stale_nodes: set[str] = set()
         self._in_state: set[str] = set()
         self._outputs: Object = {}
         self._verification: Object | None = None
+        self._state: Object = {"version": 4, "resources": []}
+        self._tainted: set[str] = set()
 
     def start(self, replicas: int, zones: str, **template: Any) -> None:
         """Create the pool. Each letter of `zones` is a failure domain."""
@@ -67,8 +78,8 @@ class CloudPool(MemberPool):
         self.harness.advance(1)
         if active := self.harness.get(POOL, NAME)["status"].get("activeJob"):
             job, operation = self.harness.running_job(NAME), active["operation"]
-            if self._verify(job, operation):
-                self._apply(job) if operation == "apply" else self._refresh(job)
+            if observation := self._verify(job, operation):
+                self._apply(job) if operation == "apply" else self._refresh(job, observation)
         else:
             self.harness.advance(seconds)
 
@@ -97,18 +108,26 @@ class CloudPool(MemberPool):
 
     # The module
 
-    def _verify(self, job: Object, operation: str) -> bool:
-        """Make the runner's check for missing resources. Return False if it has ended the Job."""
+    def _verify(self, job: Object, operation: str) -> Observation | None:
+        """Make the runner's check for missing resources. Return None if it has ended the Job."""
         key = self._read_secret(credentials_of(job))["TOKEN"]
         request = json.loads(self._read_secret(names.per_run_secret(name_of(job)))[REQUEST_FILE])
-        check = parse_verification(request, {"TOKEN": key.encode()}, {"TOKEN": key})
-        visible = set() if key == WRONG_KEY else self._in_state & self.servers.keys()
-        missing = {address(name): PROVIDER for name in self._in_state - visible}
-        observation = Observation(missing, frozenset([PROVIDER] if visible else []))
-        self._verification = check.report(observation if check.wanted else None)
-        if not (unexplained := check.unexplained(observation)):
+        check = parse_verification(request, Credentials({"TOKEN": key.encode()}, {"TOKEN": key}, (), {}))
+        visible = (
+            set() if key == WRONG_KEY else self._in_state & {*self.servers, *self._tainted} - self.hidden
+        )
+        outputs = pool_outputs(
+            name for name in self.inputs()["captf_members"] if name in visible - self._tainted
+        )
+        observation = Observation.of(self._state, self._document(visible, outputs))
+        if operation != "apply":
+            observation = observation.with_outputs(NO_CHANGES)
+        self._verification = check.report(observation) | {"providers": [PROVIDER]}
+        verdict = check.judge(observation)
+        if not (unexplained := verdict.addresses):
             assert key != WRONG_KEY, "a Job acted in another account"
-            return True
+            assert operation != "apply" or not self.hidden, "an apply lost a running instance"
+            return observation
         plan = {
             "hash": "p2:" + sha256(name_of(job).encode()).hexdigest(),
             **dict.fromkeys(("create", "missing"), len(unexplained)),
@@ -120,10 +139,10 @@ class CloudPool(MemberPool):
             job,
             "blocked",
             steps=("init", "plan"),
-            tail=check.explain(unexplained),
+            tail=verdict.message,
             plan=plan if operation == "apply" else None,
         )
-        return False
+        return None
 
     def _read_secret(self, name: str) -> dict[str, str]:
         data = self.harness.reader.get(SECRET, name, TEAM)["data"]
@@ -147,7 +166,8 @@ class CloudPool(MemberPool):
             del self.servers[name]
             self.destroyed.append(name)
         self.servers |= {name: wanted[name] for name in new if name not in failed}
-        self._in_state = {*self.servers, *(failed if self.failure == "tainted" else ())}
+        self._tainted = set(failed if self.failure == "tainted" else ())
+        self._in_state = {*self.servers, *self._tainted}
         if not failed:
             self._outputs = pool_outputs(wanted)
         errors = [f"{address(name)}: {NO_CAPACITY}" for name in failed]
@@ -155,22 +175,27 @@ class CloudPool(MemberPool):
         outcome: Any = "failed" if errors else "succeeded"
         tail = errors[0].partition(": ")[2] if errors else ""
         self._finish(job, outcome, tail=tail, errors=tuple(errors[:10]), state=self._outputs)
-        self._write_state()
+        self._write_state(self._document(self._in_state, self._outputs))
 
-    def _refresh(self, job: Object) -> None:
-        self._in_state &= self.servers.keys()
-        self._outputs = pool_outputs(
-            name for name in self.inputs()["captf_members"] if name in self._in_state
-        )
+    def _refresh(self, job: Object, observation: Observation) -> None:
+        self._outputs = {name: output["value"] for name, output in observation.after["outputs"].items()}
         self._finish(job)
-        self._write_state()
+        self._write_state(
+            observation.state_with_missing() if observation.missing else dict(observation.after)
+        )
 
-    def _write_state(self) -> None:
-        serial = self.harness.serial(POOL, NAME) + 1
-        state = json.loads(state_secrets.document(serial=serial, outputs=self._outputs))
-        if instances := [{"index_key": name} for name in sorted(self._in_state)]:
+    def _document(self, members: Iterable[str], outputs: Object) -> Object:
+        state = json.loads(state_secrets.document(outputs=outputs))
+        for resource in state["resources"]:
+            resource["provider"] = 'provider["terraform.io/builtin/terraform"]'
+        if instances := [{"index_key": name} for name in sorted(members)]:
             resource = {"module": "module.role", "mode": "managed", "type": "server", "name": "member"}
+            resource["provider"] = f'provider["example.com/{PROVIDER}"]'
             state["resources"].append(resource | {"instances": instances})
+        return state
+
+    def _write_state(self, state: Object) -> None:
+        self._state = state = state | {"serial": self.harness.serial(POOL, NAME) + 1}
         self.harness.write_state(POOL, NAME, payload=state_secrets.payload(json.dumps(state).encode()))
 
     # Cluster API
@@ -185,6 +210,10 @@ class CloudPool(MemberPool):
                     self.remove_machine(name)
                 elif "Deleting" not in known:
                     self.finish_drain(name)
+                    if name in self.servers:
+                        self.set_conditions(name, Deleting=_DRAINED, NodeReady="True/NodeReady")
+                elif name not in self.servers and is_node_ready(machine):
+                    self.set_conditions(name, Deleting=_DRAINED, NodeReady="Unknown/NodeReadyUnknown")
             elif keys.REMEDIATE_MACHINE in annotations_of(machine):
                 if "OwnerRemediated" not in known:
                     self.set_conditions(
@@ -192,6 +221,8 @@ class CloudPool(MemberPool):
                     )
             elif name in self.servers and members[name]["spec"].get("providerID") and not known:
                 self.set_conditions(name, NodeReady="True/NodeReady")
+            elif name not in {*self.servers, *self.stale_nodes} and is_node_ready(machine):
+                self.set_conditions(name, NodeReady="Unknown/NodeReadyUnknown")
 
     def delete_machine(self, name: str) -> None:
         self.client.delete(MACHINE, name, TEAM, propagation_policy="Background")

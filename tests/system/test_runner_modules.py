@@ -206,7 +206,7 @@ def test_destroy_passes_a_failing_data_source_only_with_the_verified_values(tmp_
     record.unlink()
     (image.config / REQUEST_FILE).write_text(json.dumps({"changed": ["variables.region"]}))
     held = image.run("destroy")
-    assert (held.steps[-1], "captf.io/destroy-infrastructure" in held.error["tail"]) == (("plan", 1), True)
+    assert (held.steps[1], "captf.io/destroy-infrastructure" in held.error["tail"]) == (("plan", 1), True)
     (image.config / REQUEST_FILE).unlink()
     assert image.run("destroy").result["changes"]["destroy"] == 2
 

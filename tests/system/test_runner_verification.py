@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 from pathlib import Path
 from typing import Any
@@ -32,9 +33,11 @@ class AppliedModule(ModuleImage):
     With `original`, the state and the servers are copied from that module instead of being applied again.
     """
 
-    def __init__(self, folder: Path, binary: Path, original: AppliedModule | None = None) -> None:
+    def __init__(
+        self, folder: Path, binary: Path, original: AppliedModule | None = None, role: str = "cluster"
+    ) -> None:
         (folder / "captf").mkdir()
-        super().__init__(folder / "captf", runtime=binary)
+        super().__init__(folder / "captf", role, runtime=binary)
         self.cloud = Places(folder / "cloud")
         self.cloud.write_runtime(self.runtime, binary)
         write_mirror(self.directory / "providers")
@@ -108,14 +111,53 @@ def test_change_of_region_is_applied_only_with_the_approval_of_that_plan(module:
     assert module.cloud.servers() == ["prod.east/a", "prod.east/b", "prod.west/a"]
 
 
-def test_rotated_key_that_sees_one_server_may_forget_a_deleted_one(module: AppliedModule) -> None:
+def test_rotated_key_that_sees_one_server_is_a_witness(module: AppliedModule) -> None:
     module.use_key("prod:key-2")
     module.cloud.delete("prod.east/a")
-    module.blocked("drift", changed=["jobs"])
     found = module.verify("refresh").result["verification"]
-    assert (found["missing"], found["blocked"], "test/cloud" in found["seen"]) == (1, False, True)
-    assert "here/a" not in module.state_file.read_text()
+    assert (found["notFound"], found["blocked"], found["witnessed"]) == (A, False, ["test/cloud"])
     assert found["credentials"] != module.verified
+    assert module.verify("apply", changed=["variables.size"]).exit == 0
+    assert (len(module.cloud.servers()), "captf_missing" in module.outputs()) == (2, False)
+
+
+def applied_machine(folder: Path, binary: Path) -> AppliedModule:
+    """The outputs depend on a resource without `count`, whose attributes are unknown once it is missing."""
+    module = AppliedModule(folder, binary, role="machine")
+    (module.module / "vm.tf").write_text(
+        'resource "local_file" "vm" {\nprovider = cloud\nfilename = "here/vm"\ncontent = "x"\n}'
+    )
+    (module.module / "override.tf").write_text(
+        'output "provider_id" { value = local_file.vm.id }\n'
+        'output "addresses" { value = [{ type = "Hostname", address = local_file.vm.id }] }\n'
+        'output "health" { value = { state = "running", healthy = local_file.vm.id != "" } }'
+    )
+    assert module.verify("apply").result["verification"]["providers"] == ["test/cloud"]
+    return module
+
+
+@pytest.mark.parametrize("runtime", ["default", "tofu"] if os.environ.get("CI") else ["default"])
+def test_node_decides_what_a_missing_instance_means(tmp_path: Path, runtime: str) -> None:
+    module = applied_machine(tmp_path, require("tofu") if runtime == "tofu" else find_runtime())
+    complete, vm = module.outputs(), module.cloud.folder / "prod.east/vm"
+    vm.unlink()
+    for op in ("refresh", "destroy"):
+        assert "although the Node of web is Ready" in module.blocked(op, ready=["web"]).error["tail"]
+
+    assert module.verify("refresh").exit == 0
+    kept = module.outputs()
+    assert (kept.get("provider_id"), kept["health"]["state"]) == (None, "degraded")
+    assert kept["addresses"] == complete["addresses"]
+    vm.write_text("x")
+    assert (module.verify("drift").exit, module.outputs()) == (0, complete)
+
+    module.cloud.delete("prod.east/a")
+    assert module.verify("refresh", ready=["web"]).exit == 0, (
+        "the instance is not among the missing resources"
+    )
+    vm.unlink()
+    assert module.verify("refresh", nodeDown=True).exit == 0
+    assert "here/vm" not in module.state_file.read_text()
 
 
 def test_moved_resource_is_not_missing(module: AppliedModule) -> None:
@@ -131,7 +173,13 @@ def test_deleted_server_is_drift_and_a_local_file_is_not(module: AppliedModule) 
     assert (quiet.result["drift"]["detected"], module.state_file.read_bytes()) == (False, state)
     module.cloud.delete("prod.east/a")
     assert module.verify("drift").result["drift"]["resources"] == [A]
-    assert "here/a" not in module.state_file.read_text()
+    state = module.state_file.read_bytes()
+    assert (module.verify("drift").result["drift"]["resources"], module.state_file.read_bytes()) == (
+        [A],
+        state,
+    )
+    (module.cloud.folder / "prod.east/a").write_text("server")
+    assert (module.verify("refresh").exit, "captf_missing" in module.outputs()) == (0, False)
 
 
 def test_drift_check_with_a_key_of_another_account_writes_nothing(module: AppliedModule) -> None:
@@ -141,12 +189,12 @@ def test_drift_check_with_a_key_of_another_account_writes_nothing(module: Applie
     assert module.blocked("drift").steps[1] == ("plan", 1), "a plan that fails must not skip the check"
 
 
-def test_drift_check_stores_a_deleted_server_although_its_plan_fails(module: AppliedModule) -> None:
+def test_drift_check_reports_a_deleted_server_although_its_plan_fails(module: AppliedModule) -> None:
     (module.module / "guard.tf").write_text(NEEDS_EXISTING_SERVER)
     module.cloud.delete("prod.east/a")
     failed = module.verify("drift")
-    assert (failed.error["step"], failed.steps[-1]) == ("plan", ("apply-refresh-only", 0))
-    assert "here/a" not in module.state_file.read_text()
+    assert (failed.error["step"], failed.steps[-1]) == ("plan", ("state-push", 0))
+    assert module.outputs()["captf_missing"]["addresses"] == [A]
 
 
 def test_destroy_without_a_refresh_needs_the_verified_key_or_a_confirmation(module: AppliedModule) -> None:
@@ -157,7 +205,7 @@ def test_destroy_without_a_refresh_needs_the_verified_key_or_a_confirmation(modu
     state = module.state_file.read_bytes()
     module.use_key("staging:key-1")
     held = module.verify("destroy")
-    assert (held.steps[1:], module.state_file.read_bytes()) == ([("plan", 1)], state)
+    assert (held.steps[1:], module.state_file.read_bytes()) == ([("plan", 1), ("plan", 2)], state)
     assert "captf.io/destroy-infrastructure=<UID>/allow-missing" in held.error["tail"]
     module.use_key("prod:key-2")
     assert (module.verify("destroy", allowMissing=True).exit, module.cloud.servers()) == (0, [])

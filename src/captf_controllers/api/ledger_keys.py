@@ -71,6 +71,10 @@ VERIFIED_VALUES: Final = _key(
     "captf.io/verified-values",
     "Salted fingerprints of the settings and credentials that last saw the resources.",
 )
+ACCEPTED_DEFAULTS: Final = _key(
+    "captf.io/accepted-defaults",
+    "The identity and Job environment in `spec.defaults` that a cluster passes on.",
+)
 UNPULLABLE_IMAGES: Final = _key(
     "captf.io/unpullable-images", "The images that could not be pulled, oldest first."
 )
@@ -84,4 +88,10 @@ PARTIAL_CLUSTER_OUTPUTS: Final = _key(
 )
 APPLIED_CLUSTER_OUTPUTS_HASH: Final = _key(
     "captf.io/applied-cluster-outputs-hash", "The hash of the cluster exports that were applied."
+)
+
+_key = LEDGER_KEYS.section("The ledger on a cluster's accepted access Secret")
+ACCEPTED_ACCESS: Final = _key(
+    "captf.io/accepted-access",
+    "Salted fingerprints of the credentials that have found the cluster's resources.",
 )

@@ -122,6 +122,11 @@ def plan_key_secret(kind: str, name: str) -> str:
     return bounded("captf-plankey-", kind_short(kind), name)
 
 
+def accepted_access_secret(cluster: str) -> str:
+    """Return the name of the Secret that lists the credentials that a TerraformCluster has accepted."""
+    return bounded("captf-access-", kind_short("TerraformCluster"), cluster)
+
+
 def published_outputs(kind: str, name: str) -> str:
     """Return the name of the Secret and of the ConfigMap that contain the outputs listed in `spec.outputs`."""
     return bounded("captf-outputs-", kind_short(kind), name)

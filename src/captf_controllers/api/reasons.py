@@ -732,6 +732,11 @@ EVENT_IMAGE_PULL_FALLBACK: Final = _event(
 EVENT_RESOURCES_FORGOTTEN: Final = _event(
     "ResourcesForgotten", "A run removed resources from the state without destroying them.", type="Warning"
 )
+EVENT_RESOURCES_NOT_FOUND: Final = _event(
+    "ResourcesNotFound",
+    "A run did not find resources of the state, and treats them as deleted.",
+    type="Warning",
+)
 EVENT_STATE_NEAR_SIZE_LIMIT: Final = _event(
     "StateNearSizeLimit", "A new state has at least 900 KiB compressed or 12 MiB of JSON.", type="Warning"
 )

@@ -86,14 +86,14 @@ def transitions_from_jobs(
 
 def _outdated_by(job: FinishedJob, plan: PlanView) -> str:
     """Return why a finished Job has made a plan outdated, or ""."""
-    # A refresh may have removed resources that were really deleted, even if it failed afterwards.
+    # A refresh may have recorded resources that were really deleted, even if it failed afterwards.
     found = job.verification if job.op in BACKGROUND and plan.summary.missing else None
     if found is not None and found.missing and not found.blocked:
         return f"Job {job.name} has shown that resources were really deleted"
     if not job.succeeded:
         return ""
-    if found is not None and plan.summary.changed_settings == CREDENTIALS:
-        return f"Job {job.name} has verified the credentials"
+    if found is not None and plan.summary.changed_settings in (None, "", CREDENTIALS):
+        return f"Job {job.name} has verified the resources"
     if job.op == "restore":
         return "the state was replaced"
     # A pool has scaled in with its held exports. Those deletions may have been the only reason for the approval.

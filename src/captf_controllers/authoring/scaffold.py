@@ -42,7 +42,10 @@ resource "terraform_data" "name_placeholder" {
   input = var.machine_name
 }
 """
-_HEALTH = ("Report what the cloud knows about the infrastructure.", '{ state = "running", healthy = true }')
+_HEALTH = (
+    "Report what the cloud knows. try() detects a deleted resource only if it has count or for_each.",
+    '{ state = "running", healthy = true }',
+)
 _ID = PLACEHOLDER_ID_PREFIX + "${var.captf_object.namespace}/${var.captf_object.name}"
 # For each output of the contract, a comment and a value with which the object becomes Ready.
 _OUTPUTS: Mapping[Role, Mapping[str, tuple[str, str]]] = {

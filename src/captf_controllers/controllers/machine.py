@@ -28,6 +28,7 @@ from captf_controllers.reconcile.remediation import (
 )
 from captf_controllers.reconcile.results import Children
 from captf_controllers.reconcile.scope import Adapter, Publication, Scope
+from captf_controllers.state.missing import missing_in
 from captf_controllers.state.outputs import OutputFacts, OutputsResult, health_observation
 from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import Conflict
@@ -49,7 +50,7 @@ class MachineAdapter(Adapter):
             provider_id=narrow(evidence.spec, TerraformMachineSpec).provider_id or "",
             failure_domain=str(machine.get("failureDomain") or ""),
             applied=bool(evidence.state_hash),
-            resources=evidence.state.managed_resources if evidence.state is not None else 0,
+            resources=missing_in(evidence.state).remaining,
             provisioned_resources=narrow(evidence.status, TerraformMachineStatus).provisioned_resources or 0,
         )
 

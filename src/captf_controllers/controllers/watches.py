@@ -200,7 +200,7 @@ def _changes(read: Callable[[Object], object]) -> Predicate:
 @_changes
 def _access_changed(secret: Object) -> object:
     applied = decode_inputs(secret)
-    return applied.identity, applied.identity_kind, applied.environment
+    return applied.identity, applied.identity_kind, applied.environment, applied.accepted_defaults
 
 
 @_changes

@@ -38,8 +38,8 @@ def references_of(access: Access, pull_secrets: Iterable[str] = ()) -> set[Refer
     found = {Reference(SECRET, name) for name in pull_secrets}
     if access.identity is not None and is_local_secret(access.identity):
         found.add(Reference(SECRET, access.identity.name))
-    found.update(reference for item in access.environment.env for _, reference in _env_sources(item))
-    found.update(filter(None, map(_volume_source, access.environment.volumes)))
+    found.update(reference for item in access.environment.env for _, reference in env_sources(item))
+    found.update(filter(None, map(volume_source, access.environment.volumes)))
     return {reference for reference in found if names.is_valid_object_name(reference.name)}
 
 
@@ -52,14 +52,14 @@ def with_copies(environment: JobEnvironment, copies: Copies) -> JobEnvironment:
     """Return the Job environment with a reference to its copy in place of each source that has one."""
 
     def variable(item: Object) -> Object:
-        for selector, reference in _env_sources(item):
+        for selector, reference in env_sources(item):
             if reference in copies:
                 key = item["valueFrom"][selector] | {"name": copies[reference]}
                 return item | {"valueFrom": {"secretKeyRef": key}}
         return item
 
     def volume(item: JobVolume) -> JobVolume:
-        source = _volume_source(item)
+        source = volume_source(item)
         if source is None or source not in copies:
             return item
         return JobVolume(name=item.name, secret_ref=LocalReference(name=copies[source]))
@@ -71,13 +71,15 @@ def with_copies(environment: JobEnvironment, copies: Copies) -> JobEnvironment:
     )
 
 
-def _env_sources(item: Object) -> Iterator[tuple[str, Reference]]:
+def env_sources(item: Object) -> Iterator[tuple[str, Reference]]:
+    """Yield the field of `valueFrom` and the source of an environment variable."""
     for selector, kind in _KEY_SELECTORS.items():
         if isinstance(name := at(item, "valueFrom", selector, "name"), str):
             yield selector, Reference(kind, name)
 
 
-def _volume_source(item: JobVolume) -> Reference | None:
+def volume_source(item: JobVolume) -> Reference | None:
+    """Return the Secret or ConfigMap that a volume mounts."""
     if item.secret_ref is not None:
         return Reference(SECRET, item.secret_ref.name)
     return Reference(CONFIG_MAP, item.config_map_ref.name) if item.config_map_ref is not None else None

@@ -14,9 +14,10 @@ from typing import Final
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import names, storage_keys
-from captf_controllers.jobs.result import RunResult, Verification, parse_result
+from captf_controllers.jobs.result import RunResult, parse_result
 from captf_controllers.jobs.views import JobPhase, JobView, PodFacts, list_pods, newest_pod
 from captf_controllers.ledger.unfinished import Progress
+from captf_controllers.ledger.verified import VerificationReport
 from captf_controllers.metrics import JobResult
 from captf_controllers.state.lock import lock_unchanged, lock_version
 from captf_controllers.state.restore import StateEdit, parse_edit
@@ -55,7 +56,7 @@ class FinishedJob:
     pod: PodFacts | None = None
     pods_running: bool = False
     stopped_late: bool = False
-    #: The Job stopped because it could not find resources that may exist in another account or region.
+    #: The Job stopped because it could not find resources that may still exist.
     unverified: bool = False
 
     @property
@@ -135,7 +136,7 @@ class FinishedJob:
         return self.job.annotations.get(storage_keys.PLAN_HASH, "")
 
     @property
-    def verification(self) -> Verification | None:
+    def verification(self) -> VerificationReport | None:
         """The credentials that a newly finished Job ran with and what they could see, if the Job reported that."""
         return self.result.verification if self.result is not None else None
 

@@ -13,6 +13,7 @@ import msgspec
 
 from captf_controllers.api.workspace import RunErrorKind
 from captf_controllers.jobs.views import try_decode
+from captf_controllers.ledger.verified import VerificationReport
 from captf_controllers.status.conditions import legible
 
 MAX_RESULT_BYTES: Final = 4096
@@ -109,22 +110,6 @@ class PlanSummary(msgspec.Struct):
         return self.hash == EMPTY_PLAN_HASH
 
 
-class Verification(msgspec.Struct, frozen=True):
-    """The credentials that a Job ran with, and what they could see.
-
-    Attributes:
-        credentials: a salted fingerprint of the credentials data.
-        seen: the providers whose resources the Job found. It is empty if the Job did not check.
-        missing: the number of resources of the state that the Job did not find.
-        blocked: whether some of them may exist in another account or region.
-    """
-
-    credentials: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]*$", max_length=64)] = ""
-    seen: Annotated[tuple[Annotated[str, msgspec.Meta(max_length=64)], ...], msgspec.Meta(max_length=8)] = ()
-    missing: Count = 0
-    blocked: bool = False
-
-
 class _Runtime(msgspec.Struct, frozen=True):
     version: str = ""
 
@@ -139,7 +124,7 @@ class RunResult(msgspec.Struct):
     error: RunError | None = None
     changes: Changes | None = None
     plan: PlanSummary | None = None
-    verification: Verification | None = None
+    verification: VerificationReport | None = None
     #: A description, for users, of the resources that the run removed from the state without destroying them.
     forgotten: str = ""
     #: Why the runner could not upload the state of the run; "" if the stored state is current.

@@ -100,7 +100,8 @@ def drift_observation(job: FinishedJob) -> Observation:
         return _job_observation(job, TRUE, reasons.DRIFT_CHECKED)
     if job.deadline:
         return _job_observation(job, FALSE, reasons.DRIFT_JOB_DEADLINE_EXCEEDED, _DEADLINE_EXCEEDED)
-    advice = ". Check the credentials and the changed settings" if job.unverified else ""
+    new_access = job.unverified and job.verification is not None and job.verification.unproven
+    advice = ". Check the credentials and the changed settings" if new_access else ""
     return _job_observation(job, FALSE, reasons.DRIFT_JOB_FAILED, _failure_detail(job) + advice)
 
 

@@ -8,5 +8,6 @@ stored in several copies. This package is the only code that knows the copies.
 * `transitions`, `exports` and `status_copies` contain pure functions from one ledger to the next.
 * `values.choose_values` chooses the files, image, identity and Job environment of a Job.
 * `verified` compares the values of a Job with those that last saw the resources.
+* `accepted` stores the credentials that a cluster has accepted for all of its objects.
 * `encoding` maps the ledger to annotations and Secret data. All releases share that format.
 """

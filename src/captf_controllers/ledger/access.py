@@ -8,8 +8,9 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from captf_controllers.api.cluster import ClusterDefaults
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
-from captf_controllers.api.workspace import DEFAULT_SERVICE_ACCOUNT_NAME, IdentityRef, JobVolume
+from captf_controllers.api.workspace import DEFAULT_SERVICE_ACCOUNT_NAME, IdentityRef, JobPolicy, JobVolume
 from captf_controllers.ledger import corrections
 from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_runtime.objects import Object
@@ -74,3 +75,29 @@ def identity_of(inputs: RunInputs) -> IdentityRef | None:
 def identity_key(identity: IdentityRef | None) -> str:
     """Format a reference to an identity as `<kind>/<name>`, with the default kind filled in. None gives ""."""
     return f"{identity.kind or TERRAFORM_CLUSTER_IDENTITY.kind}/{identity.name}" if identity else ""
+
+
+def encode_defaults(defaults: ClusterDefaults | None) -> str:
+    """Return the access in a cluster's `spec.defaults` as JSON, or "" if it does not fit in an annotation."""
+    encoded = msgspec.json.encode(_with_access(None, defaults or ClusterDefaults()), order="deterministic")
+    return encoded.decode() if len(encoded) <= _MAX_ENVIRONMENT_BYTES else ""
+
+
+def with_accepted_defaults(defaults: ClusterDefaults | None, accepted: str) -> ClusterDefaults | None:
+    """Return `spec.defaults` with the access from `encode_defaults`, or unchanged if `accepted` is not readable."""
+    try:
+        return _with_access(defaults, msgspec.json.decode(accepted, type=ClusterDefaults))
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return defaults
+
+
+def _with_access(defaults: ClusterDefaults | None, access: ClusterDefaults) -> ClusterDefaults:
+    defaults = defaults or ClusterDefaults()
+    given = access.jobs or JobPolicy()
+    jobs = msgspec.structs.replace(
+        defaults.jobs or JobPolicy(),
+        service_account_name=given.service_account_name,
+        env=given.env,
+        volumes=given.volumes,
+    )
+    return msgspec.structs.replace(defaults, identity_ref=access.identity_ref, jobs=jobs)

@@ -114,6 +114,7 @@ def _stored_fields(secret: Mapping[str, Any]) -> dict[str, Any]:
         "job": found.get(ledger_keys.JOB, ""),
         "environment": found.get(ledger_keys.JOB_ENVIRONMENT, ""),
         "image_digest": found.get(ledger_keys.IMAGE_DIGEST, ""),
+        "accepted_defaults": found.get(ledger_keys.ACCEPTED_DEFAULTS, ""),
         "secret": metadata_of(secret),
         "data_keys": tuple(secret.get("data") or ()),
     }
@@ -130,6 +131,7 @@ def encode_annotations(inputs: RunInputs) -> Annotations:
     }
     if isinstance(inputs, StoredInputs):
         encoded |= {ledger_keys.JOB: inputs.job, ledger_keys.IMAGE_DIGEST: inputs.image_digest or None}
+        encoded[ledger_keys.ACCEPTED_DEFAULTS] = inputs.accepted_defaults or None
     if isinstance(inputs, DurableInputs):
         encoded |= {
             ledger_keys.APPLIED: _flag(inputs.applied_marker),

@@ -23,7 +23,7 @@ from captf_controllers.ledger.encoding import (
 )
 from captf_controllers.ledger.marks import generated_spec_fields
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.ledger.stored_inputs import RunInputs, StoredInputs
+from captf_controllers.ledger.stored_inputs import RunInputs, StoredInputs, VerifiedValues
 from captf_runtime.client import Reader
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
@@ -62,10 +62,18 @@ def load(client: Reader, on_object: Ledger, *, job_running: bool = False) -> Led
     return replace(on_object, durable=durable, applied=applied, job_running=job_running)
 
 
-def applied_settings(reader: Reader, owner: Owner) -> RunInputs | None:
+def applied_settings(reader: Reader, owner: Owner) -> StoredInputs | None:
     """Return the applied inputs of an object, or None if it has none. From a cache, they have no files."""
     try:
         return decode_inputs(reader.get(SECRET, _applied_name(owner), owner.namespace))
+    except NotFound:
+        return None
+
+
+def verified_values(reader: Reader, owner: Owner) -> VerifiedValues | None:
+    """Return the verified values of another object, or None if it has none."""
+    try:
+        return decode_durable(reader.get(SECRET, _durable_name(owner), owner.namespace)).verified
     except NotFound:
         return None
 

@@ -66,11 +66,14 @@ class StoredInputs(RunInputs):
         image_digest: the digest that a successful apply pinned, or "".
         secret: the metadata of the Secret. It is empty until the Secret is created.
         data_keys: all data keys of the Secret.
+        accepted_defaults: in the applied inputs of a cluster, the access in its `spec.defaults` when no change was
+            last waiting, as JSON. It is "" if that is not recorded.
     """
 
     image_digest: str = ""
     secret: Object = field(default_factory=dict, repr=False)
     data_keys: tuple[str, ...] = ()
+    accepted_defaults: str = field(default="", repr=False)
 
 
 class ExportsChange(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
@@ -82,23 +85,43 @@ class ExportsChange(msgspec.Struct, frozen=True, omit_defaults=True, rename="cam
     summary: str = ""
 
 
+#: Identifies a group of objects that were shown to be in one account and region, by the time at which its first object
+#: was created with access that the cluster had not accepted. Normally all objects have the place None.
+Place = Annotated[datetime, msgspec.Meta(tz=True)] | None
+
+
+class TestedAccess(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Credentials with which a Job has found, or has missed, the resources of these providers in one place.
+
+    Attributes:
+        source: a hash of the identity and the Job environment that the credentials came from.
+    """
+
+    source: str
+    salt: str
+    credentials: str
+    providers: tuple[str, ...]
+    place: Place = None
+
+
 class VerifiedValues(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
     """Salted fingerprints of the values that last saw the object's resources. See `ledger.verified`.
 
     Attributes:
         settings: the fingerprint of each setting, by its name for users.
         credentials: the fingerprint of the credentials data, or "" if it is unknown.
-        seen: the providers for which the object confirms these credentials to its peers.
+        providers: the providers with an account that have resources in the state, or None if they are unknown.
         apply_job: the latest apply that these values account for.
-        relocated: when a user last approved an apply whose new credentials could not find the resources.
+        rejected: the latest new credentials with which a check missed the resources.
     """
 
     salt: str
     settings: dict[str, str]
     credentials: str = ""
-    seen: tuple[str, ...] = ()
+    providers: tuple[str, ...] | None = None
     apply_job: str = ""
-    relocated: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
+    place: Place = msgspec.field(default=None, name="relocated")
+    rejected: TestedAccess | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

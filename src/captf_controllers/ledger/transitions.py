@@ -132,6 +132,13 @@ def apply_succeeded(ledger: Ledger, job: str, *, followed: str = "") -> Ledger:
     return with_durable(ledger, progress=None, earlier=None) if ledger.started(job) else ledger
 
 
+def defaults_accepted(ledger: Ledger, defaults: str) -> Ledger:
+    """Record the access in the `spec.defaults` of a cluster whose spec is applied. See `access.encode_defaults`."""
+    if ledger.applied is None or ledger.applied.accepted_defaults == defaults:
+        return ledger
+    return replace(ledger, applied=replace(ledger.applied, accepted_defaults=defaults))
+
+
 # An apply does not succeed
 
 

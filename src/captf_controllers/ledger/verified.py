@@ -10,9 +10,11 @@ restore, and a reader of Jobs or pods cannot test guesses of the credentials.
 from __future__ import annotations
 
 import hmac
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from datetime import datetime
-from typing import Final
+from hashlib import sha256
+from typing import Annotated, Final
 
 import msgspec
 
@@ -21,23 +23,20 @@ from captf_controllers.api.kinds import Role
 from captf_controllers.inputs.contract import contract_inputs
 from captf_controllers.ledger.applied_values import last_run_inputs
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.ledger.stored_inputs import RunInputs, VerifiedValues
+from captf_controllers.ledger.stored_inputs import Place, RunInputs, TestedAccess, VerifiedValues
 from captf_controllers.ledger.transitions import with_durable
-from captf_controllers.runner.plan.verification import UNKNOWN
+from captf_controllers.runner.plan.verification import MAX_PROVIDER_LENGTH, MAX_PROVIDERS, UNKNOWN
 
 #: With more variables than this, they share one fingerprint, so that the fingerprints fit in an annotation.
 _MAX_NAMED_VARIABLES: Final = 100
 _JOBS: Final = "jobs"
-#: The name of the Job environment in a list of changed settings, if the applied one is unknown. v0.2.0 recorded none.
-_UNRECORDED_JOBS: Final = "jobs (not recorded)"
+#: The number of entries in a cluster's accepted access.
+MAX_ACCEPTED: Final = 32
 
-
-class PeerCredentials(msgspec.Struct, frozen=True):
-    """Credentials that have seen resources of these providers in a peer: another object of the cluster."""
-
-    salt: str
-    credentials: str
-    providers: tuple[str, ...]
+_Providers = Annotated[
+    tuple[Annotated[str, msgspec.Meta(max_length=MAX_PROVIDER_LENGTH)], ...],
+    msgspec.Meta(max_length=MAX_PROVIDERS),
+]
 
 
 class VerificationRequest(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
@@ -48,7 +47,11 @@ class VerificationRequest(msgspec.Struct, frozen=True, omit_defaults=True, renam
         credentials: the fingerprint of the verified credentials, or "" if it is unknown.
         changed: the paths of the settings that differ from the verified values, or only "unknown".
         allow_missing: whether the Job treats missing resources as deleted, whatever has changed.
-        observe: whether the Job reports which resources it sees, even if nothing has changed.
+        source: see `TestedAccess`.
+        variables: the environment variables whose values come from Secrets and ConfigMaps.
+        accepted: the cluster's accepted access for this source.
+        rejected: for a first apply, the credentials with which the witnesses missed their resources.
+        ready, node_down, early_attempt: see `runner.plan.verification.Verification`.
     """
 
     salt: str
@@ -56,13 +59,38 @@ class VerificationRequest(msgspec.Struct, frozen=True, omit_defaults=True, renam
     credentials: str = ""
     changed: tuple[str, ...] = ()
     allow_missing: bool = False
-    observe: bool = False
-    peers: tuple[PeerCredentials, ...] = ()
+    source: str = ""
+    place: Place = None
+    variables: tuple[str, ...] = ()
+    accepted: tuple[TestedAccess, ...] = ()
+    rejected: tuple[TestedAccess, ...] = ()
+    ready: tuple[str, ...] = ()
+    node_down: bool = False
+    early_attempt: bool = False
 
-    @property
-    def accepts_peers(self) -> bool:
-        """Whether no setting is known to have changed, so that a peer can confirm the Job's credentials."""
-        return self.changed in ((), (_UNRECORDED_JOBS,))
+
+class VerificationReport(msgspec.Struct, frozen=True, rename="camel"):
+    """The credentials that a Job ran with, and what they could see. The Job's pod writes it, so it is untrusted.
+
+    Attributes:
+        credentials: a salted fingerprint of the credentials.
+        matches: the indexes of the request's `accepted` entries that have these credentials.
+        providers: the providers with an account that have resources in the state, or None if the Job did not check.
+        witnessed: the providers of which the Job found a resource of every type.
+        unproven: the providers for which the Job had new access that nothing has confirmed.
+        missing: the number of resources that the Job did not find, apart from those that the previous check missed.
+        not_found: all resources that the Job did not find, as text for users.
+        blocked: whether some of them may still exist.
+    """
+
+    credentials: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]*$", max_length=64)] = ""
+    matches: tuple[int, ...] = ()
+    providers: _Providers | None = None
+    witnessed: _Providers = ()
+    unproven: _Providers = ()
+    missing: Annotated[int, msgspec.Meta(ge=0, le=2**31 - 1)] = 0
+    not_found: str = ""
+    blocked: bool = False
 
 
 def request_verification(ledger: Ledger, inputs: RunInputs, new_salt: str) -> VerificationRequest:
@@ -71,48 +99,39 @@ def request_verification(ledger: Ledger, inputs: RunInputs, new_salt: str) -> Ve
     Without a record, the settings of the last apply that ran count as verified, and its credentials are unknown. This
     covers the objects of earlier releases, and an apply that ended without a result.
     """
-    role, verified, unrecorded = ledger.owner.role, ledger.verified, False
+    role, verified, source = ledger.owner.role, ledger.verified, source_of(inputs)
     if verified is None:
         if (applied := last_run_inputs(ledger)) is None:
-            return VerificationRequest(new_salt, _fingerprints(role, inputs, new_salt), "", (UNKNOWN,))
-        verified = VerifiedValues(new_salt, _fingerprints(role, applied, new_salt))
-        unrecorded = not applied.environment
+            return VerificationRequest(
+                new_salt, _fingerprints(role, inputs, new_salt), "", (UNKNOWN,), source=source
+            )
+        verified = VerifiedValues(new_salt, _fingerprints(role, with_environment(applied, inputs), new_salt))
     settings = _fingerprints(role, inputs, verified.salt)
-    changed = {
-        _UNRECORDED_JOBS if unrecorded and path == _JOBS else path
-        for path, _ in settings.items() ^ verified.settings.items()
-    }
-    return VerificationRequest(verified.salt, settings, verified.credentials, tuple(sorted(changed)))
-
-
-def with_peers(
-    request: VerificationRequest,
-    inputs: RunInputs,
-    others: Iterable[VerifiedValues | None],
-    created: datetime,
-) -> VerificationRequest:
-    """Add the credentials that other objects of the cluster have verified. `created` is the object's creation time.
-
-    A Job environment that was never recorded counts as unchanged if a peer has verified the same one.
-    """
-    if not request.accepts_peers:
-        return request
-    peers = tuple(
-        PeerCredentials(other.salt, other.credentials, other.seen)
-        for other in others
-        if other is not None
-        and _can_confirm(other, created)
-        and (
-            not request.changed
-            or other.settings.get(_JOBS) == _fingerprint(other.salt, _JOBS, inputs.environment)
-        )
+    changed = tuple(sorted({path for path, _ in settings.items() ^ verified.settings.items()}))
+    return VerificationRequest(
+        verified.salt, settings, verified.credentials, changed, source=source, place=verified.place
     )
-    return msgspec.structs.replace(request, changed=(), peers=peers) if peers else request
 
 
-def _can_confirm(other: VerifiedValues, created: datetime) -> bool:
-    """An object that a user has moved to another account shows nothing about the older objects that stayed behind."""
-    return bool(other.seen) and not (other.relocated and other.relocated >= created)
+def source_of(inputs: RunInputs) -> str:
+    """Return the hash of an identity and a Job environment. A witness must share both."""
+    return sha256(
+        canonical([inputs.identity_kind, inputs.identity, inputs.environment]).encode()
+    ).hexdigest()[:16]
+
+
+def with_environment(applied: RunInputs, current: RunInputs) -> RunInputs:
+    """Fill in the Job environment, which v0.2.0 did not record. The credentials of such an object are unknown too."""
+    return applied if applied.environment else replace(applied, environment=current.environment)
+
+
+def providers_in(place: Place, entries: Iterable[TestedAccess]) -> set[str]:
+    """Return the providers that the entries of one place name."""
+    return {name for entry in entries if entry.place == place for name in entry.providers}
+
+
+def oldest_place(places: Iterable[Place]) -> Place:
+    return min(places, key=lambda place: place.timestamp() if place else 0.0, default=None)
 
 
 def _fingerprints(role: Role, inputs: RunInputs, salt: str) -> dict[str, str]:
@@ -137,32 +156,64 @@ def _fingerprint(salt: str, path: str, value: Json) -> str:
 def values_verified(
     ledger: Ledger,
     request: VerificationRequest,
-    credentials: str,
-    seen: Sequence[str],
+    report: VerificationReport,
+    now: datetime,
     *,
     apply_job: str = "",
-    relocated: datetime | None = None,
 ) -> Ledger:
-    """Record the values of a Job that has passed its check and has acted on the resources.
-
-    A machine or pool confirms only credentials that have replaced earlier ones. It may have been created with
-    a key of the wrong account, and must not confirm that key for the older objects of its cluster.
-
-    Args:
-        credentials: the fingerprint that the Job reported.
-        seen: the providers whose resources the Job found. It is empty if the Job did not check.
-        apply_job: the name of the Job if it is an apply.
-        relocated: the time of the Job, if a user allowed it to act although it could not find the resources.
-    """
+    """Record the values of a Job that has acted on the resources. `apply_job` is its name if it is an apply."""
     before = ledger.verified or VerifiedValues(request.salt, request.settings)
-    replaced = credentials != before.credentials
-    can_confirm = replaced or (bool(seen) and ledger.owner.role == "cluster")
+    if apply_job and apply_job == before.apply_job:
+        return ledger
+    place, matching, providers = request.place, _matching(request, report), set(report.providers or ())
+    if apply_job:
+        # The apply may have created resources in another account than the one that it or the cluster had used.
+        unchanged = set(before.providers or ()) - {*report.unproven} if not request.allow_missing else set()
+        first_use = (providers - unchanged - {*report.witnessed}) & providers_in(place, request.accepted)
+        moved = (
+            report.blocked and report.providers is None and report.credentials != before.credentials
+        )  # v0.4.0
+        if moved or {*first_use, *report.unproven} - providers_in(place, matching):
+            place = now
+    if providers and (apply_job or providers == {*report.witnessed}):
+        same = (one.place for one in matching if providers <= providers_in(one.place, matching))
+        place = oldest_place([place, *same])
+    is_withdrawn = before.rejected is not None and before.rejected.credentials == report.credentials
     verified = VerifiedValues(
         salt=request.salt,
         settings=request.settings,
-        credentials=credentials,
-        seen=tuple(seen) if can_confirm else before.seen,
+        credentials=report.credentials,
+        providers=before.providers if report.providers is None else report.providers,
         apply_job=apply_job or before.apply_job,
-        relocated=(relocated if replaced else None) or before.relocated,
+        place=place,
+        rejected=None if is_withdrawn else before.rejected,
     )
     return with_durable(ledger, verified=verified)
+
+
+def access_rejected(ledger: Ledger, request: VerificationRequest, report: VerificationReport) -> Ledger:
+    """Record that a Job with the verified settings and new credentials has missed the resources."""
+    if request.changed or not report.unproven or report.providers is None:
+        return ledger
+    before = ledger.verified or VerifiedValues(request.salt, request.settings)
+    rejected = TestedAccess(request.source, request.salt, report.credentials, report.unproven, request.place)
+    return with_durable(ledger, verified=msgspec.structs.replace(before, rejected=rejected))
+
+
+def newly_accepted(
+    ledger: Ledger, request: VerificationRequest, report: VerificationReport, job: str
+) -> TestedAccess | None:
+    """Return what a Job adds to its cluster's accepted access, or None. `ledger` has the Job's outcome."""
+    verified = ledger.verified
+    if verified is None:  # The object's place is unknown.
+        return None
+    providers = report.witnessed
+    if verified.apply_job == job and (request.allow_missing or verified.place != request.place):
+        providers = report.providers or ()  # The Job has created the resources.
+    if providers_in(verified.place, _matching(request, report)).issuperset(providers):
+        return None
+    return TestedAccess(request.source, request.salt, report.credentials, providers, verified.place)
+
+
+def _matching(request: VerificationRequest, report: VerificationReport) -> list[TestedAccess]:
+    return [entry for index, entry in enumerate(request.accepted) if index in report.matches]

@@ -9,6 +9,7 @@ For each field, the first value that is set wins:
 
 The TerraformCluster's own identity and Job environment are inherited as it last applied them. A change of these fields
 may select another cloud account or region, and reaches machines and pools only after the cluster has accepted it.
+The same fields of `spec.defaults` are inherited as they were when no change of the cluster was last waiting.
 
 Only the resolved deletion policy is stored, because it is needed after the TerraformCluster has been deleted.
 """
@@ -44,9 +45,9 @@ from captf_controllers.jobs.policy import (
     is_reserved_env,
     merge_policies,
 )
-from captf_controllers.ledger.access import Access, JobEnvironment, identity_of
+from captf_controllers.ledger.access import Access, JobEnvironment, identity_of, with_accepted_defaults
 from captf_controllers.ledger.storage import applied_settings
-from captf_controllers.ledger.stored_inputs import RunInputs
+from captf_controllers.ledger.stored_inputs import StoredInputs
 from captf_controllers.ledger.values import Situation, choose_access
 from captf_controllers.observe.evidence import Evidence
 from captf_runtime.client import Reader
@@ -109,7 +110,7 @@ def resolve_config(
     status: WorkspaceStatus,
     terraform_cluster: Object | None,
     drift_default: float,
-    accepted: RunInputs | None = None,
+    accepted: StoredInputs | None = None,
 ) -> EffectiveConfig:
     """Return the effective configuration of an object. `terraform_cluster` is None if the object has none.
 
@@ -157,7 +158,7 @@ def resolve_config(
     )
 
 
-def read_accepted(reader: Reader, obj: Object, terraform_cluster: Object | None) -> RunInputs | None:
+def read_accepted(reader: Reader, obj: Object, terraform_cluster: Object | None) -> StoredInputs | None:
     """Return the applied inputs of a machine's or pool's TerraformCluster, or None if its spec is inherited as it is.
 
     A cluster that is externally managed or terminating runs no further apply, so no change waits for one. The spec of a
@@ -173,7 +174,7 @@ def read_accepted(reader: Reader, obj: Object, terraform_cluster: Object | None)
     return applied_settings(reader, Owner(TERRAFORM_CLUSTER.kind, *key))
 
 
-def _as_accepted(cluster: TerraformClusterSpec, accepted: RunInputs) -> TerraformClusterSpec:
+def _as_accepted(cluster: TerraformClusterSpec, accepted: StoredInputs) -> TerraformClusterSpec:
     """Return the spec of a TerraformCluster with the identity and Job environment of its last successful apply."""
     jobs = cluster.jobs
     if (environment := JobEnvironment.of(accepted)) is not None:
@@ -187,7 +188,12 @@ def _as_accepted(cluster: TerraformClusterSpec, accepted: RunInputs) -> Terrafor
             env=(*environment.env, *reserved),
             volumes=environment.volumes,
         )
-    return structs.replace(cluster, identity_ref=identity_of(accepted) or cluster.identity_ref, jobs=jobs)
+    return structs.replace(
+        cluster,
+        identity_ref=identity_of(accepted) or cluster.identity_ref,
+        jobs=jobs,
+        defaults=with_accepted_defaults(cluster.defaults, accepted.accepted_defaults),
+    )
 
 
 def _first(values: Iterable[T | None], default: T) -> T:

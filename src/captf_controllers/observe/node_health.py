@@ -65,6 +65,19 @@ def unhealthy_node(machine: Object) -> UnhealthyNode | None:
     return None
 
 
+def is_node_ready(machine: Object) -> bool:
+    """Return whether Cluster API reports that a Machine's Node is Ready. It does so for a terminating Machine too."""
+    return owner_condition(machine, "NodeReady").get("status") == TRUE
+
+
+def is_node_down(machine: Object) -> bool:
+    """Return whether Cluster API has seen that a Machine's kubelet stopped reporting, or that its Node was deleted."""
+    node = unhealthy_node(machine)
+    if node is None or is_node_ready(machine):
+        return False
+    return not node.kubelet_reports and node.condition.get("reason") != CONNECTION_DOWN
+
+
 def is_machine_drained(machine: Object) -> bool:
     """Return whether Cluster API has finished all steps of a Machine's deletion that need the instance."""
     return is_deleting(machine) and owner_condition(machine, "Deleting").get("reason") in _AFTER_DRAIN
@@ -88,9 +101,12 @@ def is_deleted_in_foreground(machine: Object) -> bool:
 
 
 def trim_machine(machine: Object) -> Object:
-    """Drop the parts of a Machine's status that this module does not need. A healthy Machine keeps no status."""
+    """Drop the parts of a Machine's status that this module does not need."""
+    conditions: list[Object] = [{"type": "NodeReady", "status": TRUE}] if is_node_ready(machine) else []
+    status: Object = {}
     if is_deleted_in_foreground(machine):
-        return machine | {"status": {"conditions": [owner_condition(machine, "Deleting")]}}
-    node = unhealthy_node(machine)
-    status = {"nodeRef": {"name": node_name(machine)}, "conditions": [node.condition]} if node else {}
-    return machine | {"status": status}
+        conditions.append(owner_condition(machine, "Deleting"))
+    elif node := unhealthy_node(machine):
+        conditions.append(node.condition)
+        status["nodeRef"] = {"name": node_name(machine)}
+    return machine | {"status": status | {"conditions": conditions} if conditions else {}}

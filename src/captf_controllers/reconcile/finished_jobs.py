@@ -16,6 +16,7 @@ from captf_controllers.api import reasons, storage_keys
 from captf_controllers.jobs import history, summaries
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.leases import Leases
+from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.outcomes import (
     FinishedJob,
     delete_run_secret,
@@ -24,18 +25,17 @@ from captf_controllers.jobs.policy import EffectivePolicy
 from captf_controllers.jobs.summaries import sample_of
 from captf_controllers.jobs.views import delete_job
 from captf_controllers.ledger import transitions
-from captf_controllers.ledger.per_run import read_verification
-from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.metrics import Metrics
 from captf_controllers.observe import observer
 from captf_controllers.observe.evidence import retained_by
 from captf_controllers.reconcile import writes
-from captf_controllers.reconcile.launch.verification import request_peer_refreshes
+from captf_controllers.reconcile.launch.witnesses import ask_after_blocked_job, cluster_of
 from captf_controllers.reconcile.outcome_recorder import OutcomeRecorder
 from captf_controllers.reconcile.report.emission import log_job
 from captf_controllers.reconcile.report.job_status import status_after_jobs
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.restore import requested_serial
+from captf_controllers.status.conditions import legible
 from captf_controllers.status.events import Events
 from captf_controllers.status.transitions import EventSpec
 from captf_runtime.client.verbs import Verbs
@@ -47,12 +47,14 @@ def record_finished_jobs(scope: Scope) -> Outcome | None:
     observer.observe_jobs(scope.client, scope.env.cache, scope)
     observer.observe_ledger(scope.client, scope)
     scope.update_status(failures=scope.jobs.to_record() or None)
-    recorder = OutcomeRecorder(scope.client, scope.ledger, scope.record, scope.emitter, scope.ctx.logger)
+    recorder = OutcomeRecorder(
+        scope.client, scope.ledger, scope.record, scope.emitter, scope.ctx.logger, cluster_of(scope)
+    )
     recorder.record_outcomes(scope.jobs, scope.spec.source.image)
     if (apply := scope.jobs.newest("apply")) and apply.is_new:
         scope.record(scope.adapter.apply_finished(scope.client, scope.ledger, apply))
-    if not scope.preflight.paused and (inputs := _blocked_by_credentials(scope.client, scope.jobs)):
-        request_peer_refreshes(scope.client, scope.env.cache, scope.ctx.logger, scope, inputs)
+    if not scope.preflight.paused:
+        ask_after_blocked_job(scope.client, scope.env.cache, scope.ctx.logger, scope)
     scope.finished.released_lease = _delete_run_secrets(
         scope.leases, scope.jobs, scope.emitter, scope.env.metrics, scope.ctx.logger
     )
@@ -98,6 +100,14 @@ def _events_of(job: FinishedJob) -> Iterator[EventSpec]:
             f"untracked: {forgotten}"
         )
         yield EventSpec("Warning", reasons.EVENT_RESOURCES_FORGOTTEN, note)
+    if job.result is not None and (found := job.verification) and found.not_found:
+        note = f"Job {job.name} did not find {legible(found.not_found, 512)}"
+        if job.op in BACKGROUND and found.missing and not found.blocked:
+            yield EventSpec("Warning", reasons.EVENT_RESOURCES_NOT_FOUND, note)
+        elif job.op in ("apply", "destroy") and job.result.reached(job.op):
+            yield EventSpec(
+                "Warning", reasons.EVENT_RESOURCES_NOT_FOUND, f"{note}, and treated them as deleted"
+            )
     if job.op == "restore" and job.succeeded:
         serial = job.job.annotations.get(storage_keys.RESTORE_SERIAL, "?")
         yield EventSpec(
@@ -107,15 +117,6 @@ def _events_of(job: FinishedJob) -> Iterator[EventSpec]:
         yield EventSpec(
             "Warning", reasons.EVENT_STATE_RESTORE_FAILED, summaries.restore_observation(job).message
         )
-
-
-def _blocked_by_credentials(client: Verbs, jobs: History) -> RunInputs | None:
-    """Return the inputs of a Job that just failed to find its resources, if a peer can confirm its credentials."""
-    job = jobs.finished[0] if jobs.finished else None
-    if job is None or not (job.is_new and job.result is not None and job.unverified):
-        return None
-    found = read_verification(client, job.job.reference)
-    return found[0] if found and found[1].accepts_peers else None
 
 
 def _prune(client: Verbs, jobs: History, policy: EffectivePolicy) -> History:

@@ -72,7 +72,7 @@ class Schedule:
     #: The refresh or drift check that a user has requested. It is due now, even if its interval is 0.
     requested: Operation | None = None
     refresh_after_apply: bool = False
-    #: The last refresh could not find the resources. It is repeated, because a peer may have confirmed the key since.
+    #: The last check missed resources that may exist. A witness or the Node may have settled that since.
     resources_missing: bool = False
     converging: bool = False
     health_pending: bool = False

@@ -10,6 +10,7 @@ from functools import partial
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons, storage_keys
+from captf_controllers.api.cluster import TerraformClusterSpec
 from captf_controllers.api.images import SCHEMA_LABEL, is_image_reference, label_problem, split_reference
 from captf_controllers.api.kinds import role_of
 from captf_controllers.api.workspace import Operation
@@ -22,6 +23,8 @@ from captf_controllers.inputs.contract import contract_inputs
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.operations import UNCHECKED_POLICY
 from captf_controllers.jobs.policy import EffectivePolicy, policy_problem
+from captf_controllers.ledger import transitions
+from captf_controllers.ledger.access import encode_defaults
 from captf_controllers.observe.config import EffectiveConfig
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile import plans, run_requests, state
@@ -41,6 +44,7 @@ from captf_controllers.reconcile.results import Results, StartRequest
 from captf_controllers.reconcile.scope import Adapter, Outcome, Scope
 
 _OPERATIONS_WITH_BACKOFF: tuple[Operation, ...] = ("apply", "plan", "refresh", "drift")
+_IMMEDIATE_ATTEMPTS = 3
 #: The operations that run with the current spec.
 _USE_SPEC = ("apply", "plan")
 #: The reasons of blockers that only a change of the spec can resolve.
@@ -66,6 +70,9 @@ def reconcile_normal(scope: Scope) -> Outcome:
     scope.normal.inputs = job_inputs.current(scope)
     if scope.rendered is not None and (source := scope.rendered.endpoint_record):
         scope.annotate(keys.ENDPOINT_SOURCE, None if source == "remove" else source)
+    is_applied = scope.rendered is not None and scope.rendered.hash == scope.state_hash
+    if is_applied and isinstance(scope.spec, TerraformClusterSpec):
+        scope.record(transitions.defaults_accepted(scope.ledger, encode_defaults(scope.spec.defaults)))
     scope.normal.decision = decision = _choose_job(scope)
     if decision.operation is None:
         outcome = Outcome(_idle_delay(decision, scope.normal.inputs, locked=scope.foreign_lock is not None))
@@ -171,7 +178,14 @@ def _approval(
     blocked = newest if newest is not None and newest.blocked else None
     blocked_hash = None
     # A plan with missing resources is superseded when they are explained, and the apply then runs again at once.
-    if blocked is not None and not (blocked.unverified and is_superseded(blocked, evidence.name, items)):
+    # That stops after a few attempts, because an apply may keep missing what a refresh finds.
+    recent = [job for job in evidence.jobs.finished if job.op == "apply"][:_IMMEDIATE_ATTEMPTS]
+    at_once = (
+        blocked is not None
+        and blocked.unverified
+        and sum(job.unverified for job in recent) < _IMMEDIATE_ATTEMPTS
+    )
+    if blocked is not None and not (at_once and is_superseded(blocked, evidence.name, items)):
         blocked_hash = blocked.job.annotations.get(storage_keys.APPROVAL_HASH) or blocked.job.inputs_hash
     return Approval(
         policy=config.apply_policy,
@@ -190,7 +204,7 @@ def _live(plan: PlanView) -> LivePlan:
 
 def _schedule(evidence: Evidence, config: EffectiveConfig, adapter: Adapter, health: str) -> Schedule:
     """Collect the facts that determine when the next refresh or drift check is due."""
-    apply, refresh = evidence.jobs.newest_success("apply"), evidence.jobs.newest("refresh")
+    apply, refresh = evidence.jobs.newest_success("apply"), evidence.jobs.newest("refresh", "drift")
     finished = apply.finished_at if apply is not None else None
     last_refresh = evidence.status.last_refresh
     due = finished is not None and (last_refresh is None or last_refresh < finished)

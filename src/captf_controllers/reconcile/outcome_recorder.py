@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 from captf_controllers.api import reasons, storage_keys
+from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.outcomes import (
@@ -16,9 +17,15 @@ from captf_controllers.jobs.outcomes import (
     pinned_digest,
 )
 from captf_controllers.ledger import transitions
+from captf_controllers.ledger.accepted import accept_access
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.per_run import inputs_of_apply, read_verification
-from captf_controllers.ledger.verified import values_verified
+from captf_controllers.ledger.verified import (
+    VerificationRequest,
+    access_rejected,
+    newly_accepted,
+    values_verified,
+)
 from captf_controllers.status.events import Events
 from captf_runtime.client.errors import BadRequest, Forbidden, Invalid, RequestTooLarge
 from captf_runtime.client.verbs import Verbs
@@ -35,6 +42,7 @@ class OutcomeRecorder:
     Attributes:
         ledger: the ledger as it is stored now.
         store: stores a transition of `ledger`, and returns the stored ledger.
+        cluster: the TerraformCluster that stores the accepted access, if it exists.
     """
 
     client: Verbs
@@ -42,6 +50,8 @@ class OutcomeRecorder:
     store: Callable[[Ledger], Ledger]
     events: Events
     logger: Logger
+    cluster: Owner | None
+    _requests: dict[str, VerificationRequest | None] = field(default_factory=dict)
 
     def record_outcomes(self, jobs: History, spec_image: str) -> None:
         """Record the Jobs that no earlier reconcile has recorded. Their per-run Secrets must still exist."""
@@ -57,14 +67,19 @@ class OutcomeRecorder:
         self.ledger = self.store(ledger)
 
     def _record_verified_values(self, job: FinishedJob) -> None:
-        """Record the values of a refresh, drift check or destroy that has acted on the resources."""
-        if job.result is None or job.unverified:
+        """Record what a Job's credentials could see, for the object and for its cluster."""
+        report = job.verification
+        if job.result is None or report is None or (request := self._request_of(job)) is None:
             return
-        if job.succeeded if job.op in BACKGROUND else job.result.reached("destroy"):
-            try:
+        try:
+            if job.unverified:
+                self._store(access_rejected(self.ledger, request, report))
+            elif job.succeeded if job.op in BACKGROUND else job.result.reached("destroy"):
                 self._store(self._with_values_of(job))
-            except PERMANENT_ERRORS as error:
-                self.logger.warning("failed to record the verified values", job=job.name, err=error)
+            if self.cluster and (entry := newly_accepted(self.ledger, request, report, job.name)):
+                accept_access(self.client, self.cluster, entry)
+        except PERMANENT_ERRORS as error:
+            self.logger.warning("failed to record the verified values", job=job.name, err=error)
 
     def _record_successful_apply(self, apply: FinishedJob, spec_image: str) -> None:
         """Record the success of an apply Job that just finished, even if its inputs cannot be stored."""
@@ -116,14 +131,13 @@ class OutcomeRecorder:
 
     def _with_values_of(self, job: FinishedJob) -> Ledger:
         """Return the ledger with the values of a Job that has acted on the resources as the verified values."""
-        reported = job.verification
-        if reported is None or (found := read_verification(self.client, job.job.reference)) is None:
+        if job.verification is None or (request := self._request_of(job)) is None:
             return self.ledger
-        return values_verified(
-            self.ledger,
-            found[1],
-            reported.credentials,
-            reported.seen,
-            apply_job=job.name if job.op == "apply" else "",
-            relocated=job.finished_at if reported.blocked else None,
-        )
+        apply_job = job.name if job.op == "apply" else ""
+        return values_verified(self.ledger, request, job.verification, job.finished_at, apply_job=apply_job)
+
+    def _request_of(self, job: FinishedJob) -> VerificationRequest | None:
+        if job.name not in self._requests:
+            found = read_verification(self.client, job.job.reference)
+            self._requests[job.name] = found[1] if found else None
+        return self._requests[job.name]

@@ -24,8 +24,9 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import storage_keys
 from captf_controllers.api.workspace import MAX_REQUEST_VALUE, Operation, RequestType, RunRequest
 from captf_controllers.jobs.operations import BACKGROUND
-from captf_controllers.jobs.views import JobView, fingerprint, try_decode
+from captf_controllers.jobs.views import JobView, fingerprint, mapping_at, try_decode
 from captf_controllers.observe.evidence import Evidence
+from captf_runtime.objects import Object, annotations_of
 
 #: The annotation that requests each type of run.
 ANNOTATIONS: Final[Mapping[RequestType, str]] = {
@@ -68,6 +69,17 @@ def _digest(request: RunRequest) -> str:
 
 def _handled(evidence: Evidence) -> dict[str, list[str]]:
     return try_decode(evidence.annotation(storage_keys.HANDLED_REQUESTS), dict[str, list[str]]) or {}
+
+
+def refresh_is_awaited(obj: Object, value: str) -> bool:
+    """Return whether another object will still run, or is running, a refresh for this value of the annotation."""
+    for request in mapping_at(obj, "status").get("runRequests") or ():
+        if (request.get("type"), request.get("requestedAt")) == ("refresh", value):
+            return request.get("phase") in ("Pending", "Running")
+    handled = try_decode(annotations_of(obj).get(storage_keys.HANDLED_REQUESTS), dict[str, list[str]]) or {}
+    return _digest(RunRequest(type="refresh", requested_at=value, phase="Pending")) not in handled.get(
+        "refresh", ()
+    )
 
 
 def serving_job(evidence: Evidence, request: RunRequest) -> JobView | None:

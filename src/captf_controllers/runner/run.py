@@ -5,7 +5,7 @@ Guarantees:
 - A result document is always written, also after a signal or an internal error.
 - The steps of an operation run in order, and the first failure ends the run.
 - After a signal no further step starts, except the upload of a state that exists only in the pod.
-- A Job whose values differ from the verified ones writes nothing unless it can see the resources of its state.
+- A Job writes nothing if it misses resources that may still exist. See `plan.verification`.
 - All command output is redacted before it is logged. The JSON plan is neither logged nor written to disk.
 - The diff of a plan that needs approval, and the end of a failed run's log, are saved in Secrets.
 """
@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import cached_property
@@ -23,17 +24,22 @@ from captf_controllers.runner import origin
 from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.plan.module_imports import may_import, reject_module_imports
+from captf_controllers.runner.plan.observation import Observation, observe, resource_types
 from captf_controllers.runner.plan.resource_types import SideEffects
 from captf_controllers.runner.plan.summary import NO_CHANGES, Plan, PlanError, parse_plan
 from captf_controllers.runner.plan.varying import PlanDigests
-from captf_controllers.runner.plan.verification import observe, read_verification
+from captf_controllers.runner.plan.verification import (
+    Verdict,
+    installed_providers,
+    provider_list,
+    read_verification,
+)
 from captf_controllers.runner.redaction import (
     MountedSecrets,
     Redactor,
     add_environment,
     add_inputs,
     add_plan,
-    credentials_directory,
 )
 from captf_controllers.runner.report.apply_progress import DestroyProgress, Progress, RecordMismatchError
 from captf_controllers.runner.report.attachments import read_plan_report, save_debug_log, save_report
@@ -137,9 +143,8 @@ class Run:
             except OSError as error:
                 raise PrepareError(f"the restored state cannot be written: {error.strerror}") from None
         self.expected_job_uid = origin.expected_job_uid(self.root)
-        self.verification = read_verification(
-            self.root, credentials_directory(Path(settings.config)), environ
-        )
+        self.verification = read_verification(self.root, Path(settings.config), environ)
+        self.verdict = Verdict()
 
     def operate(self) -> None:
         """Run all steps of the Job's operation: apply, plan, destroy, refresh, drift or restore."""
@@ -150,6 +155,7 @@ class Run:
             self.backend.initialise()
             match self.settings.op:
                 case "apply":
+                    self._reject_unaccepted_access()
                     self._apply()
                     self.backend.verify_lineage()
                 case "destroy":
@@ -214,6 +220,17 @@ class Run:
     def _post_event(self, reason: str, note: str) -> None:
         post(self.settings, reason, self.redact(note), self.environ, self.log)
 
+    def _reject_unaccepted_access(self) -> None:
+        """Raise `Failure` if a first apply has credentials with which the witnesses missed their resources."""
+        if rejected := provider_list(self.verification.rejected & installed_providers(self.root)):
+            raise Failure(
+                "step",
+                "init",
+                f"the other objects of this cluster cannot find their resources of {', '.join(rejected)} with these "
+                "credentials, which may select another cloud account or region. Nothing was created. Correct the "
+                "credentials, or see the condition DriftJobSucceeded of those objects",
+            )
+
     def _apply(self) -> None:
         """Apply the configuration. On an existing state, plan first so that the plan can be checked and recorded."""
         if not (self.guarded or self.settings.state_lineage or self._may_import or self.verification.wanted):
@@ -225,7 +242,8 @@ class Run:
         else:
             plan = self._plan("-json", ui=UiReader(self.redact))
             self._reject_missing(plan)
-        if plan is NO_CHANGES:
+        # A plan without changes still removes a missing resource that the module no longer declares.
+        if plan is NO_CHANGES and not self.result.verification.get("resources"):
             self.result.changes = {"add": 0, "change": 0, "destroy": 0}
             return
         abandoned = [self.redact(change.name) for change in plan.resources if change.abandons_old_object]
@@ -284,23 +302,23 @@ class Run:
         if plan.missing:
             self.key = self.key or _read_key(self.settings.plan_key_file)
             self._submit_for_approval(plan)
-            raise Failure("blocked", None, self.verification.explain(list(map(self.redact, plan.missing))))
+            self._stop_if_missing()
 
-    def _find_missing(self) -> list[str]:
-        """Return the resources that the saved plan did not find, and that may exist in another account or region."""
-        if not self.verification.wanted:
-            return []
+    def _observe(self) -> Observation:
         try:
-            observation = observe(self.saved_plan)
+            return observe(self.saved_plan)
         except PlanError as error:
             self.runtime.reject(str(error))
-        self.result.verification = self.verification.report(observation)
-        return self.verification.unexplained(observation)
 
-    def _require_visible(self) -> None:
-        """Raise `Failure` if the saved plan of a refresh or destroy would lose track of resources."""
-        if missing := self._find_missing():
-            raise Failure("blocked", None, self.verification.explain(list(map(self.redact, missing))))
+    def _judge(self, observation: Observation) -> None:
+        self.result.verification = self.verification.report(observation)
+        self.verdict = self.verification.judge(observation)
+        for address in observation.missing:
+            self.log.warning("a resource of the state was not found", address=self.redact(address))
+
+    def _stop_if_missing(self) -> None:
+        if self.verdict.addresses:
+            raise Failure("blocked", None, self.verdict.message)
 
     def _submit_for_approval(self, plan: Plan) -> Plan:
         """Put the plan's summary into the result, and save its diff. The manager builds a TerraformPlan from both.
@@ -342,8 +360,8 @@ class Run:
                     f"untracked. Nothing was destroyed; to accept that and destroy the rest, {_ALLOW_FORGET}",
                 )
             # Without the flag, OpenTofu fails a destroy that forgets resources after it has completed it.
-            suppress = ui.forgotten and self._version_at_least(1, 12) and self.runtime.is_opentofu()
-            self._change(*(["-suppress-forget-errors"] if suppress else []), self.saved_plan)
+            quiet = ui.forgotten and self._version_at_least(1, 12) and self.runtime.is_opentofu()
+            self._change(*(["-suppress-forget-errors"] if quiet else []), self.saved_plan)
         except Failure as error:
             if not rejects_arguments(error.found):
                 raise
@@ -359,7 +377,7 @@ class Run:
     def _plan_destroy(self) -> UiReader:
         """Save the plan of a destroy. If a data source fails, for example for a retired image, plan without a refresh.
 
-        Such a plan cannot observe whether the resources are visible, so it needs the verified values or a confirmation.
+        Such a plan cannot observe whether the resources are visible, so it needs accepted access or a confirmation.
         """
         ui = UiReader(self.redact)
         try:
@@ -369,17 +387,50 @@ class Run:
             by_lookup = ui.reading and errors and all(found.may_come_from_data_source for found in errors)
             if not by_lookup or failure.kind != "step" or rejects_arguments(errors):
                 raise
-            if self.verification.changed and not self.verification.allow_missing:
-                failure.tail = f"{_DESTROY_WITHOUT_REFRESH}\n{failure.tail}"
-                raise
             self.log.warning(
                 "a data source may have failed, so the destroy is planned again without a refresh"
             )
             ui = UiReader(self.redact)
             self._save_plan("-destroy", "-refresh=false", "-json", ui=ui)
+            providers = self._observe().providers if self.verification.wanted else set()
+            if not self.verification.may_skip_refresh(providers):
+                self.result.verification = self.verification.report_without_refresh(providers)
+                failure.tail = f"{_DESTROY_WITHOUT_REFRESH}\n{failure.tail}"
+                raise
         else:
-            self._require_visible()
+            self._verify_destroy()
         return ui
+
+    def _verify_destroy(self) -> None:
+        """Raise `Failure` if the saved plan of a destroy misses resources that may still exist."""
+        if not self.verification.wanted:
+            with suppress(PlanError):
+                self._judge(observe(self.saved_plan))
+            return
+        observation = self._observe()
+        if observation.missing and self.verification.ready:
+            observation = replace(observation, outputs=self._outputs_without(observation))
+        self._judge(observation)
+        self._stop_if_missing()
+
+    def _outputs_without(self, observation: Observation) -> Mapping[str, object] | None:
+        """Return the outputs that the module has without the missing resources, or None if they are unknown.
+
+        They show whether an instance is among those resources. The plan of a destroy has no outputs.
+        """
+        destroy_plan = self.saved_plan
+        self.saved_plan = str(self.root.parent / "refresh.tfplan")
+        try:
+            again, _ = self._plan_refresh()
+        except Failure as failure:
+            if failure.kind != "step":
+                raise
+            return None
+        finally:
+            self.saved_plan = destroy_plan
+        if again.missing != observation.missing:
+            self.runtime.reject("two consecutive plans found different resources, so nothing was destroyed")
+        return again.outputs
 
     def _version_at_least(self, major: int, minor: int) -> bool:
         numbers = [int(part) for part in self.result.runtime_version.split(".")[:2] if part.isdecimal()]
@@ -394,30 +445,52 @@ class Run:
             if failure.kind == "step" and _STATE_LOCKED not in failure.tail:
                 self._refresh()
             raise
-        self._require_visible()
-        if any(change.effective and not change.is_local_file for change in (*plan.resources, *plan.outputs)):
-            self._refresh(observed=True)
+        outdated = any(one.effective and not one.is_local_file for one in (*plan.resources, *plan.outputs))
+        if self.verification.wanted:
+            observation = self._observe()
+            if observation.missing or observation.missed_before:
+                outdated = True
+            else:
+                self._judge(observation)
+        if outdated:
+            self._refresh()
         else:
             self.backend.verify_lineage()
         self.result.drift = plan.drift()
 
-    def _refresh(self, *, observed: bool = False) -> None:
-        """Update the stored state and its outputs. `observed` means that a plan of this Job has seen the resources."""
-        arguments: tuple[str, ...] = ("-refresh-only", "-auto-approve", _VARIABLES)
-        if self.verification.wanted and not observed:
-            differs = self._save_plan("-refresh-only", "-json", ui=UiReader(self.redact))
-            self._require_visible()
-            if not differs:
-                self.backend.verify_lineage()
-                return
-            arguments = (self.saved_plan,)
+    def _plan_refresh(self) -> tuple[Observation, bool]:
+        """Save a refresh-only plan. Return its observation, and whether it changes the state."""
+        differs = self._save_plan("-refresh-only", "-json", ui=UiReader(self.redact))
+        observation = self._observe()
+        return observation.with_outputs(self._read_plan()) if observation.missing else observation, differs
+
+    def _refresh(self) -> None:
+        """Update the stored state and its outputs. Missing resources stay in it, as they do after `terraform plan`."""
+        if not self.verification.wanted:
+            self._apply_refresh("-refresh-only", "-auto-approve", _VARIABLES)
+        else:
+            observation, differs = self._plan_refresh()
+            self._judge(observation)
+            self._stop_if_missing()
+            keeps = observation.missing and not self.verification.node_down
+            # If Terraform wrote this refresh first, a crash could leave a state without the resources. It also does
+            # not count an outdated list of missing resources as a difference.
+            if keeps or (observation.missed_before and not differs):
+                state = observation.state_with_missing()
+                if state["outputs"] != observation.before.get("outputs"):
+                    self.backend.stage(state)
+                    self._save_state()
+            elif differs:
+                self._apply_refresh(self.saved_plan)
+        self.backend.verify_lineage()
+
+    def _apply_refresh(self, *arguments: str) -> None:
         try:
             self.runtime.step("apply-refresh-only", "apply", *self.locking, *arguments)
         except Failure as failure:
             self._save_state(failure)
             raise
         self._save_state()
-        self.backend.verify_lineage()
 
     def _restore(self) -> None:
         captured, expected = Capture(), self.settings.restore_resources
@@ -452,8 +525,9 @@ class Run:
             return plan
         if plan is not NO_CHANGES and self._may_import:
             reject_module_imports(plan, self.root)
-        missing = self._find_missing()
-        return replace(plan, missing=tuple(missing)) if missing else plan
+        if self.verification.wanted:
+            self._judge(self._observe())
+        return replace(plan, missing=self.verdict.addresses) if self.verdict.addresses else plan
 
     def _read_plan(self) -> Plan:
         captured = Capture(MAX_PLAN_BYTES)
@@ -495,10 +569,20 @@ class Run:
         finally:
             if progress:
                 progress.end(state_saved=saved and not crashed, unknown=ui.unknown_outcome)
+        if self.settings.op == "apply" and self.result.verification:
+            self.result.verification["providers"] = provider_list(self._providers_in_state())
         if failure:
             if ui.diagnostics and not (crashed or uploads or plan):
                 self._attribute_early_failure(failure, ui)
             raise failure
+
+    def _providers_in_state(self) -> set[str]:
+        """Return the providers with an account that have resources, or else all that may have some."""
+        installed = installed_providers(self.root)
+        if installed and not self.runtime.interruption:
+            with suppress(ApiError, PlanError):
+                return {type_.provider for type_ in resource_types(self.backend.read()).values()}
+        return installed
 
     def _attribute_early_failure(self, failure: Failure, ui: UiReader) -> None:
         """Report an apply that failed before it changed anything as a failure of `validate` or `plan`.

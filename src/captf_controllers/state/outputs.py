@@ -103,7 +103,7 @@ class OutputFacts:
         provider_id: A machine's `spec.providerID`, or "" if it is not set.
         failure_domain: The failure domain that the Machine requests, or "".
         applied: Whether the state has an inputs hash, which means that an apply completed and wrote all outputs.
-        resources: The number of resources in a machine's state.
+        resources: The number of resources in a machine's state that the last check found.
         provisioned_resources: That number when the machine was provisioned, or 0 before then.
     """
 
@@ -421,9 +421,7 @@ def _map_machine(collector: _Collector, facts: OutputFacts) -> OutputsResult:
     provider_id = collector.read("provider_id", string(0, 512), null="")
     lost = facts.provisioned_resources - facts.resources
     if facts.applied and lost > 0 and (provider_id == "" or not facts.resources):
-        return _terminated(
-            f"{lost} of its {facts.provisioned_resources} resources are no longer in the state"
-        )
+        return _terminated(f"{lost} of its {facts.provisioned_resources} resources were not found")
     addresses = collector.read("addresses", _addresses)
     domain = collector.read("failure_domain", string(1, 256), null="")
     interruptible = collector.read("interruptible", boolean, null=False)
@@ -443,8 +441,7 @@ def _map_machine(collector: _Collector, facts: OutputFacts) -> OutputsResult:
 def _terminated(how: str) -> OutputsResult:
     """Return the result for a machine whose instance was deleted outside of Terraform.
 
-    A refresh drops the missing resource and sets the outputs that refer to it to null, so this is not a contract
-    violation. The result is final, because Terraform fails when it refreshes such a state again.
+    The outputs that refer to the missing resource are null or outdated, which is not a contract violation.
     """
     message = f"The instance no longer exists: {how}"
     condition = Observation(

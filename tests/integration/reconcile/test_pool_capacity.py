@@ -101,8 +101,9 @@ def test_dead_member_that_cannot_be_created_again(harness: Harness, node: str, l
     dead, kept = pool.servers
     del pool.servers[dead]
     pool.full_zones = {"a"}
-    pool.set_conditions(dead, NodeReady=node)
     pool.run(2, seconds=130)  # A refresh finds that the instance is gone.
+    pool.stale_nodes = {dead}
+    pool.set_conditions(dead, NodeReady=node)
     harness.patch(POOL, NAME, {"spec": {"variables": {"size": "large"}}})
     pool.run(6)
     assert pool.failing() == ([dead] if left_out else [])

@@ -107,3 +107,16 @@ def test_failing_member_survives_the_loss_of_uids_and_status(pool: CloudPool, ti
     pool.broken = set()
     pool.run_until_ready(10)
     assert (len(pool.servers), pool.destroyed) == (4, [])
+
+
+@pytest.mark.parametrize("replicas", [1, 2, 3])
+def test_member_with_a_ready_node_outlasts_false_responses(pool: CloudPool, replicas: int) -> None:
+    before = set(pool.servers)
+    pool.hidden = {max(before)}
+    pool.change(replicas=replicas)
+    pool.run(8, seconds=130)
+    assert (pool.published(), pool.harness.events.of("RemediationRequested")) == (before, [])
+
+    pool.hidden = set()
+    pool.run_until_ready(15, seconds=301)
+    assert (len(pool.servers), len(pool.destroyed)) == (replicas, max(0, 2 - replicas))

@@ -19,7 +19,7 @@ from captf_runtime.testing.front.request_log import LoggedRequest
 
 #: The maximum number of requests from an object's creation to its deletion. Lower a limit when a change saves
 #: requests, and raise it only with a reason. docs/benchmarks.md lists the requests.
-LIFE_CEILING = {"TerraformCluster": 112, "TerraformMachine": 95, "TerraformMachinePool": 98}
+LIFE_CEILING = {"TerraformCluster": 113, "TerraformMachine": 95, "TerraformMachinePool": 98}
 
 
 def test_lifecycle_stays_within_the_request_budget(case: Case) -> None:

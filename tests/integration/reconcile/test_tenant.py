@@ -206,6 +206,7 @@ def test_identity_that_excludes_the_namespace_provides_no_credentials(
     else:
         patch = {"spec": {"defaults": {"identityRef": {"name": FORBIDDEN}}}}
         harness.patch("TerraformCluster", "prod", patch)
+        harness.settle("TerraformCluster", "prod")
         harness.add(KIND, "m1")
     run(case)
     assert case.status_and_reason("IdentityAllowed") == "False/NamespaceNotAllowed"

@@ -12,7 +12,7 @@ from tests.support.environment import OUTPUTS, TEAM, Harness
 from captf_controllers.api.kinds import MACHINE, OWNER_KINDS, WORKLOAD_KINDS
 from captf_controllers.api.labels import CONTROL_PLANE
 from captf_controllers.controllers.setup import Caches, workload_controllers
-from captf_controllers.observe.node_health import trim_machine, unhealthy_node
+from captf_controllers.observe.node_health import is_node_down, is_node_ready, trim_machine, unhealthy_node
 from captf_runtime.cache import Cache
 from captf_runtime.manager import Group
 from captf_runtime.objects import Object, format_time, owner_references
@@ -139,7 +139,8 @@ def test_cache_keeps_a_machine_status_only_for_an_unhealthy_node(
     full = {"kind": MACHINE.kind, "metadata": metadata, "status": NODE | conditions}
     assert (unhealthy_node(full) is not None) is unhealthy
     assert unhealthy_node(trim_machine(full)) == unhealthy_node(full)
-    assert bool(trim_machine(full)["status"]) is unhealthy
+    assert is_node_ready(trim_machine(full)) == is_node_ready(full)
+    assert ("nodeRef" in trim_machine(full)["status"]) is unhealthy
     assert unhealthy_node(full | {"status": conditions}) is None, "a Machine without a Node is still starting"
 
 
@@ -196,3 +197,18 @@ def test_why_reports_the_health_of_the_owner(
     diagnosis = captf.why(case)
     assert [finding["code"] for finding in diagnosis["findings"]] == codes
     assert text in str(diagnosis)
+
+
+@pytest.mark.parametrize(
+    ("status", "reason", "down"),
+    [
+        ("Unknown", "NodeReadyUnknown", True),
+        ("False", "NodeDeleted", True),
+        ("False", "NodeNotReady", False),
+        ("Unknown", "ConnectionDown", False),
+    ],
+)
+def test_node_is_down_only_if_cluster_api_saw_its_kubelet_stop(status: str, reason: str, down: bool) -> None:
+    metadata = {"labels": {"cluster.x-k8s.io/control-plane": ""}}
+    full = {"metadata": metadata, "status": NODE | {"conditions": [condition("NodeReady", status, reason)]}}
+    assert is_node_down(trim_machine(full)) is down

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
@@ -14,12 +14,12 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.inputs.rendering import Files
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.ledger.stored_inputs import RunInputs
+from captf_controllers.ledger.stored_inputs import RunInputs, VerifiedValues
 from captf_controllers.ledger.verified import (
-    PeerCredentials,
+    VerificationReport,
+    newly_accepted,
     request_verification,
     values_verified,
-    with_peers,
 )
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
@@ -38,13 +38,10 @@ def applied(run: RunInputs, ledger: Ledger | None = None, kind: str = "Terraform
     return transitions.apply_succeeded(transitions.inputs_applied(ledger, run.job, run, ""), run.job)
 
 
-def verified(ledger: Ledger, key: str, *seen: str, **more: Any) -> Ledger:
-    return values_verified(ledger, request_verification(ledger, inputs(), "salt"), key, seen, **more)
-
-
-def peer_for(other: Ledger, created: datetime) -> PeerCredentials | None:
-    request = request_verification(applied(inputs()), inputs(), "salt")
-    return next(iter(with_peers(request, inputs(), [other.verified], created).peers), None)
+def verified(ledger: Ledger, key: str) -> Ledger:
+    return values_verified(
+        ledger, request_verification(ledger, inputs(), "salt"), VerificationReport(key), NOW
+    )
 
 
 @pytest.mark.parametrize(
@@ -68,22 +65,9 @@ def test_applied_inputs_of_an_earlier_release_are_verified_except_for_their_cred
     assert (request.changed, request.credentials) == ((), "")
 
 
-@pytest.mark.parametrize(
-    ("run", "changed"),
-    [
-        (inputs(), ()),
-        (replace(inputs(), environment='{"env":[]}'), ("jobs (not recorded)",)),
-        (inputs(region="west"), ("jobs (not recorded)", "variables.region")),
-    ],
-)
-def test_unrecorded_job_environment_is_unchanged_if_a_peer_has_verified_it(
-    run: RunInputs, changed: tuple[str, ...]
-) -> None:
-    request = request_verification(applied(replace(inputs(), environment="")), run, "own salt")
-    assert "jobs (not recorded)" in with_peers(request, run, [None], NOW).changed
-    cluster = verified(applied(inputs(), kind="TerraformCluster"), "key", "aws")
-    request = with_peers(request, run, [cluster.verified], NOW)
-    assert (request.changed, bool(request.peers)) == (changed, not changed)
+def test_unrecorded_job_environment_counts_as_new_credentials() -> None:
+    request = request_verification(applied(replace(inputs(), environment="")), inputs(), "salt")
+    assert (request.changed, request.credentials) == ((), "")
 
 
 def test_inputs_of_an_apply_that_never_ran_are_not_verified() -> None:
@@ -105,16 +89,17 @@ def test_fingerprints_of_many_variables_fit_in_an_annotation() -> None:
     assert len(msgspec.json.encode(request)) < 1000
 
 
-@pytest.mark.parametrize("kind", ["TerraformCluster", "TerraformMachinePool"])
-def test_only_a_cluster_confirms_the_key_that_created_it(kind: str) -> None:
-    ledger = verified(verified(applied(inputs(), kind=kind), "key"), "key", "aws")
-    assert (peer_for(ledger, NOW) is not None) == (kind == "TerraformCluster")
-    peer = peer_for(verified(ledger, "rotated", "aws"), NOW)
-    assert (peer.credentials, peer.providers) == ("rotated", ("aws",))
+def test_object_that_was_moved_to_another_account_is_no_witness_for_those_that_stayed() -> None:
+    ledger = verified(applied(inputs()), "key")
+    request = request_verification(ledger, inputs(), "salt")
+    report = VerificationReport("other", providers=("aws",), unproven=("aws",), blocked=True)
+    ledger = values_verified(ledger, request, report, NOW, apply_job="second")
+    assert (request.place, newly_accepted(ledger, request, report, "second").place) == (None, NOW)
 
 
-def test_cluster_that_was_moved_to_another_account_confirms_no_key_for_older_machines() -> None:
-    ledger = verified(applied(inputs(), kind="TerraformCluster"), "key", "aws")
-    ledger = verified(verified(ledger, "other account", relocated=NOW), "rotated", "aws")
-    assert peer_for(ledger, NOW - timedelta(days=1)) is None
-    assert peer_for(ledger, NOW + timedelta(days=1)) is not None
+def test_record_and_result_of_v0_4_0_are_read_but_accept_nothing() -> None:
+    stored = '{"salt":"s","settings":{},"credentials":"ab","seen":["aws"],"relocated":"2026-01-01T00:00:00Z"}'
+    assert msgspec.json.decode(stored, type=VerifiedValues) == VerifiedValues("s", {}, "ab", place=NOW)
+    report = msgspec.json.decode('{"credentials":"ab","seen":["aws"],"missing":0}', type=VerificationReport)
+    ledger = verified(applied(inputs()), "ab")
+    assert newly_accepted(ledger, request_verification(ledger, inputs(), "salt"), report, "check") is None

@@ -55,7 +55,7 @@ output "exports" {
     account           = local.account
     tags              = local.owned
     subnets           = local.private_subnets
-    security_group    = try(aws_security_group.nodes.id, null)
+    security_group    = aws_security_group.nodes.id
     instance_profiles = { for role, profile in aws_iam_instance_profile.node : role => profile.name }
     api_target_groups = aws_lb_target_group.api[*].arn
   }

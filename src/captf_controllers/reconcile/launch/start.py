@@ -230,7 +230,16 @@ def _claim_and_create(
         )
     if not scope.start.credentials.ready:
         return Outcome(delays.GATE if differs else delays.LAG)
-    verification = prepare_verification(scope.env.cache, scope, start_request, values.run_inputs(""))
+    verification = prepare_verification(
+        scope.client,
+        scope.env.cache,
+        scope,
+        start_request.operation,
+        values,
+        scope.start.credentials.secret_name,
+    )
+    if isinstance(verification, Blocker):
+        return verification
     job_request = _prepare_job_request(scope, start_request, values)
     deadline, gate = scope.config.jobs.deadline_seconds, scope.env.options.cluster_operation_gate
     claim = Claim(scope.leases, start_request.operation, job_request.name, deadline, gate=gate)

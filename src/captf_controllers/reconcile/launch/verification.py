@@ -1,136 +1,154 @@
-"""Prepares the check with which a Job verifies that it can see the infrastructure, and finds its peers.
-
-A machine whose only instance was terminated sees nothing, exactly like a machine with a key of the wrong account. If
-its credentials have changed, a *peer* must confirm them: another object of the cluster that sees its own resources
-with the same credentials.
-"""
+"""Gathers the facts from which a Job's runner decides whether missing resources count as deleted."""
 
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterator
-from contextlib import suppress
-from itertools import islice
-from typing import Final
 
 from msgspec.structs import replace
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
-from captf_controllers.api.kinds import (
-    TERRAFORM_CLUSTER,
-    TERRAFORM_MACHINE,
-    TERRAFORM_MACHINE_POOL,
-    workload_kind,
-)
+from captf_controllers import delays
+from captf_controllers.api import labels, names, reasons
+from captf_controllers.api.kinds import MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE
+from captf_controllers.api.owner import Owner
+from captf_controllers.api.references import pool_member_of
+from captf_controllers.api.workspace import Operation
 from captf_controllers.cache.reads import CacheReader
-from captf_controllers.inputs.contract import at
-from captf_controllers.jobs.operations import BACKGROUND
-from captf_controllers.ledger.encoding import decode_durable
-from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs
-from captf_controllers.ledger.verified import VerificationRequest, request_verification, with_peers
-from captf_controllers.observe.evidence import Evidence
-from captf_controllers.reconcile.next_job import RESOURCES_MISSING
-from captf_controllers.reconcile.results import StartRequest
-from captf_runtime.client.errors import ApiError, NotFound
-from captf_runtime.client.verbs import Verbs
-from captf_runtime.log import Logger
-from captf_runtime.objects import (
-    SECRET,
-    Object,
-    annotations_of,
-    format_time,
-    is_deleting,
-    kind_name_of,
-    name_of,
-    uid_of,
+from captf_controllers.identity.pod_credentials import read_pod_credentials, referenced_variables
+from captf_controllers.jobs.blocker import Blocker
+from captf_controllers.ledger.accepted import read_accepted_access
+from captf_controllers.ledger.storage import applied_settings, verified_values
+from captf_controllers.ledger.stored_inputs import Place, RunInputs, TestedAccess
+from captf_controllers.ledger.values import JobValues
+from captf_controllers.ledger.verified import (
+    VerificationRequest,
+    oldest_place,
+    providers_in,
+    request_verification,
 )
+from captf_controllers.observe.evidence import Evidence
+from captf_controllers.observe.node_health import is_node_down, is_node_ready
+from captf_controllers.reconcile.launch.witnesses import MAX_WITNESSES, candidates, cluster_of
+from captf_controllers.reconcile.run_requests import refresh_is_awaited
+from captf_controllers.runner.plan.verification import Credentials
+from captf_runtime.client.verbs import Verbs
+from captf_runtime.objects import name_of
 
-_MAX_PEERS: Final = 3
+#: With the default backoff, these attempts outlast three minutes of false responses.
+_EARLY_ATTEMPTS = 2
 
 
 def prepare_verification(
-    cache: CacheReader, evidence: Evidence, start: StartRequest, inputs: RunInputs
-) -> VerificationRequest | None:
-    """Return the instructions for the runner of a new Job, or None for a restore, which contacts no cloud."""
-    op = start.operation
+    client: Verbs,
+    cache: CacheReader,
+    evidence: Evidence,
+    op: Operation,
+    values: JobValues,
+    credentials_secret: str,
+) -> VerificationRequest | Blocker | None:
+    """Return the instructions for the runner of a new Job, or None for a restore, which contacts no cloud.
+
+    Only a first apply makes requests. It gets a blocker while it waits for a witness.
+    """
     if op == "restore":
         return None
+    inputs, cluster = values.run_inputs(""), cluster_of(evidence)
     request = request_verification(evidence.ledger, inputs, secrets.token_hex(16))
-    if evidence.state is None or not evidence.state.managed_resources:
-        return replace(request, changed=(), allow_missing=True)
-    others = _candidates(cache, evidence, inputs, retry=evidence.jobs.failures(op).n > 0)
-    requested = evidence.kind == TERRAFORM_CLUSTER and start.reason == "RefreshRequested"
-    return replace(
-        with_peers(request, inputs, (durable.verified for _, durable in others), evidence.created),
-        allow_missing=op == "destroy" and evidence.missing_allowed,
-        observe=requested or start.reason == RESOURCES_MISSING,
+    is_empty = evidence.state is None or not evidence.state.managed_resources
+    is_down = evidence.kind == TERRAFORM_MACHINE and is_node_down(evidence.owners.owner or {})
+    request = replace(
+        request,
+        changed=() if is_empty else request.changed,
+        allow_missing=is_empty or (op == "destroy" and evidence.missing_allowed),
+        variables=referenced_variables(values.access.environment),
+        accepted=read_accepted_access(cache, cluster, request.source) if cluster else (),
+        ready=_ready_instances(cache, evidence),
+        node_down=is_down,
+        early_attempt=op == "destroy" and evidence.jobs.failures(op).n < _EARLY_ATTEMPTS,
     )
-
-
-def request_peer_refreshes(
-    client: Verbs, cache: CacheReader, logger: Logger, evidence: Evidence, inputs: RunInputs
-) -> None:
-    """Request a refresh of other objects with the same identity, so that they verify the current credentials.
-
-    All requests of one minute have the same value, so many blocked machines cause only one refresh of their cluster.
-    """
-    value = format_time(evidence.now.replace(second=0, microsecond=0))
-    for obj, _ in _candidates(cache, evidence, inputs, retry=True):
-        if annotations_of(obj).get(keys.REFRESH_REQUESTED_AT) == value or not _can_refresh(obj):
-            continue
-        patch = {"metadata": {"annotations": {keys.REFRESH_REQUESTED_AT: value}}}
-        try:
-            client.patch(workload_kind(kind_name_of(obj)), name_of(obj), patch, evidence.namespace)
-        except ApiError as error:  # The next blocked Job repeats the request.
-            logger.warning("failed to request a refresh", target=name_of(obj), err=error)
-
-
-def _candidates(
-    cache: CacheReader, evidence: Evidence, inputs: RunInputs, *, retry: bool
-) -> Iterator[tuple[Object, DurableInputs]]:
-    """Yield the peers that use the identity in `inputs`, each with its durable inputs.
-
-    The TerraformCluster is normally enough. Its machines and pools are listed only after a Job has failed.
-    """
-
-    def with_same_identity() -> Iterator[tuple[Object, DurableInputs]]:
-        for obj in _other_objects(cache, evidence, with_members=retry):
-            with suppress(NotFound):
-                name = names.durable_inputs_secret(kind_name_of(obj), name_of(obj))
-                durable = decode_durable(cache.get(SECRET, name, evidence.namespace))
-                if (durable.identity_kind, durable.identity) == (inputs.identity_kind, inputs.identity):
-                    yield obj, durable
-
-    return islice(with_same_identity(), _MAX_PEERS)
-
-
-def _other_objects(cache: CacheReader, evidence: Evidence, *, with_members: bool) -> Iterator[Object]:
-    """Yield the TerraformCluster, and then the machines and pools that can run a refresh.
-
-    The oldest come first, because a machine or pool cannot confirm the credentials that it was created with.
-    """
-    cluster = evidence.owners.terraform_cluster if evidence.kind != TERRAFORM_CLUSTER else None
-    if cluster is not None:
-        yield cluster
-        if _can_refresh(cluster) and _check_fails(cluster):
-            return  # The credentials are probably wrong, and then every machine and pool fails too.
-    if not with_members or not evidence.cluster_name:
-        return
-    selector = f"{labels.CLUSTER_NAME}={names.label_value(evidence.cluster_name)}"
-    members = (
-        obj
-        for kind in (TERRAFORM_MACHINE_POOL, TERRAFORM_MACHINE)
-        for obj in cache.list(kind, evidence.namespace, label_selector=selector)
-        if uid_of(obj) != evidence.uid and _can_refresh(obj) and not _check_fails(obj)
+    verified = evidence.ledger.verified
+    observes_nothing = is_empty or (verified is not None and verified.providers == ())
+    if op != "apply" or not observes_nothing or cluster is None or evidence.kind == TERRAFORM_CLUSTER:
+        return request
+    request = replace(request, place=_first_place(cache, evidence, cluster, request))
+    if not request.accepted:
+        return request
+    credentials = read_pod_credentials(
+        client, evidence.namespace, credentials_secret, values.access.environment
     )
-    yield from sorted(members, key=lambda obj: obj["metadata"]["creationTimestamp"])
+    return _with_witnesses(client, cache, evidence, cluster, inputs, request, credentials)
 
 
-def _can_refresh(obj: Object) -> bool:
-    stopped = is_deleting(obj) or not annotations_of(obj).keys().isdisjoint((keys.PAUSED, keys.MANAGED_BY))
-    return not stopped and at(obj, "status", "initialization", "provisioned") is True
+def _ready_instances(cache: CacheReader, evidence: Evidence) -> tuple[str, ...]:
+    """Return the machine or the pool members whose Node is Ready. Without a Cluster, that status is not updated."""
+    owner = evidence.owners.owner
+    if owner is None or evidence.owners.cluster is None:
+        return ()
+    if evidence.kind == TERRAFORM_MACHINE:
+        return (evidence.name,) if is_node_ready(owner) else ()
+    if not evidence.obj["spec"].get("machinePoolMachines"):
+        return ()
+    selector = f"{labels.POOL_NAME}={names.pool_label_value(name_of(owner))}"
+    ready = filter(is_node_ready, cache.list(MACHINE, evidence.namespace, label_selector=selector))
+    return tuple(name for name in map(pool_member_of, ready) if names.is_member_name(evidence.name, name))
 
 
-def _check_fails(obj: Object) -> bool:
-    return any(at(failure, "operation") in BACKGROUND for failure in at(obj, "status", "failures") or ())
+def _first_place(
+    cache: CacheReader, evidence: Evidence, cluster: Owner, request: VerificationRequest
+) -> Place:
+    """Return the place in which a new machine or pool is expected to be."""
+    verified = verified_values(cache, cluster)
+    places = {entry.place for entry in request.accepted}
+    if verified is not None and verified.place in places:
+        return verified.place
+    is_upgraded = (verified is None or verified.providers is None) and applied_settings(cache, cluster)
+    # Until the first check after an upgrade, it is unknown which access the older objects have.
+    return evidence.now if is_upgraded and not places else oldest_place(places)
+
+
+def _with_witnesses(
+    client: Verbs,
+    cache: CacheReader,
+    evidence: Evidence,
+    cluster: Owner,
+    inputs: RunInputs,
+    request: VerificationRequest,
+    credentials: Credentials,
+) -> VerificationRequest | Blocker:
+    """Have new credentials tested before a first apply, by one witness at a time, and pass on the result.
+
+    The runner makes the decision, because only it knows which providers the module uses.
+    """
+
+    def is_current(entry: TestedAccess) -> bool:
+        return credentials.fingerprint(entry.salt) == entry.credentials
+
+    place, accepted = request.place, request.accepted
+    rejected: list[TestedAccess] = []
+    unused = providers_in(place, accepted) - providers_in(place, filter(is_current, accepted))
+    for provider in sorted(unused):
+        asked = 0
+        for candidate in candidates(cache, evidence, inputs, place, provider):
+            unused.discard(provider)
+            # The cache may show that a witness has finished before it shows the result.
+            accepted = read_accepted_access(client, cluster, request.source) if asked else accepted
+            if asked == MAX_WITNESSES or provider in providers_in(place, filter(is_current, accepted)):
+                break
+            if not candidate.can_check:
+                continue
+            asked += 1
+            verified = verified_values(client, candidate.owner) or candidate.verified
+            # The value is the same for all new machines, so they share one refresh.
+            value = "access-" + credentials.fingerprint(verified.salt or request.accepted[-1].salt)
+            if verified.rejected is not None and is_current(verified.rejected):
+                rejected.append(verified.rejected)
+            elif refresh_is_awaited(candidate.obj, value):
+                candidate.request_refresh(client, value)
+                text = (
+                    f"The credentials have changed. Waiting for a refresh of {candidate.owner.kind} "
+                    f"{candidate.owner.name} to show that they select the same cloud account and region"
+                )
+                return Blocker(reasons.WAITING_FOR_CLUSTER_OPERATION, text, delays.LAG)
+        accepted = read_accepted_access(client, cluster, request.source)
+    # If no object has resources of a provider any more, the new object cannot be in another account than they are.
+    relevant = (replace(one, providers=tuple(sorted({*one.providers} - unused))) for one in accepted)
+    return replace(request, accepted=tuple(relevant), rejected=tuple(rejected))

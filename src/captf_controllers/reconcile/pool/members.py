@@ -46,6 +46,7 @@ from captf_controllers.reconcile.pool.member_status import due_retries, facts_of
 from captf_controllers.reconcile.pool.member_view import MemberView
 from captf_controllers.reconcile.results import Children
 from captf_controllers.reconcile.scope import Scope
+from captf_controllers.state.missing import missing_in
 from captf_controllers.state.outputs import OutputsResult
 from captf_controllers.state.reader import read_addresses
 from captf_controllers.status.events import Events
@@ -155,9 +156,7 @@ def drain_before_destroy(scope: Scope) -> Blocker | None:
 def _pool_facts(client: Verbs, evidence: Evidence, outputs: OutputsResult | None) -> PoolFacts:
     has_members = bool(narrow(evidence.spec, TerraformMachinePoolSpec).machine_pool_machines)
     incomplete = has_members and evidence.apply_stays_due
-    addresses = read_addresses(client, evidence.namespace, evidence.owner.suffix) if incomplete else None
-    if not addresses and evidence.state is not None and evidence.state.managed_resources:
-        addresses = None  # The resources are malformed.
+    addresses = _existing_addresses(client, evidence) if incomplete else None
     domains = at(evidence.owners.terraform_cluster or {}, "status", "failureDomains") or ()
     return PoolFacts(
         name=evidence.name,
@@ -182,7 +181,15 @@ def _with_addresses(
     """Add the addresses in the state if a member is terminating. They show whether it is partly destroyed."""
     if pool.apply_incomplete or not any(map(is_deleting, listed.values())):
         return pool
-    return replace(pool, addresses=read_addresses(client, evidence.namespace, evidence.owner.suffix))
+    return replace(pool, addresses=_existing_addresses(client, evidence))
+
+
+def _existing_addresses(client: Verbs, evidence: Evidence) -> tuple[str, ...] | None:
+    """Return the addresses in the state without those that the last check missed, or None if they are malformed."""
+    addresses = read_addresses(client, evidence.namespace, evidence.owner.suffix)
+    if not addresses and evidence.state is not None and evidence.state.managed_resources:
+        return None
+    return tuple({*addresses} - missing_in(evidence.state).addresses)
 
 
 def _client(client: Verbs, env: Environment, evidence: Evidence) -> MemberClient:

@@ -41,6 +41,10 @@ _ABSENT = object()
 # Stands for the value of a varying attribute in the hash. No JSON value is written like this.
 _VARYING = Number("varying")
 
+#: The output in which a check lists the resources that it did not find and kept in the state. No root module declares
+#: it, so Terraform removes it when it next writes the state.
+MISSING_OUTPUT = "captf_missing"
+
 #: The keys and list indexes that lead to an attribute.
 AttributePath = tuple[str | int, ...]
 
@@ -208,6 +212,7 @@ def parse_plan(document: bytes) -> Plan:
     outputs = [
         {"address": f"output.{name}", "change": details}
         for name, details in _member(parsed, "output_changes", {}).items()
+        if name != MISSING_OUTPUT
     ]
     resources = _member(parsed, "resource_changes", []) + invoked
     return Plan(parsed, tuple(map(_change, resources)), tuple(map(_change, outputs)))

@@ -1,7 +1,7 @@
-"""Checks that a Job can see the resources of its state before it changes or writes anything.
+"""Decides whether the resources that a Job does not find count as deleted.
 
-Terraform treats a resource that it cannot find as deleted. In the wrong cloud account or region, a refresh would
-remove every resource from the state, an apply would create them again, and a destroy would succeed without effect.
+Terraform assumes that they do. The cause may also be a wrong account, a wrong region or a fault of the cloud. An apply
+would then create the resources again, and a destroy would succeed without effect.
 
 The manager names the settings that differ from the verified values. The runner compares the credentials, because they
 can change between the creation of the Job and the start of its pod.
@@ -12,104 +12,183 @@ from __future__ import annotations
 import hmac
 import json
 import re
-import zipfile
-import zlib
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
-from captf_controllers.runner.plan.summary import PlanError
+from captf_controllers.runner.plan.observation import WITHOUT_ACCOUNT, Observation
+from captf_controllers.runner.redaction import credentials_directory
 from captf_controllers.runner.terraform.workspace import PrepareError
-from captf_controllers.runner.text import at, join_limited, json_object, list_at, quoted, text_at
+from captf_controllers.runner.text import at, join_limited, json_object, list_at, text_at
 
 #: The file of the per-run Secret with the manager's instructions.
 REQUEST_FILE = "verify.json"
-#: The name of the credentials data in a list of changed settings.
+#: The name of the `Credentials` in a list of changed settings.
 CREDENTIALS = "credentials"
+#: The settings that name the sources of the credentials.
+SOURCES = frozenset({"identityRef", "jobs"})
 #: The only entry in that list if the manager does not know the verified values.
 UNKNOWN = "unknown"
 
-_MAX_STATE_BYTES = 128 << 20
-_MAX_PROVIDERS = 8
-_MAX_PROVIDER_LENGTH = 64
-# Captures the namespace, the type and the alias. The registry differs between Terraform and OpenTofu.
-_PROVIDER = re.compile(r'provider\["[^"/]*/([^"]+)"\](.*)')
-# The resources of this provider are files on the Job's disk, so they are missing in every Job.
-_LOCAL = "hashicorp/local"
+MAX_PROVIDERS = 8
+MAX_PROVIDER_LENGTH = 64
+_LOCKED_PROVIDER = re.compile(r'^provider "[^"/]*/([^"]+)"', re.MULTILINE)
 
 
-@dataclass(frozen=True, slots=True)
-class Observation:
-    """The outcome of the refresh in a plan.
+class Credentials(NamedTuple):
+    """The data with which a pod reaches the cloud.
 
     Attributes:
-        missing: the provider of each resource instance that the refresh did not find, by address.
-        seen: the providers of the resource instances that remain.
+        files: the credentials Secret. A pod also gets each key in `environ`, and the kubelet reads the two at different
+            times, so both are compared.
+        variables: the names in `environ` that `jobs.env` reads from Secrets and ConfigMaps.
+        volumes: the files of `jobs.volumes`, by `<volume>/<key>`.
     """
 
-    missing: Mapping[str, str]
-    seen: frozenset[str]
+    files: Mapping[str, bytes]
+    environ: Mapping[str, str]
+    variables: Collection[str]
+    volumes: Mapping[str, bytes]
+
+    def fingerprint(self, salt: str) -> str:
+        parts = [[name, self.files[name].hex(), self.environ.get(name)] for name in sorted(self.files)]
+        parts += ([name, self.environ.get(name)] for name in sorted(self.variables))
+        parts += ([name, self.volumes[name].hex()] for name in sorted(self.volumes))
+        return hmac.new(salt.encode(), json.dumps(parts).encode(), "sha256").hexdigest()[:24]
+
+
+class Verdict(NamedTuple):
+    """The missing resources that do not count as deleted, and the end of the sentence "cannot find <addresses> ..."."""
+
+    addresses: tuple[str, ...] = ()
+    cause: str = ""
+
+    @property
+    def message(self) -> str:
+        return f"cannot find {join_limited(self.addresses, 120)} {self.cause}. Nothing was changed"
 
 
 @dataclass(frozen=True, slots=True)
 class Verification:
-    """The check that one Job must make. The default is no check.
+    """The facts against which one Job judges what it finds. The default is no check. All methods are pure.
 
     Attributes:
         credentials: the salted fingerprint of the credentials that this pod has.
         changed: the settings that differ from the verified values. It is empty if the Job has those values.
-        allow_missing: whether a user has accepted that missing resources count as deleted.
-        observe: whether the manager wants the observation even if nothing has changed.
-        seen_by_peers: the providers whose resources these credentials have seen in another object of the cluster.
+        allow_missing: whether missing resources count as deleted in any case.
+        matches: the indexes of the request's `accepted` entries that have this pod's credentials.
+        accepted: the providers for which the cluster has accepted these credentials.
+        rejected: the providers whose resources all witnesses missed with them. Only a first apply has any.
+        ready: the name of the machine, or of each pool member, whose Node is Ready.
+        node_down: whether the machine's Node is down. A check then removes deleted resources from the state, because
+            some platforms reuse IDs, and the destroy could otherwise delete another instance.
+        early_attempt: whether this is one of the first attempts of a destroy. These take every missing resource for the
+            instance, because the outputs of many modules do not depend on it.
     """
 
     credentials: str = ""
     changed: tuple[str, ...] = ()
     allow_missing: bool = False
-    observe: bool = False
-    seen_by_peers: frozenset[str] = frozenset()
+    matches: tuple[int, ...] = ()
+    accepted: frozenset[str] = frozenset()
+    rejected: frozenset[str] = frozenset()
+    ready: tuple[str, ...] = ()
+    node_down: bool = False
+    early_attempt: bool = False
 
     @property
     def wanted(self) -> bool:
-        """Whether the Job must save a plan with a refresh, and observe it, before it writes anything."""
-        return self.observe or (bool(self.changed) and not self.allow_missing)
+        """Whether the Job must save a plan with a refresh, and judge it, before it writes anything."""
+        return bool(self.credentials) and not self.allow_missing
 
-    def unexplained(self, observation: Observation) -> list[str]:
-        """Return the addresses of the missing resources that may still exist in another account or region."""
-        if not self.changed or self.allow_missing:
-            return []
-        # Credentials that see one resource of a provider belong to the right account.
-        trusted = observation.seen | self.seen_by_peers if self.changed == (CREDENTIALS,) else frozenset()
-        return sorted(address for address, provider in observation.missing.items() if provider not in trusted)
-
-    def report(self, observation: Observation | None = None) -> dict[str, Any] | None:
-        """Return the member `verification` of the Job's result, or None if the manager requested no check."""
-        if not self.credentials:
-            return None
-        if observation is None:
-            return {"credentials": self.credentials}
-        seen = sorted(name for name in observation.seen if len(name) <= _MAX_PROVIDER_LENGTH)
-        return {
-            "credentials": self.credentials,
-            "seen": seen[:_MAX_PROVIDERS],
-            "missing": len(observation.missing),
-            "blocked": bool(self.unexplained(observation)),
-        }
-
-    def explain(self, addresses: list[str]) -> str:
-        """Return the error message of a Job that stopped because of these missing resources."""
-        cause = f"after a change of {join_limited(self.changed, 80)}, which"
-        if UNKNOWN in self.changed:
-            cause = "with values that were never verified and"
-        return (
-            f"cannot find {join_limited(addresses, 120)} {cause} may select another cloud account or region. "
-            "Nothing was changed"
+    def judge(self, observation: Observation) -> Verdict:
+        """Decide which missing resources may still exist. The Job must change nothing if there are any."""
+        if self.allow_missing or not observation.missing:
+            return Verdict()
+        # Other settings count only for what a check with the applied settings has missed too.
+        doubtful = set(observation.newly_missing if self._settings_changed else ())
+        unproven = self.unproven(observation)
+        doubtful.update(
+            address
+            for address, type_ in observation.missing.items()
+            if type_.provider in unproven
+            and not (self._source_changed and address in observation.missed_before)
+        )
+        if doubtful:
+            cause = f"after a change of {join_limited(self.changed, 80)}, which"
+            if UNKNOWN in self.changed:
+                cause = "with values that were never verified and"
+            return Verdict(tuple(sorted(doubtful)), f"{cause} may select another cloud account or region")
+        # Without outputs, only a later check can show whether these resources are instances.
+        if observation.outputs is None or (self.early_attempt and observation.newly_missing):
+            addresses, running = observation.newly_missing, list(self.ready)
+        else:
+            addresses, running = sorted(observation.missing), observation.lost_instances(self.ready)
+        if not (addresses and running):
+            return Verdict()
+        return Verdict(
+            tuple(addresses),
+            f"although the Node of {join_limited(running, 100)} is Ready. CAPTF retries until the instance is found "
+            "or the Node is no longer Ready",
         )
 
+    def unproven(self, observation: Observation) -> set[str]:
+        """Return the providers for which the Job has new access that neither it nor a witness has confirmed."""
+        if not (self._source_changed or CREDENTIALS in self.changed):
+            return set()
+        accepted = frozenset() if self._source_changed else self.accepted
+        return observation.providers - observation.witnessed(observation.missed_before) - accepted
 
-def read_verification(root: Path, credentials: Path, environ: Mapping[str, str]) -> Verification:
-    """Read the manager's instructions from the root module's directory, and compare the mounted credentials.
+    def may_skip_refresh(self, providers: Iterable[str]) -> bool:
+        """Return whether a destroy may run although it cannot observe the resources of these providers."""
+        if self.allow_missing or not self.changed:
+            return True
+        return self.changed == (CREDENTIALS,) and self.accepted.issuperset(providers)
+
+    def report(self, observation: Observation | None = None) -> dict[str, Any]:
+        """Return the member `verification` of the Job's result. See `ledger.verified.VerificationReport`."""
+        if not self.credentials:
+            return {}
+        report: dict[str, Any] = {"credentials": self.credentials, "matches": self.matches}
+        if observation is None:
+            return report
+        return report | {
+            "providers": provider_list(observation.providers),
+            "witnessed": provider_list(observation.witnessed()),
+            "unproven": provider_list(self.unproven(observation)),
+            "missing": len(observation.newly_missing),
+            "resources": sorted(observation.missing),
+            "blocked": bool(self.judge(observation).addresses),
+        }
+
+    def report_without_refresh(self, providers: Collection[str]) -> dict[str, Any]:
+        """Return the report of a destroy that `may_skip_refresh` has stopped."""
+        return self.report() | {"unproven": provider_list({*providers} - self.accepted), "blocked": True}
+
+    @property
+    def _source_changed(self) -> bool:
+        return not SOURCES.isdisjoint(self.changed)
+
+    @property
+    def _settings_changed(self) -> bool:
+        return bool({*self.changed} - SOURCES - {CREDENTIALS})
+
+
+def provider_list(providers: Iterable[str]) -> list[str]:
+    """Return as many providers as fit into a Job's result. Access to an omitted provider is never accepted."""
+    return sorted({name for name in providers if len(name) <= MAX_PROVIDER_LENGTH})[:MAX_PROVIDERS]
+
+
+def installed_providers(root: Path) -> set[str]:
+    """Return the providers with an account that `terraform init` has installed for a root module."""
+    path = root / ".terraform.lock.hcl"
+    text = path.read_text("utf-8", "replace") if path.exists() else ""
+    return set(_LOCKED_PROVIDER.findall(text)) - WITHOUT_ACCOUNT
+
+
+def read_verification(root: Path, config: Path, environ: Mapping[str, str]) -> Verification:
+    """Read the manager's instructions from the root module's directory, and compare the pod's credentials.
 
     Raises:
         PrepareError: the instructions or the credentials cannot be read.
@@ -119,81 +198,48 @@ def read_verification(root: Path, credentials: Path, environ: Mapping[str, str])
         return Verification()
     try:
         request = json_object(path.read_bytes())
-        # The kubelet's own entries start with two dots.
-        files = {item.name: item.read_bytes() for item in credentials.glob("*") if item.name[:2] != ".."}
+        files = _mounted_files(credentials_directory(config), "*")
+        volumes = _mounted_files(config.absolute().parent / "volumes", "*/*")
     except OSError as error:
         raise PrepareError(f"{error.filename} cannot be read: {error.strerror}") from None
     if request is None:
         raise PrepareError(f"{REQUEST_FILE} is not a JSON object")
-    return parse_verification(request, files, environ)
+    return parse_verification(request, Credentials(files, environ, _texts(request, "variables"), volumes))
 
 
-def parse_verification(
-    request: Mapping[str, Any], files: Mapping[str, bytes], environ: Mapping[str, str]
-) -> Verification:
-    """Combine the manager's instructions with the pod's credentials. This function is pure.
+def parse_verification(request: Mapping[str, Any], credentials: Credentials) -> Verification:
+    """Combine the manager's instructions with the pod's credentials. This function is pure."""
 
-    A pod gets each key of the credentials Secret as a file and as an environment variable. The kubelet reads the two
-    at different times, so both are compared.
-    """
-    data = json.dumps([[name, files[name].hex(), environ.get(name)] for name in sorted(files)]).encode()
+    def matches(entry: object, data: Credentials = credentials) -> bool:
+        return data.fingerprint(text_at(entry, "salt")) == text_at(entry, "credentials")
 
-    def fingerprint(values: object) -> str:
-        return hmac.new(text_at(values, "salt").encode(), data, "sha256").hexdigest()[:24]
+    def providers(entries: Iterable[object]) -> frozenset[str]:
+        here = (entry for entry in entries if at(entry, "place") == request.get("place"))
+        return frozenset(name for entry in here for name in _texts(entry, "providers"))
 
-    def matches(values: object) -> bool:
-        return fingerprint(values) == text_at(values, "credentials")
-
-    changed = tuple(map(str, list_at(request, "changed")))
-    peers = filter(matches, list_at(request, "peers"))
+    changed = _texts(request, "changed")
+    # The fingerprints of v0.4.0 cover only the credentials Secret.
+    unchanged = matches(request) or matches(request, credentials._replace(variables=(), volumes={}))
+    matching = {index: entry for index, entry in enumerate(list_at(request, "accepted")) if matches(entry)}
+    accepted = providers(matching.values())
     return Verification(
-        credentials=fingerprint(request),
-        changed=changed if matches(request) or UNKNOWN in changed else (*changed, CREDENTIALS),
+        credentials=credentials.fingerprint(text_at(request, "salt")),
+        changed=changed if unchanged or UNKNOWN in changed else (*changed, CREDENTIALS),
         allow_missing=request.get("allowMissing") is True,
-        observe=request.get("observe") is True,
-        seen_by_peers=frozenset(str(name) for peer in peers for name in list_at(peer, "providers")),
+        matches=tuple(matching),
+        accepted=accepted,
+        rejected=providers(filter(matches, list_at(request, "rejected"))) - accepted,
+        ready=_texts(request, "ready"),
+        node_down=request.get("nodeDown") is True,
+        early_attempt=request.get("earlyAttempt") is True,
     )
 
 
-def observe(saved_plan: str) -> Observation:
-    """Compare the state before and after the refresh of a saved plan.
-
-    A plan file is a ZIP archive that contains both states, with `moved` blocks already applied. That format is not a
-    documented interface, but `show -json` starts every provider again, and it omits the missing resources of a destroy
-    plan.
-
-    Raises:
-        PlanError: the file does not contain both states.
-    """
-    try:
-        with zipfile.ZipFile(saved_plan) as archive:
-            before, after = _instances(archive, "tfstate-prev"), _instances(archive, "tfstate")
-    except (OSError, KeyError, zipfile.BadZipFile, zlib.error):
-        raise PlanError("the saved plan cannot be read, so the resources could not be verified") from None
-    missing = {address: provider for address, provider in before.items() if address not in after}
-    return Observation(missing, frozenset(before[address] for address in before.keys() & after.keys()))
+def _mounted_files(directory: Path, pattern: str) -> dict[str, bytes]:
+    # The kubelet's own entries start with two dots.
+    paths = (path for path in directory.glob(pattern) if not path.name.startswith("..") and path.is_file())
+    return {str(path.relative_to(directory)): path.read_bytes() for path in paths}
 
 
-def _instances(archive: zipfile.ZipFile, name: str) -> dict[str, str]:
-    """Return the provider of each managed resource instance in one state of a plan file, by address."""
-    with archive.open(name) as file:
-        state = json_object(file.read(_MAX_STATE_BYTES))
-    if state is None:
-        raise PlanError("a state in the saved plan is too large or not JSON")
-    found = {}
-    for resource in list_at(state, "resources"):
-        if at(resource, "mode") != "managed":
-            continue
-        block = ".".join(filter(None, (text_at(resource, part) for part in ("module", "type", "name"))))
-        for instance in list_at(resource, "instances"):
-            # OpenTofu records the provider on each instance if the provider block has `for_each`.
-            provider = _PROVIDER.search(text_at(instance, "provider") or text_at(resource, "provider"))
-            if provider is None or provider[1] != _LOCAL:
-                found[block + _index(instance)] = "".join(provider.groups()) if provider else block
-    return found
-
-
-def _index(instance: object) -> str:
-    key, deposed = at(instance, "index_key"), text_at(instance, "deposed")
-    index = "" if key is None else f"[{quoted(key) if isinstance(key, str) else key}]"
-    return f"{index} (deposed object {deposed})" if deposed else index
+def _texts(value: object, name: str) -> tuple[str, ...]:
+    return tuple(map(str, list_at(value, name)))

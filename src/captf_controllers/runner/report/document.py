@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.terraform.diagnostics import TAIL_LIMIT, Diagnostic
-from captf_controllers.runner.text import encoded, truncate
+from captf_controllers.runner.text import encoded, join_limited, truncate
 
 VERSION = 1
 MAX_BYTES = 4096
@@ -19,6 +19,7 @@ MAX_BYTES = 4096
 _MIN_TAIL_BYTES = 16
 _SHORT_ERROR_BYTES = 200
 _UNSAVED_STATE_BYTES = 320
+_NOT_FOUND_BYTES = 512
 
 
 class Step(NamedTuple):
@@ -63,7 +64,7 @@ class Result:
     changes: dict[str, Any] | None = None
     plan: dict[str, Any] | None = None
     #: The credentials that the Job ran with, and what they could see. See `Verification.report`.
-    verification: dict[str, Any] | None = None
+    verification: dict[str, Any] = field(default_factory=dict)
     forgotten: str = ""
     #: Why the state of the run could not be uploaded; "" if the stored state is current.
     unsaved_state: str = ""
@@ -122,7 +123,9 @@ def _document(result: Result, redact: Callable[[str], str]) -> dict[str, Any]:
             if "resources" in part:
                 document[name]["resources"] = list(map(redact, part["resources"]))
     if result.verification:
-        document["verification"] = result.verification
+        document["verification"] = verification = dict(result.verification)
+        if missing := verification.pop("resources", None):
+            verification["notFound"] = join_limited(list(map(redact, missing)), _NOT_FOUND_BYTES)
     if result.forgotten:
         document["forgotten"] = result.forgotten
     if result.unsaved_state:

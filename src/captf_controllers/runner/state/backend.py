@@ -67,6 +67,14 @@ class Backend:
         self.runtime.step("init", "init", "-input=false", "-no-color", self.settings.lock_timeout_argument)
         drop_checksums(self._root)
 
+    def read(self) -> dict[str, Any]:
+        """Return the stored state. Raise `ApiError` if it cannot be read."""
+        return self._sidecar.call("GET", "/state", timeout=STATE_TIMEOUT)
+
+    def stage(self, state: Mapping[str, Any]) -> None:
+        """Make a state that the runner has built the `unsaved_file`."""
+        write_private(self._errored, json.dumps(state, separators=(",", ":")).encode())
+
     def unsaved_file(self) -> Path | None:
         """Return the state file in the pod that is newer than the stored state, or None if there is none."""
         return self._errored if self._errored.exists() else None

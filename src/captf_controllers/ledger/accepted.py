@@ -1,0 +1,74 @@
+"""Stores the access that a cluster has accepted: the credentials with which one of its objects found its resources.
+
+The list is an annotation of a Secret, so that it is cached and its salts stay secret. The Secret is separate from the
+cluster's inputs, because an externally managed cluster has none. If it is lost, the next checks write it again.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from captf_controllers.api import labels, ledger_keys, names
+from captf_controllers.api.owner import Owner
+from captf_controllers.ledger.storage import owned_secret
+from captf_controllers.ledger.stored_inputs import TestedAccess
+from captf_controllers.ledger.verified import MAX_ACCEPTED
+from captf_runtime.client import Reader
+from captf_runtime.client.errors import AlreadyExists, Conflict, NotFound
+from captf_runtime.client.verbs import Verbs
+from captf_runtime.objects import SECRET, Object, annotations_of, owner_references, resource_version_of
+
+_ATTEMPTS: Final = 3
+
+
+def read_accepted_access(reader: Reader, cluster: Owner, source: str) -> tuple[TestedAccess, ...]:
+    """Return the cluster's entries for one identity and Job environment, newest first."""
+    return tuple(entry for entry in _entries(_read(reader, cluster), cluster) if entry.source == source)
+
+
+def accept_access(client: Verbs, cluster: Owner, entry: TestedAccess) -> None:
+    """Add an entry, unless the write keeps conflicting. The other writers then most likely add the same access."""
+    name = names.accepted_access_secret(cluster.name)
+    for _ in range(_ATTEMPTS):
+        stored = _read(client, cluster)
+        entries = _with_entry(_entries(stored, cluster), entry)
+        secret = owned_secret(cluster, name, {})
+        # The owner labels would make this one of the Secrets that a deletion retains or waits for.
+        secret["metadata"]["labels"] = {labels.MANAGED: labels.TRUE}
+        secret["metadata"]["annotations"] = {
+            ledger_keys.ACCEPTED_ACCESS: msgspec.json.encode(entries).decode()
+        }
+        with suppress(AlreadyExists, Conflict, NotFound):
+            if stored:
+                metadata = secret["metadata"] | {"resourceVersion": resource_version_of(stored)}
+                client.patch(SECRET, name, {"metadata": metadata}, cluster.namespace)
+            else:
+                client.create(SECRET, secret, cluster.namespace)
+            return
+
+
+def _with_entry(entries: list[TestedAccess], new: TestedAccess) -> list[TestedAccess]:
+    """Keep one older entry of the same scope, because Jobs with an old and a new key can finish in any order."""
+    scope = new.source, new.place, new.providers
+    older = [one for one in entries if one != new]
+    outdated = [one for one in older if (one.source, one.place, one.providers) == scope][1:]
+    return [new, *(one for one in older if one not in outdated)][:MAX_ACCEPTED]
+
+
+def _read(reader: Reader, cluster: Owner) -> Object:
+    try:
+        return reader.get(SECRET, names.accepted_access_secret(cluster.name), cluster.namespace)
+    except NotFound:
+        return {}
+
+
+def _entries(secret: Object, cluster: Owner) -> list[TestedAccess]:
+    """Parse the Secret. One that is malformed, or that belongs to an earlier cluster of this name, has no entries."""
+    if any(reference.uid == cluster.uid for reference in owner_references(secret)):
+        with suppress(msgspec.DecodeError, UnicodeError, RecursionError):
+            text = annotations_of(secret).get(ledger_keys.ACCEPTED_ACCESS, "")
+            return msgspec.json.decode(text, type=list[TestedAccess])[:MAX_ACCEPTED]
+    return []

@@ -1,0 +1,26 @@
+"""Reads which resources of a state the last check did not find. See `runner.plan.observation`."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import msgspec
+
+from captf_controllers.runner.plan.summary import MISSING_OUTPUT
+from captf_controllers.state.parsing import MAX_RESOURCES, State
+
+
+class Missing(msgspec.Struct, frozen=True):
+    """The addresses that were not found, and `State.managed_resources` without them."""
+
+    addresses: frozenset[str]
+    remaining: int
+
+
+def missing_in(state: State | None) -> Missing:
+    """Return the missing resources of a state. A malformed or oversized list counts as empty."""
+    output = state.outputs.get(MISSING_OUTPUT) if state is not None else None
+    if output is not None and output.value.count(b",") <= MAX_RESOURCES:
+        with suppress(msgspec.DecodeError, UnicodeError, RecursionError):
+            return msgspec.json.decode(output.value, type=Missing)
+    return Missing(frozenset(), state.managed_resources if state is not None else 0)

@@ -1,0 +1,184 @@
+"""A resource that a Job does not find is neither lost nor a reason to wait for a person.
+
+The checks in `invariants.py` run during each sequence. `test_places.py` combines the same events at random.
+"""
+
+from __future__ import annotations
+
+import pytest
+from tests.chaos import actions, starting_points
+from tests.chaos.actions import HOME_ACCOUNT, OTHER_ACCOUNT, run_normally
+from tests.chaos.checked_environment import CheckedEnvironment
+from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
+
+
+@pytest.fixture
+def ready(env: CheckedEnvironment) -> CheckedEnvironment:
+    starting_points.reset(env, starting_points.all_ready_with_parts)
+    return env
+
+
+def check(env: CheckedEnvironment, ref: ObjectRef, rounds: int = 2) -> None:
+    actions.request_run(env, ref, "refresh", str(env.cloud.next_number()))
+    run_normally(env, rounds)
+
+
+def health(env: CheckedEnvironment, ref: ObjectRef) -> str:
+    return env.status_and_reason(*ref, "InfrastructureHealthy")
+
+
+def assert_is_destroyed(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    actions.delete(env, ref)
+    for _ in range(8):
+        if env.has_finalizer(ref):
+            run_normally(env, 1, seconds=301)
+    assert not env.has_finalizer(ref), "the deletion waits for a person"
+    assert ref not in {resource.ref for resource in env.cloud.existing.values()}
+
+
+# Running infrastructure is not lost
+
+
+def test_false_response_to_a_check_loses_nothing(ready: CheckedEnvironment, ref: ObjectRef) -> None:
+    actions.respond_not_found_once(ready, ref)
+    check(ready, ref)
+    assert health(ready, ref) == ("True/Healthy" if ref == MACHINE_REF else "False/InstanceTerminated")
+    assert len(ready.events.of("ResourcesNotFound")) == (ref != MACHINE_REF)
+    check(ready, ref)
+    assert health(ready, ref) == "True/Healthy"
+
+
+def test_false_response_to_a_destroy_is_retried_while_the_node_is_ready(ready: CheckedEnvironment) -> None:
+    actions.respond_not_found_once(ready, MACHINE_REF)
+    assert_is_destroyed(ready, MACHINE_REF)
+
+
+def test_global_resource_does_not_confirm_a_region(ready: CheckedEnvironment, ref: ObjectRef) -> None:
+    state = ready.state_of(ref)
+    actions.replace_key(ready, ref, HOME_ACCOUNT, region="south")
+    check(ready, ref, rounds=4)
+    assert ready.state_of(ref) == state
+
+
+@pytest.mark.parametrize("new", [MACHINE_REF, POOL_REF], ids=lambda ref: ref.kind)
+def test_first_apply_waits_while_the_cluster_rejects_the_key(env: CheckedEnvironment, new: ObjectRef) -> None:
+    starting_points.reset(env, starting_points.cluster_ready)
+    actions.replace_key(env, new, OTHER_ACCOUNT)
+    actions.create(env, new)
+    run_normally(env, 4)
+    assert not env.cloud.tracked(new), "the server was created in the wrong account"
+    assert env.status_and_reason(*new, "ApplyJobSucceeded").startswith("False")
+    actions.replace_key(env, new, HOME_ACCOUNT)
+    run_normally(env, 4)
+    assert health(env, new) == "True/Healthy"
+
+
+def test_machine_that_was_created_without_a_witness_stays_apart(env: CheckedEnvironment) -> None:
+    starting_points.reset(env, starting_points.cluster_ready)
+    state = env.state_of(CLUSTER_REF)
+    actions.pause_object(env, CLUSTER_REF, True)
+    actions.replace_key(env, CLUSTER_REF, OTHER_ACCOUNT)
+    env.provisioned(*MACHINE_REF)
+    actions.pause_object(env, CLUSTER_REF, False)
+    actions.replace_key(env, CLUSTER_REF, OTHER_ACCOUNT)
+    check(env, MACHINE_REF)
+    check(env, CLUSTER_REF, rounds=4)
+    assert env.state_of(CLUSTER_REF) == state, "the wrong key was accepted"
+    actions.replace_key(env, CLUSTER_REF, HOME_ACCOUNT)
+    actions.delete(env, MACHINE_REF)
+    run_normally(env, 5)
+    assert env.has_finalizer(MACHINE_REF)
+
+
+def test_machine_does_not_inherit_defaults_whose_edit_waits_for_approval(env: CheckedEnvironment) -> None:
+    starting_points.reset(env, starting_points.cluster_ready)
+    actions.change_identity(env, CLUSTER_REF, OTHER_ACCOUNT)
+    actions.patch(env, CLUSTER_REF, {"spec": {"defaults": {"identityRef": {"name": actions.OTHER_IDENTITY}}}})
+    actions.create(env, MACHINE_REF)
+    run_normally(env, 4)
+    actions.approve_plans(env, CLUSTER_REF)
+    run_normally(env, 3)
+    env.provisioned(*POOL_REF)
+    accounts = {resource.ref: resource.values.account for resource in env.cloud.existing.values()}
+    assert accounts == {CLUSTER_REF: OTHER_ACCOUNT, MACHINE_REF: HOME_ACCOUNT, POOL_REF: OTHER_ACCOUNT}
+
+
+def test_reused_id_of_a_dead_machine_is_not_destroyed(ready: CheckedEnvironment) -> None:
+    servers = ready.cloud.tracked(MACHINE_REF)
+    actions.delete_by_hand(ready, MACHINE_REF)
+    run_normally(ready, 4)
+    assert health(ready, MACHINE_REF) == "False/InstanceTerminated"
+    ready.cloud.reused_ids.update(servers)
+    assert_is_destroyed(ready, MACHINE_REF)
+
+
+# Ordinary work needs no person
+
+
+def test_retired_image_and_rotation_do_not_block_a_deletion(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    starting_points.reset(env, starting_points.all_ready)
+    actions.retire_image(env, ref)
+    actions.replace_key(env, ref, HOME_ACCOUNT)
+    for target in ALL_REFS if ref == CLUSTER_REF else ():
+        actions.delete(env, target)
+    assert_is_destroyed(env, ref)
+
+
+def test_destroy_is_a_witness_during_the_deletion_of_a_cluster(
+    env: CheckedEnvironment, ref: ObjectRef
+) -> None:
+    starting_points.reset(env, starting_points.all_ready)
+    actions.delete_by_hand(env, ref)
+    actions.replace_key(env, ref, HOME_ACCOUNT)
+    for target in ALL_REFS:
+        actions.delete(env, target)
+    assert_is_destroyed(env, CLUSTER_REF)
+
+
+def test_expired_timer_and_rotation_do_not_block_a_deletion(ready: CheckedEnvironment) -> None:
+    actions.replace_key(ready, MACHINE_REF, HOME_ACCOUNT)
+    assert_is_destroyed(ready, MACHINE_REF)
+
+
+def test_ready_node_does_not_block_a_destroy_that_misses_another_resource(ready: CheckedEnvironment) -> None:
+    actions.delete_record(ready, MACHINE_REF)
+    assert_is_destroyed(ready, MACHINE_REF)
+    assert [run.op for run in ready.cloud.runs.values()].count("destroy") == 3
+    assert "module.role.record.main, and treated them as deleted" in str(ready.events.of("ResourcesNotFound"))
+
+
+def test_rotation_costs_one_refresh_for_all_new_objects(env: CheckedEnvironment) -> None:
+    starting_points.reset(env, starting_points.cluster_ready)
+    actions.replace_key(env, CLUSTER_REF, HOME_ACCOUNT)
+    for ref in (MACHINE_REF, POOL_REF):
+        actions.create(env, ref)
+    run_normally(env, 1, seconds=1)
+    assert (
+        "Waiting for a refresh of TerraformCluster prod"
+        in env.condition(*MACHINE_REF, "ApplyJobSucceeded")["message"]
+    )
+    run_normally(env, 4, seconds=1)
+    assert [run.op for run in env.cloud.runs.values()] == ["apply", "refresh", "apply", "apply"]
+
+
+def test_first_apply_ignores_a_rejection_for_a_provider_that_it_does_not_use(env: CheckedEnvironment) -> None:
+    env.cloud.parts = {CLUSTER_REF: ("record",)}
+    starting_points.cluster_ready(env)
+    actions.delete_record(env, CLUSTER_REF)
+    actions.replace_key(env, CLUSTER_REF, HOME_ACCOUNT)
+    actions.create(env, MACHINE_REF)
+    run_normally(env, 5)
+    assert health(env, MACHINE_REF) == "True/Healthy"
+
+
+def test_machine_that_was_created_without_a_witness_joins_at_its_next_check(env: CheckedEnvironment) -> None:
+    starting_points.reset(env, starting_points.cluster_ready)
+    actions.pause_object(env, CLUSTER_REF, True)
+    actions.replace_key(env, CLUSTER_REF, HOME_ACCOUNT)
+    env.provisioned(*MACHINE_REF)
+    actions.pause_object(env, CLUSTER_REF, False)
+    check(env, CLUSTER_REF)
+    check(env, MACHINE_REF)
+    actions.delete_by_hand(env, MACHINE_REF)
+    actions.replace_key(env, CLUSTER_REF, HOME_ACCOUNT)
+    assert_is_destroyed(env, MACHINE_REF)
