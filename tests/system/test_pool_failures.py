@@ -98,8 +98,8 @@ def test_member_that_cannot_be_destroyed_stops_no_other_and_is_never_created_aga
     cloud.allow("destroy", 1)
     pool.set_variables(health_message="a correction ends the backoff")
     pool.wait_condition("MembersReady", "False/MemberDestroying", containing="captf state rm")
-    (cloud.folder / "port-in-use").unlink()
-    pool.set_variables(health_message="another correction")
+    port = f'module.role.terraform_data.port["{protected}"]'
+    tenant.captf("state", "rm", "terraformmachinepool", pool.name, port, "--yes")
     tenant.wait(lambda: protected not in members(tenant), "the member is removed")
     assert cloud.servers() == sorted(members(tenant))
     assert cloud.calls("create").count(protected) == 1

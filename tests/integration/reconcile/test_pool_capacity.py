@@ -168,13 +168,14 @@ def test_member_that_cannot_be_destroyed_backs_off_and_does_not_stop_a_rollout(h
     assert [one["kubernetes_version"] for one in pool.servers.values()] == ["v1.33.0", "v1.34.0"]
 
 
-def test_stuck_member_that_is_deleted_by_hand_is_not_created_again(harness: Harness) -> None:
+@pytest.mark.parametrize("ticks", [0, 2], ids=["before a refresh", "after a refresh"])
+def test_stuck_member_that_is_deleted_by_hand_is_not_created_again(harness: Harness, ticks: int) -> None:
     pool, stuck = with_stuck_member(harness)
     harness.patch(POOL, NAME, {"spec": {"membershipRefreshIntervalSeconds": 15}})
     del pool.servers[stuck]
-    pool.run(2, seconds=20)
+    pool.run(ticks, seconds=20)
     pool.change(replicas=2)
-    pool.run_until_ready(10, seconds=1)
+    pool.run_until_ready(20)
     assert (stuck in pool.servers, pool.destroyed) == (False, [])
 
 
