@@ -260,7 +260,8 @@ INCLUDE_IN_MOVE = Option(
 _ABANDON = (
     "abandon the infrastructure and leave it running and untracked (captf abandon lists the resources first)"
 )
-ABANDON = _set(_ABANDON, f"{keys.ABANDON_INFRASTRUCTURE}=$uid", when="abandonable")
+#: The hint also keeps the period of the sentence away from the UID, which users copy.
+ABANDON = _set(_ABANDON, f"{keys.ABANDON_INFRASTRUCTURE}=$uid", "(UID)", when="abandonable")
 ABANDON_ANYWAY = Option(_ABANDON, _annotate(f"{keys.ABANDON_INFRASTRUCTURE}=$uid"), when="abandonable")
 #: Also changes the policy, because Retain takes precedence over abandon.
 ABANDON_RETAINED = Option(

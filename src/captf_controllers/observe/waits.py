@@ -107,7 +107,7 @@ def wait(
     cause = condition.message.rstrip(".:; ")
     options = options_for(condition, context_of(subject, **context))
     *others, last = [option.setting for option in options if option.setting] or [""]
-    settings = last and f"Recovery options: set {' or '.join(filter(None, (', '.join(others), last)))}."
+    settings = last and f"Recovery options: {' or '.join(filter(None, (', '.join(others), last)))}."
     parts = (f"{cause}.", advice, settings, subject.details)
     reported = condition._replace(message=" ".join(filter(None, parts)), detail=condition.detail or cause)
     return Wait(reason, requeue_after, (reported,), context, f"{cause}.")

@@ -27,6 +27,7 @@ from captf_controllers.jobs.uncached import (
 )
 from captf_controllers.jobs.views import SOURCE_CONTAINER, JobView, PodFacts, Stop, list_pods
 from captf_controllers.ledger import transitions
+from captf_controllers.ledger.access import Access
 from captf_controllers.ledger.values import SpecValues, choose_values
 from captf_controllers.observe.config import situation_of
 from captf_controllers.observe.evidence import Evidence
@@ -123,7 +124,7 @@ def _check_active_job(scope: Scope, job: JobView) -> bool:
         signals = replace(signals, changed=job.uses.needs_new_job(wanted))
     why = stuck.decide_stop(job, pods, scope.now, signals)
     may_fall_back = (why is None or why.could_not_start) and not signals.abandon
-    if may_fall_back and (fallback := _fallback_image(scope, job, pods)):
+    if may_fall_back and (fallback := _fallback_image(scope, scope.config.access, job, pods)):
         scope.record(transitions.image_unpullable(scope.ledger, job.image))
         _stop_for_fallback(scope.client, scope.emitter, job, fallback)
         return False
@@ -135,26 +136,26 @@ def _check_active_job(scope: Scope, job: JobView) -> bool:
     return False
 
 
-def _fallback_image(scope: Scope, job: JobView, pods: Sequence[PodFacts]) -> str:
+def _fallback_image(evidence: Evidence, access: Access, job: JobView, pods: Sequence[PodFacts]) -> str:
     """Return the image for the next Job if this Job's image cannot be pulled, or "" if there is no such image."""
     if (
         not job.op
         or job.op not in FALLBACK_OPS
-        or scope.ledger.durable is None
-        or scope.now - job.created < stuck.FALLBACK_AGE
+        or evidence.ledger.durable is None
+        or evidence.now - job.created < stuck.FALLBACK_AGE
     ):
         return ""
     if not any(pod.pull_failure and pod.pull_failure.name == SOURCE_CONTAINER for pod in pods):
         return ""
-    ledger = transitions.image_unpullable(scope.ledger, job.image)
+    ledger = transitions.image_unpullable(evidence.ledger, job.image)
     # Only the image matters here, so the spec is not rendered.
     spec = SpecValues(
         files=BACKEND_ONLY,
-        inputs_hash=scope.state_hash,
-        image=scope.spec.source.image,
-        access=scope.config.access,
+        inputs_hash=evidence.state_hash,
+        image=evidence.spec.source.image,
+        access=access,
     )
-    values = choose_values(job.op, ledger, spec, situation_of(scope))
+    values = choose_values(job.op, ledger, spec, situation_of(evidence))
     return values.image if values is not None and values.image not in ledger.unpullable_images else ""
 
 

@@ -29,6 +29,7 @@ from captf_controllers.jobs.views import list_pods
 from captf_controllers.observe.advice import advice_for, options_for
 from captf_controllers.observe.config import job_access
 from captf_controllers.observe.recovery import Context, context_of
+from captf_controllers.runner.plan.resource_types import is_data_source
 from captf_controllers.state.edits import is_address
 from captf_controllers.state.pushed import MODULE
 from captf_controllers.status.observation import Observation
@@ -184,7 +185,7 @@ def _failed_addresses(found: Inspection, job: str) -> str:
     lines = (run.error.resources or ()) if run and run.job == job and run.error else ()
     named = dict.fromkeys(line.partition(": ")[0] for line in lines)
     return shlex.join(
-        one for one in named if is_address(one) and one.startswith(f"{MODULE}.") and ".data." not in one
+        one for one in named if is_address(one) and one.startswith(f"{MODULE}.") and not is_data_source(one)
     )
 
 
