@@ -47,7 +47,7 @@ ELSEWHERE = {
     r"docker |kind ": "not run: needs the reader's own container engine",
     r"kubectl logs ": "not run: needs the pod of a Job",
     r"kubectl .*port-forward": "not run: needs a pod of the manager",
-    r"terraform state pull": "not run: needs the reader's own backend",
+    r"terraform .*(state (pull|rm)|destroy -target)": "tests/system/test_wrapped_configurations.py",
     r"make bench|\S*python -m hack.bench": "not run: needs minutes of a quiet machine",
 }
 HERE = ("kubectl ", "captf why ", "captf plan show ")
