@@ -7,27 +7,17 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.integration.docs.test_library import GUIDE, MIRROR, MIRROR_TEST, chapters
+from tests.integration.docs.test_library import GUIDE, MIRROR, chapters
 from tests.support.paths import REPOSITORY
-
-FRAME = """
-from pathlib import Path
-from captf_runtime import Cache, Client
-
-client: Client
-cache: Cache
-certificates: Path
-"""
-"""The names that the examples may use without defining them."""
 
 
 def test_the_examples_are_typed(tmp_path: Path) -> None:
     """A strict type check of all examples, and with it of everything public that they use."""
-    files = [MIRROR, MIRROR_TEST, *(REPOSITORY / "examples" / "tokens").glob("*.py")]
+    files = [*MIRROR.parent.glob("*.py"), *(REPOSITORY / "examples" / "tokens").glob("*.py")]
     files.append(REPOSITORY / "tests" / "support" / "handler_typing.py")
     for number, chapter in enumerate(chapters(GUIDE)):
         file = tmp_path / f"chapter_{number}.py"
-        file.write_text(f"# {chapter.title}\n{FRAME}\n{chapter.program}")
+        file.write_text(f"# {chapter.title}\n{chapter.program}")
         files.append(file)
     environment = {**os.environ, "MYPYPATH": os.pathsep.join([str(REPOSITORY / "src"), str(MIRROR.parent)])}
     done = subprocess.run(
