@@ -120,3 +120,14 @@ def test_member_with_a_ready_node_outlasts_false_responses(pool: CloudPool, repl
     pool.hidden = set()
     pool.run_until_ready(15, seconds=301)
     assert (len(pool.servers), len(pool.destroyed)) == (replicas, max(0, 2 - replicas))
+
+
+def test_apply_that_keeps_missing_what_a_refresh_finds_does_not_loop(pool: CloudPool) -> None:
+    pool.change(replicas=3)
+    operations = []
+    for _ in range(10):
+        pool.settle()
+        operations.append(pool.harness.get(POOL, NAME)["status"].get("activeJob", {}).get("operation"))
+        pool.hidden = set(pool.servers) if operations[-1] == "apply" else set()
+        pool.tick()
+    assert operations.count("apply") == 3
