@@ -18,6 +18,7 @@ from tests.system.places import write_mirror
 from tests.system.tenant import Tenant
 
 from captf_controllers.api.annotations import PAUSED
+from captf_controllers.api.kinds import TERRAFORM_PLAN
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.localenv.environment import find_runtime, write_runtime
 from captf_controllers.localenv.manifests import CLUSTER_IMAGE
@@ -127,13 +128,13 @@ class Migration:
         self.captf_module(f"build new --tag {CLUSTER_IMAGE} --output image {options}")
         root = self.tenant.local_env.module_directory(CLUSTER_IMAGE).parents[1]
         shutil.rmtree(root / "captf")
-        files = {name: file for name, file in image_files().items() if re.match("captf/(?!runtime)", name)}
+        files = image_files()
         for name, (mode, content) in files.items():
             write_files(root, {name: content}).joinpath(name).chmod(mode)
         write_runtime(root / "captf/runtime", self.runtime.path)
         return {name: content for name, (_, content) in files.items()}
 
-    def assert_import_changes_nothing(self) -> None:
+    def assert_import_changes_nothing(self, *, forget_option: bool = False) -> None:
         tenant = self.tenant
         spec: Object = {}
         if (manifest := Path("new/.variables.yaml")).exists():
@@ -144,12 +145,17 @@ class Migration:
             spec = yaml.safe_load("\n".join(re.findall(r"(?m)^#   (.*)", manifest.read_text())))
         cluster = tenant.cluster(image=CLUSTER_IMAGE, annotations={PAUSED: ""}, **spec)
         cluster.wait_condition("Paused", "True/Paused")
-        tenant.captf(
-            "state", "push", "tfc", cluster.name, "--file=prod.tfstate", "--to-module=module.this", "--yes"
-        )
+        push = ("state", "push", "tfc", cluster.name, "--file=prod.tfstate", "--yes")
+        if forget_option:
+            assert "--to-module module.this" in tenant.captf(*push)
+            cluster.annotate(PAUSED, None)
+            tenant.wait(lambda: list(tenant.client.list(TERRAFORM_PLAN, tenant.namespace)), "a plan waits")
+        blocked = {job.name for job in cluster.jobs("apply")}
+        assert "--to-module" not in tenant.captf(*push, "--to-module=module.this")
         cluster.annotate(PAUSED, None)
         job, *_ = tenant.wait(
-            lambda: [job for job in cluster.jobs("apply") if job.is_finished], "the apply ends"
+            lambda: [job for job in cluster.jobs("apply") if job.is_finished and job.name not in blocked],
+            "the apply ends",
         )
         log = tenant.log_of(job.name)
         assert "Resources: 0 added, 0 changed, 0 destroyed" in log, log
@@ -172,6 +178,11 @@ def runtime(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.
     monkeypatch.setenv("TF_CLI_CONFIG_FILE", str(tmp_path / "cli.tfrc"))
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path.parent))
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    # Local Jobs run the binary of this machine, and compressing it would take most of the time.
+    monkeypatch.setattr(
+        "captf_controllers.authoring.build._Build._pack_runtime",
+        lambda build, architecture, _: (build._scratch / architecture / "runtime").mkdir(parents=True),
+    )
     # The provider needs a libc. Local Jobs use the one of this machine, so the image needs no base.
     monkeypatch.setattr("captf_controllers.authoring.binaries.Binary.require_loader", lambda *_: None)
     return Runtime(binary)
@@ -219,7 +230,7 @@ def test_network_is_split_from_the_state_of_a_whole_cluster(migration: Migration
     migration.apply("old")
     migration.terraform(".", "state", "rm", "-state=prod.tfstate", "terraform_data.node")
     migration.build("network")
-    migration.assert_import_changes_nothing()
+    migration.assert_import_changes_nothing(forget_option=True)
     migration.terraform("old", "destroy", "-target=terraform_data.node", "-auto-approve")
     assert migration.terraform("old", "state", "list") == "terraform_data.network\n"
 
@@ -227,7 +238,7 @@ def test_network_is_split_from_the_state_of_a_whole_cluster(migration: Migration
 @only_in_ci
 @pytest.mark.parametrize("runtime", NEWEST, indirect=True)
 def test_wrapper_is_tried_with_its_saved_values(runtime: Runtime) -> None:
-    write_files("old", FLAT)
+    write_files("old", FLAT | {".terraform.lock.hcl": f'provider "{PROVIDER}" {{ version = "1.0.0" }}'})
     for command in (
         "init --role cluster --wrap old new",
         "try new --var-file new/.variables.yaml --providers mirror",

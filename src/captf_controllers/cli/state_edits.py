@@ -128,6 +128,11 @@ def push(
         )
         if pushed.left_out:
             click.echo(f"Resources outside of {module}, which are not imported: {pushed.left_out}.")
+        if not (to_module or pushed.from_captf):
+            click.echo(
+                "If the image has a wrapper from captf module init --wrap, push with --to-module module.this instead.\n"
+                "Without that option, a wrapper plans to destroy and recreate every resource."
+            )
         if not inspection.deleting:
             click.echo(
                 "An apply follows. It waits for approval if it would change or destroy any of these resources."

@@ -54,11 +54,13 @@ class _Document(msgspec.Struct):
 class Pushed:
     """A state file that was rewritten for `captf state push`, as compressed chunks.
 
-    It also has the number of the file's managed resources that were excluded.
+    It also has the number of the file's managed resources that were excluded, and whether the file was already a
+    CAPTF state.
     """
 
     chunks: list[bytes] = field(repr=False)
     left_out: int
+    from_captf: bool
 
 
 def rewrite(
@@ -112,7 +114,9 @@ def rewrite(
             name: {"value": msgspec.Raw(one.value), "type": msgspec.Raw(one.type), "sensitive": one.sensitive}
             for name, one in stored.outputs.items()
         }
-    return Pushed(pack_limited(msgspec.json.encode(document)), len(managed) - len(document.resources))
+    return Pushed(
+        pack_limited(msgspec.json.encode(document)), len(managed) - len(document.resources), module == MODULE
+    )
 
 
 def pack_limited(state: bytes) -> list[bytes]:
