@@ -11,6 +11,8 @@ from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.lock_file import LOCK_FILE
 from captf_controllers.authoring.source import CONFIGURATION_FILE, read_utf8
 
+#: The file in a wrapper that has the variable values of the wrapped configuration.
+MANIFEST_FILE = ".variables.yaml"
 # A working directory accumulates these files, and they often contain secrets.
 _WORKING_FILES = (
     ".env*",
@@ -56,6 +58,8 @@ def copy_module(
 
     def is_excluded(path: Path) -> bool:
         if skip and path.exists() and path.resolve() == skip.resolve():
+            return True
+        if path == source / MANIFEST_FILE and MANIFEST_FILE not in include:  # not by a pattern such as *.yaml
             return True
         return is_excluded_by_name(path.relative_to(source), include, hidden=True)
 

@@ -9,10 +9,10 @@ from pathlib import Path
 from captf_controllers.api.kinds import Role
 from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.check import input_type
+from captf_controllers.authoring.contents import MANIFEST_FILE
 from captf_controllers.authoring.formatting import format_block, format_file
 from captf_controllers.authoring.provider_ids import HOST_NAME_PROVIDER_ID, PLACEHOLDER_ID_PREFIX
 from captf_controllers.authoring.syntax import Node
-from captf_controllers.authoring.wrapping.values import MANIFEST_FILE
 from captf_controllers.authoring.wrapping.wrapper import Draft, WrapOptions, draft_wrapper
 from captf_controllers.inputs.contract import (
     ADDRESSES_INPUT,

@@ -25,15 +25,19 @@ from captf_runtime.objects import Object
 _Warnings = Iterator[tuple[Place, str]]
 _PASS_CONTENT = "Pass the content instead, or put the file into the configuration's directory."
 _OUTSIDE = ("~/", "../")
+# A key in the PEM format, or the base64 encoding of one in a kubeconfig.
+_PRIVATE_KEY = re.compile(rb"PRIVATE KEY-----|client-key-data: LS0t")
+_SEARCHED_BYTES = 16 << 10
 
 
-def differences(configuration: Configuration, values: Object) -> list[str]:
+def differences(configuration: Configuration, values: Object, variable_files: Sequence[Path]) -> list[str]:
     """Return a warning with a fix for each difference. `values` are the variable values, which no warning contains."""
     root = configuration.modules[0]
     found = [
         *_paths_in_variables(root, values),
         *_module_versions(configuration.modules),
         *_provider_installation(root),
+        *_packed_secrets(configuration, variable_files),
     ]
     for module in configuration.modules:
         found += _workspace(module)
@@ -83,7 +87,7 @@ def _local_files(module: Module) -> _Warnings:
 
 
 def _unpacked_files(module: Module, configuration: Configuration) -> _Warnings:
-    """Report files of this machine that the module uses and the image will not have, or must not have."""
+    """Report files of this machine that the module uses and the image will not have."""
     root = configuration.modules[0].directory
     for read in file_reads(module):
         if read.text.startswith("~"):  # The check reports it.
@@ -96,18 +100,35 @@ def _unpacked_files(module: Module, configuration: Configuration) -> _Warnings:
         for name in Path(os.path.relpath(target, root)).parts:
             if name != ".." and is_excluded_by_name(Path(name), (), hidden=bool(configuration.links)):
                 yield read.place, f"The build excludes {name}. If it has no secrets, use --include {name}."
-        if _is_private_key(target):
-            yield (
-                read.place,
-                f"{target.name} contains a private key. Keep it out of the image, and use a variable.",
-            )
 
 
-def _is_private_key(path: Path) -> bool:
-    if not os.path.isfile(path):
-        return False
-    with path.open("rb") as file:
-        return b"PRIVATE KEY-----" in file.read(8192)
+def _packed_secrets(configuration: Configuration, variable_files: Sequence[Path]) -> _Warnings:
+    """Report the secret files that the build would pack, whether or not the configuration reads them."""
+    with_values = {file.resolve() for file in variable_files}
+    for top in configuration.links.values() or [configuration.modules[0].directory]:
+        for file in _packed_files(top):
+            if file.resolve() in with_values:
+                fix = "Move it, or end its name with .tfvars.json if it is JSON."
+                yield Place(file, 1), f"The image would contain this variable file. {fix}"
+            elif _has_private_key(file):
+                fix = "Move the file. If the configuration needs the key, pass it in a variable."
+                yield Place(file, 1), f"The image would contain this private key. {fix}"
+
+
+def _packed_files(path: Path) -> Iterator[Path]:
+    """Yield a file, or the files below a directory that are not excluded. Links to directories are not followed."""
+    if os.path.isfile(path):
+        yield path
+    elif not path.is_symlink():
+        for entry in path.glob("*"):
+            if not is_excluded_by_name(entry, (), hidden=True):
+                yield from _packed_files(entry)
+
+
+def _has_private_key(path: Path) -> bool:
+    with suppress(PermissionError), path.open("rb") as file:
+        return bool(_PRIVATE_KEY.search(file.read(_SEARCHED_BYTES)))
+    return False
 
 
 def _paths_in_arguments(module: Module) -> _Warnings:

@@ -16,10 +16,8 @@ from captf_controllers.authoring.source import Module
 from captf_controllers.authoring.variables import evaluate_tfvars, read_values
 from captf_runtime.objects import Object
 
-#: The build excludes hidden files.
-MANIFEST_FILE = ".variables.yaml"
-# This matches generously, because the wrapper plans the same with a value from a Secret.
-_SECRET = re.compile(r"pass|pwd|secret|token|credential|key|auth|://[^/@\s]+@", re.IGNORECASE)
+# This matches generously, because the wrapper plans the same with a value from a Secret. `\n` finds scripts and files.
+_SECRET = re.compile(r"pass|pwd|secret|token|credential|key|auth|psk|webhook|\\n|://[^/@\s]+@", re.IGNORECASE)
 
 
 def automatic_files(directory: Path) -> list[Path]:

@@ -11,6 +11,7 @@ from textwrap import indent
 
 from captf_controllers.api.kinds import Role
 from captf_controllers.authoring import AuthoringError
+from captf_controllers.authoring.contents import MANIFEST_FILE
 from captf_controllers.authoring.formatting import format_block, format_file, quoted, source_text
 from captf_controllers.authoring.lock_file import LOCK_FILE, locked_versions
 from captf_controllers.authoring.runtime import Runtime
@@ -20,7 +21,6 @@ from captf_controllers.authoring.wrapping.configuration import Configuration, op
 from captf_controllers.authoring.wrapping.connections import Choices, connect
 from captf_controllers.authoring.wrapping.differences import differences
 from captf_controllers.authoring.wrapping.values import (
-    MANIFEST_FILE,
     automatic_files,
     load_values,
     manifest,
@@ -98,9 +98,13 @@ def draft_wrapper(
                 f"Saved the values of these variables, which each object must now set: {', '.join(renamed)}\n"
                 f"  They are not in the image. Follow the comment in {directory / MANIFEST_FILE}."
             )
+            if plain := [names[name] for name in values if name not in secret]:
+                draft.notes.append(
+                    f"  These are in its ConfigMap, and must not be secrets: {', '.join(plain)}"
+                )
         if configuration.location:
             files[MARKER_FILE] = f"{configuration.location.as_posix()}\n"
-            draft.notes += differences(configuration, values)
+            draft.notes += differences(configuration, values, options.variable_files)
             if locked_versions(module.directory) and not os.path.lexists(directory / LOCK_FILE):
                 if configuration.links:  # With a link, later upgrades reach the image.
                     draft.links[Path(LOCK_FILE)] = module.directory / LOCK_FILE
