@@ -22,7 +22,7 @@ from captf_controllers.authoring.constraints import variables_schema
 from captf_controllers.authoring.contents import copy_module
 from captf_controllers.authoring.findings import Rule, unsuppressed
 from captf_controllers.authoring.image import Layout
-from captf_controllers.authoring.lock_file import locked_versions
+from captf_controllers.authoring.lock_file import mirror_versions
 from captf_controllers.authoring.portability import portability_findings
 from captf_controllers.authoring.providers import (
     copy_providers,
@@ -193,7 +193,7 @@ class _Build:
         )
         for finding in findings:
             self._reporter.note(str(finding).replace(str(self._module), str(options.directory)))
-        if any(options.strict or finding.severity == "error" for finding in findings):
+        if any(finding.fails(strict=options.strict) for finding in findings):
             lacks_shell = options.base and any(finding.rule == Rule.NEEDS_SHELL for finding in findings)
             cause = f" The base image {options.base} has no /bin/sh." if lacks_shell else ""
             raise AuthoringError(
@@ -214,9 +214,7 @@ class _Build:
                 self._reporter.note(
                     f"Warning: packing all providers of the mirror, because the required ones are unknown: {error}"
                 )
-            versions = {
-                address: version.text for address, version in locked_versions(options.directory).items()
-            }
+            versions = mirror_versions(options.directory)
             binaries = copy_providers(options.providers, target, architecture, needed, versions)
         else:
             binaries = install_providers(options.runtimes[architecture], self._module, target, architecture)

@@ -13,7 +13,8 @@ from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.source import Module, read_utf8
 from captf_controllers.authoring.syntax import Place
 
-Severity = Literal["error", "warning"]
+#: A note never fails a command. A new rule reports notes, so that a module that passed `--strict` keeps passing.
+Severity = Literal["error", "warning", "note"]
 
 _SUPPRESSION = re.compile(rb"(?:#|//) *captf:ignore=([\w,-]+)")
 
@@ -59,6 +60,10 @@ class Finding(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.place}: {self.severity}: {self.message} [{self.rule}]"
+
+    def fails(self, *, strict: bool) -> bool:
+        """Return whether the finding makes the command fail."""
+        return self.severity == "error" or (strict and self.severity == "warning")
 
     def as_json(self) -> dict[str, object]:
         """Return the finding as `captf module check -o json` prints it."""

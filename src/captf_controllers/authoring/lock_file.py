@@ -8,6 +8,7 @@ from pathlib import Path
 from captf_controllers.authoring.findings import Finding, Rule
 from captf_controllers.authoring.source import SourceError, read_utf8
 from captf_controllers.authoring.syntax import Node, Place, parse_native
+from captf_controllers.runner.terraform.working_files import working_directory
 
 LOCK_FILE = ".terraform.lock.hcl"
 MAX_LOCK_FILE_BYTES = 1 << 20
@@ -33,13 +34,28 @@ def locked_versions(directory: Path) -> dict[str, Node]:
     return {block.name: version for block in tree.find("provider", "*") if (version := block.get("version"))}
 
 
+def mirror_versions(directory: Path) -> dict[str, str]:
+    """Return the version of each provider to take from the mirror of `--providers`.
+
+    Only a wrapped root configuration has such versions. Other modules run the newest match in the mirror whatever their
+    lock file selects, so following that file could downgrade the provider of an existing state.
+    """
+    locked = locked_versions(directory) if working_directory(directory) else {}
+    return {address: version.text for address, version in locked.items()}
+
+
 def lock_findings(directory: Path, command: str) -> Iterator[Finding]:
-    """Report a lock file that the other product wrote. `command` is the image's runtime: `terraform` or `tofu`."""
-    by_host = {address.partition("/")[0]: version for address, version in locked_versions(directory).items()}
+    """Report a lock file that is malformed or is not for `command`, the image's runtime: `terraform` or `tofu`."""
+    try:
+        locked = locked_versions(directory)
+    except SourceError as error:
+        yield Finding(error.place, Rule.LOCK_FILE, error.cause, "note")
+        return
+    by_host = {address.partition("/")[0]: version for address, version in locked.items()}
     for other, host in _DEFAULT_REGISTRIES.items():
         if host in by_host and _DEFAULT_REGISTRIES[command] not in by_host:
             message = (
                 f"The lock file is for {host}, so {command} may select other provider versions. "
                 f"Use --runtime {other}, or update the lock file with {command} init."
             )
-            yield Finding(by_host[host].place, Rule.LOCK_FILE, message, "warning")
+            yield Finding(by_host[host].place, Rule.LOCK_FILE, message, "note")

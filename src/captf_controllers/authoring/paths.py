@@ -82,13 +82,13 @@ def _static_text(node: Node, known: Mapping[str, str]) -> str:
 
 
 def path_findings(modules: Sequence[Module]) -> Iterator[Finding]:
-    """Report files that a Job would not find. These are warnings, because the expression may never be evaluated."""
+    """Report files that a Job would not find. The module still works if it never evaluates the expression."""
     root = modules[0].directory
     working = working_directory(root)
     for module in modules:
         for read in file_reads(module):
             if problem := _problem(read, root, working):
-                yield Finding(read.place, Rule.FILE_PATH, f"The path {read.text} {problem}", "warning")
+                yield Finding(read.place, Rule.FILE_PATH, f"The path {read.text} {problem}", "note")
 
 
 def _problem(read: FileRead, root: Path, working: Path | None) -> str:

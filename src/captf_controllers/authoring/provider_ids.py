@@ -24,13 +24,13 @@ def provider_id_findings(module: Module) -> Iterator[Finding]:
                 f"The output {name} still has the placeholder provider ID, so Cluster API cannot find the Node. "
                 "Replace it with the spec.providerID that the Node will have."
             )
-            yield Finding(value.place, Rule.PLACEHOLDER, message, "warning")
+            yield Finding(value.place, Rule.PLACEHOLDER, message, "note")
         elif expression == HOST_NAME_PROVIDER_ID and not _may_use_machine_name(module):
             message = (
                 f"The output {name} is only a placeholder until the instance has var.machine_name as its host name. "
                 "Pass that variable to the instance, or output the spec.providerID that the Node will have."
             )
-            yield Finding(value.place, Rule.PLACEHOLDER, message, "warning")
+            yield Finding(value.place, Rule.PLACEHOLDER, message, "note")
 
 
 def _may_use_machine_name(module: Module) -> bool:

@@ -27,6 +27,7 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.addresses import reserve_addresses
 from captf_controllers.authoring.contents import copy_module
+from captf_controllers.authoring.lock_file import mirror_versions
 from captf_controllers.authoring.providers import fetch_providers
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import read_module
@@ -89,7 +90,9 @@ def trial(
             for path in copy_module(source, copies[image], include=include, skip=folder):
                 _print(f"Excluded {path}")
             vendor_modules(copies[image], Runtime(runtime), include)
-            if role in modules:
+            if providers and not mirror_versions(source):
+                mirrors[image].symlink_to(providers.absolute())
+            elif role in modules:
                 _print(f"Installing the providers of {modules[role]}")
                 fetch_providers(Runtime(runtime), copies[image], folder / role, providers)
                 shutil.rmtree(folder / role / "modules")  # A working file may need this name.

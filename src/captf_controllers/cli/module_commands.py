@@ -40,7 +40,7 @@ _providers = click.option(
 _ignore = click.option(
     "--ignore", multiple=True, metavar="RULE", help="Suppress rules of the check, separated by commas."
 )
-_strict = click.option("--strict", is_flag=True, help="Fail on warnings too.")
+_strict = click.option("--strict", is_flag=True, help="Fail on warnings too, but not on notes.")
 _include = click.option(
     "--include",
     multiple=True,
@@ -118,7 +118,7 @@ def _find_problems(
 
 
 def _fails(findings: Sequence[Finding], *, strict: bool) -> bool:
-    return any(strict or finding.severity == "error" for finding in findings)
+    return any(finding.fails(strict=strict) for finding in findings)
 
 
 def _require_passed(directory: Path, role: Role | None, findings: Sequence[Finding], *, strict: bool) -> Role:

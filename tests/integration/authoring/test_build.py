@@ -321,11 +321,15 @@ def test_providers_of_the_mirror_that_the_module_does_not_require_are_left_out()
     assert [Path(name).name for name in image_files() if "providers" in name] == ["terraform-provider-toy"]
 
 
-def test_only_the_locked_version_of_a_mirrored_provider_is_packed() -> None:
+def test_lock_file_selects_from_a_mirror_only_for_a_wrapped_configuration() -> None:
     lock = f'provider "{TOY}" {{\n  version = "%s"\n}}\n'
     write_files(f"mirror/{TOY}", {"2.0.0/linux_arm64/terraform-provider-toy": stub_binary("arm64")})
+    for outdated in (lock % "1.5.0", "<<<<<<< HEAD"):
+        write_files("module", {"toy.tf": NEEDS_TOY, ".terraform.lock.hcl": outdated})
+        assert build("--providers mirror --no-verify --strict").exit_code == 0
+        assert [Path(name).parts[-3] for name in image_files() if "providers" in name] == ["1.0.0", "2.0.0"]
     for version in ("1.0.0", "2.0.0"):
-        write_files("module", {"toy.tf": NEEDS_TOY, ".terraform.lock.hcl": lock % version})
+        write_files("module", {"captf-workdir": ".", ".terraform.lock.hcl": lock % version})
         assert build("--providers mirror --no-verify").exit_code == 0
         assert [Path(name).parts[-3] for name in image_files() if "providers" in name] == [version]
     write_files("module", {".terraform.lock.hcl": lock % "1.5.0"})

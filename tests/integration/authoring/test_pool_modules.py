@@ -13,7 +13,7 @@ from captf_controllers.authoring.runtime import Runtime
 def test_pool_module_for_machines_builds_and_must_name_its_members(runtime: Runtime) -> None:
     assert captf_module("init --role machinepool --pool-machines new").exit_code == 0
     runtime.run(Path("new"), Path("data"), "fmt", "-check")
-    result = build("--strict --ignore placeholder", "new")
+    result = build("--strict", "new")
     assert result.exit_code == 0, result.stderr
     outputs, contract = Path("new/outputs.tf"), Path("new/contract.tf")
     outputs.write_text(outputs.read_text().replace("member = name, ", ""))

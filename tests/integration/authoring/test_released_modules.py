@@ -45,5 +45,6 @@ def test_scaffolds_build(release: str) -> None:
         [sys.executable, "-c", CAPTF, source, *commands], env={**os.environ, "PYTHONPATH": source}, check=True
     )
     for name in SCAFFOLDS:
-        result = build(f"--output {name}-image", name)
+        # The wrapper does not use bootstrap_data or captf_tags, which is a warning in v0.4.0 too.
+        result = build(f"--output {name}-image --strict --ignore unused-input", name)
         assert result.exit_code == 0, result.stderr

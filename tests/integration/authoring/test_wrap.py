@@ -26,6 +26,12 @@ def arguments() -> dict[str, str]:
     return dict(re.findall(r"(?m)^  (\w+) += (.*)", Path("new/main.tf").read_text()))
 
 
+def passed_strict_check(options: str = "") -> str:
+    result = captf_module(f"check new --strict --ignore unused-input {options}")
+    assert result.exit_code == 0, result.output
+    return result.stdout
+
+
 def stored(expression: str) -> str:
     return f'resource "terraform_data" "a" {{ input = {expression} }}'
 
@@ -92,6 +98,23 @@ def test_values_are_saved_privately_with_the_precedence_of_terraform(
     assert Path("new/.gitignore").read_text().split() == [manifest.name]
 
 
+def test_secrets_stay_out_of_the_image_or_are_reported() -> None:
+    key = "-----BEGIN PRIVATE KEY-----"
+    files = {
+        "main.tf": 'variable "size" {}\nvariable "vpn_psk" {}\nvariable "user_data" {}',
+        "terraform.tfvars.json": json.dumps({"vpn_psk": "hunter2", "user_data": "join\nhunter2"}),
+        "prod.json": '{"size": 1}',
+        "ssh/id_rsa": key,
+        ".ssh/id_rsa": key,
+        "kubeconfig": "client-key-data: LS0t",
+    }
+    output = wrap(files, "--var-file old/prod.json")
+    assert re.findall(r"old/(\S+):1: warning", output) == ["kubeconfig", "prod.json", "ssh/id_rsa"]
+    assert "must not be secrets: size\n" in output
+    assert build("--no-verify --include *.yaml", "new").exit_code == 0
+    assert [name for name, (_, content) in image_files().items() if b"hunter2" in content] == []
+
+
 def test_provider_blocks_of_the_wrapper_configure_the_wrapped_provider(runtime: Runtime) -> None:
     entry = 'vm = { source = "acme/vm", configuration_aliases = [vm.east] }'
     wrap({"main.tf": f"terraform {{\nrequired_providers {{ {entry} }}\n}}"})
@@ -123,7 +146,6 @@ def test_only_the_used_parts_of_a_repository_are_packed(text: str, used: str) ->
         (stored("basename(path.cwd)"), "path.cwd has another value"),
         (stored('file("/srv/a")'), "/srv/a is not in the image"),
         (stored('file(".version")'), "--include .version"),
-        (stored('file("id_rsa")'), "contains a private key"),
         (stored('file(pathexpand("~/.ssh/id.pub"))'), "in your home directory"),
         (stored('file("../cli.tfrc")'), 'Use "${path.module}/../cli.tfrc"'),
         (stored('"../disk.img"'), "a Job cannot read it"),
@@ -138,22 +160,19 @@ def test_only_the_used_parts_of_a_repository_are_packed(text: str, used: str) ->
 )
 def test_init_or_check_reports_each_difference_once(text: str, warning: str) -> None:
     installed = {"Modules": [{"Key": "vpc", "Source": "a/vpc/aws", "Version": "5.1.0", "Dir": "vpc"}]}
-    files = {
-        ".terraform/modules/modules.json": json.dumps(installed),
-        "id_rsa": "-----BEGIN PRIVATE KEY-----",
-    }
+    files = {".terraform/modules/modules.json": json.dumps(installed)}
     output = wrap({"main.tf": text, **files}) + captf_module("check new").stdout
-    found = re.findall(r"main.tf:1: warning: (.*)", output)
+    found = re.findall(r"main.tf:1: (?:warning|note): (.*)", output)
     assert [warning in line for line in found] == ([True] if warning else []), output
 
 
 def test_lock_file_of_the_other_runtime_is_reported(runtime: Runtime) -> None:
     host = "registry.terraform.io" if runtime.is_tofu else "registry.opentofu.org"
     wrap({"main.tf": "", ".terraform.lock.hcl": f'provider "{host}/a/b" {{ version = "1.0.0" }}'})
-    assert f"The lock file is for {host}" in captf_module("check new --runtime ./arm64").stdout
+    assert f"The lock file is for {host}" in passed_strict_check("--runtime ./arm64")
 
 
 def test_relative_path_is_reported_in_a_wrapper_without_working_files() -> None:
     wrap({"main.tf": stored('file("main.tf")')})
     Path("new/captf-workdir").unlink()
-    assert 'Use "${path.module}/main.tf"' in captf_module("check new").stdout
+    assert 'Use "${path.module}/main.tf"' in passed_strict_check()

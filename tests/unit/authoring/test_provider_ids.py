@@ -1,4 +1,4 @@
-"""`captf module check` warns about generated provider IDs that no Node can have."""
+"""`captf module check` reports generated provider IDs that no Node can have."""
 
 from __future__ import annotations
 
