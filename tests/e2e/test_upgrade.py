@@ -1,7 +1,7 @@
 """Upgrades from each earlier release while objects are in every situation that can be stored.
 
 Each function in `CASES` prepares one object under the earlier release, waits for the upgrade, and continues under this
-release. The upgrade must start no Job, and the documented runbooks must release every waiting object.
+release. The upgrade must start no Job, and the published runbooks must release every waiting object.
 """
 
 from __future__ import annotations
@@ -9,14 +9,14 @@ from __future__ import annotations
 import json
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from threading import Barrier, BrokenBarrierError
 
 import pytest
-from hack.compat.releases import RELEASES
+from hack.compat.releases import RELEASES, check_out
 from tests.e2e.artifacts import Artifacts
 from tests.e2e.cluster import Cluster, Report, condition, kubeconfig, run, status
 from tests.e2e.conftest import (
@@ -34,7 +34,7 @@ from tests.e2e.releases import rebuild
 from tests.e2e.repository import Repository
 from tests.e2e.slow_apply import kill_module, until_creating
 from tests.e2e.test_logs import problems_in_logs
-from tests.support.runbooks import RUNBOOKS
+from tests.support.runbooks import runbooks_of
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names, storage_keys
@@ -58,6 +58,7 @@ class UpgradeCase:
     name: str
     release: str
     barrier: Barrier
+    runbooks: Mapping[str, str]
     upgraded: bool = False
 
     # User actions
@@ -95,9 +96,9 @@ class UpgradeCase:
         self.kubectl("delete", "cluster", self.name, "--wait=false")
 
     def follow_runbook(self, runbook: str) -> None:
-        """Run the commands of a runbook exactly as the docs print them."""
+        """Run the commands of a runbook exactly as the docs printed them."""
         run(
-            *("bash", "-euo", "pipefail", "-c", RUNBOOKS[runbook]),
+            *("bash", "-euo", "pipefail", "-c", self.runbooks[runbook]),
             environment={
                 "KUBECONFIG": str(self.cluster.kubeconfig),
                 "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",  # For `captf`.
@@ -353,6 +354,13 @@ CASES: tuple[Callable[[UpgradeCase], None], ...] = (
 
 
 @pytest.fixture
+def runbooks(tmp_path: Path) -> dict[str, str]:
+    """Return the runbooks of v0.4.0, whose commands must keep working. Later docs leave some cases to `captf why`."""
+    page = "docs/deletion-runbooks.md"
+    return runbooks_of(check_out("v0.4.0", tmp_path, page) / page)
+
+
+@pytest.fixture
 def management(
     repository: Repository, artifacts: Artifacts, report: Report, request: pytest.FixtureRequest
 ) -> Iterator[Cluster]:
@@ -381,7 +389,12 @@ def management(
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_upgrade_preserves_every_stored_situation(
-    release: str, management: Cluster, images: Images, namespace: str, report: Report
+    release: str,
+    management: Cluster,
+    images: Images,
+    namespace: str,
+    report: Report,
+    runbooks: dict[str, str],
 ) -> None:
     management.apply(json.dumps({"apiVersion": "v1", "kind": "List", "items": shared(namespace)}))
 
@@ -395,7 +408,9 @@ def test_upgrade_preserves_every_stored_situation(
 
     def run_case(steps: Callable[[UpgradeCase], None]) -> None:
         name = steps.__name__.replace("_", "-")
-        case = UpgradeCase(Cluster(management.kubeconfig), images, namespace, name, release, barrier)
+        case = UpgradeCase(
+            Cluster(management.kubeconfig), images, namespace, name, release, barrier, runbooks
+        )
         try:
             steps(case)
             if case.find():
