@@ -17,7 +17,7 @@ from tests.system.test_rbac import create_and_delete_pool
 from captf_controllers.api.kinds import IP_ADDRESS_CLAIM
 from captf_controllers.localenv.environment import LocalEnvironment, find_runtime
 from captf_controllers.manager.permissions import OPTIONAL_WATCHES
-from captf_runtime.objects import CLUSTER_ROLE, name_of
+from captf_runtime.objects import CLUSTER_ROLE, JOB, name_of
 
 pytestmark = pytest.mark.slow
 
@@ -54,6 +54,7 @@ def test_every_kind_is_created_and_destroyed(
         machine = tenant.machine("m1")
         create_and_delete_pool(tenant)
         machine.wait_ready()
+        job, *_ = tenant.client.list(JOB, tenant.namespace)
         for workload in (static, machine, cluster):
             workload.delete()
             workload.wait_deleted()
@@ -61,6 +62,8 @@ def test_every_kind_is_created_and_destroyed(
     finally:
         local_env.stop_manager()
 
+    (sidecar,) = job["spec"]["template"]["spec"]["initContainers"]
+    assert sidecar["resources"]["requests"]["cpu"] == ("0" if "limitranges" in watched else "100m")
     log = process.log.read_text()
     for kind, consequence in OPTIONAL_WATCHES.items():
         assert (consequence in log) == (kind.plural not in watched)

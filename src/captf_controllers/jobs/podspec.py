@@ -131,7 +131,7 @@ class JobRequest:
     runner_events: bool = True
     runner_image_has_cp: bool = False
     #: The LimitRanges of the namespace.
-    limit_ranges: Sequence[Object] = ()
+    limit_ranges: Sequence[Object] | None = ()
     image_fallbacks: tuple[str, ...] = ()
     state_lineage: str = ""
     #: An apply or destroy may leave resources with `destroy = false` running.

@@ -5,7 +5,7 @@ gets the explicit value 0, which reserves nothing and sets no limit. Its own siz
 
 A LimitRange with a minimum or a ratio rejects 0, and a pod with 0 cannot have the QoS class Guaranteed. In both cases
 the sidecar takes a share of the module's values. The total grows only if it is too small for two containers of the
-minimum size.
+minimum size. If the LimitRanges are unknown, the sidecar takes a share that meets the usual minimums.
 """
 
 from __future__ import annotations
@@ -34,17 +34,17 @@ _SUFFIXES: Final = {
 }
 
 
-def divide(configured: Object | None, limit_ranges: Sequence[Object]) -> tuple[Object, Object]:
+def divide(configured: Object | None, limit_ranges: Sequence[Object] | None) -> tuple[Object, Object]:
     """Return the `resources` of the module's container and of the sidecar.
 
     Args:
         configured: `spec.jobs.resources`, or None for the default.
-        limit_ranges: the LimitRanges of the namespace.
+        limit_ranges: the LimitRanges of the namespace, or None if they are unknown.
     """
     whole: Object = _DEFAULT if configured is None else configured
     rules = [
         rule
-        for one in limit_ranges
+        for one in limit_ranges or ()
         for rule in one["spec"].get("limits") or ()
         if rule["type"] == "Container"
     ]
@@ -54,6 +54,9 @@ def divide(configured: Object | None, limit_ranges: Sequence[Object]) -> tuple[O
     guaranteed = all(0 < admitted[name].get("requests", 0) == admitted[name].get("limits") for name in _QOS)
     for name, amounts in admitted.items():
         minimum = max(_values(rules, "min", name), default=Fraction(0))
+        if limit_ranges is None and name in _SIDECAR_LIMITS:
+            half = Fraction(amounts.get("requests", 0) * _scale(name) // 2, _scale(name))
+            minimum = min(_SIDECAR_LIMITS[name], half)
         ratio = min(_values(rules, "maxLimitRequestRatio", name), default=None)
         if guaranteed and name in _QOS:
             ratio = Fraction(1)
@@ -74,7 +77,8 @@ def _split(
 
     Each limit is checked against its request after rounding, because the API server enforces the ratio exactly.
     """
-    scale, share = 1000 if name == "cpu" else 1, _SHARE
+    scale = _scale(name)
+    share = _SHARE
     if name in _SIDECAR_LIMITS and amounts.get("limits"):
         share = max(share, min(_SIDECAR_LIMITS[name] / amounts["limits"], Fraction(1, 2)))
     request, least = math.floor(amounts["requests"] * scale), max(math.ceil(minimum * scale), 1)
@@ -112,6 +116,11 @@ def _values(objects: Sequence[Object], field: str, name: str) -> Iterator[Fracti
         match = _QUANTITY.fullmatch(str((obj.get(field) or {}).get(name)))
         if match and match[1].count(".") <= 1 and match[1][:2].strip(".eE"):
             yield Fraction(match[1]) * _SUFFIXES[match[2]]
+
+
+def _scale(name: str) -> int:
+    """Return the factor that converts a quantity to millicores or bytes."""
+    return 1000 if name == "cpu" else 1
 
 
 def _text(name: str, amount: int) -> str:

@@ -19,7 +19,7 @@ logger = get_logger(__name__)
 #: The consequence of running without each watch.
 OPTIONAL_WATCHES: Final = {
     POD: "the end of a Job is noticed about two seconds later",
-    LIMIT_RANGE: "a LimitRange with a minimum or a ratio can reject the pods of Jobs",
+    LIMIT_RANGE: "a LimitRange with a ratio, or a minimum above 100m CPU or 128Mi, can reject the pods of Jobs",
     TERRAFORM_MACHINE_POOL_MACHINE: "pools cannot use spec.machinePoolMachines",
 }
 _TIMEOUT_SECONDS: Final = 5

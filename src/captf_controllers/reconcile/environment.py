@@ -58,9 +58,9 @@ class Environment:
     lease_memory: LeaseMemory = field(default_factory=LeaseMemory)
     registries: Mapping[str, Registry] = field(default_factory=dict)
 
-    def limit_ranges(self, namespace: str) -> Sequence[Object]:
-        """Return the LimitRanges of a namespace, or none if the manager may not watch them."""
+    def limit_ranges(self, namespace: str) -> Sequence[Object] | None:
+        """Return the LimitRanges of a namespace, or None if the manager may not watch them."""
         try:
             return self.cache.list(LIMIT_RANGE, namespace)
         except NotCached:
-            return ()
+            return None
