@@ -2,7 +2,7 @@
 
 The module is `examples/modules/aws/cluster`. A Job stores its state through its sidecar in a fake API server, and the
 bare commands use a local file. The CPU time includes the runner, the sidecar, the runtime and the provider, but not the
-servers. The exit status is 1 if a drift check misses its target.
+servers. The exit status is 1 if a Job misses its target.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from hack.aws_provider import providers
 from hack.mock_aws import mock_aws
 from hack.sidecar_api import BACKEND_FLAGS, serve_state_file
 
-#: The most CPU time for a drift check that finds nothing, relative to `init` and `plan`.
-DRIFT_TARGET = 1.15
+#: The most CPU time of a first apply and of a drift check that finds nothing, relative to the bare commands.
+TARGETS = {"apply": 1.6, "drift": 1.15}
 
 _RUNNER = (sys.executable, "-m", "captf_controllers.runner")
 _INPUTS = {
@@ -119,12 +119,18 @@ def _children_cpu_seconds() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
-def _print_row(operation: str, job: float, steps: Sequence[str], bare: float) -> None:
-    click.echo(f"| {operation} | {', '.join(steps)} | {job:.1f} | {bare:.1f} | {job / bare:.2f} |")
+def _measure(mirror: Path, credentials: Mapping[str, str]) -> dict[str, tuple[float, list[str], float]]:
+    """Run each operation as a Job and bare. Return the Job's CPU seconds and steps, and the bare CPU seconds."""
+    with TemporaryDirectory() as folder:
+        module = Module(Path(folder), mirror, credentials)
+        jobs = {operation: module.run_job(operation) for operation in _BARE}
+        return {operation: (*jobs[operation], module.run_bare(operation)) for operation in _BARE}
 
 
 @click.command(help=__doc__, context_settings={"show_default": True})
-@click.option("--repeat", type=click.IntRange(1), default=5, help="Pairs of drift checks. The medians count.")
+@click.option(
+    "--repeat", type=click.IntRange(1), default=3, help="Runs of each operation. The medians count."
+)
 def main(repeat: int) -> None:
     mirror = providers()
     if mirror is None:
@@ -134,20 +140,18 @@ def main(repeat: int) -> None:
     click.echo(
         "| Operation | Steps of the Job | Job (CPU s) | Bare (CPU s) | Ratio |\n| --- | --- | ---: | ---: | ---: |"
     )
-    with TemporaryDirectory() as folder, mock_aws() as credentials:
-        module = Module(Path(folder), mirror, credentials)
-        applied = module.run_job("apply")
-        pairs = [(*module.run_job("drift"), module.run_bare("drift")) for _ in range(repeat)]
-        job, bare = median(pair[0] for pair in pairs), median(pair[2] for pair in pairs)
-        _print_row("drift", job, max((pair[1] for pair in pairs), key=len), bare)
-        destroyed = module.run_job("destroy")
-        _print_row("apply", *applied, module.run_bare("apply"))
-        _print_row("destroy", *destroyed, module.run_bare("destroy"))
-    met = job <= DRIFT_TARGET * bare
-    click.echo(
-        f"{'met' if met else 'MISSED'}: drift check ratio {job / bare:.2f}, target: at most {DRIFT_TARGET}"
-    )
-    sys.exit(not met)
+    with mock_aws() as credentials:
+        runs = [_measure(mirror, credentials) for _ in range(repeat)]
+    ratios = {}
+    for operation in _BARE:
+        job, steps, bare = zip(*(run[operation] for run in runs), strict=True)
+        ratios[operation] = ratio = median(job) / median(bare)
+        names = ", ".join(max(steps, key=len))
+        click.echo(f"| {operation} | {names} | {median(job):.1f} | {median(bare):.1f} | {ratio:.2f} |")
+    for operation, target in TARGETS.items():
+        verdict = "met" if ratios[operation] <= target else "MISSED"
+        click.echo(f"{verdict}: {operation} ratio {ratios[operation]:.2f}, target: at most {target}")
+    sys.exit(any(ratios[operation] > target for operation, target in TARGETS.items()))
 
 
 if __name__ == "__main__":

@@ -194,5 +194,4 @@ def test_requests_of_a_clean_drift_check(cluster: Cluster) -> None:
         "update leases",
         "list secrets",
         "update leases",
-        "list secrets",
     ]

@@ -180,6 +180,8 @@ def test_runtime_environment_has_no_bootstrap_variables(tmp_path: Path, runner: 
     assert set(seen) - {"PWD", "SHLVL", "_", "OLDPWD"} == {
         *image.environ,
         "PYTHONPATH",
+        "TF_LOG_SDK",
+        "TF_LOG_SDK_FRAMEWORK",
         "HOME",
         "TF_DATA_DIR",
         "TMPDIR",

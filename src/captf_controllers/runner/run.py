@@ -23,6 +23,7 @@ from pathlib import Path
 from captf_controllers.runner import origin
 from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.log import Log
+from captf_controllers.runner.plan.first_plan import read_first_plan
 from captf_controllers.runner.plan.module_imports import may_import, reject_module_imports
 from captf_controllers.runner.plan.observation import Observation, observe, resource_types
 from captf_controllers.runner.plan.resource_types import SideEffects
@@ -452,10 +453,8 @@ class Run:
                 outdated = True
             else:
                 self._judge(observation)
-        if outdated:
+        if outdated:  # Otherwise nothing is written, and the sidecar has checked the lineage for the plan.
             self._refresh()
-        else:
-            self.backend.verify_lineage()
         self.result.drift = plan.drift()
 
     def _plan_refresh(self) -> tuple[Observation, bool]:
@@ -516,10 +515,11 @@ class Run:
 
     def _plan(self, *extra: str, ui: UiReader | None = None) -> Plan:
         """Create and return a plan. Its diff is logged after its sensitive values are registered for redaction."""
-        with self.runtime.deferred_diff() as text:
+        diff = Capture()
+        with self.runtime.deferred_diff(diff) as text:
             plan = NO_CHANGES
             if self._save_plan(*extra, ui=ui, text=None if ui else text):
-                plan = self._read_plan()
+                plan = self._first_plan(diff) or self._read_plan()
                 add_plan(self.runtime.redactor, plan.document)
         if self.settings.op not in ("apply", "plan"):
             return plan
@@ -528,6 +528,12 @@ class Run:
         if self.verification.wanted:
             self._judge(self._observe())
         return replace(plan, missing=self.verdict.addresses) if self.verdict.addresses else plan
+
+    def _first_plan(self, diff: Capture) -> Plan | None:
+        settings = self.settings
+        if settings.op != "apply" or settings.state_lineage or settings.expect_plan or self._may_import:
+            return None
+        return read_first_plan(diff.text(), self.saved_plan)
 
     def _read_plan(self) -> Plan:
         captured = Capture(MAX_PLAN_BYTES)

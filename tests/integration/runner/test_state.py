@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from hack.sidecar_api import api_access
-from tests.support.fake_runtime import FakeImage, Process
+from tests.support.fake_runtime import FakeImage, Process, change
 
 from captf_controllers.api import names
 from captf_controllers.api.finalizers import STATE_PROTECTION
@@ -243,7 +243,7 @@ def test_run_does_not_start_if_the_state_cannot_be_checked(pod: Pod, op: str) ->
 AFTERWARDS = {
     "apply": ("apply", "the apply may have created existing resources a second time"),
     "refresh": ("apply-refresh-only", "the result of the refresh is not valid"),
-    "drift": ("plan", "the result of the drift check is not valid"),
+    "drift": ("apply-refresh-only", "the result of the drift check is not valid"),
     "destroy": ("destroy", "the destroy may have missed resources"),
 }
 
@@ -275,8 +275,7 @@ def test_only_destroy_fails_if_the_final_state_check_fails(pod: Pod, op: str) ->
 
 def _started(pod: Pod, op: str, command: str) -> Process:
     """Start a run and wait until it is blocked in the given step."""
-    if op == "apply":
-        pod.image.plan()
+    pod.image.plan(change("vm.a", "update"))
     pod.image.script(command, 'touch "$FAKE/began"; until [ -e "$FAKE/go" ]; do sleep 0.02; done')
     process = pod.image.start(op, *CONFIG, f"--state-lineage={LINEAGE}")
     eventually((pod.image.directory / "fake" / "began").exists)

@@ -158,14 +158,14 @@ class Runtime:
         return LineSplitter(on_line)
 
     @contextmanager
-    def deferred_diff(self) -> Iterator[LineSplitter]:
-        """Yield a consumer for the text output of `plan` that logs the diff only when the block ends.
+    def deferred_diff(self, diff: Capture) -> Iterator[LineSplitter]:
+        """Yield a consumer for the text output of `plan` that collects the `diff`, and logs it when the block ends.
 
         The diff can show unmarked copies of sensitive values, such as the previous value of a rotated password. These
         values are known only after the JSON plan has been read. The progress lines before the diff end at the first
         empty line, and are logged immediately.
         """
-        printer, diff, in_diff = self.printer("stdout"), Capture(), False
+        printer, in_diff = self.printer("stdout"), False
 
         def on_line(line: str) -> None:
             nonlocal in_diff

@@ -74,6 +74,9 @@ def prepare(settings: Settings, environ: Mapping[str, str], log: Log) -> Workspa
     if level := environ.get(LOG_LEVEL_VARIABLE):
         # With a path, the log is kept out of the standard error, and so out of the pod's log.
         environment |= {"TF_LOG": level.upper(), "TF_LOG_PATH": str(directory / DEBUG_LOG_FILE)}
+    else:
+        # By default, providers write trace logs that Terraform parses and then discards.
+        environment |= {"TF_LOG_SDK": "off", "TF_LOG_SDK_FRAMEWORK": "off"}
     if (parallelism := environ.get(PARALLELISM_VARIABLE, "")).isdecimal():
         environment |= dict.fromkeys(("TF_CLI_ARGS_plan", "TF_CLI_ARGS_apply"), f"-parallelism={parallelism}")
     try:
