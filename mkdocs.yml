@@ -65,6 +65,8 @@ nav:
       - glossary.md
   - How-to guides:
       - operate.md
+      - cli.md
+      - module-commands.md
       - ip-addresses.md
       - plain-vms.md
       - pools.md
@@ -84,8 +86,7 @@ nav:
   - Reference:
       - reference/api.md
       - module-contract.md
-      - cli.md
-      - module-commands.md
+      - reference/commands.md
       - reference/conditions.md
       - reference/events.md
       - reference/annotations.md

@@ -1,4 +1,4 @@
-"""Generate docs/reference from the code: CRD fields, flags, conditions, events, metrics, annotations and labels.
+"""Generate docs/reference from the code: CRD fields, commands, flags, conditions, events, metrics and annotations.
 
 `python -m hack.reference` writes the pages. With `--check` it writes nothing, and exits with status 1 if a page is
 out of date.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import chain, groupby
+from itertools import groupby
 from pathlib import Path
 from typing import Final
 
@@ -19,12 +19,10 @@ from captf_controllers.api.annotations import ANNOTATIONS
 from captf_controllers.api.catalog import Catalog, Entry
 from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL_MACHINE, WORKLOAD_KINDS
 from captf_controllers.api.labels import IDENTITY_SOURCE, LABELS, REFERENCE_COPY
-from captf_controllers.api.ledger_keys import LEDGER_KEYS
-from captf_controllers.api.storage_keys import STORAGE_KEYS
 from captf_controllers.manager.main import SECTIONS, SectionedOption
 from captf_controllers.manager.main import main as manager_command
 from captf_runtime import metrics as runtime_metrics
-from hack import api_reference
+from hack import api_reference, command_reference
 from hack.markdown import code, table
 
 DIRECTORY: Final = Path(__file__).resolve().parent.parent / "docs" / "reference"
@@ -142,12 +140,9 @@ def annotation_page() -> str:
     parts = ["# Annotations, labels and finalizers\n", "## Annotations\n"]
     parts += [f"### {title}\n\n{keys(entries)}" for title, entries in _sections(ANNOTATIONS)]
     parts.append(
-        "## Storage keys\n\nCAPTF stores its own data here. Change a key only if a condition asks you to.\n"
+        "### Other annotations\n\nCAPTF stores its own data in further `captf.io/` annotations. Keep them in backups and\n"
+        "out of Git, and change one only if a condition asks you to.\n"
     )
-    parts += [
-        f"### {title}\n\n{keys(entries)}"
-        for title, entries in chain(_sections(LEDGER_KEYS), _sections(STORAGE_KEYS))
-    ]
     parts.append(f"## Labels\n\n{keys(LABELS.items())}")
     rows = ([kind.kind, code(finalizers.finalizer_of(kind.kind))] for kind in WORKLOAD_KINDS)
     others = [
@@ -164,6 +159,7 @@ def pages() -> Mapping[Path, str]:
     """Return the content of every page by its path."""
     content = {
         "api": api_reference.page(),
+        "commands": command_reference.page(),
         "flags": flag_page(),
         "conditions": condition_page(),
         "events": event_page(),
@@ -191,7 +187,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         else:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(expected[path], encoding="utf-8")
-            path.write_text(expected[path])
     return 1 if check and differing else 0
 
 

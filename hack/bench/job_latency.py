@@ -3,6 +3,10 @@
 It needs a cluster with Cluster API and CAPTF, and an image of examples/modules/cluster that has /bin/sh. It works in a
 new namespace with restricted Pod Security, and deletes that namespace at the end. The exit status is 1 if the target is
 missed.
+
+The bare Job has the same image and resources, and uses the `kubernetes` backend. The two run in alternating order.
+Since version 1.13, Cluster API reconciles an object once per second at most, and sets the owner reference in its third
+reconcile. To measure without that wait, set EXP_RECONCILER_RATE_LIMITING=false for `clusterctl init`.
 """
 
 from __future__ import annotations

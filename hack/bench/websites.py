@@ -2,7 +2,7 @@
 
     python -m hack.bench.websites run --namespace NS
 
-It is the README's example with ten workers. The peers are `peers/websites.go` and `peers/websites_kopf.py`.
+It has ten workers. The peers are `peers/websites.go` and `peers/websites_kopf.py`.
 """
 
 from captf_runtime import Operator, Run

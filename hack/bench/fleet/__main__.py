@@ -5,6 +5,9 @@ and a fifth of it is deleted. Finally, other work competes with a burst of machi
 
 With --defaults, both are on. After the growth, the manager is measured while the fleet's drift checks come due.
 
+Use an idle machine and etcd 3.5.13 or newer. With an older etcd, the API server reads a whole namespace for each list.
+The default of 10,000 machines takes about an hour of CPU time.
+
 The exit status is 1 if a target is missed.
 """
 

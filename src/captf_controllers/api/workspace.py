@@ -176,8 +176,8 @@ class JobPolicy(Wire, frozen=True):
         bool | None,
         doc(
             "Whether the module gets the ServiceAccount's token, with which it can read and write every Secret in "
-            "the namespace. Set it to false unless the module calls the management cluster's API. Defaults to true, "
-            "or to false if the manager runs with --allow-module-token=false."
+            "the namespace. Set it to false unless the module calls the management cluster's API. Defaults to true. "
+            "If the manager runs with --allow-module-token=false, the default is false."
         ),
     ] = None
     image_pull_secrets: Annotated[

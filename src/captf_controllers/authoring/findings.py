@@ -22,32 +22,69 @@ _SUPPRESSION = re.compile(rb"(?:#|//) *captf:ignore=([\w,-]+)")
 class Rule(StrEnum):
     """The ID of a rule. Users write these IDs in their modules, so they must not change."""
 
-    SYNTAX = "syntax"
-    FILE_ENCODING = "file-encoding"
-    MISSING_INPUT = "missing-input"
-    MISSING_OUTPUT = "missing-output"
-    DUPLICATE = "duplicate"
-    INPUT_TYPE = "input-type"
-    INPUT_NULLABLE = "input-nullable"
-    INPUT_SENSITIVE = "input-sensitive"
-    UNUSED_INPUT = "unused-input"
-    OUTPUT_TYPE = "output-type"
-    OUTPUT_SENSITIVE = "output-sensitive"
-    PLACEHOLDER = "placeholder"
-    RESERVED_NAME = "reserved-name"
-    BACKEND = "backend"
-    ENCRYPTION = "encryption"
-    LOCAL_FILE = "local-file"
-    IMPORT_BLOCK = "import-block"
-    PROVIDER_ALIAS = "provider-alias"
-    MODULE_SOURCE = "module-source"
-    STORED_BOOTSTRAP_DATA = "stored-bootstrap-data"
-    LITERAL_CREDENTIAL = "literal-credential"
-    TOFU_FILE = "tofu-file"
-    NEEDS_SHELL = "needs-shell"
-    FILE_PATH = "file-path"
-    LOCK_FILE = "lock-file"
-    RUNTIME = "runtime"
+    SYNTAX = (
+        "syntax",
+        "Error: a syntax error, or a chain of more than 500 local values that refer to each other. It is a warning if"
+        " only `captf` cannot parse the block.",
+    )
+    FILE_ENCODING = (
+        "file-encoding",
+        "Warning: a file in UTF-16, or JSON with a byte order mark. `build` and `try` convert it.",
+    )
+    MISSING_INPUT = ("missing-input", "Error: an input of the role is not declared.")
+    MISSING_OUTPUT = ("missing-output", "Error: an output of the role is not declared.")
+    DUPLICATE = ("duplicate", "Error: a variable or output is declared twice.")
+    INPUT_TYPE = ("input-type", "Error: the type of an input cannot hold the value that CAPTF passes.")
+    INPUT_NULLABLE = ("input-nullable", "Warning: an input that may be null has no `default = null`.")
+    INPUT_SENSITIVE = ("input-sensitive", "Warning: `bootstrap_data` is not marked as sensitive.")
+    UNUSED_INPUT = ("unused-input", "Warning: `bootstrap_data` or `captf_tags` is never used.")
+    OUTPUT_TYPE = (
+        "output-type",
+        "Error: an output of the role has the wrong type, or an output has no value.",
+    )
+    OUTPUT_SENSITIVE = (
+        "output-sensitive",
+        "Warning: a sensitive value is in an output that CAPTF publishes in the object.",
+    )
+    PLACEHOLDER = ("placeholder", "Note: a provider ID from `init` that no Node can have.")
+    RESERVED_NAME = (
+        "reserved-name",
+        "Error: a variable that cannot be set has no default. Other uses of reserved names are warnings.",
+    )
+    BACKEND = ("backend", "Warning: a `backend` or `cloud` block, which the runtime ignores.")
+    ENCRYPTION = (
+        "encryption",
+        "Warning: OpenTofu's `encryption` block, which the runtime ignores. It is an error with `enforced = true`.",
+    )
+    LOCAL_FILE = (
+        "local-file",
+        "Warning: a `local_file` or `archive_file` below `path.module`, which is read-only in a Job.",
+    )
+    IMPORT_BLOCK = ("import-block", "Error: an `import` block. Use `spec.imports`.")
+    PROVIDER_ALIAS = ("provider-alias", "Error: `configuration_aliases` in the top-level module.")
+    MODULE_SOURCE = ("module-source", "Error: a local module that is missing or outside the directory.")
+    STORED_BOOTSTRAP_DATA = (
+        "stored-bootstrap-data",
+        "Warning: a resource stores `bootstrap_data` in the state.",
+    )
+    LITERAL_CREDENTIAL = ("literal-credential", "Warning: a password, token or key is written in the module.")
+    TOFU_FILE = (
+        "tofu-file",
+        "Warning: an `x.tofu` file without an `x.tf`. It is an error if the runtime is Terraform.",
+    )
+    NEEDS_SHELL = ("needs-shell", "Warning: `local-exec` or the `external` data source. Build with `--base`.")
+    FILE_PATH = ("file-path", "Note: the module reads a file that a Job would not find.")
+    LOCK_FILE = ("lock-file", "Note: the lock file is malformed, or was written by the other runtime.")
+    RUNTIME = ("runtime", "Warning: the binary of `--runtime` is not a statically linked Linux binary.")
+
+    description: str
+
+    def __new__(cls, value: str, description: str = "") -> Rule:
+        """Create a rule with its entry in the command reference."""
+        rule = str.__new__(cls, value)
+        rule._value_ = value
+        rule.description = description
+        return rule
 
 
 class Finding(NamedTuple):

@@ -102,6 +102,8 @@ def main() -> None:
 
     KIND NAME selects a TerraformCluster, TerraformMachine or TerraformMachinePool, as in kubectl. The kind can be
     singular, plural or short (tfc, tfm, tfmp). KIND/NAME works too.
+
+    The exit status is 1 if a command fails, and 2 if its arguments are invalid.
     """
 
 
@@ -115,6 +117,15 @@ def why(connection: Connection, target: Target, output: str) -> None:
 
     Without permission to read Secrets, the command relies on the conditions. The time of the next attempt does not
     account for a correction or a retry request that the manager has not processed yet.
+
+    The JSON has kind, namespace, name, uid, healthy, deletingSince, summary, findings, notes and notRead (the
+    permissions that you lack). Each finding has code, title, message, since, ends, nextLook (the time of the next
+    attempt) and exits (the recovery options, each with a purpose and commands). Times are in RFC 3339 format, or
+    null.
+
+    A code is stable. It is a condition reason, or one of JobRunning, DestroyDue, RestoreDue, AdoptRetained,
+    Destroyed, NoState, Abandoned, Retained, Released, RunLeaseLive, OtherFinalizers, ExternallyManaged,
+    NotReconciled, AwaitingRescue, NodeUnhealthy, WaitingForNode, OwnerUnhealthy.
     """
     from captf_controllers.cli.diagnosis import as_json, as_text
     from captf_controllers.cli.inspection import Inspection
@@ -132,6 +143,9 @@ def top(connection: Connection, all_namespaces: bool, once: bool, output: str) -
     """Show the status of all objects, grouped by cluster, with the most urgent problems first.
 
     On a terminal, the view updates every second. Ready objects are only counted.
+
+    The JSON has time and objects. Each object has namespace, cluster, kind, name, state, reason, summary, since, job,
+    progress and retryTime. The state is attention, failed, running, waiting, paused or ready.
     """
     from captf_controllers.cli.screens.top import show
 
@@ -145,6 +159,8 @@ def timeline(connection: Connection, target: Target, since: float | None, output
     """Show the history of an object: its Jobs, waits, approvals and events.
 
     Deleted Jobs and expired events cannot be shown. The output reports these gaps.
+
+    The JSON has bars and missing. Each bar has type, name, start, end, detail and result.
     """
     from captf_controllers.cli.screens.timeline import show
 
@@ -227,6 +243,8 @@ def logs(connection: Connection, target: Target, follow: bool, failed: bool, deb
 
     If the pod of a failed run was deleted, the command prints the end of the log, which the run saved in a Secret. The
     exit status does not depend on the outcome of the run.
+
+    A run that is killed without a grace period, or that cannot reach the API server, saves no log.
     """
     from captf_controllers.cli.logs import show_debug_log, show_logs
 
@@ -251,6 +269,9 @@ def show_plan(connection: Connection, selected: Target | str, output: str) -> No
     """Show the resources and attributes that a plan would change. Sensitive values are hidden.
 
     Specify the name of a TerraformPlan, or an object to select its current plan.
+
+    The JSON has name, namespace, target, phase, reason, created, approvedBy and summary. The text of the changes is
+    summary.diff. If it is shortened, the complete plan is in the log of its Job.
     """
     from captf_controllers.cli import plan_commands
 
@@ -264,6 +285,9 @@ def approve_plan(connection: Connection, selected: Target | str, yes: bool) -> N
 
     Specify the name of a TerraformPlan, or an object to select its current plan. If a newer plan supersedes the plan
     before you confirm, nothing is approved.
+
+    In a script that reviews first and approves later, specify the plan's name. The object may have a newer plan by
+    then.
     """
     from captf_controllers.cli import plan_commands
 
@@ -280,6 +304,9 @@ def abandon(connection: Connection, target: Target, **flags: Any) -> None:
     The command lists the resources that keep running and the Secrets that are lost, asks for confirmation, and sets the
     annotation captf.io/abandon-infrastructure. The annotation takes effect only if the deletion is held, or if the
     destroy fails or cannot start. Prefer captf retain, which keeps the state.
+
+    Do not run it before the deletion. The annotation stays, so one failed destroy would later leave the
+    infrastructure untracked.
     """
     from captf_controllers.cli.release_commands import release
     from captf_controllers.cli.watching import ConfirmOptions
@@ -296,6 +323,8 @@ def retain(connection: Connection, target: Target, **flags: Any) -> None:
 
     The command lists the resources that keep running and the Secrets that are kept, asks for confirmation, and sets
     spec.deletionPolicy: Retain. A new object with the same name can adopt the state.
+
+    It does not delete the object. It stops a running destroy, which leaves the infrastructure partly destroyed.
     """
     from captf_controllers.cli.release_commands import release
     from captf_controllers.cli.watching import ConfirmOptions
@@ -319,6 +348,9 @@ def rescue(connection: Connection, to: str, retain: bool, yes: bool) -> None:
 
     Their states, backups, inputs and credentials Secrets are moved too. The command shows what will happen to each
     object and asks for confirmation. If it is interrupted, run it again.
+
+    The identity must allow the target namespace. If spec.jobs names a ServiceAccount, create it there first. While a
+    CRD is terminating, --retain is required.
     """
     from captf_controllers.cli.rescue import Rescue
 
@@ -412,6 +444,9 @@ def restore(connection: Connection, target: Target, serial: int, **flags: Any) -
 
     The command shows which resources the restore adds to the state or removes from it, asks for confirmation, sets the
     annotation captf.io/restore-state, and waits for the restore Job. The exit status is 1 if the restore fails.
+
+    The command fails if the object is paused or externally managed, if its retained state is not adopted yet, or if
+    it is terminating and its deletion is not held.
     """
     from captf_controllers.cli.state_restore import restore as restore_state
     from captf_controllers.cli.watching import ConfirmOptions

@@ -17,7 +17,7 @@ class Finding(msgspec.Struct, frozen=True, rename="camel"):
     """A problem of an object, or something that the object waits for.
 
     Attributes:
-        code: a stable identifier for scripts. It is a condition reason, or one of the codes listed in docs/cli.md.
+        code: a stable identifier for scripts. It is a condition reason, or one of the codes in `captf why --help`.
         title: a one-line summary.
         since: when the controller first reported the finding, if that is known.
         ends: completes the sentence "Ends when: ...".

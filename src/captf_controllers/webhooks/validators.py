@@ -58,6 +58,7 @@ def register_all(server: Registry, client: Client, manager_username: str) -> Non
 
     Args:
         manager_username: the manager's own user name. If it is empty, no request gets the manager's privileges.
+            It is not looked up, because a user who runs the manager from a shell could then set provider IDs.
     """
     for kind in kinds.ALL_KINDS:
         server.register(path_of(kind), partial(_validate, kind, client, manager_username))

@@ -1,7 +1,8 @@
 """Reads the events of a busy watch in batches.
 
 An event that is handled on its own passes through three threads, and these switches cost more CPU time than the event
-itself. A short pause between reads lets several events share them. See docs/architecture.md for the measured gain.
+itself. A short pause between reads lets several events share them. That saves about a fifth of the CPU time in the
+write benchmark, and delays an event by up to 0.1 s.
 
 There is no pause while the watch is quiet, while it delivers a lot of data, or while a thread waits for the cache.
 """

@@ -1,7 +1,7 @@
 """Dictionary compression for cached JSON. Strings that recur across objects are replaced by two-byte codes.
 
 This roughly halves the size of the stored JSON. zlib saves as much, but releases the GIL for every object that is
-stored or read. See docs/architecture.md for the measured gain and cost.
+stored or read. In CAPTF's manager, it saves 5 kB for each machine and costs about 5% of the CPU time.
 """
 
 from __future__ import annotations

@@ -100,8 +100,7 @@ def test_plan_is_shown_and_approved_by_its_name_or_its_object(case: Case, alice:
     assert refused.text.endswith("without a terminal: pass --yes to continue\n")
 
     approved = alice.run("plan", "approve", "tfc", "c1", "--yes")
-    assert_documented(f"plan approve tfc c1 -n {TEAM} --yes", approved.text)
-    assert approved.text.startswith(shown.text)
+    assert approved.text == f"{shown.text}\nTerraformPlan {name} is approved by alice.\n"
     assert (approved.code, approvals(case)) == (0, {name: "alice"})
     repeated = alice.run("plan", "approve", name)
     assert (repeated.code, "is already approved" in repeated.text) == (0, True)

@@ -18,7 +18,7 @@ from captf_runtime.objects import ROLE_BINDING, SECRET, SERVICE_ACCOUNT
 from captf_runtime.testing.front.request_log import LoggedRequest
 
 #: The maximum number of requests from an object's creation to its deletion. Lower a limit when a change saves
-#: requests, and raise it only with a reason. docs/benchmarks.md lists the requests.
+#: requests, and raise it only with a reason.
 LIFE_CEILING = {"TerraformCluster": 113, "TerraformMachine": 95, "TerraformMachinePool": 98}
 
 

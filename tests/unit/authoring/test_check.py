@@ -276,8 +276,7 @@ def test_strict_fails_on_warnings_unless_they_are_ignored(tmp_path: Path) -> Non
 
 
 def test_every_rule_is_documented() -> None:
-    page = (REPOSITORY / "docs" / "module-commands.md").read_text()
-    assert [rule for rule in Rule if f"| `{rule}` |" not in page] == []
+    assert [rule for rule in Rule if not rule.description] == []
 
 
 def test_missing_extra_is_reported_with_the_install_command(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
-from hack import api_reference, reference
+from hack import api_reference, command_reference, reference
 
 import captf_controllers
 from captf_controllers.api import annotations as keys
@@ -85,6 +85,14 @@ def test_every_name_is_a_plain_string_with_a_description(
     assert {name for name, value in constants(module).items() if value not in documented} == values
     assert {type(value) for value in constants(module).values()} == {str}
     assert all(entry.description for entry in documented.values())
+
+
+def test_command_page_has_nested_commands_and_lists_shared_options_once() -> None:
+    text = command_reference.page()
+    restore = text.partition("## `captf state restore`")[2].partition("\n## ")[0]
+    assert "captf state restore [OPTIONS] KIND NAME" in restore
+    assert "| `--serial " in restore
+    assert text.count("| `--context ") == 1
 
 
 def test_a_name_cannot_be_defined_twice() -> None:

@@ -61,14 +61,6 @@ def functions_that_take(annotation: str) -> list[ast.FunctionDef]:
     ]
 
 
-def test_only_the_documented_phases_and_steps_take_the_scope() -> None:
-    text = (Path(__file__).parents[3] / "docs/architecture.md").read_text()
-    phases = text.split("| Phase | Module")[1].split("\n\n")[0]
-    steps = text.split("| Phase | Its steps |")[1].split("\n\n")[0]
-    documented = {*re.findall(r"^\| `(\w+)`", phases, re.MULTILINE), *re.findall(r"`(\w+)`", steps)}
-    assert {function.name for function in functions_that_take("Scope")} == documented
-
-
 def test_functions_that_take_evidence_or_results_do_not_assign_to_them() -> None:
     assignments = [
         f"{function.name}: {ast.unparse(node)}"
