@@ -48,8 +48,8 @@ def page() -> str:
     shared = [options[name] for name in _CONNECTION_OPTIONS]
     return "\n".join(
         [
-            "# Commands\n\nThe commands that connect to a management cluster share these options. `captf rescue` takes\n"
-            "the namespace as an argument.\n",
+            "# Commands\n\nThe commands that connect to a management cluster share these options. `captf rescue`\n"
+            "takes the namespace as an argument.\n",
             table(["Option", "Description"], shared),
             *_sections(click.Context(main, info_name="captf"), shared),
             "## Rules of the module check\n",

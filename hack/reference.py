@@ -140,8 +140,8 @@ def annotation_page() -> str:
     parts = ["# Annotations, labels and finalizers\n", "## Annotations\n"]
     parts += [f"### {title}\n\n{keys(entries)}" for title, entries in _sections(ANNOTATIONS)]
     parts.append(
-        "### Other annotations\n\nCAPTF stores its own data in further `captf.io/` annotations. Keep them in backups and\n"
-        "out of Git, and change one only if a condition asks you to.\n"
+        "### Other annotations\n\nCAPTF stores its own data in further `captf.io/` annotations. Keep them in\n"
+        "backups and out of Git, and change one only if a condition asks you to.\n"
     )
     parts.append(f"## Labels\n\n{keys(LABELS.items())}")
     rows = ([kind.kind, code(finalizers.finalizer_of(kind.kind))] for kind in WORKLOAD_KINDS)

@@ -216,7 +216,8 @@ spec:
                           automountServiceAccountToken:
                             description: Whether the module gets the ServiceAccount's token, with which it can read
                               and write every Secret in the namespace. Set it to false unless the module calls the
-                              management cluster's API. Defaults to true, or to false if the manager runs with --allow-module-token=false.
+                              management cluster's API. Defaults to true. If the manager runs with --allow-module-token=false,
+                              the default is false.
                             type: boolean
                           env:
                             description: Environment variables for the Job's main container. HOME, TMPDIR, CHECKPOINT_DISABLE,
