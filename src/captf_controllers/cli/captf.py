@@ -222,8 +222,8 @@ def retry(connection: Connection, target: Target, **flags: Any) -> None:
 def unlock(connection: Connection, target: Target, lock_id: str, yes: bool) -> None:
     """Show who holds the state lock of an object, ask for confirmation, and release the lock.
 
-    The command fails if a running Job of the object or its pod holds the lock. It cannot check any other holder, so
-    make sure that the holder has stopped.
+    The command fails if a running Job of the object or its pod holds the lock. It cannot check any other holder.
+    Make sure that the holder has stopped.
     """
     from captf_controllers.cli.unlock import unlock as unlock_state
 
