@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import inspect
+import math
 import threading
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, suppress
@@ -20,6 +22,8 @@ T = TypeVar("T")
 _REQUEST_THREADS: Final = 16
 _STOP_POLL: Final = 0.1
 """The seconds between the checks of the stop signal while a thread waits for a coroutine."""
+_FINISH_SHARE: Final = 0.75
+"""The share of the grace period in which an async handler may finish. The rest is for its cleanup and the exit."""
 
 
 class Cancellation:
@@ -59,6 +63,7 @@ class EventLoop:
 
     Args:
         host_loop: A loop that the program runs and closes. By default, the first coroutine starts a loop in a thread.
+        grace_period: The time limit of the manager's shutdown, in seconds.
     """
 
     name = "event-loop"
@@ -69,8 +74,10 @@ class EventLoop:
         startup: Sequence[Callable[[], object]] = (),
         shutdown: Sequence[Callable[[], object]] = (),
         host_loop: asyncio.AbstractEventLoop | None = None,
+        grace_period: float = 0.0,
     ) -> None:
         self.ready = threading.Event()
+        self._grace_period = grace_period
         self._metrics, self._startup, self._shutdown = metrics, startup, shutdown
         self._lock = threading.Lock()
         self._thread: ManagedThread | None = None
@@ -100,6 +107,19 @@ class EventLoop:
             if stopping():
                 cancellation.cancel()
         return future.result()
+
+    def late_in_shutdown(self, stopping: Callable[[], bool]) -> Callable[[], bool]:
+        """Return a check for `wait` that gives a task most of the grace period after `stopping` first returns True."""
+        cancel_at = math.inf
+
+        def is_late() -> bool:
+            nonlocal cancel_at
+            now = time.monotonic()
+            if stopping():
+                cancel_at = min(cancel_at, now + _FINISH_SHARE * self._grace_period)
+            return now >= cancel_at
+
+        return is_late
 
     def start(self, awaitable: Awaitable[T], cancellation: Cancellation) -> Future[T]:
         """Run an awaitable as a task, and return immediately.
@@ -144,10 +164,11 @@ class EventLoop:
 
         Then run its `on_shutdown` functions and close the asyncio loop.
         """
+        is_late = self.late_in_shutdown(stop.is_set)
         try:
             try:
                 for function in self._startup:
-                    self.call(function, stopping=stop.is_set)
+                    self.call(function, stopping=is_late)
             except Stopping:
                 if not stop.is_set():
                     raise

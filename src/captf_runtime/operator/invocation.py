@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import copy
 import inspect
-import math
 import threading
-import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any
 
-from captf_runtime.client import BadRequest, Forbidden, Invalid, NotFound
+from captf_runtime.client import BadRequest, Conflict, Forbidden, Invalid, NotFound
 from captf_runtime.controller import (
     Context,
     ReconcileError,
@@ -28,15 +26,12 @@ from captf_runtime.operator.dependencies import Dependencies
 from captf_runtime.operator.exclusion import Exclusion
 from captf_runtime.operator.failures import failure_message, rbac_hint
 from captf_runtime.operator.in_flight import InFlight
-from captf_runtime.operator.object_state import RECONCILE, Failure, ObjectState
+from captf_runtime.operator.object_state import RECONCILE, Failure, ObjectState, UnsavedResult
 from captf_runtime.operator.read_tracker import Query
 from captf_runtime.operator.registration import HandlerFunction, Registration, handler_argument
 from captf_runtime.operator.status import FAILED, READY, ConditionValue, StatusWriter
 from captf_runtime.operator.unsaved import is_temporary
 from captf_runtime.threads import stack_of
-
-_FINISH_SHARE: Final = 0.75
-"""The share of the grace period in which an async handler may finish. The rest is for its cleanup and the exit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +101,6 @@ class Invocation:
         self.timeout: float | None = None
         self._worker_context = context
         self._is_running = False
-        self._cancel_at = math.inf
         self._target, self._state, self._handler = target, target.state, handler
         kind = self.registration.kind
         own_fields = self._state.daemon_fields.setdefault(handler, set()) if is_daemon else set()
@@ -143,7 +137,7 @@ class Invocation:
         try:
             returned = self.begin(function, make_run(self))
             if self.in_flight:
-                returned = self.dependencies.loop.wait(returned, self._must_cancel)
+                returned = self._wait(returned)
         except (Stopping, ReconcileTimeout) as error:
             if self.is_overdue:
                 raise self._timeout_error() from error
@@ -160,13 +154,14 @@ class Invocation:
         """Whether the user's function is still running although its timeout has passed."""
         return self._is_running and self.context.remaining() == 0
 
-    def _must_cancel(self) -> bool:
-        if self.context.stopping:
-            now = time.monotonic()
-            self._cancel_at = min(self._cancel_at, now + _FINISH_SHARE * self.dependencies.grace_period)
-            if now >= self._cancel_at or not self.dependencies.fence.is_open:
-                return True
-        return self.is_overdue
+    def _wait(self, awaitable: Awaitable[object]) -> object:
+        is_late = self.dependencies.loop.late_in_shutdown(lambda: self.context.stopping)
+
+        def must_cancel() -> bool:
+            lost_leadership = self.context.stopping and not self.dependencies.fence.is_open
+            return is_late() or lost_leadership or self.is_overdue
+
+        return self.dependencies.loop.wait(awaitable, must_cancel)
 
     def _timeout_error(self) -> ReconcileTimeout:
         return ReconcileTimeout(f"the handler exceeded its timeout of {self.timeout:g} s")
@@ -194,14 +189,21 @@ class Invocation:
 
     def store(self, write: Callable[[], None]) -> None:
         """Write the result of the finished handler. After a temporary error, the next reconcile repeats the write."""
+        self.status.attempt = None
         try:
             write()
         except Exception as error:
             if not is_temporary(error):
                 raise
             self.context.logger.warning("cannot store the result of the handler: retrying", err=error)
-            self._state.unsaved.append(write)
-            self._target.enqueue(0)
+            if not (isinstance(error, Conflict) or self.context.stopping):
+                note = f"Cannot store the result of the {self._handler} handler. Retrying: {failure_message(error)}"
+                self.event(FAILED.reason, note, warning=True)
+            self._state.unsaved.append(UnsavedResult(write, self.status.preview))
+            if (
+                len(self._state.unsaved) == 1 or self._handler != RECONCILE
+            ):  # Otherwise a retry has just failed.
+                self._target.enqueue(0)
 
     def begin(self, function: HandlerFunction, run: object) -> Any:
         """Call the user's function. Return its result, which the caller must await if it is awaitable."""

@@ -6,10 +6,10 @@ import math
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from captf_runtime.cache import StoredObject
-from captf_runtime.objects import Kind, ObjectKey
+from captf_runtime.objects import Kind, Object, ObjectKey
 from captf_runtime.operator.caches import Caches
 from captf_runtime.resources.encoding import FieldPath
 
@@ -45,6 +45,18 @@ class Failure:
     expires: float = math.inf
 
 
+class UnsavedResult(NamedTuple):
+    """The result of a handler whose write failed with a temporary error.
+
+    Attributes:
+        write: Repeats the write.
+        preview: Returns an object as it would be after the write, or None if that is unknown.
+    """
+
+    write: Callable[[], None]
+    preview: Callable[[Object], Object | None]
+
+
 @dataclass(slots=True)
 class ObjectState:
     """The in-memory data that an operator keeps about one object.
@@ -75,7 +87,7 @@ class ObjectState:
     timers_due: dict[str, float] = field(default_factory=dict)
     returned_conditions: tuple[str, ...] = ()
     record_is_pruned: bool = False
-    unsaved: list[Callable[[], None]] = field(default_factory=list)
+    unsaved: list[UnsavedResult] = field(default_factory=list)
     daemon_fields: dict[str, set[FieldPath]] = field(default_factory=dict)
 
     def reset(self, uid: str) -> None:

@@ -600,7 +600,9 @@ class Operator:
 
     def _loop_of(self, manager: Manager, host_loop: asyncio.AbstractEventLoop | None = None) -> EventLoop:
         if manager not in self._loops:
-            self._loops[manager] = EventLoop(manager.metrics, self._startup, self._shutdown, host_loop)
+            self._loops[manager] = EventLoop(
+                manager.metrics, self._startup, self._shutdown, host_loop, manager.grace_period
+            )
             manager.add(self._loops[manager], group=Group.HTTP)
         return self._loops[manager]
 

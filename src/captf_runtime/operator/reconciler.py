@@ -13,11 +13,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Hashable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from captf_runtime.cache import Deleted, Event, Updated
-from captf_runtime.client import Conflict, NotFound, add_finalizer, remove_finalizer
+from captf_runtime.client import ApiError, Conflict, NotFound, add_finalizer, remove_finalizer
 from captf_runtime.controller import (
     Context,
     Controller,
@@ -46,13 +47,13 @@ from captf_runtime.operator.dependencies import Dependencies
 from captf_runtime.operator.exclusion import Exclusion, keep_backoff
 from captf_runtime.operator.invocation import Invocation, Target
 from captf_runtime.operator.live_reads import read_live
-from captf_runtime.operator.object_state import RECONCILE, ObjectState
+from captf_runtime.operator.object_state import RECONCILE, ObjectState, UnsavedResult
 from captf_runtime.operator.read_tracker import ReadTracker
 from captf_runtime.operator.registration import HandlerFunction, Registration, handler_argument
 from captf_runtime.operator.run import Run
 from captf_runtime.operator.status import DELETING, READY, RECONCILED
 from captf_runtime.operator.timers import TimerReconciler
-from captf_runtime.operator.unsaved import FinalWrites, store_unsaved
+from captf_runtime.operator.unsaved import FinalWrites, store_unsaved, with_unsaved
 from captf_runtime.queue import LOW
 
 _IMMEDIATE_RETRIES: Final = 3
@@ -162,7 +163,7 @@ class KindReconciler:
             target.exclusion.release()
 
     def _reconcile_exclusively(self, ctx: Context, request: Request, target: Target) -> Result | None:
-        store_unsaved(target.state)
+        unsaved = self._store_results(target)
         if not target.wait_for_cache(RECONCILE):
             ctx.logger.info("waiting for the cache to catch up with the previous reconcile")
             target.enqueue(0)
@@ -175,13 +176,14 @@ class KindReconciler:
         self._daemons.stop_outdated(request, obj)
         if uid_of(obj) != target.state.uid:
             target.state.reset(uid_of(obj))
+        obj = with_unsaved(obj, unsaved) or obj
         invocation = Invocation(target, ctx, obj, RECONCILE, partial(self._reads.record, request))
         handled = False
         try:
             if not self._dependencies.selector.matches(labels_of(obj)):
                 result = self._release(request, target)
             elif is_deleting(obj):
-                result = self._reconcile_delete(request, target, invocation)
+                result = self._reconcile_delete(request, target, invocation, unsaved)
             elif not self._is_selected(ctx, obj):
                 result = self._release(request, target)
             else:
@@ -201,6 +203,18 @@ class KindReconciler:
                 self._daemons.start(request, target, obj)
         target.state.conflicts = 0
         return result
+
+    def _store_results(self, target: Target) -> list[UnsavedResult]:
+        """Repeat the failed writes. If one fails again, return the results for the finalize handler, or raise."""
+        try:
+            store_unsaved(target.state)
+        except ApiError as error:
+            unsaved = target.state.unsaved.copy()
+            with suppress(NotFound):
+                if error.code >= 500 and is_deleting(obj := target.read()) and with_unsaved(obj, unsaved):
+                    return unsaved
+            raise
+        return []
 
     def _is_selected(self, ctx: Context, obj: Object) -> bool:
         when = self._registration.when
@@ -228,7 +242,9 @@ class KindReconciler:
         invocation.store(partial(invocation.status.replace, status, invocation.conditions, RECONCILED))
         return invocation.result
 
-    def _reconcile_delete(self, request: Request, target: Target, invocation: Invocation) -> Result | None:
+    def _reconcile_delete(
+        self, request: Request, target: Target, invocation: Invocation, unsaved: list[UnsavedResult]
+    ) -> Result | None:
         # The filters of the handler do not apply here: an object that stopped matching still needs its cleanup.
         finalizer, state = self._registration.finalizer, target.state
         if not (finalizer and has_finalizer(invocation.obj, finalizer.name)):
@@ -240,12 +256,13 @@ class KindReconciler:
             waiting = DELETING._replace(message=f"Waiting for {', '.join(running)} to stop.")
             invocation.status.merge(None, {READY: waiting})
             return None
-        if state.unsaved or invocation.status.is_behind():
+        if state.unsaved != unsaved or invocation.status.is_behind():
             target.enqueue(0)  # A daemon has just ended, and the cleanup needs its result.
             return None
         status = self._call(target, invocation, finalizer.function, finalizer.timeout)
         if invocation.result is None:
             state.finalized = True
+            state.unsaved.clear()
             invocation.store(partial(self._remove_finalizer, target, invocation, finalizer.name))
         else:
             invocation.store(partial(invocation.status.replace, status, invocation.conditions, DELETING))

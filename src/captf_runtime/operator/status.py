@@ -27,6 +27,7 @@ from captf_runtime.resources.encoding import (
     FieldPath,
     all_fields,
     changed_paths,
+    merge_typed,
     unstructured,
     value_at,
     with_paths,
@@ -74,6 +75,7 @@ class StatusWriter:
 
     Attributes:
         obj: The newest version of the object that the run knows.
+        attempt: The status before and after the last write, even if that write failed.
     """
 
     def __init__(
@@ -89,6 +91,7 @@ class StatusWriter:
         self.obj, self._own_fields = obj, own_fields
         self._client, self._clock, self._kind, self._state = client, clock, kind, state
         self._operator = operator
+        self.attempt: tuple[Object, Object] | None = None
         self._resource = kind if isinstance(kind, Resource) and kind.status else None
         self._seen = obj  # The object as the handler knows it. A new status is a change relative to this.
 
@@ -172,6 +175,12 @@ class StatusWriter:
 
             retry_on_conflict(attempt)
 
+    def preview(self, obj: Object) -> Object | None:
+        """Return a version of the object with the changes of `attempt`, or None if there was no attempt for it."""
+        if self.attempt is None or uid_of(obj) != uid_of(self.obj):
+            return None
+        return obj | {"status": merge_typed(obj.get("status") or {}, *self.attempt)}
+
     def refresh(self) -> None:
         """Read the object from the API server. Raises NotFound if it was deleted or replaced by a new one."""
         with self._state.lock:
@@ -253,6 +262,7 @@ class StatusWriter:
             record = _record(self.obj) | {self._operator: returned_types or None}
             fields = fields | {RETURNED_CONDITIONS: record if any(record.values()) else None}
         after = self.obj | {"status": fields | ({"conditions": [*entries.values()]} if entries else {})}
+        self.attempt = (self.obj.get("status") or {}, after["status"])
         stored = patch_object(self._client, self._kind, self.obj, after, optimistic_lock=True)
         if stored is not self.obj:
             self.obj, self._state.written = stored, resource_version_of(stored)

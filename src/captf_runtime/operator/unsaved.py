@@ -2,20 +2,22 @@
 
 A handler may have ordered something whose ID is only in its result. After a temporary error, the operator therefore
 repeats the write instead of the handler, and starts no handler for the object until the write has succeeded.
+The exception is the finalize handler: it gets the result from memory, so that a deletion does not depend on the write.
 """
 
 from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
 from captf_runtime.client import ApiError, Conflict, NotFound, TooManyRequests, TransportError, Unauthorized
 from captf_runtime.controller import NotLeader, Request, Stopping
 from captf_runtime.log import get_logger
-from captf_runtime.operator.object_state import ObjectState
+from captf_runtime.objects import Object
+from captf_runtime.operator.object_state import ObjectState, UnsavedResult
 
 #: The API server passes on these errors of etcd with status 500, although a retry cannot succeed.
 _TOO_LARGE: Final = ("request is too large", "larger than max")
@@ -42,12 +44,21 @@ def store_unsaved(state: ObjectState) -> None:
     while state.unsaved:
         try:
             with suppress(NotFound):
-                state.unsaved[0]()
+                state.unsaved[0].write()
         except Exception as error:
             if not is_temporary(error):
                 del state.unsaved[0]
             raise
         del state.unsaved[0]
+
+
+def with_unsaved(obj: Object, results: Iterable[UnsavedResult]) -> Object | None:
+    """Return the object as it would be with the results stored, or None if that is unknown."""
+    for result in results:
+        if (changed := result.preview(obj)) is None:
+            return None
+        obj = changed
+    return obj
 
 
 class FinalWrites:

@@ -27,7 +27,8 @@ TYPE: Final = (
 RETURNED_CONDITIONS: Final = "returnedConditions"
 """The status field in which each `Operator` lists the condition types that its reconcile handler has returned.
 
-`managedFields` cannot supply them, because one write contains both these conditions and those of `Run.set_condition`.
+`managedFields` cannot supply them: a declared list of conditions is atomic by default, so its last writer owns every
+entry. An annotation would need the `patch` permission on the object, which an operator without a finalizer lacks.
 """
 _ELLIPSIS: Final = "…"
 

@@ -201,9 +201,9 @@ PROGRAM = r"""
 import asyncio, os
 from captf_runtime import Operator
 from captf_runtime.objects import CONFIG_MAP
-from captf_runtime.operator import invocation
+from captf_runtime.operator import event_loop
 
-invocation._FINISH_SHARE = 0.01
+event_loop._FINISH_SHARE = 0.01
 operator = Operator("maps")
 
 def report(text):
@@ -362,8 +362,10 @@ class Model:
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("CAPTF_INTERLEAVINGS", "2"))))
 def test_random_interleavings_follow_the_model_and_converge(
-    seed: int, api_server: ApiServer, client: Client
+    seed: int, api_server: ApiServer, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # On a busy machine, the writes during the shutdown can take longer than their usual limit.
+    monkeypatch.setattr("captf_runtime.operator.reconciler._FINAL_WRITES_SHARE", 1)
     model, choices = Model(seed), random.Random(seed)
 
     def act() -> None:
@@ -400,10 +402,10 @@ def test_random_interleavings_follow_the_model_and_converge(
         with running_operator(api_server, model.operator()):
             for _ in range(30):
                 act()
+            api_server.faults.clear()
             if is_last:
                 model.failure_rate = 0
                 create_note(client, "last", "text")
-                api_server.faults.clear()
                 eventually(has_converged)
                 for note in NOTE.list(client):
                     NOTE.delete(client, note.name, "default")

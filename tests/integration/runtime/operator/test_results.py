@@ -9,10 +9,10 @@ from tests.support.notes import NOTE, Note, NoteSpec, NoteStatus, StartOperator,
 from tests.support.runnables import Running
 
 from captf_runtime import Client, Operator, Run
-from captf_runtime.objects import finalizers_of, resource_version_of
+from captf_runtime.objects import EVENTS_V1, finalizers_of, resource_version_of
 from captf_runtime.resources import Condition, Resource, Typed, Wire
 from captf_runtime.testing.apiserver import ApiServer
-from captf_runtime.testing.faults import Match, conflict, internal_error, reset
+from captf_runtime.testing.faults import Match, conflict, error, internal_error, reset
 from captf_runtime.testing.running_operator import running_operator
 from captf_runtime.testing.waiting import eventually
 
@@ -100,10 +100,63 @@ def test_failed_write_is_repeated_instead_of_the_handler(
         (operator.timer(NOTE, interval=0.01) if handler == "timer" else operator.daemon(NOTE))(order)
     start_operator(operator)
     create_note(client, "a")
-    eventually(lambda: calls)
+    eventually(lambda: NOTE.get(client, "a", "default").status.server)
     NOTE.delete(client, "a", "default")
     eventually(lambda: not NOTE.list(client))
     assert calls == ["order", "remove one"]
+
+
+def test_finalize_handler_gets_the_results_that_cannot_be_stored(
+    api_server: ApiServer, client: Client, start_operator: StartOperator
+) -> None:
+    operator, calls = Operator("notes"), []
+
+    @operator.reconcile(NOTE)
+    def order(note: Note, run: Run) -> NoteStatus:
+        calls.append("order")
+        run.set_condition("Ordered", True, "Set")
+        return NoteStatus(server="one")
+
+    @operator.finalize(NOTE, "example.com/notes")
+    def remove(note: Note, run: Run) -> NoteStatus:
+        calls.append((note.status.server, note.conditions.is_true("Ordered"), note.status.text))
+        if not note.status.text:
+            run.requeue_after(0)
+        return NoteStatus("stopped", server=note.status.server)
+
+    start_operator(operator)
+    api_server.faults.add(Match(resource="notes", subresource="status"), internal_error())
+    create_note(client, "a")
+    eventually(lambda: "Cannot store the result" in str([*client.list(EVENTS_V1, "default")]))
+    NOTE.delete(client, "a", "default")
+    eventually(lambda: not NOTE.list(client))
+    assert calls == ["order", ("one", True, ""), ("one", True, "stopped")]
+
+
+def test_result_that_is_too_large_is_not_written_again(
+    api_server: ApiServer, client: Client, start_operator: StartOperator
+) -> None:
+    operator, texts = Operator("notes"), iter(["large"])
+    operator.reconcile(NOTE)(lambda note, run: NoteStatus(next(texts, note.status.text or "small")))
+    start_operator(operator)
+    too_large = error(500, message="etcdserver: request is too large")
+    api_server.faults.add(Match(resource="notes", subresource="status"), too_large, times=1)
+    create_note(client, "a")
+    assert eventually(lambda: NOTE.get(client, "a", "default").status.text) == "small"
+
+
+def test_async_startup_finishes_during_a_shutdown(client: Client) -> None:
+    operator, stop, calls = Operator("notes"), threading.Event(), []
+    operator.on_shutdown(lambda: calls.append("shutdown"))
+
+    @operator.on_startup
+    async def connect() -> None:
+        stop.set()
+        await asyncio.sleep(0.5)  # The manager checks several times whether to cancel the handler.
+        calls.append("startup")
+
+    assert operator.manager(client, grace_period=120).run(stop) == 0
+    assert calls == ["startup", "shutdown"]
 
 
 def test_async_handler_finishes_during_a_shutdown_and_its_failed_write_is_repeated(

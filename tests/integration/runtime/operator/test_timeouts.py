@@ -48,6 +48,35 @@ def test_overdue_function_blocks_only_its_object_and_its_late_result_is_stored(
     eventually(lambda: not worker.is_alive())
 
 
+def test_finalize_handler_waits_for_an_overdue_function(
+    client: Client, start_operator: StartOperator
+) -> None:
+    operator, clock, may_end, calls = Operator("notes"), VirtualClock(), threading.Event(), []
+    operator.finalize(NOTE, "example.com/notes")(
+        lambda note, run: calls.append(f"remove {note.status.server}")
+    )
+
+    @operator.reconcile(NOTE, concurrency=1, timeout=30)
+    def order(note: Note, run: Run) -> NoteStatus:
+        if note.name == "hung":
+            calls.append("order")
+            assert may_end.wait(120)
+        return NoteStatus(server="one")
+
+    start_operator(operator, clock=clock)
+    try:
+        create_note(client, "hung")
+        eventually(lambda: calls)
+        clock.advance(30)
+        NOTE.delete(client, "hung", "default")
+        create_note(client, "marker")  # The new worker reaches this after the deletion.
+        wait_for_ready(client, "marker")
+    finally:
+        may_end.set()
+    eventually(lambda: len(NOTE.list(client)) == 1)
+    assert calls == ["order", "remove one"]
+
+
 @pytest.mark.parametrize("is_async", [True, False])
 def test_waiting_handler_ends_at_its_timeout_and_is_retried(
     is_async: bool, client: Client, start_operator: StartOperator

@@ -478,7 +478,7 @@ PROGRAM = """
                 # This child is still alive when the manager stops.
                 fork.Process(target=threading.Event().wait, args=(120,), daemon=True).start()
                 for _ in range(5):
-                    child = fork.Process(target=threading.Event().wait, args=(10,))
+                    child = fork.Process(target=threading.Event().wait, args=(120,))
                     child.start()
                     child.terminate()
                     child.join()
