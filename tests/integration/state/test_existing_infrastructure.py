@@ -155,6 +155,7 @@ def test_a_pushed_state_is_guarded_until_its_apply(case: Case, push: Callable[[]
     case.settle()
     assert "    module.role.aws_vpc.main\n" in (told := push())
     assert "hunter2" not in told
+    assert "push with --to-module module.this instead" in told
     case.patch({"metadata": {"annotations": {PAUSED: None}}})
     restored(case)
     block(case)
