@@ -12,7 +12,7 @@ _annotation = ANNOTATIONS.section("Set by users on clusters, machines and pools"
 RESTORE_STATE: Final = _annotation("captf.io/restore-state", "Restores the state backup with this serial.")
 STATE_EDIT: Final = _annotation(
     "captf.io/state-edit",
-    "Set by `captf state rm`, `taint` and `push`: the requested restore is an edit of the current state.",
+    "Set by `captf state rm`, `taint` and `push`: the next Job stores this edit of the current state.",
 )
 PUSHED_STATE: Final = _annotation(
     "captf.io/pushed-state",

@@ -80,7 +80,7 @@ def transitions_from_jobs(
             note = (
                 f"Job {job.name} applied nothing, because its plan differs from the approved plan {plan.name}"
             )
-            transitions.append(PhaseTransition(plan, "Failed", "PlanChanged", warning=True, note=note))
+            transitions.append(PhaseTransition(plan, "Failed", reasons.PLAN_CHANGED, warning=True, note=note))
     return transitions
 
 

@@ -510,7 +510,7 @@ def remove(connection: Connection, selected: tuple[Target, Sequence[str]], **fla
 
     An ADDRESS is an instance from captf state list, or a whole resource or module, as in terraform state rm.
 
-    The command shows what it removes, asks for confirmation, and backs up the state. A restore Job stores the result,
+    The command shows what it removes, asks for confirmation, and backs up the state. The next Job stores the result,
     and the event ResourcesForgotten names the resources. Nothing changes if an address matches nothing, a Job is
     running, or the state changes in the meantime.
     """

@@ -13,7 +13,7 @@ from typing import Literal
 import click
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
+from captf_controllers.api import labels, names, reasons
 from captf_controllers.api.causes import AWAITING_RESCUE
 from captf_controllers.cli.connection import Connection, one_line
 from captf_controllers.cli.inspection import Inspection
@@ -103,7 +103,7 @@ def _when(inspection: Inspection, verb: Verb) -> str:
         case _, Wait() as wait if wait.reason == AWAITING_RESCUE:
             options = explain(inspection, wait.conditions[0], **wait.context).options
             return f"not in this terminating namespace, which would delete the state; run {options[0].commands[0]}"
-        case _, Wait("DependentsExist"):
+        case _, Wait(reasons.DEPENDENTS_EXIST):
             return "not before the machines and pools of the cluster are deleted"
         case "abandon", Wait() | Start():
             return (

@@ -1,7 +1,7 @@
 """``captf state pull``, ``rm``, ``taint`` and ``push``.
 
-No command writes the state. It stores the new state as a backup and requests its restore, so that the change takes the
-object's leases and the state lock like any other Job.
+No command writes the state. It stores the new state as a backup, which a Job writes under the object's leases and the
+state lock. See `state.restore.StateEdit`.
 """
 
 from __future__ import annotations
@@ -193,7 +193,8 @@ def _edit(
         # A state without an inputs hash is applied again.
         _back_up(inspection, payload, replace(state, inputs_hash="") if then_apply else state)
     edit = StateEdit(serial, stored.digest, join_limited(sorted(untracked), _UNTRACKED_BYTES))
-    request_restore(inspection, serial, flags, {keys.STATE_EDIT: msgspec.json.encode(edit).decode()})
+    request = {keys.RESTORE_STATE: None, keys.STATE_EDIT: msgspec.json.encode(edit).decode()}
+    request_restore(inspection, serial, flags, request)
 
 
 @contextmanager
@@ -276,7 +277,8 @@ def _check_editable(inspection: Inspection) -> None:
     elif (
         inspection.push_pending or find_restore(inspection.client, inspection, inspection.facts.policy).start
     ):
-        problem = f"an earlier change is pending; wait for it, or remove the annotation {keys.RESTORE_STATE}"
+        request = keys.STATE_EDIT if inspection.state_edit else keys.RESTORE_STATE
+        problem = f"an earlier change is pending; wait for it, or remove the annotation {request}"
     else:
         return
     raise click.ClickException(f"the state was not changed: {one_line(problem)}. {inspection.owner.details}")

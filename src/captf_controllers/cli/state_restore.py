@@ -47,13 +47,13 @@ def request_restore(inspection: Inspection, serial: int, flags: ConfirmOptions, 
     if inspection.status.last_restored_serial == serial:
         # The controller restores a serial only once per request, so the old request must be removed first.
         click.echo("An earlier request already restored this serial or failed. Removing that request first.")
-        patch_inspected(inspection, {keys.RESTORE_STATE: None})
+        patch_inspected(inspection, {keys.RESTORE_STATE: None, keys.STATE_EDIT: None})
         if (
             poll_until(inspection, flags.timeout, lambda now: None if now.status.last_restored_serial else "")
             is None
         ):
             raise click.ClickException("the object was deleted while waiting")
-    earlier = frozenset(view.name for view in inspection.jobs.views if view.op == "restore")
+    earlier = frozenset(view.name for view in inspection.jobs.views)
     before = inspection.conditions.get(types.RESTORE_JOB_SUCCEEDED)
     patch_inspected(inspection, {keys.RESTORE_STATE: str(serial), keys.STATE_EDIT: None, **annotations})
     if inspection.paused:
@@ -61,7 +61,12 @@ def request_restore(inspection: Inspection, serial: int, flags: ConfirmOptions, 
             "The state is stored. When you unpause the object, it is restored before any other Job runs."
         )
         return
-    click.echo(f"{keys.RESTORE_STATE}={serial} is set.")
+    is_edit = keys.STATE_EDIT in annotations
+    click.echo("The next Job stores the edit." if is_edit else f"{keys.RESTORE_STATE}={serial} is set.")
+    draining = inspection.conditions.reason(types.APPLY_JOB_SUCCEEDED) == reasons.WAITING_FOR_DRAIN
+    if is_edit and inspection.deleting and (draining or inspection.dependents):
+        click.echo(f"That Job is the destroy, which cannot start yet. {inspection.owner.details}")
+        return
     if not flags.wait:
         return
     result = poll_until(inspection, flags.timeout, lambda now: _outcome(now, serial, earlier, before))
@@ -70,7 +75,7 @@ def request_restore(inspection: Inspection, serial: int, flags: ConfirmOptions, 
     elif result:
         raise click.ClickException(result)
     else:
-        click.echo(f"Serial {serial} is restored.")
+        click.echo("The state is changed." if is_edit else f"Serial {serial} is restored.")
         if inspection.deleting:
             click.echo("The destroy starts next. Run captf why to see its progress.")
 
@@ -153,17 +158,20 @@ def print_addresses(what: str, addresses: set[str], limit: int = SHOWN) -> None:
 def _outcome(now: Inspection, serial: int, earlier: frozenset[str], before: Condition | None) -> str | None:
     """Return "" if the requested state restore succeeded, its error message if it failed, or None while it is pending.
 
-    The Job of this request is the restore Job that is not in ``earlier``. If it has been pruned, the condition still
+    The Job of this request has the serial and is not in ``earlier``. If it has been pruned, the condition still
     names it. ``before`` is the condition of an earlier request and is ignored.
     """
     condition = now.conditions.get(types.RESTORE_JOB_SUCCEEDED)
     for view in now.jobs.views:
-        if view.op != "restore" or view.name in earlier or not view.is_finished:
+        if view.name in earlier or view.annotations.get(storage_keys.RESTORE_SERIAL) != str(serial):
             continue
-        if view.annotations.get(storage_keys.RESTORE_SERIAL) != str(serial):
-            continue
-        if view.phase is JobPhase.SUCCEEDED:
+        is_destroy = view.op == "destroy"
+        if view.phase is JobPhase.SUCCEEDED or (is_destroy and now.state and now.state.serial >= serial):
             return ""
+        if not view.is_finished:
+            continue
+        if is_destroy:
+            return f"Job {view.name} failed before it stored the edit. The next attempt stores it. {now.owner.details}"
         # The next reconcile reports the error in the condition.
         reported = (
             condition is not None

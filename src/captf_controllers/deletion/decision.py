@@ -8,9 +8,8 @@ The order of the checks is part of the product's contract:
 4. Retain takes precedence over abandon. In a terminating namespace it waits for `captf rescue`.
 5. Abandon takes precedence over a restore and a destroy, but only where a destroy cannot do the work.
 6. The deletion is held if the state is unreadable, or if it is a side effect of a move, a restore or an uninstall.
-7. A user's edit of the state is stored.
-8. A machine waits until Cluster API has drained its Node.
-9. A destroy starts.
+7. A machine waits until Cluster API has drained its Node.
+8. A destroy starts.
 
 :func:`decide` covers everything up to the start of a Job, and :func:`decide_blocked` a start that is blocked.
 """
@@ -108,8 +107,6 @@ def decide(facts: Facts) -> Step:
         return Cleanup("no-state")
     if facts.side_effect is not None:
         return waits.for_side_effect(facts, facts.side_effect)
-    if facts.restore.start is not None and facts.restore.start.edit:
-        return Start("restore", context=waits.deletion_context(facts, abandonable=bool(cause)))
     if facts.drain:
         draining = Blocker(reasons.WAITING_FOR_DRAIN, facts.drain)
         return waits.for_blocker(facts, "destroy", draining, abandonable=bool(cause))

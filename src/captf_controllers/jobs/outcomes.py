@@ -125,8 +125,15 @@ class FinishedJob:
 
     @property
     def edit(self) -> StateEdit | None:
-        """The user's edit of the state, if this is a restore Job that stores one."""
+        """The user's edit of the state, if the Job was started to store one."""
         return parse_edit(self.job.annotations.get(keys.STATE_EDIT))
+
+    @property
+    def stored_backup(self) -> bool:
+        """Whether a Job with a backup is known to have written it to the state. A destroy can fail afterwards."""
+        return self.succeeded or (
+            self.op == "destroy" and self.result is not None and self.result.reached("state-list")
+        )
 
     @property
     def plan_hash(self) -> str:

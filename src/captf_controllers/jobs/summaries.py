@@ -111,6 +111,9 @@ def restore_observation(job: FinishedJob) -> Observation:
     if job.succeeded:
         return _job_observation(job, TRUE, reasons.STATE_RESTORED, f"restored serial {serial}")
     detail = _DEADLINE_EXCEEDED if job.deadline else _failure_detail(job)
+    if job.edit:
+        detail += f"; run the captf state command again, or remove the annotation {keys.STATE_EDIT}"
+        return _job_observation(job, FALSE, reasons.RESTORE_FAILED, detail)
     detail = (
         f"{detail}; the restore of serial {serial} is not retried automatically. To restore a different backup, set "
         f"{keys.RESTORE_STATE} to another serial from status.stateBackups. To retry this one, remove the annotation, "

@@ -51,7 +51,7 @@ class JobFingerprints(msgspec.Struct, frozen=True, omit_defaults=True):
     pod: str = ""  # The Job policy, the identity, the image pull policy and the runner image.
     module: str = ""  # The image and the variables in the object's own spec.
     inputs: str = ""  # The inputs that were read from other objects.
-    key: str = ""  # The version of the credentials.
+    key: str = ""  # The versions of the credentials, and of the other Secrets and ConfigMaps of the pod.
     corrected: bool = (
         False  # The Job is a destroy that uses values from the spec instead of the applied ones.
     )

@@ -37,7 +37,7 @@ def status_copied(
     """Update the copies from the status, and remove those that are no longer needed.
 
     Args:
-        restore_request: the value of `captf.io/restore-state`, or "".
+        restore_request: the serial that a restore request or an edit names, or "".
     """
     serial = status.last_restored_serial
     pending = serial is not None and serial == requested_serial(restore_request)

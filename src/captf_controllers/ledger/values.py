@@ -198,7 +198,7 @@ def _to_restore(ledger: Ledger, spec: SpecValues, situation: Situation, access: 
     values = _in_image(ledger, situation, access, BACKEND_ONLY, known.image if known else "", spec_image)
     # Only the image of a partly applied upgrade is known to have every provider of the current state.
     upgrade = _upgrade_image(ledger, situation)
-    if upgrade and upgrade not in ledger.unpullable_images:
+    if upgrade not in ("", values.image_reference, *ledger.unpullable_images):
         return replace(
             values, image=upgrade, image_reference=upgrade, fallbacks=(values.image, *values.fallbacks)
         )
@@ -258,7 +258,7 @@ def _with_corrections(ledger: Ledger, spec: SpecValues, situation: Situation, va
     if corrections.IMAGE in given and is_image_reference(spec.image):
         image = spec.image
     values = replace(values, files=files)
-    if image != applied_image:
+    if upgrade or image != applied_image:
         values = replace(
             values, image=image, image_reference=image, fallbacks=(), unpinned=False, upgrade_image=upgrade
         )
@@ -279,10 +279,15 @@ def needs_upgrade_image(ledger: Ledger, situation: Situation) -> bool:
 
 
 def _upgrade_image(ledger: Ledger, situation: Situation) -> str:
+    """Return the image of an unfinished apply if it may differ from the pinned one. Its tag may have been reused."""
     found = find_applied_values(ledger, situation.state_hash)
     if not (ledger.mutable and ledger.applied and found):
         return ""
-    return "" if found.inputs.image == ledger.applied.image else found.inputs.image
+    image = found.inputs.image
+    if image != ledger.applied.image:
+        return image
+    may_have_moved = found.inputs.job != ledger.applied.job and ledger.pinned_digest and "@" not in image
+    return image if may_have_moved and image not in ledger.unpullable_images else ""
 
 
 def _in_image(

@@ -279,9 +279,21 @@ class Evidence:
 
     @property
     def state_edit(self) -> StateEdit | None:
-        """The edit of the state that the restore annotation requests, if it requests one."""
-        edit = parse_edit(self.annotation(keys.STATE_EDIT))
-        return edit if edit and str(edit.serial) == self.annotation(keys.RESTORE_STATE) else None
+        """The edit of the state that a user requests. A request to restore a backup takes precedence."""
+        return None if self.annotation(keys.RESTORE_STATE) else parse_edit(self.annotation(keys.STATE_EDIT))
+
+    @property
+    def requested_backup(self) -> str:
+        """The serial of the backup that a restore request or an edit names, as the user wrote it, or ""."""
+        edit = self.state_edit
+        return str(edit.serial) if edit else self.annotation(keys.RESTORE_STATE) or ""
+
+    def edit_ends_backoff(self, op: str) -> bool:
+        """Return whether the operation has not been attempted since a user edited the state."""
+        pending = self.restore.start
+        if op == "destroy" and pending and pending.edit:
+            return pending.serial != self.status.last_restored_serial
+        return self.jobs.edited_after_failure(op)
 
     @property
     def provisioned(self) -> bool:
@@ -349,7 +361,7 @@ def gather_facts(evidence: Evidence, policy: DeletionPolicy, failed_limit: int) 
         resources_missing=newest is not None and newest.op == "destroy" and newest.unverified,
         drain=_unfinished_drain(evidence),
         destroy_backoff=0.0
-        if evidence.jobs.edited_after_failure("destroy")
+        if evidence.edit_ends_backoff("destroy")
         else backoff_remaining(failures, failed_limit, evidence.now),
         next_attempt=format_time(due) if due else "",
     )

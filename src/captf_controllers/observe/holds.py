@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
-from typing import Final, Literal
+from typing import Final
 
+from captf_controllers.api import reasons
 from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH, StateVersion
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.unfinished import Progress, Unfinished
@@ -23,24 +24,20 @@ from captf_controllers.status.conditions import legible
 _MAX_ADDRESSES: Final = 10
 _MAX_ITEM_BYTES: Final = 512
 
-HoldReason = Literal[
-    "StateLost", "StateCorrupt", "StateEncrypted", "StateInconsistent", "ApplyOutcomeUnknown"
-]
-
 
 @dataclass(frozen=True, slots=True)
 class Hold:
     """Why no apply or destroy may run.
 
     Attributes:
-        reason: the reason of `StateReadable`.
+        reason: the reason of `StateReadable`, one of `reasons.STATE_HOLDS`.
         cause: what was found. It names Secrets, chunks, limits and Jobs, and never quotes content.
         job: the apply Job whose outcome is unknown. Set only with `ApplyOutcomeUnknown`.
         annotation: the annotation that is the only evidence for the hold, if any. A user may remove it.
         too_large: the state is undamaged but exceeds the reader's limit, so a backup must not replace it.
     """
 
-    reason: HoldReason
+    reason: str
     cause: str
     job: str = ""
     annotation: str = ""
@@ -119,12 +116,12 @@ def present_state(
 
 def _state_lost(cause: str, *, annotation_only: bool) -> Hold:
     if not annotation_only:
-        return Hold("StateLost", cause)
+        return Hold(reasons.STATE_LOST, cause)
     cause += (
         f". The only evidence of that apply is the annotation {START_FRESH}, which you can remove if none of "
         "the infrastructure exists"
     )
-    return Hold("StateLost", cause, annotation=START_FRESH)
+    return Hold(reasons.STATE_LOST, cause, annotation=START_FRESH)
 
 
 def _outdated(version: StateVersion, observed: StateVersion, base_secret: str) -> Hold | None:
@@ -142,7 +139,7 @@ def _outdated(version: StateVersion, observed: StateVersion, base_secret: str) -
         f"the state Secret {base_secret} {found}, so it may not list all resources. If it does list them, remove "
         f"the annotation {ACCEPT_STATE}"
     )
-    return Hold("StateLost", cause, annotation=ACCEPT_STATE)
+    return Hold(reasons.STATE_LOST, cause, annotation=ACCEPT_STATE)
 
 
 def _restored_during_apply(job: str) -> Hold:
@@ -150,7 +147,7 @@ def _restored_during_apply(job: str) -> Hold:
         f"the object was restored from a backup that was taken while apply Job {job} was running. That Job may have "
         "created resources that are not in the restored state"
     )
-    return Hold("ApplyOutcomeUnknown", cause, job=job)
+    return Hold(reasons.APPLY_OUTCOME_UNKNOWN, cause, job=job)
 
 
 def may_list_resources(state: State | None, lock: Lock | None) -> bool:
@@ -187,7 +184,7 @@ def _unknown_outcome(unfinished: Unfinished, *, has_state: bool) -> Hold | None:
     if not job:
         return None
     return Hold(
-        "ApplyOutcomeUnknown",
+        reasons.APPLY_OUTCOME_UNKNOWN,
         f"the outcome of apply Job {job} is unknown, and it may have created resources that are not in the state",
         job=job,
     )
@@ -205,7 +202,7 @@ def _untracked(progress: Progress, listed: Collection[str]) -> Hold | None:
         if not progress.uncertain:
             return None
         cause = f"{what_happened}. Its changes may be missing from the state"
-        return Hold("ApplyOutcomeUnknown", cause, job=progress.job)
+        return Hold(reasons.APPLY_OUTCOME_UNKNOWN, cause, job=progress.job)
     oldest_first = sorted(found.items(), key=lambda item: (item[1], item[0]))
     shown = [
         legible(f"{address} ({_type_of(address)}, since {since})", _MAX_ITEM_BYTES)
@@ -214,7 +211,7 @@ def _untracked(progress: Progress, listed: Collection[str]) -> Hold | None:
     rest = len(found) - len(shown) + progress.more
     text = ", ".join([*shown, f"{rest} more"] if rest else shown)
     return Hold(
-        "ApplyOutcomeUnknown",
+        reasons.APPLY_OUTCOME_UNKNOWN,
         f"{what_happened}, and the resources that it was creating are not in the state: {text}",
         job=progress.job,
     )

@@ -38,7 +38,7 @@ def adoption_procedure(subject: Subject, cause: str = "") -> str:
 
 def deleting(message: str, cause: str = "", detail: str = "") -> Observation:
     """Return a `Deleting=True` condition with the given message."""
-    return Observation("Deleting", "True", "Deleting", message, cause=cause, detail=detail)
+    return Observation("Deleting", "True", reasons.DELETING, message, cause=cause, detail=detail)
 
 
 def waiting_for_job(operation: str, job: str) -> Observation:

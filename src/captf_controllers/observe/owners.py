@@ -111,7 +111,7 @@ def find_owners(reader: Reader, kind: Kind, obj: Object) -> Owners:
             )
             return found(gate=Gate("False", reason, message))
         message = f"Waiting for Cluster API to set an owner reference to a {expected.kind}"
-        return found(gate=Gate("Unknown", "WaitingForOwner", message))
+        return found(gate=Gate("Unknown", reasons.WAITING_FOR_OWNER, message))
     owner = _get(reader, expected, reference.name, namespace_of(obj))
     name = label or (reference.name if is_cluster else "")
     if owner is None or uid_of(owner) != reference.uid:
@@ -124,15 +124,15 @@ def find_owners(reader: Reader, kind: Kind, obj: Object) -> Owners:
                 f"The owner reference names an earlier UID of {expected.kind} {reference.name}, as after a restore "
                 f"from a backup. Remove it, and Cluster API sets it again: {command}"
             )
-        gate = Gate("False", "OwnerNotFound", message)
+        gate = Gate("False", reasons.OWNER_NOT_FOUND, message)
         return found(owner_gone=True, owner_replaced=replaced, gate=gate, cluster_name=name)
     if mismatch := _mismatch(kind, obj, owner, expected):
-        return found(gate=Gate("False", "OwnerMismatch", mismatch))
+        return found(gate=Gate("False", reasons.OWNER_MISMATCH, mismatch))
     if is_cluster:
         return found(owner=owner, cluster=owner, cluster_name=name)
     if cluster is None:
         detail = f"Cluster {label} was not found" if label else f"The object has no {CLUSTER_NAME} label"
-        return found(owner=owner, gate=Gate("Unknown", "WaitingForOwner", detail))
+        return found(owner=owner, gate=Gate("Unknown", reasons.WAITING_FOR_OWNER, detail))
     return found(owner=owner, cluster=cluster, gate=_not_terraform(cluster))
 
 
@@ -175,7 +175,7 @@ def _not_terraform(cluster: Object) -> Gate | None:
     if not reference or (reference_group(reference), kind) == (GROUP, TERRAFORM_CLUSTER.kind):
         return None
     message = f"The infrastructureRef of Cluster {name_of(cluster)} is a {kind}, not a TerraformCluster"
-    return Gate("False", "ClusterNotTerraform", message)
+    return Gate("False", reasons.CLUSTER_NOT_TERRAFORM, message)
 
 
 def _mismatch(kind: Kind, obj: Object, owner: Object, expected: Kind) -> str:

@@ -283,7 +283,7 @@ RESTORE = (
     ),
     Option("restore the state only from your own copy, because $no_backup"),
 )
-CANCEL_RESTORE = _safe("cancel the restore request", _annotate(f"{keys.RESTORE_STATE}-"))
+CANCEL_RESTORE = _safe("cancel the restore request", _annotate("$request-"))
 DELETE_HELD = Option(
     "delete the object; the deletion is then held until you run captf retain or captf abandon",
     when="no_backup",

@@ -213,7 +213,7 @@ def for_hold(facts: Facts, hold: Hold) -> Wait:
     cause, conditions = [held.cause], held.conditions
     if ignored:
         cause.append(f"{ignored} It is not this object's UID {facts.subject.uid}.")
-    if facts.restore.consumed:
+    if facts.restore.consumed and not hold.too_large:
         cause.append(
             f"{keys.RESTORE_STATE} names a backup whose restore already ran. To retry it, remove the annotation and "
             "set it again."

@@ -93,8 +93,9 @@ def _delete_run_secrets(
 
 
 def _events_of(job: FinishedJob) -> Iterator[EventSpec]:
-    forgotten = job.edit.untracked if job.edit and job.succeeded else job.result and job.result.forgotten
-    if forgotten:
+    # A destroy whose result is lost may have stored its edit.
+    edit = job.edit if job.stored_backup or (job.op == "destroy" and job.result is None) else None
+    for forgotten in filter(None, (edit and edit.untracked, job.result and job.result.forgotten)):
         note = (
             f"Job {job.name} removes resources from the state without destroying them, so they keep running "
             f"untracked: {forgotten}"
@@ -130,22 +131,22 @@ def _prune(client: Verbs, jobs: History, policy: EffectivePolicy) -> History:
 
 
 def _consume_restore(scope: Scope) -> None:
-    """Record the outcome of a restore Job that just finished, so that the user's restore request runs only once.
+    """Record the outcome of a Job that was given a backup, so that the user's restore request runs only once.
 
     `status.lastRestoredSerial` is set to the serial of the requested state backup, even if the Job failed. A success
-    also clears what is recorded about the replaced state, and removes the `captf.io/restore-state` annotation if it
+    also clears what is recorded about the replaced state, and removes the annotation of the request if it
     still names that serial. The removal uses optimistic locking, which preserves a new request.
     """
-    restore = scope.jobs.newest("restore")
+    restore = next((job for job in scope.jobs.finished if job.op == "restore" or job.edit), None)
     if restore is None or not restore.is_new or restore.replaced:
         return
     serial = requested_serial(restore.job.annotations.get(storage_keys.RESTORE_SERIAL, ""))
     scope.update_status(last_restored_serial=serial)
-    if not restore.succeeded:
+    if not restore.stored_backup:
         return
     transition = transitions.state_edited if restore.edit else transitions.state_restored
     scope.record(transition(scope.ledger))
-    if serial is None or requested_serial(scope.annotation(keys.RESTORE_STATE) or "") != serial:
+    if serial is None or requested_serial(scope.requested_backup) != serial:
         return
     request = (key for key in (keys.RESTORE_STATE, keys.STATE_EDIT) if scope.annotation(key))
     scope.finished.restore_consumed = writes.consume_annotations(scope, *request)

@@ -164,7 +164,7 @@ def _back_up(client: Verbs, env: Environment, logger: Logger, evidence: Evidence
         keep=env.options.state_backups,
         cluster_name=evidence.cluster_name,
         source_job=newest,
-        pending_restore=requested_serial(evidence.annotation(keys.RESTORE_STATE) or ""),
+        pending_restore=requested_serial(evidence.requested_backup),
         now=evidence.now,
     )
     metrics, kind = env.metrics, evidence.kind.kind

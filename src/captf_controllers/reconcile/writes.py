@@ -13,7 +13,7 @@ from functools import partial
 from cachetools import LRUCache
 
 from captf_controllers import delays
-from captf_controllers.api.annotations import BLOCK_MOVE, RESTORE_STATE
+from captf_controllers.api.annotations import BLOCK_MOVE
 from captf_controllers.api.definitions import to_object
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.storage_keys import HANDLED_REQUESTS
@@ -84,9 +84,7 @@ def finish_reconcile(scope: Scope, outcome: Outcome) -> Outcome:
     if outcome.release_events:
         return _write_status_and_remove_finalizer(scope, desired, outcome)
     if not scope.preflight.skip_reason:
-        scope.record(
-            status_copied(scope.ledger, scope.spec, scope.status, scope.annotation(RESTORE_STATE) or "")
-        )
+        scope.record(status_copied(scope.ledger, scope.spec, scope.status, scope.requested_backup))
         emission.update_gauges(scope.env.metrics, scope, written)
     after = {**scope.obj, "status": to_object(scope.status)}
     scope.write.stored = patch_object(scope.client, scope.kind, scope.before, after)

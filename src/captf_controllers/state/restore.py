@@ -27,15 +27,16 @@ from captf_runtime.objects import Object, annotations_of, uid_of
 _MAX_INT64 = 2**63 - 1
 _MAX_EDIT_LENGTH = 4096
 _STALE_EDIT = (
-    "The state changed after the edit with serial {serial}, so the edit was not applied. Run the captf state command "
-    f"again, or remove the annotation {keys.RESTORE_STATE}"
+    "{what} changed after the edit with serial {serial}, so no further Job stores the edit. Check captf state list, "
+    f"then repeat the edit or remove the annotation {keys.STATE_EDIT}"
 )
 
 
 class StateEdit(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The value of `captf.io/state-edit` on an object and its restore Job.
+    """The value of `captf.io/state-edit` on an object, and on the Job that stores the edit.
 
-    Unlike an older backup, an edit is also restored before the destroy of a readable state, and keeps the ledger.
+    Unlike an older backup, an edit keeps the ledger. No restore Job may run on a terminating object with a readable
+    state, so its destroy Job stores the edit before it plans.
 
     Attributes:
         serial: The serial of the backup that has the edited state.
@@ -61,7 +62,7 @@ class RestoreFacts:
     """The facts that decide whether a user's request to restore a state backup is considered.
 
     Args:
-        annotation: The value of `captf.io/restore-state`, or None if it is absent.
+        annotation: The value of `captf.io/restore-state`, or the serial of `edit`.
         last_restored_serial: The value of `status.lastRestoredSerial`, or 0.
         deleting: Whether the object is terminating.
         held: Whether the state is lost or unreadable.
@@ -155,24 +156,32 @@ def evaluate_restore(
     serial = requested_serial(facts.annotation)
     if serial is None:
         return RestoreEvaluation(not_found=not_found_message(facts.annotation))
-    if serial == facts.last_restored_serial:
+    # A destroy without the edit would delete a resource that the user wants to keep, so every attempt gets it.
+    runs_once = facts.held or not facts.deleting
+    if runs_once and serial == facts.last_restored_serial:
         return RestoreEvaluation(consumed=True)
     sets = list_backups(client, owner.namespace, owner.suffix)
     named = (item for item in sets if item.complete and item.serial == serial)
     backup = next((item for item in named if verify_backup(client, owner.namespace, item)), None)
     listed = status_backups(sets)
+    if facts.edit and (backup is None or facts.edit.base != _state_digest(client, owner)):
+        what = "The state" if backup else "The list of backups"
+        return RestoreEvaluation(not_found=_STALE_EDIT.format(what=what, serial=serial), backups=listed)
     if backup is None:
         return RestoreEvaluation(not_found=not_found_message(facts.annotation), backups=listed)
-    if facts.edit and facts.edit.base != _state_digest(client, owner):
-        return RestoreEvaluation(not_found=_STALE_EDIT.format(serial=serial), backups=listed)
     try:
         live = client.get(workload_kind(owner.kind), owner.name, owner.namespace)
     except NotFound:
         return RestoreEvaluation(backups=listed)
+    requests = annotations_of(live)
     still_requested = (
         uid_of(live) == owner.uid
-        and annotations_of(live).get(keys.RESTORE_STATE) == facts.annotation
-        and not has_run(live, serial)
+        and (
+            parse_edit(requests.get(keys.STATE_EDIT)) == facts.edit
+            if facts.edit
+            else requests.get(keys.RESTORE_STATE) == facts.annotation
+        )
+        and not (runs_once and has_run(live, serial))
     )
     return RestoreEvaluation(
         RestoreRequest(serial, backup, facts.edit) if still_requested else None, backups=listed

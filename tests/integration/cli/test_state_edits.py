@@ -11,6 +11,7 @@ from tests.support.command_line import CommandLine, CommandResult
 from tests.support.deletion_case import Case, image_of
 
 from captf_controllers.api import annotations as keys
+from captf_runtime.objects import is_deleting
 
 
 def edit(captf: CommandLine, case: Case, verb: str = "rm", address: str = "x.r0") -> CommandResult:
@@ -18,9 +19,16 @@ def edit(captf: CommandLine, case: Case, verb: str = "rm", address: str = "x.r0"
     return captf.run("state", verb, f"{case.kind}/{case.name}", address, "--yes", "--no-wait")
 
 
-def finish_restore(case: Case) -> None:
+def store_edit(case: Case) -> None:
+    """Finish the Job that stores the edit. A destroy fails after it has stored it."""
     case.settle()
-    case.harness.finish_job(case.job("restore"))
+    if is_deleting(case.object):
+        assert not case.jobs("restore")
+        case.harness.finish_job(
+            case.job("destroy"), "failed", steps=("init", "state-push", "state-list", "plan")
+        )
+    else:
+        case.harness.finish_job(case.job("restore"))
     case.advance(1)
     case.settle()
 
@@ -36,15 +44,14 @@ def test_rm_backs_up_the_state_and_ends_the_backoff_once(captf: CommandLine, cas
     before = case.states()[0]["data"]
     assert "left running untracked: 1\n    x.r0\n" in edit(captf, case).text
     assert before in [backup["data"] for backup in case.backups()]
-    assert captf.why(case)["findings"][0]["code"] == "RestoreDue"
+    assert captf.why(case)["findings"][0]["code"] == "DestroyDue"
     assert "an earlier change is pending" in edit(captf, case, address="x.r1").text
-    finish_restore(case)
+    store_edit(case)
     assert captf.on(case, "state list").text == "x.r1\n"
     (event,) = case.event_messages("ResourcesForgotten")
     assert event.endswith("untracked: x.r0")
     assert not {keys.STATE_EDIT, keys.RESTORE_STATE} & case.annotations.keys()
-    case.harness.finish_job(case.job("destroy"), "failed")
-    assert case.settle() == 600
+    assert (case.settle(), case.unfinished_jobs()) == (599, [])
 
 
 def test_rm_on_a_live_object_keeps_its_outputs_and_starts_no_apply(captf: CommandLine, case: Case) -> None:
@@ -54,7 +61,7 @@ def test_rm_on_a_live_object_keeps_its_outputs_and_starts_no_apply(captf: Comman
     case.settle()
     outputs = captf.on(case, "state pull").json["outputs"]
     edit(captf, case)
-    finish_restore(case)
+    store_edit(case)
     assert captf.on(case, "state pull").json["outputs"] == outputs
     assert (case.status_and_reason("Ready"), case.unfinished_jobs()) == ("True/Ready", []), case.message(
         "Ready"
@@ -69,10 +76,11 @@ def test_rm_keeps_the_values_of_a_partly_applied_upgrade(captf: CommandLine, clu
     case.settle()
     case.fail()
     edit(captf, case)
-    case.delete()
     case.settle()
     assert image_of(case.job("restore")) == image
-    finish_restore(case)
+    case.end()
+    case.delete()
+    case.settle()
     assert b"west" in case.run_files(case.job("destroy"))["terraform.tfvars.json"]
 
 
@@ -114,7 +122,7 @@ def test_edit_needs_a_confirmation_for_the_current_state(
     assert "pass --yes" in captf.run("state", "rm", case.kind, case.name, "x.r0").text
     monkeypatch.setattr("captf_controllers.cli.state_edits.ask", lambda *_: grow_state(case))
     assert "changed after the preview" in edit(captf, case).text
-    assert (len(case.backups()), case.annotations.get(keys.RESTORE_STATE)) == (1, None)
+    assert (len(case.backups()), case.annotations.get(keys.STATE_EDIT)) == (1, None)
 
 
 @pytest.mark.parametrize("situation", [situations.healthy, situations.failed_destroy])
@@ -134,28 +142,67 @@ def test_controller_rejects_an_edit_of_an_older_state(
         assert "The state changed after the edit" in result.text.splitlines()[-1]
     assert "restore-state=" not in str(captf.commands(case))
     edit(captf, case)
-    finish_restore(case)
+    store_edit(case)
     assert captf.on(case, "state list").text == "x.r1\n"
 
 
 def test_failed_edit_reports_no_untracked_resource_and_can_be_repeated(
     captf: CommandLine, case: Case
 ) -> None:
-    situations.failed_destroy(case)
+    case.provision()
     edit(captf, case)
     case.settle()
     case.end("failed")
     case.settle()
     assert (case.event_messages("ResourcesForgotten"), case.unfinished_jobs()) == ([], [])
+    assert f"{keys.STATE_EDIT}-" in str(captf.commands(case))
     edit(captf, case)
-    finish_restore(case)
-    assert case.job("destroy")
+    store_edit(case)
+    assert case.event_messages("ResourcesForgotten")
+
+
+def test_no_destroy_runs_without_a_pending_edit(captf: CommandLine, case: Case) -> None:
+    situations.failed_destroy(case)
+
+    def fail_early(seconds: float) -> None:
+        case.advance(seconds)
+        case.settle()
+        case.end("failed", steps=("init",))
+
+    result = captf.run("state", "rm", case.kind, case.name, "x.r0", "--yes", between=fail_early)
+    assert result.code == 1
+    assert "The next attempt stores it" in result.text
+    backoff = case.settle()
+    assert (case.event_messages("ResourcesForgotten"), case.unfinished_jobs()) == ([], [])
+    case.advance(backoff)
+    store_edit(case)
+    assert case.event_messages("ResourcesForgotten")
+
+
+def test_edit_follows_the_destroy_to_an_upgrade_with_the_same_tag(
+    captf: CommandLine, cluster_case: Case
+) -> None:
+    case = cluster_case
+    case.provision()
+    case.advance(1)
+    case.spec(variables={"region": "west"})
+    case.settle()
+    case.fail()
+    edit(captf, case)
+    case.delete()
+    case.settle()
+    assert "@sha256:" in image_of(case.job("destroy"))
+    case.end("failed", steps=("init",))
+    case.settle()
+    assert image_of(case.job("destroy")) == case.object["spec"]["source"]["image"]
+    store_edit(case)
+    assert case.event_messages("ResourcesForgotten")
 
 
 def test_taint_causes_an_apply(captf: CommandLine, mutable_case: Case) -> None:
     mutable_case.provision()
     edit(captf, mutable_case, "taint")
-    finish_restore(mutable_case)
+    store_edit(mutable_case)
     assert '"status":"tainted"' in captf.on(mutable_case, "state pull").text
     assert mutable_case.job("apply")
 

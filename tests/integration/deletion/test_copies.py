@@ -263,6 +263,19 @@ def test_recreated_credentials_end_the_backoff_of_a_destroy_that_used_the_copy(c
     assert case.files_of(credentials_of(case.job("destroy"))) == {"TOKEN": b"second"}
 
 
+@pytest.mark.parametrize(("kind", "name"), ORIGINALS[1:])
+def test_change_of_a_referenced_source_ends_the_backoff(cluster_case: Case, kind: Kind, name: str) -> None:
+    case = cluster_case
+    provision(case)
+    case.delete()
+    case.settle()
+    case.fail()
+    assert not case.unfinished_jobs()
+    case.harness.client.patch(kind, name, {"data": {"url": "bmV3"}}, TEAM)
+    case.settle()
+    assert case.job("destroy")
+
+
 def test_pruned_credentials_are_redacted_in_the_health_message(cluster_case: Case) -> None:
     case, key = cluster_case, "marker-of-a-key"
     case.add(identityRef=SPEC["identityRef"])

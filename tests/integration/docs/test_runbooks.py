@@ -5,6 +5,7 @@ Velero has restored the object of each runbook, and Flux syncs it before every r
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -18,7 +19,7 @@ from tests.support.environment import IDENTITY, KINDS, TEAM, Harness
 from tests.support.flux import sync_like_flux
 from tests.support.kubectl import Shell
 from tests.support.runbooks import PAGE, RUNBOOKS
-from tests.support.situations import DELETIONS, Situation, found_retained
+from tests.support.situations import DELETIONS, Situation, found_retained, paused_deletion
 from tests.support.steps import do, given, inject, reconcile, run_steps
 
 from captf_controllers.api.kinds import CLUSTER, OWNER_KINDS, TERRAFORM_CLUSTER_IDENTITY
@@ -156,6 +157,30 @@ def test_runbook(name: str, harness: Harness, tmp_path: Path) -> None:
     for _ in range(4):
         shell.between()
     runbook.check(case, ran.text)
+
+
+@pytest.mark.parametrize(
+    ("situation", "purpose", "check"),
+    [
+        (DELETIONS["state lost"], "restore a backup", destroy_starts),
+        (DELETIONS["state lost"], "skip the destroy", released),
+        (DELETIONS["outcome unknown"], "confirm", released),
+        (DELETIONS["left behind"], "destroy the infrastructure", destroy_starts),
+        (paused_deletion, "unpause", destroy_starts),
+    ],
+)
+def test_commands_that_the_page_leaves_to_captf_why(
+    situation: Situation, purpose: str, check: Callable[[Case, str], None], harness: Harness, tmp_path: Path
+) -> None:
+    situation(case := RestoredCase(harness, "TerraformMachine"))
+    shell = Shell(harness, tmp_path)
+    finding = json.loads(shell.run(f"captf why tfm {case.name} -n {TEAM} -o json").text)["findings"][0]
+    options = [option for option in finding["exits"] if option["purpose"].startswith(purpose)]
+    ran = shell.run("\n".join(command for option in options for command in option["commands"]))
+    assert ran.code == 0, ran.text
+    for _ in range(4):
+        manage(case)
+    check(case, ran.text)
 
 
 def test_the_variables_are_set_by_the_commands_that_the_page_gives(

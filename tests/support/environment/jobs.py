@@ -165,6 +165,8 @@ class JobActions(StateActions):
         pod_name = f"{name}-x7k2p"
         if not self.exists(POD, pod_name, namespace):
             self.start_pod(job)
+        if op == "destroy" and "state-list" in steps:
+            self._write_state(job, "restore", state, resources, serial)
         if outcome == "succeeded":
             self._write_state(job, op, state, resources, serial)
         message = self._result(op, outcome, tail, steps, plan, drift, errors)

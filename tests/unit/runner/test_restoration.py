@@ -6,8 +6,9 @@ from pathlib import Path
 import pytest
 from tests.support.fake_runtime import FakeImage
 
-from captf_controllers.runner.state.restoration import MAX_BYTES, assemble, managed_count, read_chunks
+from captf_controllers.runner.state.restoration import MAX_STORED_VALUES, assemble, managed_count, read_chunks
 from captf_controllers.runner.terraform.workspace import PrepareError
+from captf_controllers.state.parsing import MAX_STATE_BYTES
 
 STATE = b'{"version": 4, "serial": 7}'
 
@@ -29,10 +30,12 @@ def test_damaged_backup_is_rejected_without_quoting_it() -> None:
 
 
 def test_size_is_bounded_after_decompression() -> None:
-    exact = b'"' + b"a" * (MAX_BYTES - 2) + b'"'
+    exact = b'"' + b"a" * MAX_STATE_BYTES + b'"'  # captf state rm backs up a state of this size.
     assert assemble([gzip.compress(exact, 1)])[0] == exact
     with pytest.raises(PrepareError, match="more than"):
-        assemble([gzip.compress(exact + b" ", 1)])
+        assemble([gzip.compress(exact + b" ", 1)], len(exact))
+    with pytest.raises(PrepareError, match="values"):
+        assemble([gzip.compress(b"," * (MAX_STORED_VALUES + 1), 1)])
 
 
 @pytest.mark.parametrize(

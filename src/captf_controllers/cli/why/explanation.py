@@ -111,6 +111,7 @@ def read_context(found: Inspection, condition: Observation) -> Context:
         lease_holder=found.lease and found.lease.holder,
         lock_holder=lock and lock.holder,
         unlock=lock and lock.unlock_command,
+        request=keys.STATE_EDIT if found.state_edit else keys.RESTORE_STATE,
         retained_by=found.retained_by,
         override=found.hold and found.hold.annotation and found.override_command(found.hold),
         plan=_on_demand(partial(_pending_plan, found)),

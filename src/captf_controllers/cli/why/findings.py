@@ -85,7 +85,7 @@ def _deleting(inspection: Inspection) -> Iterator[Finding]:
         yield _external_release(inspection)
     elif inspection.facts is None:
         yield from list(_deletion_from_conditions(inspection)) or [
-            Finding("Deleting", "the deletion is in progress", ends="the next reconcile finishes it")
+            Finding(reasons.DELETING, "the deletion is in progress", ends="the next reconcile finishes it")
         ]
     else:
         yield from _decided(inspection, inspection.facts)
@@ -265,12 +265,7 @@ def _notes(inspection: Inspection) -> Iterator[str]:
     if not inspection.deleting and inspection.config.deletion_policy == "Retain":
         yield "a deletion keeps the infrastructure and its state: the effective deletionPolicy is Retain"
     restore = inspection.annotation(keys.RESTORE_STATE)
-    if (
-        restore
-        and inspection.deleting
-        and inspection.facts is not None
-        and not (held or inspection.state_edit)
-    ):
+    if restore and inspection.deleting and inspection.facts is not None and not held:
         yield f"{keys.RESTORE_STATE} is ignored, because the object is being deleted and the deletion is not held"
     waited = any(one.reason == reasons.WAITING_FOR_RUN_LEASE for one in inspection.conditions.items)
     if waited and inspection.lease is None and not inspection.not_read:

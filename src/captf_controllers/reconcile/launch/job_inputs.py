@@ -17,7 +17,7 @@ from captf_controllers.api.workspace import IdentityRef, Operation
 from captf_controllers.cache.reads import CacheReader
 from captf_controllers.identity.copies import last_version
 from captf_controllers.identity.mirror import secret_bytes, source_hash
-from captf_controllers.identity.pod_references import Reference
+from captf_controllers.identity.pod_references import Reference, references_of
 from captf_controllers.identity.sources import source_of
 from captf_controllers.inputs.build import Inputs, InputsRequest, gather
 from captf_controllers.inputs.gate import Gate
@@ -143,6 +143,12 @@ def uses(
     if evidence.deleting and evidence.missing_allowed:
         module.append(keys.DESTROY_INFRASTRUCTURE)
     policy = replace(config.jobs, successful_limit=0, failed_limit=0)
+    access = job_access(evidence, config)
+    key = _credentials_version(
+        client, env.cache, evidence.owner, access.identity, at_source=waiting and evidence.deleting
+    )
+    references = references_of(Access(None, access.environment), config.jobs.image_pull_secrets)
+    versions = sorted(last_version(client, evidence.namespace, reference) for reference in references)
     return JobFingerprints(
         pod=fingerprint(
             policy,
@@ -153,13 +159,7 @@ def uses(
         ),
         module=fingerprint(*module),
         inputs=read and fingerprint(evidence.uid, read),
-        key=_credentials_fingerprint(
-            client,
-            env.cache,
-            evidence.owner,
-            job_access(evidence, config).identity,
-            at_source=waiting and evidence.deleting,
-        ),
+        key=key and fingerprint(evidence.uid, key, *versions),
         corrected=upgrade_image,
     )
 
@@ -177,7 +177,7 @@ def backoff(
     No API request is made unless the operation is in backoff.
     """
     failures, limit = evidence.jobs.failures(op), config.jobs.failed_limit
-    if failures.n and (run_requests.served_by(evidence, op) or evidence.jobs.edited_after_failure(op)):
+    if failures.n and (run_requests.served_by(evidence, op) or evidence.edit_ends_backoff(op)):
         return 0.0
     left = backoff_for(
         failures, limit, evidence.now, lambda: uses(client, env, evidence, config, inputs, waiting=True)
@@ -269,10 +269,10 @@ def read_variable_sources(client: Verbs, evidence: Evidence) -> VariableSources:
     return [(name, None if isinstance(variables, Gate) else variables) for name, variables in merged]
 
 
-def _credentials_fingerprint(
+def _credentials_version(
     client: Verbs, cache: CacheReader, owner: Owner, identity: IdentityRef | None, *, at_source: bool
 ) -> str:
-    """Return a fingerprint of the current cloud credentials, or "" if there are none.
+    """Return the version of the current cloud credentials, or "" if there are none.
 
     With `at_source`, the identity's own Secret is read instead of its copy in the object's namespace. A terminating
     object in backoff needs that, because it does not update the copy.
@@ -291,4 +291,4 @@ def _credentials_fingerprint(
             version = annotations_of(mirror).get(storage_keys.SOURCE_HASH, "")
         elif source := source_of(cache.get(TERRAFORM_CLUSTER_IDENTITY, identity.name)):
             version = source_hash(secret_bytes(client.get(SECRET, source.name, source.namespace)))
-    return version and fingerprint(owner.uid, version)
+    return version

@@ -13,7 +13,6 @@ from functools import partial
 from shlex import quote
 
 from captf_controllers import delays
-from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons
 from captf_controllers.api.annotations import (
     ABANDON_INFRASTRUCTURE,
@@ -21,6 +20,7 @@ from captf_controllers.api.annotations import (
     DESTROY_INFRASTRUCTURE,
     MANAGED_BY,
     PAUSED,
+    STATE_EDIT,
     USE_CURRENT,
 )
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER
@@ -291,7 +291,7 @@ def _prepare_job_request(scope: Scope, start_request: StartRequest, values: JobV
     assert credentials is not None
     remediation = start_request.reason == "DriftRemediation"
     inputs, decision, apply = scope.rendered, scope.normal.decision, op == "apply"
-    backup = scope.restore.start.backup if op == "restore" and scope.restore.start is not None else None
+    backup = scope.restore.start.backup if op in ("restore", "destroy") and scope.restore.start else None
     policy = with_environment(scope.config.jobs, with_copies(values.access.environment, credentials.copies))
     pull_secrets = tuple(secret_or_copy(name, credentials.copies) for name in policy.image_pull_secrets)
     job_request = JobRequest(
@@ -322,7 +322,7 @@ def _prepare_job_request(scope: Scope, start_request: StartRequest, values: JobV
             backup.serial,
             backup.chunks,
             backup.resources,
-            scope.annotation(keys.STATE_EDIT) if scope.state_edit else None,
+            scope.annotation(STATE_EDIT) if scope.state_edit else None,
         )
         if backup is not None
         else None,
@@ -519,6 +519,7 @@ def _user_intent(obj: Object) -> tuple[object, ...]:
         ABANDON_INFRASTRUCTURE,
         DESTROY_INFRASTRUCTURE,
         DESTROY_IMAGE,
+        STATE_EDIT,
         USE_CURRENT,
     )
     return uid_of(obj), generation_of(obj), is_deleting(obj), *map(annotations_of(obj).get, annotation_keys)

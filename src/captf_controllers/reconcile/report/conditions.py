@@ -194,9 +194,10 @@ def _restore_job_succeeded(results: Results, current: MaybeCondition) -> MaybeCo
     elif restore.forget and current and current.reason == reasons.RESTORE_BACKUP_NOT_FOUND:
         current = None
     elif restore.consumed and current is None:  # A move or a restore dropped the condition and the Job.
+        request = keys.STATE_EDIT if results.state_edit else keys.RESTORE_STATE
         text = (
             f"The restore of serial {results.status.last_restored_serial} has already run and is not repeated. To "
-            f"withdraw the request, run: {results.owner.command('annotate', f'{keys.RESTORE_STATE}-')}"
+            f"withdraw the request, run: {results.owner.command('annotate', f'{request}-')}"
         )
         current = _condition(FALSE, reasons.RESTORE_FAILED, text)
     return _blocked_start(results.start, type_, deleting=results.deleting) or current

@@ -13,15 +13,14 @@ from captf_controllers.runner.terraform.workspace import PrepareError
 from captf_controllers.runner.text import json_object
 
 MAX_CHUNKS = 32
-MAX_BYTES = 16 << 20
-#: The limit for the stored state. It exceeds the manager's limit, because a run can grow the state beyond that.
+#: The limit for a state or backup. It exceeds the manager's limit, because a run can grow the state beyond that.
 MAX_STORED_BYTES = 128 << 20
 #: Bounds the memory of a parsed state. Values are estimated by counting commas and brackets.
 MAX_STORED_VALUES = 10_000_000
 
 
 def read_chunks(config: Path, chunks: int) -> list[bytes]:
-    """Read the parts (chunks) of a state backup from the Secrets that are mounted into a restore Job, in order.
+    """Read the parts (chunks) of a state backup from the Secrets that are mounted into a Job, in order.
 
     Raise `PrepareError` if one cannot be read.
     """
@@ -36,9 +35,13 @@ def read_chunks(config: Path, chunks: int) -> list[bytes]:
     return found
 
 
+def _has_too_many_values(content: bytes) -> bool:
+    return sum(map(content.count, (b",", b"[", b"{"))) > MAX_STORED_VALUES
+
+
 def parse_state(content: bytes) -> dict[str, Any] | None:
     """Parse a state. Return None unless it is an unencrypted state of version 4 with at most `MAX_STORED_VALUES`."""
-    if sum(map(content.count, (b",", b"[", b"{"))) > MAX_STORED_VALUES:
+    if _has_too_many_values(content):
         return None
     document = json_object(content)
     return (
@@ -69,12 +72,14 @@ def decompress(chunks: Sequence[bytes], limit: int) -> bytes:
     return content
 
 
-def assemble(chunks: Sequence[bytes], limit: int = MAX_BYTES) -> tuple[bytes, object]:
+def assemble(chunks: Sequence[bytes], limit: int = MAX_STORED_BYTES) -> tuple[bytes, object]:
     """Decompress the chunks of a state or backup, and return the JSON both as text and parsed.
 
     Raise `PrepareError`, whose message quotes no content, if that fails.
     """
     state = decompress(chunks, limit)
+    if _has_too_many_values(state):
+        raise PrepareError(f"the backup holds more than {MAX_STORED_VALUES} values")
     try:
         return state, json.loads(state)
     except (ValueError, RecursionError):
