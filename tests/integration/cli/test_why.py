@@ -12,11 +12,11 @@ from tests.support.deletion_case import KINDS, Case, arguments_of
 from tests.support.environment import IDENTITY, TEAM
 from tests.support.situations import DELETIONS, LIVE, LOCK_HOLDER, dependents, disallow_namespace
 from tests.support.steps import Scenario, delays, do, given, inject, reconcile, run_steps
-from tests.unit.docs.test_cli import PAGE
 
 from captf_controllers.api import reasons
 from captf_controllers.api.annotations import RETRY_REQUESTED_AT
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_PLAN
+from captf_controllers.cli.captf import why as why_command
 from captf_controllers.cli.connection import connect
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.why.findings import next_step
@@ -29,7 +29,7 @@ from captf_runtime.objects import EVENTS_V1, LEASE, POD, SECRET, format_time, la
 from captf_runtime.testing.faults import Match, forbidden
 
 OWN_CODES = set(
-    re.findall(r"`(\w+)`", PAGE.partition("codes are not condition reasons")[2].partition(".\n")[0])
+    re.findall(r"[A-Z]\w+", why_command.help.partition("condition reason, or one of")[2].partition(".")[0])
 )
 
 
