@@ -4,6 +4,7 @@ The fleet grows in equal steps. A new manager then takes over while Jobs run, th
 and a fifth of it is deleted. Finally, other work competes with a burst of machines. Drift checks and webhooks are off.
 
 With --defaults, both are on. After the growth, the manager is measured while the fleet's drift checks come due.
+The manager of v0.4.0 then takes over the same fleet, as the reference for the CPU time.
 
 Use an idle machine and etcd 3.5.13 or newer. With an older etcd, the API server reads a whole namespace for each list.
 The default of 10,000 machines takes about an hour of CPU time.
@@ -66,6 +67,12 @@ JOB_SLOTS = 200
 )
 @click.option("--burst", type=click.IntRange(0), default=5000, help="Machines in the burst, or 0.")
 @click.option("--defaults", is_flag=True, help="Measure with drift checks and webhooks, for --idle seconds.")
+@click.option(
+    "--drift-interval",
+    type=click.IntRange(60),
+    default=1800,
+    help="Seconds, for --defaults. A shorter interval gives a small fleet enough checks.",
+)
 @click.option("--log", type=Path, help="Keep the managers' log in this file.")
 def main(
     *,
@@ -77,6 +84,7 @@ def main(
     idle: int,
     burst: int,
     defaults: bool,
+    drift_interval: int,
     log: Path | None,
 ) -> None:
     if 0 < burst < phases.SMALLEST_BURST:
@@ -89,6 +97,7 @@ def main(
         raise click.ClickException(
             "The fleet benchmark needs Linux, because it reads CPU and memory use from /proc."
         )
+    period = 1.05 * drift_interval  # The mean jitter is a twentieth.
     os.environ.update(SERVER_ENVIRONMENT)
     gc.set_threshold(50_000)
     with (
@@ -132,7 +141,7 @@ def main(
             (original,), added = machines_of(namespaces[:1], [0]), machines_of(copied, range(machines))
 
             def add_copies() -> None:
-                spread = phases.DRIFT_PERIOD_SECONDS if defaults else 0
+                spread = period if defaults else 0
                 copy_machine(plane, local_env.client, original, added, spread=spread)
                 meter.wait("copies not visible", lambda: len(set(added) - fleet.job_created.keys()))
 
@@ -141,7 +150,9 @@ def main(
                 local_env.stop_manager()
                 add_copies()
                 plane.start_controllers()
-                phases.steady_state(fleet, flags, idle, len(added))
+                flags = (*flags, f"--drift-default-interval={drift_interval}s")
+                cpu_per_check = phases.steady_state(fleet, flags, idle, len(added) / period)
+                phases.compare_with_release(fleet, flags, idle, cpu_per_check)
             else:
                 deleted = machines_of(namespaces, (machines - 2, machines - 1))[-JOB_SLOTS:]
                 phases.take_over(fleet, deleted, flags, add_copies)
@@ -152,7 +163,7 @@ def main(
                 if burst:
                     plane.stop_controllers()
                     phases.burst(fleet, burst)
-            meter.check("MiB at the peak of either manager", meter.peak, 512)
+                meter.check("MiB at the peak of either manager", meter.peak, 512)
         finally:
             for met, result in meter.verdicts:
                 click.echo(f"{'met' if met else 'MISSED'}: {result}")

@@ -19,10 +19,11 @@ from captf_runtime.objects import (
 )
 from hack.bench.fleet.meter import Meter, Usage
 from hack.bench.fleet.simulation import Fleet, machines_of, with_retries
+from hack.compat.releases import check_out
 
 SCRAPE_SECONDS = 30
-#: The default drift interval, plus the mean of its jitter of up to a tenth.
-DRIFT_PERIOD_SECONDS = 1890
+#: The release whose CPU time per drift check is the reference.
+REFERENCE_RELEASE = "v0.4.0"
 #: The manager's default for --cluster-max-active-jobs.
 CLUSTER_JOB_SLOTS = 20
 #: The smallest burst whose queue for Job slots is still long after two rounds of Jobs have started.
@@ -122,8 +123,8 @@ def fill_job_history(fleet: Fleet, machine: ObjectKey) -> None:
         fleet.meter.drain()
 
 
-def steady_state(fleet: Fleet, flags: Sequence[str], seconds: int, machines: int) -> None:
-    """Start a manager, and measure it while it checks `machines` whose drift checks are spread over their interval."""
+def steady_state(fleet: Fleet, flags: Sequence[str], seconds: int, rate: float) -> float:
+    """Start a manager, measure it while `rate` drift checks per second come due, and return its CPU time for one."""
     meter = fleet.meter
     with meter.row("A new manager, until it has reconciled every object"):
         meter.local_env.start_manager(*flags)
@@ -134,13 +135,45 @@ def steady_state(fleet: Fleet, flags: Sequence[str], seconds: int, machines: int
     with meter.row(f"{len(fleet.present):,} objects with drift checks for {seconds} s") as used:
         _scrape_for(meter, seconds)
     checks = len(fleet.jobs) - before
-    expected = machines * seconds / DRIFT_PERIOD_SECONDS
+    # A manager that keeps up has an empty queue most of the time, but not at every moment.
+    meter.check("reconciles pending at the end", min(meter.read()["depth"] for _ in range(5)), 0)
+    meter.check("MiB at the peak", meter.peak, 380)
+    expected = rate * seconds
     meter.check(f"times as many drift checks due as the {checks} that ran", expected / max(checks, 1), 1.25)
     meter.report("% of a core with drift checks", 100 * used["CPU"] / used["seconds"])
     meter.report("MiB with drift checks", used["mib"])
     meter.report("ms of the manager's CPU per drift check", 1000 * used["CPU"] / max(checks, 1))
     meter.report("ms of the servers' CPU per drift check", 1000 * used["servers"] / max(checks, 1))
-    meter.report("requests per drift check", used["requests"] / max(checks, 1))
+    # Only the leader election sends updates. The rounding allows for the checks that overlap the start or the end.
+    requests = used["requests"] - used["update"] - used["watch"]
+    meter.check("requests per drift check", round(requests / max(checks, 1)), 20)
+    return used["CPU"] / max(checks, 1)
+
+
+def compare_with_release(fleet: Fleet, flags: Sequence[str], seconds: int, cpu_per_check: float) -> None:
+    """Replace the manager with the one of `REFERENCE_RELEASE`, and compare their CPU time per drift check.
+
+    No Job finishes until that manager has reconciled every object, so its start does not count as a cost of checks.
+    """
+    meter, local_env = fleet.meter, fleet.meter.local_env
+    source = check_out(REFERENCE_RELEASE, local_env.folder / "release", "src") / "src"
+    local_env.stop_manager()
+    fleet.holding = True
+    with meter.row(f"The manager of {REFERENCE_RELEASE}, until it has reconciled every object"):
+        local_env.start_manager(*flags, wrapper=("env", f"PYTHONPATH={source}"))
+        meter.wait("drift checks not started", partial(_jobs_missing, fleet, len(fleet.jobs) + 1))
+        meter.drain()
+    fleet.holding = False
+    with meter.row(f"{REFERENCE_RELEASE} with drift checks for {seconds} s") as used:
+        fleet.finish_held_jobs()
+        before = len(fleet.jobs)
+        _scrape_for(meter, seconds)
+    # A check makes three deletes when it ends. Count each start and each end as half of a check.
+    checks = max((len(fleet.jobs) - before + used["delete"] / 3) / 2, 1)
+    reference = used["CPU"] / checks
+    meter.report(f"ms of CPU per drift check with {REFERENCE_RELEASE}", 1000 * reference)
+    meter.report(f"requests per drift check with {REFERENCE_RELEASE}", used["requests"] / checks)
+    meter.check(f"times the CPU time of {REFERENCE_RELEASE} per drift check", cpu_per_check / reference, 0.6)
 
 
 def shrink(fleet: Fleet, machines: Sequence[ObjectKey]) -> None:
