@@ -153,6 +153,16 @@ class JobSlots:
         """Return whether a Job slot is reserved for the object. This takes no lock, so `enqueue` may call it."""
         return (kind, namespace, name) in self._reserved_until
 
+    def is_in_line(self, owner: Owner) -> bool:
+        """Return whether the object waits for a Job slot, or has one that its Job has not taken yet."""
+        with self._lock:
+            return _name(owner) in self._queue_of or _name(owner) in self._holds
+
+    @property
+    def object_count(self) -> int:
+        """The number of clusters, machines and pools that compete for the slots."""
+        return len(self._objects)
+
     def reconcile_finished(self, kind: str, namespace: str, name: str) -> None:
         """Stop counting the object as waiting to start a Job, unless this reconcile was denied a Job slot.
 

@@ -7,6 +7,8 @@ objects.
 
 from __future__ import annotations
 
+import math
+import zlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
@@ -25,6 +27,10 @@ PENDING_REFRESH_CEILING_SECONDS = 300.0
 MEMBERSHIP_CONVERGING_SECONDS = 30.0
 #: The shortest time between a machine's last refresh and a refresh that its unhealthy Node causes.
 UNHEALTHY_NODE_REFRESH_SECONDS = 120.0
+#: A periodic check that has not started within this time is overdue, and waits for the object's next turn.
+TURN_SECONDS = 60.0
+#: The rate at which a fleet catches up. 10,000 machines have about this rate with the default drift interval.
+OVERDUE_CHECKS_PER_SECOND = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +73,8 @@ class Schedule:
 
     Attributes:
         node_unhealthy_since: set while the machine's Node is unhealthy. No refresh for that reason starts before it.
+        fleet_size: the number of objects that take turns with overdue checks. It is 0 if the object has had its turn,
+            and now waits for a Job slot or retries a failed check.
     """
 
     #: The refresh or drift check that a user has requested. It is due now, even if its interval is 0.
@@ -84,6 +92,7 @@ class Schedule:
     last_refresh: datetime | None = None
     last_drift_check: datetime | None = None
     newest_successful_apply: datetime | None = None
+    fleet_size: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -146,6 +155,8 @@ class Decision:
 
 
 UP_TO_DATE = "UpToDate"
+#: The reasons of the checks that only an interval causes.
+PERIODIC = frozenset({"MembershipRefreshDue", "HealthCheckDue", "DriftDue"})
 #: The reason of a refresh that follows a Job that could not find resources of the state.
 RESOURCES_MISSING = "ResourcesMissing"
 STATE_HELD = Decision(reason="StateHeld", requeue_after=delays.STATE)
@@ -323,8 +334,24 @@ def _checks(snapshot: Snapshot) -> list[_ScheduledCheck]:
             continue
         base = last or schedule.newest_successful_apply or snapshot.created
         jitter = delays.jitter_ns(uid, int(interval * 1_000_000_000)) / 1e9
-        checks.append(_ScheduledCheck(operation, reason, base + timedelta(seconds=interval + jitter)))
+        at = base + timedelta(seconds=interval + jitter)
+        if (now - at).total_seconds() > TURN_SECONDS:
+            at = _next_turn(uid, now, min(interval, schedule.fleet_size / OVERDUE_CHECKS_PER_SECOND))
+        checks.append(_ScheduledCheck(operation, reason, at))
     return checks
+
+
+def _next_turn(uid: str, now: datetime, spread: float) -> datetime:
+    """Return when an overdue check may start, so that a fleet's checks do not all start after a restart or an outage.
+
+    Each object has one turn per cycle, at a time that its UID determines, so another restart does not postpone it.
+    Neither does a change of the fleet's size, unless it doubles the cycle: `spread` seconds, rounded to a power of 2.
+    """
+    if spread <= TURN_SECONDS:
+        return now
+    cycle = 2 ** round(math.log2(spread))
+    elapsed = (now.timestamp() - zlib.crc32(uid.encode()) / 1000) % cycle
+    return now if elapsed < TURN_SECONDS else now + timedelta(seconds=cycle - elapsed)
 
 
 def unhealthy_node_refresh_time(since: datetime, last_refresh: datetime | None) -> datetime:

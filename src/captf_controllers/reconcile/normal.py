@@ -23,6 +23,7 @@ from captf_controllers.inputs.contract import contract_inputs
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.operations import UNCHECKED_POLICY
 from captf_controllers.jobs.policy import EffectivePolicy, policy_problem
+from captf_controllers.jobs.slots import JobSlots
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.access import encode_defaults
 from captf_controllers.observe.config import EffectiveConfig
@@ -121,7 +122,8 @@ def _choose_job(scope: Scope) -> Decision:
         return STATE_HELD
     remaining = partial(job_inputs.backoff, scope.client, scope.env, scope, scope.config)
     backoff = {op: remaining(op, scope.normal.inputs) for op in _OPERATIONS_WITH_BACKOFF}
-    snapshot = _snapshot(scope, backoff, _schedule(scope, scope.config, scope.adapter, scope.health))
+    schedule = _schedule(scope, scope.config, scope.adapter, scope.health, scope.env.slots)
+    snapshot = _snapshot(scope, backoff, schedule)
     if scope.rendered is not None:
         scope.normal.apply_due = apply_reason(snapshot) is not None
         plans.supersede_obsolete_plans(scope, scope.rendered)
@@ -202,7 +204,9 @@ def _live(plan: PlanView) -> LivePlan:
     return LivePlan(plan.name, plan.reason, plan.plan_hash, plan.inputs_hash, plan.approved, missing_since)
 
 
-def _schedule(evidence: Evidence, config: EffectiveConfig, adapter: Adapter, health: str) -> Schedule:
+def _schedule(
+    evidence: Evidence, config: EffectiveConfig, adapter: Adapter, health: str, slots: JobSlots
+) -> Schedule:
     """Collect the facts that determine when the next refresh or drift check is due."""
     apply, refresh = evidence.jobs.newest_success("apply"), evidence.jobs.newest("refresh", "drift")
     finished = apply.finished_at if apply is not None else None
@@ -213,6 +217,7 @@ def _schedule(evidence: Evidence, config: EffectiveConfig, adapter: Adapter, hea
     else:
         # The object was applied but its outputs are incomplete. Refresh until they are complete.
         pending = evidence.state is not None and not evidence.state_locked
+    had_turn = slots.is_in_line(evidence.owner) or (refresh is not None and not refresh.succeeded)
     return Schedule(
         requested=run_requests.requested_check(evidence),
         refresh_after_apply=due and adapter.refresh_after_apply,
@@ -227,6 +232,7 @@ def _schedule(evidence: Evidence, config: EffectiveConfig, adapter: Adapter, hea
         last_refresh=last_refresh,
         last_drift_check=evidence.status.last_drift_check,
         newest_successful_apply=finished,
+        fleet_size=0 if had_turn else slots.object_count,
     )
 
 

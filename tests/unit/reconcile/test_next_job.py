@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -260,3 +261,27 @@ class TestSchedule:
 
     def test_no_requeue_if_no_check_is_scheduled(self) -> None:
         assert decide(snapshot()) == Decision(reason="UpToDate")
+
+
+def test_overdue_checks_of_a_large_fleet_are_spread_and_all_start() -> None:
+    schedule = Schedule(drift_interval=1800, fleet_size=10_000)
+    waits = {uid: decide(snapshot(uid=uid, schedule=schedule)).requeue_after for uid in map(str, range(1000))}
+    assert max(waits.values()) < 2048
+    assert max(Counter(wait // 120 for wait in waits.values()).values()) < 120
+    for uid, wait in waits.items():
+        turn = NOW + timedelta(seconds=wait and wait + 1)
+        assert decide(snapshot(uid=uid, schedule=schedule, now=turn)).operation == "drift"
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"fleet_size": 300},
+        {"requested": "drift"},
+        {"node_unhealthy_since": CREATED},
+        {"drift_interval": 300, "last_drift_check": NOW - timedelta(seconds=330)},
+    ],
+)
+def test_only_overdue_periodic_checks_of_a_large_fleet_wait(changes: dict) -> None:
+    schedule = Schedule(**{"drift_interval": 1800, "fleet_size": 10_000} | changes)
+    assert all(decide(snapshot(uid=str(uid), schedule=schedule)).operation for uid in range(20))
