@@ -102,6 +102,10 @@ CLUSTER_OUTPUTS_HASH: Final = _key(
 HELD_CLUSTER_OUTPUTS: Final = _key(
     "captf.io/held-cluster-outputs", "For a pool: the Job runs with the previously applied cluster exports."
 )
+RUN_LEASE_VERSION: Final = _key(
+    "captf.io/run-lease-version",
+    "For a check: the UID and version of the run lease when the Job was created.",
+)
 STATE_LOCK_VERSION: Final = _key(
     "captf.io/state-lock-version", "The version of the state lock when the Job was created."
 )

@@ -5,6 +5,7 @@ request. The manager uses that in two ways:
 
 - A reconcile starts with cached reads. Before its first write it checks their versions against the API server, and
   restarts without the cache if one is stale. A lagging informer can therefore delay an action but never cause one.
+  `revalidation` lists the reads that periodic checks skip.
 - A reconcile that wrote nothing is not repeated until a version that it read changes or its next check is due. An
   unchanged object costs no request.
 

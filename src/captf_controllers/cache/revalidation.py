@@ -16,12 +16,15 @@ server, because only the current value is safe:
 
 Two checks are not revalidated (see `read_cached`): the credentials, which are checked again before a Job starts, and
 the address claims of a provisioned machine, which are only reported.
+
+Periodic refreshes and drift checks are most of a fleet's requests, so they skip the reads that cannot change what they
+store. See `accept_cached` for their start, and `bookkeeping` for their end.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -55,7 +58,7 @@ def _is_cacheable(kind: Kind, name: str) -> bool:
 
 
 class StaleCacheError(Exception):
-    """A cached read differs from the API server. Nothing was written, so the reconcile can restart uncached."""
+    """A cached read differs from the API server. No write depended on it, so the reconcile can restart uncached."""
 
 
 class _WriteAttemptedError(Exception):
@@ -73,7 +76,11 @@ class RevalidatingClient(ContextClient):
         super().__init__(client, ctx)
         self.reads = ReadSet()
         self._contents, self._lookup = contents, lookup
-        self._revalidated, self._in_read_cached = False, False
+        self._uses_informers = True
+        self._in_read_cached = False
+        self._in_bookkeeping = False
+        #: Reads that `read_cached` served from the cache.
+        self._unchecked: dict[Read, Versions] = {}
         #: Reads that were served from the cache and are not revalidated yet.
         self._cached: dict[Read, Versions] = {}
         #: The API server's responses in this reconcile, updated by the reconcile's own writes.
@@ -85,7 +92,7 @@ class RevalidatingClient(ContextClient):
         Raises:
             StaleCacheError: a cached read is outdated or could not be checked. Later writes raise it too.
         """
-        cached, self._cached, self._revalidated = self._cached, {}, True
+        cached, self._cached, self._uses_informers = self._cached, {}, False
         for read, versions in cached.items():
             # A persistent error is raised by the restarted reconcile, at the read that can handle it.
             with suppress(ApiError):
@@ -114,6 +121,32 @@ class RevalidatingClient(ContextClient):
             return None
         finally:
             self._in_read_cached = False
+
+    def accept_cached(self, may_lag: Callable[[Read], bool]) -> None:
+        """Treat two groups of cached reads as if the API server had confirmed them.
+
+        - The reads of `read_cached` for which `may_lag` returns True.
+        - A list whose only object was just read from the API server. This misses a newly added object, but no change
+          of a state, because every write of a state changes its first Secret.
+        """
+        for read, versions in self._unchecked.items():
+            if may_lag(read) and read not in self._cached:
+                self._live.setdefault(read, versions)
+        for read, versions in self._cached.items():
+            if versions and self._live.get(read._replace(name=min(versions)[0], selector="")) == versions:
+                self._live.setdefault(read, versions)
+
+    @contextmanager
+    def bookkeeping(self, *, when: bool) -> Iterator[None]:
+        """Send the block's writes without revalidating, if `when` is True. They must be safe after a stale read.
+
+        As after any write, new reads go to the API server. The next write outside such a block revalidates.
+        """
+        self._in_bookkeeping = when
+        try:
+            yield
+        finally:
+            self._in_bookkeeping = False
 
     def get(self, kind: Kind, name: str, namespace: str = "", **options: Any) -> Object:
         read, full = Read(True, kind, namespace, name), not options.get("metadata_only")
@@ -144,7 +177,7 @@ class RevalidatingClient(ContextClient):
     def _from_cache(self, read: Read, full: bool) -> list[Object] | None:
         """Return the result of a read from an earlier response or from the informers, or None if it needs a request."""
         versions = self._live.get(read, self._cached.get(read))
-        may_look_up = not self._revalidated or self._in_read_cached
+        may_look_up = self._uses_informers or self._in_read_cached
         looked_up = versions is None and may_look_up and _is_cacheable(read.kind, read.name)
         if looked_up:
             versions = self._lookup(read)
@@ -158,8 +191,8 @@ class RevalidatingClient(ContextClient):
                 found = only if versions_of(only) == versions else None
         if found is None:
             return None
-        if looked_up and not self._in_read_cached:
-            self._cached[read] = versions
+        if looked_up:
+            (self._unchecked if self._in_read_cached else self._cached)[read] = versions
         self.reads.add(read, versions)
         return found
 
@@ -197,8 +230,13 @@ class RevalidatingClient(ContextClient):
         """
         if self._in_read_cached:
             raise _WriteAttemptedError
-        self.revalidate()
         by_name = Read(True, kind, namespace, name)
+        if self._in_bookkeeping:
+            self._uses_informers = False
+            self._cached.pop(by_name, None)
+        else:
+            self.revalidate()
+        self._unchecked.clear()
         (before,) = self._contents.find(by_name, self._live.pop(by_name, frozenset()), full=True) or (None,)
         self._contents.forget(kind, namespace, name)
         lists = [

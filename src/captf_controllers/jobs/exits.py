@@ -5,6 +5,7 @@ controller delays each pod update by a second. The mark is an annotation of the 
 same outcome. A Job without the mark is recorded when it completes.
 
 Failures are not marked, because their cause, such as a deadline or an eviction, is known only when the Job has ended.
+Drift checks are not marked either, because two seconds are not worth a request for each of them.
 """
 
 from __future__ import annotations
@@ -48,7 +49,12 @@ def mark_if_succeeded(
     """
     with suppress(NotFound):
         job = view_job(cache.get(JOB, name, namespace))
-        if job.is_finished or job.stop is not None or not _is_watched(cache, job, watch_filter):
+        if (
+            job.op == "drift"
+            or job.is_finished
+            or job.stop is not None
+            or not _is_watched(cache, job, watch_filter)
+        ):
             return
         named = pods.list(POD, namespace, label_selector=f"job-name={name}")
         own = [pod for pod in named if (owner := controller_of(pod)) and owner.uid == job.uid]

@@ -51,6 +51,7 @@ def launch(claim: Claim, job: Object) -> Launched | Deferred:
     """
     if stale := claim.use():
         return Deferred(stale)
+    job["metadata"].setdefault("annotations", {}).update(claim.job_annotations())
     try:
         launched = _create_or_adopt(claim.leases, job)
     except _REJECTIONS:

@@ -33,7 +33,7 @@ from captf_controllers.api import labels, names, reasons, storage_keys
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.blocker import Blocker
-from captf_controllers.jobs.operations import MUTATING
+from captf_controllers.jobs.operations import BACKGROUND, MUTATING
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.views import (
     JobView,
@@ -176,10 +176,22 @@ class Leases:
         held, released = self.own if job.op in MUTATING else (self.run,), ""
         for name in () if job.pods_running else held:
             with _ignore_release_errors(self.owner, job.name):
-                if (lease := self.read(name)) and _holder(lease) == job.name:
+                if name == self.run and self._release_unchanged(job.job):
+                    released = name
+                elif (lease := self.read(name)) and _holder(lease) == job.name:
                     delete_as_read(self.client, LEASE, lease)
                     released = name
         return released == self.run
+
+    def _release_unchanged(self, job: JobView) -> bool:
+        """Delete the run lease without reading it, if it still has the version that the Job names."""
+        uid, _, version = job.annotations.get(storage_keys.RUN_LEASE_VERSION, "").partition("/")
+        if uid and version:
+            with suppress(Conflict):
+                lease = {"metadata": {"name": self.run, "uid": uid, "resourceVersion": version}}
+                delete_as_read(self.client, LEASE, lease, namespace=self.owner.namespace)
+                return True
+        return False
 
     def delete_all(self) -> None:
         """Delete all leases of the object, regardless of their holder. The Terraform state lock is not deleted."""
@@ -243,7 +255,7 @@ class Claim:
 
         Return "" if the Job may be created, or else the reason why it may not.
         """
-        clock, lease = self.leases.clock, self.leases.read(self.leases.run) or {}
+        clock, lease = self.leases.clock, self._lease_of_check() or self.leases.read(self.leases.run) or {}
         holder = _holder(lease)
         if holder not in ("", self._job):
             self._release()
@@ -256,6 +268,17 @@ class Claim:
         for written in self._unshared:
             self.leases.memory.use(written)
         return ""
+
+    def job_annotations(self) -> dict[str, str]:
+        """Return the annotations of the new Job that save `Leases.release` a request. Call this after `use`."""
+        lease = self._lease_of_check()
+        return (
+            {storage_keys.RUN_LEASE_VERSION: f"{uid_of(lease)}/{resource_version_of(lease)}"} if lease else {}
+        )
+
+    def _lease_of_check(self) -> Object | None:
+        """Return the run lease as this claim wrote it for a check. No other Job can take it while it is `FRESH`."""
+        return self._unshared[0] if self._unshared and self._op in BACKGROUND else None
 
     def withdraw(self) -> None:
         """Release the leases, provided that the API server confirms that the Job does not exist."""

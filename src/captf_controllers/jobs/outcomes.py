@@ -14,6 +14,7 @@ from typing import Final
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import names, storage_keys
+from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.result import RunResult, parse_result
 from captf_controllers.jobs.views import JobPhase, JobView, PodFacts, list_pods, newest_pod
 from captf_controllers.ledger.unfinished import Progress
@@ -24,7 +25,7 @@ from captf_controllers.state.restore import StateEdit, parse_edit
 from captf_runtime.client.errors import ApiError, Conflict, Invalid, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import get_logger
-from captf_runtime.objects import JOB, SECRET, owner_references, uid_of
+from captf_runtime.objects import JOB, SECRET, Object, owner_references, uid_of
 
 logger = get_logger(__name__)
 
@@ -143,6 +144,14 @@ class FinishedJob:
         return self.job.annotations.get(storage_keys.PLAN_HASH, "")
 
     @property
+    def is_routine_check(self) -> bool:
+        """Whether this is a refresh or drift check that succeeded and reported no missing resource."""
+        missed = self.verification is not None and bool(
+            self.verification.missing or self.verification.not_found
+        )
+        return self.op in BACKGROUND and self.succeeded and not missed
+
+    @property
     def verification(self) -> VerificationReport | None:
         """The credentials that a newly finished Job ran with and what they could see, if the Job reported that."""
         return self.result.verification if self.result is not None else None
@@ -233,10 +242,10 @@ def collect_finished(client: Verbs, views: Iterable[JobView]) -> list[FinishedJo
     return newest_finished(finished)
 
 
-def annotate_outcome(client: Verbs, finished: FinishedJob) -> bool:
+def annotate_outcome(client: Verbs, finished: FinishedJob) -> Object | None:
     """Record a Job's outcome in its annotations. Call this only after the object's status was written successfully.
 
-    Return False if the Job was deleted or replaced by another Job with the same name.
+    Return the stored Job, or None if it was deleted or replaced by another Job with the same name.
     """
     flags = {
         storage_keys.BOOKKEPT: True,
@@ -251,10 +260,9 @@ def annotate_outcome(client: Verbs, finished: FinishedJob) -> bool:
         annotations[storage_keys.PLAN_HASH] = finished.plan_hash
     patch = {"metadata": {"uid": finished.job.uid, "annotations": annotations}}
     try:
-        client.patch(JOB, finished.name, patch, finished.job.namespace)
+        return client.patch(JOB, finished.name, patch, finished.job.namespace)
     except (NotFound, Conflict, Invalid):  # A different UID is rejected as a change of an immutable field.
-        return False
-    return True
+        return None
 
 
 def delete_run_secret(client: Verbs, job: JobView) -> bool:

@@ -55,14 +55,17 @@ def record_finished_jobs(scope: Scope) -> Outcome | None:
         scope.record(scope.adapter.apply_finished(scope.client, scope.ledger, apply))
     if not scope.preflight.paused:
         ask_after_blocked_job(scope.client, scope.env.cache, scope.ctx.logger, scope)
-    scope.finished.released_lease = _delete_run_secrets(
-        scope.leases, scope.jobs, scope.emitter, scope.env.metrics, scope.ctx.logger
-    )
+    # If the check changed the ledger or the accepted access, that write has already revalidated the ledger.
+    with scope.client.bookkeeping(when=scope.records_routine_check):
+        scope.finished.released_lease = _delete_run_secrets(
+            scope.leases, scope.jobs, scope.emitter, scope.env.metrics, scope.ctx.logger
+        )
     scope.finished.recorded = True
     # Do not publish values from the inputs that an earlier object retained.
     digest = "" if retained_by(scope.ledger.secrets, other_than=scope.uid) else scope.ledger.pinned_digest
     scope.update_status(**status_after_jobs(scope.status, scope.jobs, scope.config.jobs.failed_limit, digest))
-    scope.jobs = _prune(scope.client, scope.jobs, scope.config.jobs)
+    with scope.client.bookkeeping(when=scope.records_routine_check):
+        scope.jobs = _prune(scope.client, scope.jobs, scope.config.jobs)
     _consume_restore(scope)
     scope.finished.to_mark = [job for job in scope.jobs.finished if job.is_new]
     return Outcome(delays.LAG) if scope.must_retry else None
@@ -121,9 +124,14 @@ def _events_of(job: FinishedJob) -> Iterator[EventSpec]:
 
 
 def _prune(client: Verbs, jobs: History, policy: EffectivePolicy) -> History:
-    """Delete the recorded Jobs that exceed the history limits, and return the remaining ones."""
-    recorded = [job.job for job in jobs.finished if not job.is_new]
-    pruned = history.jobs_to_prune(recorded, policy.successful_limit, policy.failed_limit)
+    """Delete the recorded Jobs that exceed the history limits, and return the remaining ones.
+
+    A check that has just succeeded already counts toward the limit, which saves a reconcile.
+    """
+    new = {job.name for job in jobs.finished if job.is_new}
+    counted = [job.job for job in jobs.finished if not job.is_new or job.is_routine_check]
+    surplus = history.jobs_to_prune(counted, policy.successful_limit, policy.failed_limit)
+    pruned = [view for view in surplus if view.name not in new]
     for view in pruned:
         delete_job(client, view)
     names = {view.name for view in pruned}

@@ -247,6 +247,12 @@ class Results(Evidence):
         return () if self.must_retry or self.plans.needs_job_results else self.finished.to_mark
 
     @property
+    def records_routine_check(self) -> bool:
+        """Whether the object is not terminating, and its only newly finished Job is a check without a problem."""
+        new = [job for job in self.jobs.finished if job.is_new]
+        return len(new) == 1 and new[0].is_routine_check and not self.deleting
+
+    @property
     def recorded_jobs(self) -> History | None:
         """The object's Jobs, or None if the reconcile ended before it recorded their outcomes."""
         return self.jobs if self.finished.recorded else None

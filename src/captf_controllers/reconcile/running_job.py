@@ -17,7 +17,7 @@ from captf_controllers.api.workspace import ActiveJob
 from captf_controllers.inputs.rendering import BACKEND_ONLY
 from captf_controllers.jobs import stuck
 from captf_controllers.jobs.leases import Leases
-from captf_controllers.jobs.operations import FALLBACK_OPS
+from captf_controllers.jobs.operations import BACKGROUND, FALLBACK_OPS
 from captf_controllers.jobs.uncached import (
     delete_stuck,
     find_uncached_job,
@@ -82,6 +82,8 @@ def _wait_for_job(scope: Scope, job: JobView) -> Outcome:
 
 
 def _active_job_status(active: JobView, shown: ActiveJob | None, step: str, now: datetime) -> ActiveJob:
+    if shown is not None and shown.name == active.name and active.op in BACKGROUND:
+        return shown  # A check reports no progress, and a more exact start time is not worth a write.
     job = ActiveJob(
         name=active.name,
         operation=active.op,  # type: ignore[arg-type]

@@ -35,6 +35,7 @@ from captf_runtime.client.patches import patch_object, remove_finalizer
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import Logger
 from captf_runtime.objects import (
+    JOB,
     Kind,
     Object,
     ObjectKey,
@@ -87,10 +88,26 @@ def finish_reconcile(scope: Scope, outcome: Outcome) -> Outcome:
         scope.record(status_copied(scope.ledger, scope.spec, scope.status, scope.requested_backup))
         emission.update_gauges(scope.env.metrics, scope, written)
     after = {**scope.obj, "status": to_object(scope.status)}
-    scope.write.stored = patch_object(scope.client, scope.kind, scope.before, after)
-    emission.changes(scope, desired, scope.events, scope.emitter, scope.env.metrics, scope.ctx.logger)
-    _mark_jobs(scope.client, scope.ctx.logger, scope.jobs_to_mark)
+    with scope.client.bookkeeping(when=_only_reports_check(scope)):
+        scope.write.stored = patch_object(scope.client, scope.kind, scope.before, after)
+        emission.changes(scope, desired, scope.events, scope.emitter, scope.env.metrics, scope.ctx.logger)
+        _mark_jobs(scope.client, scope.env.cache, scope.ctx.logger, scope.jobs_to_mark)
     return outcome
+
+
+def _only_reports_check(scope: Scope) -> bool:
+    """Return whether the final patch only reports a routine check and unblocks a move.
+
+    This reconcile has released the check's lease, so it read the state from the API server afterwards.
+    """
+    changed = annotations_of(scope.obj).items() ^ annotations_of(scope.before).items()
+    return (
+        scope.records_routine_check
+        and bool(scope.finished.released_lease)
+        and scope.hold is None
+        and changed <= {(BLOCK_MOVE, "")}
+        and scope.obj.get("spec") == scope.before.get("spec")
+    )
 
 
 def _write_status_and_remove_finalizer(scope: Scope, desired: Observations, outcome: Outcome) -> Outcome:
@@ -131,10 +148,12 @@ def after_finalizer_removed(scope: Scope, events: Iterable[EventSpec]) -> None:
         scope.ctx.logger.warning("failed to sweep the namespace; the periodic sweep will retry", err=error)
 
 
-def _mark_jobs(client: Verbs, log: Logger, jobs: Iterable[FinishedJob]) -> None:
+def _mark_jobs(client: Verbs, cache: CacheReader, log: Logger, jobs: Iterable[FinishedJob]) -> None:
     for job in jobs:
         try:
-            annotate_outcome(client, job)
+            if stored := annotate_outcome(client, job):
+                # The status patch has already enqueued the next reconcile, which would record the Job again.
+                cache.wait_for(JOB, key_of(stored), resource_version_of(stored), CACHE_WAIT_SECONDS)
         except ApiError as error:
             log.warning(
                 "failed to mark the finished Job as recorded; the next reconcile will retry",
@@ -187,16 +206,19 @@ def consume_annotations(scope: Scope, *used: str, ledger: Ledger | None = None) 
     return True
 
 
-def block_move(scope: Scope, ledger: Ledger, *, blocked: bool) -> None:
+def block_move(scope: Scope, ledger: Ledger, *, blocked: bool) -> Object | None:
     """Set or remove the block-move annotation, which makes `clusterctl move` wait, with an immediate patch.
 
     It must be stored before a Job is created. Otherwise a crash could let the object move while that Job runs.
+    Return the API server's response, or None if no patch was needed.
 
     Args:
         ledger: the transition that announces or withdraws the Job. Its annotations are part of the same patch.
     """
+    stored: Object | None = None
 
     def patch(marks: Annotations) -> None:
+        nonlocal stored
         changes = {BLOCK_MOVE: "" if blocked else None, **needed_before_job(ledger.marks), **marks}
         if blocked and changes.items() <= annotations_of(scope.before).items():
             for key, value in changes.items():
@@ -208,6 +230,7 @@ def block_move(scope: Scope, ledger: Ledger, *, blocked: bool) -> None:
             _track_resource_version(scope.before, stored)
 
     scope.record(ledger, patch)
+    return stored
 
 
 def _annotate(

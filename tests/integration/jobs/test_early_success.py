@@ -118,6 +118,15 @@ def test_destroy_is_recorded_before_its_job_completes(case: Case) -> None:
     assert case.released
 
 
+def test_drift_check_is_not_marked(cluster_case: Case) -> None:
+    cluster_case.provision()
+    cluster_case.advance(2400)
+    cluster_case.settle()
+    exited = exit_container(cluster_case)
+    exited.mark()
+    assert (exited.view.op, exited.view.phase) == ("drift", JobPhase.RUNNING)
+
+
 def test_failed_run_is_not_marked(applying: Case) -> None:
     exited = exit_container(applying, "failed")
     exited.mark()

@@ -7,14 +7,16 @@ from __future__ import annotations
 
 from collections import Counter
 from functools import cache
+from itertools import takewhile
 
 import pytest
 from tests.support.deletion_case import Case
-from tests.support.environment import IDENTITY, OPERATOR, TEAM
+from tests.support.environment import IDENTITY, OPERATOR, TEAM, Harness
 
 from captf_controllers.api import names
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
-from captf_runtime.objects import ROLE_BINDING, SECRET, SERVICE_ACCOUNT
+from captf_controllers.api.owner import Owner
+from captf_runtime.objects import LEASE, ROLE_BINDING, SECRET, SERVICE_ACCOUNT
 from captf_runtime.testing.front.request_log import LoggedRequest
 
 #: The maximum number of requests from an object's creation to its deletion. Lower a limit when a change saves
@@ -39,6 +41,103 @@ def test_lifecycle_stays_within_the_request_budget(case: Case) -> None:
     listed = "\n".join(f"{count:4} {what}" for what, count in sorted(found.items()))
     assert found.total() <= LIFE_CEILING[case.kind], f"{found.total()} requests:\n{listed}"
     assert len(case.harness.events.events) <= 8
+
+
+CHECK_START = [
+    "get secrets",  # The durable inputs,
+    "get secrets",  # and the applied inputs: the check runs with the applied values.
+    "get leases",  # The state lock may be foreign or stale.
+    "get secrets",  # The state must be readable.
+    "get terraformclusteridentities",  # The namespace must still be allowed.
+    "create leases",  # One Job at a time, because a check can write the state.
+    "patch terraformmachines",  # Blocks a move. The response shows a pause or a deletion.
+    "get clusters",  # A move may have paused the Cluster before it saw the block.
+    "create jobs",
+    "create secrets",  # The Job's inputs.
+    "patch terraformmachines/status",
+]
+CHECK_END = [
+    "list pods",  # The result.
+    "delete secrets",
+    "delete leases",
+    "delete jobs",  # The history limit.
+    "get leases",  # The check has used the state lock,
+    "list secrets",  # and may have stored a new health or a loss in the state.
+    "patch terraformmachines",
+    "patch terraformmachines/status",
+    "patch jobs",  # The outcome is recorded only once.
+]
+FOUND_ALL = {"credentials": "ab", "matches": [0], "providers": ["aws"], "witnessed": ["aws"]}
+
+
+def requests_until_settled(case: Case) -> list[str]:
+    case.harness.forget_requests()
+    case.settle()
+    case.reconcile()
+    return [f"{one.verb} {one.resource}/{one.subresource}".rstrip("/") for one in case.harness.requests()]
+
+
+@pytest.fixture
+def due(harness: Harness) -> Case:
+    """A machine with a full history of clean drift checks, whose next check is overdue."""
+    case = Case(harness, "TerraformMachine")
+    case.provision()
+    harness.create(LEASE, {"metadata": {"name": names.state_lock_lease(case.suffix)}}, TEAM)
+    for _ in range(3):
+        case.advance(2400)
+        case.settle()
+        case.end(verification=FOUND_ALL)
+        case.settle()
+    case.advance(2400)
+    return case
+
+
+def test_clean_drift_check_makes_twenty_requests(due: Case) -> None:
+    env = due.harness.env
+    # In a large fleet, the machine's own objects have been evicted since its last check.
+    env.states.clear()
+    env.contents.forget(LEASE, TEAM, names.state_lock_lease(due.suffix))
+    for name in (*due.inputs_secrets, names.state_secret(due.suffix)):
+        env.contents.forget(SECRET, TEAM, name)
+    assert requests_until_settled(due) == CHECK_START
+    due.advance(2)
+    due.harness.start_pod(due.job("drift"))
+    assert requests_until_settled(due) == []
+    due.end(verification=FOUND_ALL)
+    assert requests_until_settled(due) == CHECK_END
+    assert len(due.jobs("drift")) == 3
+
+
+@pytest.mark.parametrize("news", [{"credentials": "cd", "matches": []}, {"missing": 1, "notFound": "a.b"}])
+def test_witness_or_loss_revalidates_the_ledger_before_the_first_write(due: Case, news: dict) -> None:
+    due.settle()
+    due.end(verification=FOUND_ALL | news)
+    reads = takewhile(lambda entry: entry.verb in ("get", "list"), requests_of_one_reconcile(due))
+    assert {entry.name for entry in reads} >= set(due.inputs_secrets)
+
+
+def test_check_releases_a_run_lease_that_was_modified(due: Case) -> None:
+    due.settle()
+    lease = names.run_lease(due.suffix)
+    due.harness.client.patch(LEASE, lease, {"metadata": {"annotations": {"touched": "yes"}}}, TEAM)
+    due.end()
+    due.settle()
+    assert not due.harness.exists(LEASE, lease, TEAM)
+
+
+def test_overdue_check_in_a_large_fleet_waits_for_its_turn_without_a_request(due: Case) -> None:
+    for number in range(1000):
+        due.harness.env.slots.owner_seen(Owner(due.kind, TEAM, str(number), str(number)))
+    wait = due.reconcile()
+    if not due.unfinished_jobs():  # The UID is random, so it may be the machine's turn already.
+        due.advance(wait + 1)
+    due.settle()
+    due.end()
+    due.settle()
+    due.advance(10 * 256 + 100)  # The cycle of this fleet is 256 s, so the turn has just ended.
+    assert requests_until_settled(due) == []
+    due.advance(due.reconcile() + 1)
+    assert "create jobs" in requests_until_settled(due)
 
 
 def requests_of_one_reconcile(case: Case) -> list[LoggedRequest]:

@@ -25,8 +25,8 @@ from captf_controllers.api.annotations import (
 )
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER
 from captf_controllers.api.owner import Owner
-from captf_controllers.api.workspace import ActiveJob, Operation
-from captf_controllers.cache.reads import CacheReader
+from captf_controllers.api.workspace import DEFAULT_SERVICE_ACCOUNT_NAME, ActiveJob, Operation
+from captf_controllers.cache.reads import CacheReader, Read
 from captf_controllers.cache.revalidation import RevalidatingClient
 from captf_controllers.identity.copies import keep_copies
 from captf_controllers.identity.credentials import (
@@ -65,7 +65,7 @@ from captf_controllers.reconcile import run_requests, writes
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.launch import job_inputs
 from captf_controllers.reconcile.launch.verification import prepare_verification
-from captf_controllers.reconcile.next_job import Decision
+from captf_controllers.reconcile.next_job import PERIODIC, Decision
 from captf_controllers.reconcile.report.emission import log_job
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Adapter, Outcome, Scope
@@ -75,8 +75,11 @@ from captf_controllers.status.rejections import safe_message
 from captf_runtime.client.errors import ApiError, Forbidden, NamespaceTerminating, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (
+    CONFIG_MAP,
     JOB,
+    ROLE_BINDING,
     SECRET,
+    SERVICE_ACCOUNT,
     Object,
     annotations_of,
     generation_of,
@@ -220,6 +223,9 @@ def _claim_and_create(
             f"{MAX_INPUTS_BYTES}. Reduce the size of the bootstrap data, exports or variables",
             delays.RETRY.cap,
         )
+    periodic = start_request.reason in PERIODIC
+    if periodic:
+        scope.client.accept_cached(_may_lag_for_check)
     scope.client.revalidate()
     # A check of a cluster or pool runs with the applied identity while a change of the identity waits.
     differs = values.access != job_access(scope, scope.config)
@@ -254,12 +260,22 @@ def _claim_and_create(
     before = announced = scope.ledger
     if start_request.operation == "apply":
         announced = transitions.apply_announced(before, job_request.name)
-    writes.block_move(scope, announced, blocked=True)
-    if is_decision_stale(scope.client, scope, scope.before):
+    stored = writes.block_move(scope, announced, blocked=True)
+    if is_decision_stale(scope.client, scope, scope.before, stored if periodic else None):
         writes.block_move(scope, before, blocked=False)
         claim.withdraw()
         return Outcome(delays.LAG)
     return _create_job(scope, start_request, values, job_request, claim, verification)
+
+
+def _may_lag_for_check(read: Read) -> bool:
+    """Return whether a periodic check may rely on the cached version of a part of its credentials.
+
+    An outdated key is the key of a check that started a moment earlier, and the runner verifies the key that it really
+    gets. The permission to run is always read again: the identity, the namespace and a custom ServiceAccount.
+    """
+    is_default_account = (read.kind, read.name) == (SERVICE_ACCOUNT, DEFAULT_SERVICE_ACCOUNT_NAME)
+    return is_default_account or read.kind in (SECRET, CONFIG_MAP, ROLE_BINDING)
 
 
 def _clear_gate(client: Verbs, cache: CacheReader, evidence: Evidence, wait: Blocker) -> float:
@@ -478,7 +494,9 @@ def _warnings(
         yield reasons.EVENT_RESERVED_ENV_DROPPED, detail
 
 
-def is_decision_stale(client: RevalidatingClient, evidence: Evidence, before: Object) -> bool:
+def is_decision_stale(
+    client: RevalidatingClient, evidence: Evidence, before: Object, live: Object | None = None
+) -> bool:
     """Return whether the object or its cluster changed on the API server after the reconcile made its decision.
 
     Decisions are made from caches, which lag behind the API server and each other. Call this immediately before an
@@ -490,9 +508,10 @@ def is_decision_stale(client: RevalidatingClient, evidence: Evidence, before: Ob
 
     Args:
         before: the object as this reconcile knows it to be stored, without its changes in memory.
+        live: the object as the previous request returned it. Without it, the object is read.
     """
     client.discard_reads()
-    live = client.get(evidence.kind, evidence.name, evidence.namespace, metadata_only=True)
+    live = live or client.get(evidence.kind, evidence.name, evidence.namespace, metadata_only=True)
     if _user_intent(live) != _user_intent(before):
         return True
     if evidence.external:

@@ -181,6 +181,15 @@ def _drift_job_succeeded(results: Results, current: MaybeCondition) -> MaybeCond
     type_ = types.DRIFT_JOB_SUCCEEDED
     newest = partial(_newest_check, results.jobs, paused=results.preflight.paused)
     current = _job_status(results.recorded_jobs, results.active, type_, current, newest)
+    start = results.start
+    # Report a new Job now, or the next reconcile would write the status only for that.
+    if (
+        start.created_job
+        and start.request
+        and start.request.operation == "drift"
+        and not results.jobs_to_mark
+    ):
+        current = _job_condition(start.created_job, UNKNOWN, reasons.DRIFT_JOB_RUNNING)
     return _blocked_start(results.start, type_, deleting=results.deleting) or current
 
 
