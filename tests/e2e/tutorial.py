@@ -10,9 +10,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 import yaml
+from hack import release
+from hack.clusterctl_repository import Repository
 from hack.quickstart.module_images import copy_provider
-from tests.e2e.cluster import run
+from tests.e2e.cluster import Cluster, run
 from tests.e2e.real_cluster import DOCKER_ENDPOINT, ON_KIND, OUTPUT, TEMPLATE_VARIABLES, RealCluster
+from tests.support.modules import write_files
 from tests.support.paths import REPOSITORY
 
 #: The name of the Cluster, and of its namespace.
@@ -49,6 +52,7 @@ class Reader:
         self.folder = folder
         self._quickstart = quickstart
         self._base_image = base_image
+        self._repository = publish_flavor(folder / "repository", quickstart.management)
         # A node would not pull a tag again that it has from an earlier run.
         registry = f"{base_image.rpartition('/')[0]}/{NAME}-{os.getpid()}"
         self._settings = COMMANDS.settings.replace("registry.example.com", registry)
@@ -60,11 +64,11 @@ class Reader:
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "KUBECONFIG": str(self.folder / "management.kubeconfig"),
             "CLUSTERCTL_DISABLE_VERSIONCHECK": "true",
-            "PROVIDERS": str(OUTPUT / f"{self._quickstart.name}.repository" / "clusterctl.yaml"),
+            "CONFIG_FILE": str(self._repository.config),
         }
         if not ON_KIND:
             environment["DOCKER_HOST"] = DOCKER_ENDPOINT
-        setup = 'cd "$0"\nclusterctl() { command clusterctl --config "$PROVIDERS" "$@"; }\n'
+        setup = 'cd "$0"\nclusterctl() { command clusterctl --config "$CONFIG_FILE" "$@"; }\n'
         script = setup + self._settings + commands
         return run("bash", "-euc", script, self.folder, environment=environment | variables, timeout=1800)
 
@@ -93,6 +97,19 @@ class Reader:
         # Certificates have several lines. For a key without a value, kubectl reads the environment.
         (self.folder / "credentials.env").write_text("\n".join(credentials))
         self.run(COMMANDS.create, **credentials)
+
+
+def publish_flavor(folder: Path, management: Cluster) -> Repository:
+    """Return a provider repository with the files that `clusterctl generate cluster` reads."""
+    template = "cluster-template-vms.yaml"
+    files = {
+        template: release.template(template),
+        "metadata.yaml": (REPOSITORY / "metadata.yaml").read_text(),
+    }
+    repository = Repository(folder)
+    (installed,) = management.list("providers.clusterctl.cluster.x-k8s.io", "captf-system")
+    repository.add(installed["version"], write_files(folder / "release", files))
+    return repository
 
 
 def tolerate_slow_host(manifests: Path) -> None:
