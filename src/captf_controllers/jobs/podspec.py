@@ -100,7 +100,7 @@ class Approval:
 
 @dataclass(frozen=True, slots=True)
 class Restore:
-    """The state backup that a restore Job writes back: its serial, its Secrets in order and its resource count."""
+    """The state backup that a Job writes back: its serial, its Secrets in order and its resource count."""
 
     serial: int
     chunk_secrets: tuple[str, ...]
@@ -462,6 +462,9 @@ def runner_arguments(request: JobRequest) -> list[str]:
             f"--restore-chunks={len(request.restore.chunk_secrets)}",
             f"--restore-resources={request.restore.resources}",
         ]
+        if request.op == "destroy":
+            # An older --runner-image rejects this flag. It would otherwise destroy the resources that the edit keeps.
+            arguments.append("--store-edit")
     if request.needs_plan_key:
         arguments.append(f"--plan-key-file={_PLAN_KEY}/key")
     if request.op == "apply":

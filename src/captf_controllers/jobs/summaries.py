@@ -195,6 +195,8 @@ def _failure_detail(job: FinishedJob) -> str:
         return f"interrupted in step {error.step}" if error.step else "interrupted"
     what = f"step {error.step} failed" if error.step else "failed"
     lines = [kill_reason, *error.tail.splitlines()]
+    if error.step == "flags" and error.tail.startswith("unknown flag"):
+        lines.append("set the manager's --runner-image to the manager's own version")
     cause = "; ".join(line for line in lines if line)
     return f"{what}: {cause}" if cause else what
 

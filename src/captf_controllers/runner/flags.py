@@ -47,6 +47,7 @@ class Settings:
     plan_key_file: str = "/captf/plan-key/key"
     restore_chunks: int = 0
     restore_resources: int = 0
+    store_edit: bool = False
     event_object: str = ""
     job_name: str = ""
     log_level: str = "info"

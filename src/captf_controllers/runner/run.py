@@ -137,7 +137,7 @@ class Run:
         self.key = _read_key(settings.plan_key_file) if self.guarded or settings.op == "plan" else b""
         self.backend = Backend(runtime, environ)
         self.backup_file = self.root.parent / "restore.tfstate"
-        if settings.op == "restore" or settings.restore_chunks:
+        if settings.op == "restore" or settings.store_edit:
             backup = restoration.read_chunks(Path(settings.config), settings.restore_chunks)
             try:
                 write_private(self.backup_file, restoration.assemble(backup)[0])
@@ -160,7 +160,7 @@ class Run:
                     self._apply()
                     self.backend.verify_lineage()
                 case "destroy":
-                    if self.settings.restore_chunks:  # A user has edited the state.
+                    if self.settings.store_edit:
                         self._restore()
                     self._destroy()
                     self.backend.verify_lineage()

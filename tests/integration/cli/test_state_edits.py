@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from tests.support import situations
 from tests.support.command_line import CommandLine, CommandResult
-from tests.support.deletion_case import Case, image_of
+from tests.support.deletion_case import Case, arguments_of, image_of
 
 from captf_controllers.api import annotations as keys
 from captf_runtime.objects import is_deleting
@@ -177,6 +177,19 @@ def test_no_destroy_runs_without_a_pending_edit(captf: CommandLine, case: Case) 
     case.advance(backoff)
     store_edit(case)
     assert case.event_messages("ResourcesForgotten")
+
+
+def test_older_runner_cannot_ignore_an_edit(captf: CommandLine, case: Case) -> None:
+    situations.failed_destroy(case)
+    assert "--store-edit" not in arguments_of(case.jobs("destroy")[0])
+    edit(captf, case)
+    case.settle()
+    assert "--store-edit" in arguments_of(case.job("destroy"))
+    case.end("failed", steps=("flags",), tail="unknown flag --store-edit")
+    case.settle()
+    assert "--runner-image" in case.message("ApplyJobSucceeded")
+    assert keys.STATE_EDIT in case.annotations
+    assert not case.event_messages("ResourcesForgotten")
 
 
 def test_edit_follows_the_destroy_to_an_upgrade_with_the_same_tag(

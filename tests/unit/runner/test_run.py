@@ -198,6 +198,11 @@ class TestDecisions:
         assert "plan" not in ran.result
         assert "its content" not in ran.log
 
+    def test_destroy_does_not_run_if_its_edit_is_not_stored(self, image: FakeImage) -> None:
+        image.script("state-push", "exit 1")
+        ran = image.run("destroy", image.backup(gzip.compress(b"{}")), "--store-edit")
+        assert (ran.exit, ran.steps) == (1, [("init", 0), ("state-push", 1)])
+
     def test_restored_state_without_its_resources_fails(self, image: FakeImage) -> None:
         image.backup(gzip.compress(b"{}"))
         image.script("state-list", "echo data.x.y")
