@@ -218,7 +218,7 @@ def init(
         )
     command = "check" if wrap else "try"
     click.echo(
-        f"Next, replace the placeholders in {directory / 'outputs.tf'} and run: captf module {command} {directory}"
+        f"Next, review the outputs in {directory / 'outputs.tf'} and run: captf module {command} {directory}"
     )
 
 
