@@ -115,6 +115,8 @@ class SimulatedRunner:
             unsaved = {"unsavedState": "the state Secret could not be written"} if run.state_unsaved else {}
             self._report(job, "failed", ("init", "plan", "apply"), **unsaved)
             return
+        if run.op == "destroy" and outcome != "no-result" and self._keep_possible_instances(run, chunks):
+            outcome = "blocked" if outcome == "succeeded" else outcome
         if run.changing and outcome != "no-result":
             self._record_progress(run, ended=True)
         self._report(job, outcome, ("init", "plan", "apply") if run.changing else ("init", "plan"))
@@ -303,6 +305,20 @@ class SimulatedRunner:
         if outputs and run.state.document.get("outputs"):
             return not self._lineage_differs(run)
         return self._store_state(run, (), outputs, chunks) and not self._lineage_differs(run)
+
+    def _keep_possible_instances(self, run: Run, chunks: int) -> bool:
+        """Put missing resources back into the state after a destroy. Return whether there are any."""
+        stored = self.env.state_of(run.ref)
+        if not (
+            stored.readable
+            and run.observation
+            and run.verification.kept_by_destroy(run.observation).addresses
+        ):
+            return False
+        if state := run.observation.put_back_into(stored.document):
+            self._write_chunks(run.ref, json.dumps(state).encode(), chunks)
+        run.report["blocked"] = True
+        return True
 
     def _store_observation(self, run: Run, chunks: int) -> bool:
         """Write the state after a refresh or drift check."""

@@ -5,11 +5,18 @@ The checks in `invariants.py` run during each sequence. `test_places.py` combine
 
 from __future__ import annotations
 
+import base64
+import json
+
 import pytest
 from tests.chaos import actions, starting_points
 from tests.chaos.actions import HOME_ACCOUNT, OTHER_ACCOUNT, run_normally
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
+from tests.support.environment import TEAM
+
+from captf_controllers.api import ledger_keys, names
+from captf_runtime.objects import SECRET, Object, annotations_of, name_of
 
 
 @pytest.fixture
@@ -73,6 +80,20 @@ def test_first_apply_waits_while_the_cluster_rejects_the_key(env: CheckedEnviron
     assert health(env, new) == "True/Healthy"
 
 
+def test_wrong_key_is_not_accepted_after_a_restore_without_owner_references(env: CheckedEnvironment) -> None:
+    starting_points.reset(env, starting_points.cluster_ready)
+    env.client.patch(
+        SECRET, names.accepted_access_secret(CLUSTER_REF.name), {"metadata": {"ownerReferences": None}}, TEAM
+    )
+    actions.replace_key(env, MACHINE_REF, OTHER_ACCOUNT)
+    actions.create(env, MACHINE_REF)
+    run_normally(env, 4)
+    assert not env.cloud.tracked(MACHINE_REF), "the server was created in the wrong account"
+    actions.replace_key(env, MACHINE_REF, HOME_ACCOUNT)
+    run_normally(env, 4)
+    assert health(env, MACHINE_REF) == "True/Healthy"
+
+
 def test_machine_that_was_created_without_a_witness_stays_apart(env: CheckedEnvironment) -> None:
     starting_points.reset(env, starting_points.cluster_ready)
     state = env.state_of(CLUSTER_REF)
@@ -115,6 +136,61 @@ def test_reused_id_of_a_dead_machine_is_not_destroyed(ready: CheckedEnvironment)
 # Ordinary work needs no person
 
 
+def test_check_is_repeated_as_soon_as_the_node_is_down(ready: CheckedEnvironment) -> None:
+    actions.delete_by_hand(ready, MACHINE_REF)
+    actions.request_run(ready, MACHINE_REF, "refresh", "1")
+    ready.settle(*MACHINE_REF)
+    ready.advance(2)
+    run_normally(ready, 3, seconds=2)
+    assert health(ready, MACHINE_REF) == "False/InstanceTerminated"
+
+
+def test_cluster_of_v0_4_0_is_a_witness_for_a_machine_created_before_its_first_check(
+    env: CheckedEnvironment,
+) -> None:
+    starting_points.reset(env, starting_points.cluster_ready)
+    env.remove(SECRET, names.accepted_access_secret(CLUSTER_REF.name))
+    durable = names.durable_inputs_secret(*CLUSTER_REF)
+    record = json.loads(annotations_of(env.client.get(SECRET, durable, TEAM))[ledger_keys.VERIFIED_VALUES])
+    del record["providers"]
+    env.client.patch(
+        SECRET,
+        durable,
+        {"metadata": {"annotations": {ledger_keys.VERIFIED_VALUES: json.dumps(record)}}},
+        TEAM,
+    )
+    env.provisioned(*MACHINE_REF)
+    actions.delete_by_hand(env, MACHINE_REF)
+    actions.replace_key(env, MACHINE_REF, HOME_ACCOUNT)
+    assert_is_destroyed(env, MACHINE_REF)
+
+
+def test_pinned_runner_of_v0_4_0_gets_a_confirmation_of_a_rotated_key(ready: CheckedEnvironment) -> None:
+    def next_refresh(ref: ObjectRef) -> tuple[Object, Object]:
+        ready.advance(90)
+        ready.settle(*ref)
+        job = ready.running_job(ref.name, op="refresh")
+        files = ready.client.get(SECRET, names.per_run_secret(name_of(job)), TEAM)["data"]
+        return job, json.loads(base64.b64decode(files["verify.json"]))
+
+    actions.request_run(ready, MACHINE_REF, "refresh", "1")
+    job, _ = next_refresh(MACHINE_REF)
+    ready.finish_job(
+        job, "blocked", verification={"credentials": "aa", "seen": [], "missing": 1, "blocked": True}
+    )
+    ready.settle(*MACHINE_REF)
+    job, request = next_refresh(CLUSTER_REF)
+    assert request["observe"]
+    ready.finish_job(job, verification={"credentials": "bb", "seen": ["example/cloud"]})
+    ready.settle(*CLUSTER_REF)
+    (peer,) = next_refresh(MACHINE_REF)[1]["peers"]
+    assert (peer["salt"], peer["credentials"], peer["providers"]) == (
+        request["salt"],
+        "bb",
+        ["example/cloud"],
+    )
+
+
 def test_retired_image_and_rotation_do_not_block_a_deletion(env: CheckedEnvironment, ref: ObjectRef) -> None:
     starting_points.reset(env, starting_points.all_ready)
     actions.retire_image(env, ref)
@@ -144,7 +220,8 @@ def test_ready_node_does_not_block_a_destroy_that_misses_another_resource(ready:
     actions.delete_record(ready, MACHINE_REF)
     assert_is_destroyed(ready, MACHINE_REF)
     assert [run.op for run in ready.cloud.runs.values()].count("destroy") == 3
-    assert "module.role.record.main, and treated them as deleted" in str(ready.events.of("ResourcesNotFound"))
+    (event,) = ready.events.of("ResourcesNotFound")
+    assert "module.role.record.main, and treated them as deleted" in str(event)
 
 
 def test_rotation_costs_one_refresh_for_all_new_objects(env: CheckedEnvironment) -> None:

@@ -160,6 +160,20 @@ def test_node_decides_what_a_missing_instance_means(tmp_path: Path, runtime: str
     assert "here/vm" not in module.state_file.read_text()
 
 
+@pytest.mark.parametrize("runtime", ["default", "tofu"] if os.environ.get("CI") else ["default"])
+def test_destroy_keeps_a_missing_resource_that_no_output_depends_on_while_the_node_is_ready(
+    tmp_path: Path, runtime: str
+) -> None:
+    module = AppliedModule(tmp_path, require("tofu") if runtime == "tofu" else find_runtime(), role="machine")
+    module.cloud.delete("prod.east/a")
+    partial = module.verify("destroy", module.existing_state(), ready=["web"])
+    assert (partial.exit, module.cloud.servers()) == (1, [])
+    assert partial.error["tail"].startswith(f"cannot find {A} although the Node of web is Ready")
+    module.blocked("destroy", ready=["web"])
+    (module.cloud.folder / "prod.east/a").write_text("server")
+    assert (module.verify("destroy", ready=["web"]).exit, module.cloud.servers()) == (0, [])
+
+
 def test_moved_resource_is_not_missing(module: AppliedModule) -> None:
     moved = "moved {\n  from = local_file.server\n  to = local_file.node\n}"
     (module.module / "servers.tf").write_text(SERVERS.replace('"server" {', '"node" {') + moved)

@@ -113,6 +113,7 @@ class VerifiedValues(msgspec.Struct, frozen=True, omit_defaults=True, rename="ca
         providers: the providers with an account that have resources in the state, or None if they are unknown.
         apply_job: the latest apply that these values account for.
         rejected: the latest new credentials with which a check missed the resources.
+        seen: the providers for which the runner of v0.4.0 confirms these credentials. Only that runner relies on them.
     """
 
     salt: str
@@ -122,6 +123,7 @@ class VerifiedValues(msgspec.Struct, frozen=True, omit_defaults=True, rename="ca
     apply_job: str = ""
     place: Place = msgspec.field(default=None, name="relocated")
     rejected: TestedAccess | None = None
+    seen: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

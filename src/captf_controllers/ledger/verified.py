@@ -52,6 +52,8 @@ class VerificationRequest(msgspec.Struct, frozen=True, omit_defaults=True, renam
         accepted: the cluster's accepted access for this source.
         rejected: for a first apply, the credentials with which the witnesses missed their resources.
         ready, node_down, early_attempt: see `runner.plan.verification.Verification`.
+        observe, peers: for a `--runner-image` of v0.4.0. It reports what it finds only on request, and reads `peers`
+            instead of `accepted`.
     """
 
     salt: str
@@ -67,6 +69,8 @@ class VerificationRequest(msgspec.Struct, frozen=True, omit_defaults=True, renam
     ready: tuple[str, ...] = ()
     node_down: bool = False
     early_attempt: bool = False
+    observe: bool = False
+    peers: tuple[TestedAccess, ...] = ()
 
 
 class VerificationReport(msgspec.Struct, frozen=True, rename="camel"):
@@ -81,6 +85,7 @@ class VerificationReport(msgspec.Struct, frozen=True, rename="camel"):
         missing: the number of resources that the Job did not find, apart from those that the previous check missed.
         not_found: all resources that the Job did not find, as text for users.
         blocked: whether some of them may still exist.
+        seen: the providers of which the runner of v0.4.0 found any resource, or None from a later runner.
     """
 
     credentials: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]*$", max_length=64)] = ""
@@ -91,6 +96,7 @@ class VerificationReport(msgspec.Struct, frozen=True, rename="camel"):
     missing: Annotated[int, msgspec.Meta(ge=0, le=2**31 - 1)] = 0
     not_found: str = ""
     blocked: bool = False
+    seen: _Providers | None = None
 
 
 def request_verification(ledger: Ledger, inputs: RunInputs, new_salt: str) -> VerificationRequest:
@@ -178,6 +184,8 @@ def values_verified(
     if providers and (apply_job or providers == {*report.witnessed}):
         same = (one.place for one in matching if providers <= providers_in(one.place, matching))
         place = oldest_place([place, *same])
+    # A machine or pool may have been created with a wrong key, so it confirms only a key that replaced another one.
+    confirms = report.credentials != before.credentials or (report.seen and ledger.owner.role == "cluster")
     is_withdrawn = before.rejected is not None and before.rejected.credentials == report.credentials
     verified = VerifiedValues(
         salt=request.salt,
@@ -187,6 +195,7 @@ def values_verified(
         apply_job=apply_job or before.apply_job,
         place=place,
         rejected=None if is_withdrawn else before.rejected,
+        seen=(report.seen or ()) if confirms else before.seen,
     )
     return with_durable(ledger, verified=verified)
 

@@ -108,7 +108,9 @@ def _events_of(job: FinishedJob) -> Iterator[EventSpec]:
         note = f"Job {job.name} did not find {legible(found.not_found, 512)}"
         if job.op in BACKGROUND and found.missing and not found.blocked:
             yield EventSpec("Warning", reasons.EVENT_RESOURCES_NOT_FOUND, note)
-        elif job.op in ("apply", "destroy") and job.result.reached(job.op):
+        elif job.result.reached(job.op) and (
+            job.op == "apply" or (job.op == "destroy" and not found.blocked)
+        ):
             yield EventSpec(
                 "Warning", reasons.EVENT_RESOURCES_NOT_FOUND, f"{note}, and treated them as deleted"
             )

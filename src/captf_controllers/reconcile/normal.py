@@ -123,6 +123,8 @@ def _choose_job(scope: Scope) -> Decision:
     remaining = partial(job_inputs.backoff, scope.client, scope.env, scope, scope.config)
     backoff = {op: remaining(op, scope.normal.inputs) for op in _OPERATIONS_WITH_BACKOFF}
     schedule = _schedule(scope, scope.config, scope.adapter, scope.health, scope.env.slots)
+    if _node_failed_after_blocked_refresh(scope, schedule):
+        backoff["refresh"] = 0.0
     snapshot = _snapshot(scope, backoff, schedule)
     if scope.rendered is not None:
         scope.normal.apply_due = apply_reason(snapshot) is not None
@@ -132,6 +134,13 @@ def _choose_job(scope: Scope) -> Decision:
     decision = decide(replace(snapshot, approval=approval))
     scope.env.metrics.decision(scope.kind.kind, decision.operation or "none", decision.reason)
     return decision
+
+
+def _node_failed_after_blocked_refresh(evidence: Evidence, schedule: Schedule) -> bool:
+    """Return whether the last refresh missed resources before the Node failed, so that a retry need not wait."""
+    last = evidence.jobs.newest("refresh")
+    since = schedule.node_unhealthy_since
+    return bool(last and last.unverified and since and last.job.created < since <= evidence.now)
 
 
 def _snapshot(results: Results, backoff: Mapping[Operation, float], schedule: Schedule) -> Snapshot:

@@ -72,10 +72,10 @@ class OutcomeRecorder:
         if job.result is None or report is None or (request := self._request_of(job)) is None:
             return
         try:
-            if job.unverified:
-                self._store(access_rejected(self.ledger, request, report))
-            elif job.succeeded if job.op in BACKGROUND else job.result.reached("destroy"):
+            if job.succeeded if job.op in BACKGROUND else job.result.reached("destroy"):
                 self._store(self._with_values_of(job))
+            elif job.unverified:
+                self._store(access_rejected(self.ledger, request, report))
             if self.cluster and (entry := newly_accepted(self.ledger, request, report, job.name)):
                 accept_access(self.client, self.cluster, entry)
         except PERMANENT_ERRORS as error:

@@ -146,6 +146,7 @@ class Run:
         self.expected_job_uid = origin.expected_job_uid(self.root)
         self.verification = read_verification(self.root, Path(settings.config), environ)
         self.verdict = Verdict()
+        self.observation: Observation | None = None
 
     def operate(self) -> None:
         """Run all steps of the Job's operation: apply, plan, destroy, refresh, drift or restore."""
@@ -316,6 +317,7 @@ class Run:
     def _judge(self, observation: Observation) -> None:
         self.result.verification = self.verification.report(observation)
         self.verdict = self.verification.judge(observation)
+        self.observation = observation
         for address in observation.missing:
             self.log.warning("a resource of the state was not found", address=self.redact(address))
 
@@ -364,7 +366,11 @@ class Run:
                 )
             # Without the flag, OpenTofu fails a destroy that forgets resources after it has completed it.
             quiet = ui.forgotten and self._version_at_least(1, 12) and self.runtime.is_opentofu()
-            self._change(*(["-suppress-forget-errors"] if quiet else []), self.saved_plan)
+            try:
+                self._change(*(["-suppress-forget-errors"] if quiet else []), self.saved_plan)
+            finally:
+                self._keep_possible_instances()
+            self._stop_if_missing()
         except Failure as error:
             if not rejects_arguments(error.found):
                 raise
@@ -376,6 +382,24 @@ class Run:
                 raise
             self.log.warning("dropping variables that the module does not declare", names=dropped)
             self._destroy()
+
+    def _keep_possible_instances(self) -> None:
+        """Put the resources of `Verification.kept_by_destroy` back into the state, from which Terraform drops them."""
+        if self.observation is None or self.result.unsaved_state:
+            return
+        self.verdict = self.verification.kept_by_destroy(self.observation)
+        if not self.verdict.addresses:
+            return
+        try:
+            state = self.observation.put_back_into(self.backend.read())
+        except (ApiError, PlanError) as error:
+            raise Failure(
+                "step", "destroy", f"the missing resources could not be kept in the state: {error}"
+            ) from None
+        if state is not None:
+            self.backend.stage(state)
+            self._save_state()
+        self.result.verification["blocked"] = True
 
     def _plan_destroy(self) -> UiReader:
         """Save the plan of a destroy. If a data source fails, for example for a retired image, plan without a refresh.
@@ -417,7 +441,7 @@ class Run:
         self._stop_if_missing()
 
     def _outputs_without(self, observation: Observation) -> Mapping[str, object] | None:
-        """Return the outputs that the module has without the missing resources, or None if they are unknown.
+        """Return the outputs that the module has without the missing resources, or else the stored outputs.
 
         They show whether an instance is among those resources. The plan of a destroy has no outputs.
         """
@@ -428,7 +452,7 @@ class Run:
         except Failure as failure:
             if failure.kind != "step":
                 raise
-            return None
+            return observation.before.get("outputs") or {}
         finally:
             self.saved_plan = destroy_plan
         if again.missing != observation.missing:

@@ -99,7 +99,9 @@ def test_object_that_was_moved_to_another_account_is_no_witness_for_those_that_s
 
 def test_record_and_result_of_v0_4_0_are_read_but_accept_nothing() -> None:
     stored = '{"salt":"s","settings":{},"credentials":"ab","seen":["aws"],"relocated":"2026-01-01T00:00:00Z"}'
-    assert msgspec.json.decode(stored, type=VerifiedValues) == VerifiedValues("s", {}, "ab", place=NOW)
+    assert msgspec.json.decode(stored, type=VerifiedValues) == VerifiedValues(
+        "s", {}, "ab", place=NOW, seen=("aws",)
+    )
     report = msgspec.json.decode('{"credentials":"ab","seen":["aws"],"missing":0}', type=VerificationReport)
     ledger = verified(applied(inputs()), "ab")
     assert newly_accepted(ledger, request_verification(ledger, inputs(), "salt"), report, "check") is None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from itertools import islice
 
 from msgspec.structs import replace
 
@@ -16,7 +17,7 @@ from captf_controllers.cache.reads import CacheReader
 from captf_controllers.identity.pod_credentials import read_pod_credentials, referenced_variables
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.ledger.accepted import read_accepted_access
-from captf_controllers.ledger.storage import applied_settings, verified_values
+from captf_controllers.ledger.storage import verified_values
 from captf_controllers.ledger.stored_inputs import Place, RunInputs, TestedAccess
 from captf_controllers.ledger.values import JobValues
 from captf_controllers.ledger.verified import (
@@ -27,14 +28,17 @@ from captf_controllers.ledger.verified import (
 )
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.observe.node_health import is_node_down, is_node_ready
-from captf_controllers.reconcile.launch.witnesses import MAX_WITNESSES, candidates, cluster_of
+from captf_controllers.reconcile.launch.witnesses import (
+    MAX_WITNESSES,
+    candidates,
+    cluster_of,
+    confirmed_by_v0_4_0,
+    sharing_access,
+)
 from captf_controllers.reconcile.run_requests import refresh_is_awaited
 from captf_controllers.runner.plan.verification import Credentials
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import name_of
-
-#: With the default backoff, these attempts outlast three minutes of false responses.
-_EARLY_ATTEMPTS = 2
 
 
 def prepare_verification(
@@ -63,19 +67,31 @@ def prepare_verification(
         accepted=read_accepted_access(cache, cluster, request.source) if cluster else (),
         ready=_ready_instances(cache, evidence),
         node_down=is_down,
-        early_attempt=op == "destroy" and evidence.jobs.failures(op).n < _EARLY_ATTEMPTS,
+        early_attempt=op == "destroy" and not evidence.jobs.failures(op).n,
+        observe=op == "refresh",
     )
+    if not request.changed and (last := evidence.jobs.newest(op)) and last.unverified:
+        request = replace(request, peers=tuple(confirmed_by_v0_4_0(cache, evidence, inputs)))
     verified = evidence.ledger.verified
     observes_nothing = is_empty or (verified is not None and verified.providers == ())
     if op != "apply" or not observes_nothing or cluster is None or evidence.kind == TERRAFORM_CLUSTER:
         return request
-    request = replace(request, place=_first_place(cache, evidence, cluster, request))
-    if not request.accepted:
-        return request
-    credentials = read_pod_credentials(
-        client, evidence.namespace, credentials_secret, values.access.environment
-    )
-    return _with_witnesses(client, cache, evidence, cluster, inputs, request, credentials)
+
+    def credentials() -> Credentials:
+        return read_pod_credentials(client, evidence.namespace, credentials_secret, values.access.environment)
+
+    # After a restore or an upgrade, the cluster has no list until the next check, but its objects have their records.
+    oldest = [] if request.accepted else list(islice(sharing_access(cache, evidence, inputs), MAX_WITNESSES))
+    recorded = (one.tested(inputs, one.verified.providers) for one in oldest if one.verified.providers)
+    if accepted := request.accepted or tuple(recorded):
+        request = replace(request, accepted=accepted, place=_first_place(cache, cluster, accepted))
+        return _with_witnesses(client, cache, evidence, cluster, inputs, request, credentials())
+    # Earlier releases recorded no providers, so only the same credentials show that the place is the same.
+    older = next((one.verified for one in oldest if one.verified.providers is None), None)
+    if older is None:
+        return replace(request, place=None)
+    is_same = older.credentials and older.credentials == credentials().fingerprint(older.salt)
+    return replace(request, place=older.place if is_same else evidence.now)
 
 
 def _ready_instances(cache: CacheReader, evidence: Evidence) -> tuple[str, ...]:
@@ -92,17 +108,13 @@ def _ready_instances(cache: CacheReader, evidence: Evidence) -> tuple[str, ...]:
     return tuple(name for name in map(pool_member_of, ready) if names.is_member_name(evidence.name, name))
 
 
-def _first_place(
-    cache: CacheReader, evidence: Evidence, cluster: Owner, request: VerificationRequest
-) -> Place:
+def _first_place(cache: CacheReader, cluster: Owner, accepted: tuple[TestedAccess, ...]) -> Place:
     """Return the place in which a new machine or pool is expected to be."""
     verified = verified_values(cache, cluster)
-    places = {entry.place for entry in request.accepted}
+    places = {entry.place for entry in accepted}
     if verified is not None and verified.place in places:
         return verified.place
-    is_upgraded = (verified is None or verified.providers is None) and applied_settings(cache, cluster)
-    # Until the first check after an upgrade, it is unknown which access the older objects have.
-    return evidence.now if is_upgraded and not places else oldest_place(places)
+    return oldest_place(places)
 
 
 def _with_witnesses(
@@ -122,6 +134,9 @@ def _with_witnesses(
     def is_current(entry: TestedAccess) -> bool:
         return credentials.fingerprint(entry.salt) == entry.credentials
 
+    def read_again() -> tuple[TestedAccess, ...]:
+        return read_accepted_access(client, cluster, request.source) or request.accepted
+
     place, accepted = request.place, request.accepted
     rejected: list[TestedAccess] = []
     unused = providers_in(place, accepted) - providers_in(place, filter(is_current, accepted))
@@ -130,7 +145,7 @@ def _with_witnesses(
         for candidate in candidates(cache, evidence, inputs, place, provider):
             unused.discard(provider)
             # The cache may show that a witness has finished before it shows the result.
-            accepted = read_accepted_access(client, cluster, request.source) if asked else accepted
+            accepted = read_again() if asked else accepted
             if asked == MAX_WITNESSES or provider in providers_in(place, filter(is_current, accepted)):
                 break
             if not candidate.can_check:
@@ -148,7 +163,7 @@ def _with_witnesses(
                     f"{candidate.owner.name} to show that they select the same cloud account and region"
                 )
                 return Blocker(reasons.WAITING_FOR_CLUSTER_OPERATION, text, delays.LAG)
-        accepted = read_accepted_access(client, cluster, request.source)
+        accepted = read_again()
     # If no object has resources of a provider any more, the new object cannot be in another account than they are.
     relevant = (replace(one, providers=tuple(sorted({*one.providers} - unused))) for one in accepted)
     return replace(request, accepted=tuple(relevant), rejected=tuple(rejected))

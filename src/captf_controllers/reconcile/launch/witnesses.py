@@ -24,7 +24,7 @@ from captf_controllers.inputs.contract import at
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.ledger.per_run import read_verification
 from captf_controllers.ledger.storage import applied_settings, verified_values
-from captf_controllers.ledger.stored_inputs import Place, RunInputs, VerifiedValues
+from captf_controllers.ledger.stored_inputs import Place, RunInputs, TestedAccess, VerifiedValues
 from captf_controllers.ledger.verified import source_of, with_environment
 from captf_controllers.observe.evidence import Evidence
 from captf_runtime.client.errors import ApiError
@@ -63,6 +63,11 @@ class Candidate(NamedTuple):
         last_run = at(self.obj, "status", "lastRun") or {}
         return last_run.get("operation") in BACKGROUND and at(last_run, "error", "kind") == "blocked"
 
+    def tested(self, inputs: RunInputs, providers: tuple[str, ...]) -> TestedAccess:
+        """Return the credentials that last saw the object's resources of these providers."""
+        verified = self.verified
+        return TestedAccess(source_of(inputs), verified.salt, verified.credentials, providers, verified.place)
+
     def request_refresh(self, client: Verbs, value: str) -> None:
         if annotations_of(self.obj).get(keys.REFRESH_REQUESTED_AT) != value:
             patch = {"metadata": {"annotations": {keys.REFRESH_REQUESTED_AT: value}}}
@@ -79,7 +84,16 @@ def cluster_of(evidence: Evidence) -> Owner | None:
 def candidates(
     cache: CacheReader, evidence: Evidence, inputs: RunInputs, place: Place, provider: str
 ) -> Iterator[Candidate]:
-    """Yield the other objects that share the access in `inputs` and may have resources of the provider, oldest first.
+    """Yield the objects of `sharing_access` in one place that may have resources of the provider."""
+    for one in sharing_access(cache, evidence, inputs):
+        if one.verified.place == place and (
+            one.verified.providers is None or provider in one.verified.providers
+        ):
+            yield one
+
+
+def sharing_access(cache: CacheReader, evidence: Evidence, inputs: RunInputs) -> Iterator[Candidate]:
+    """Yield the other objects that were applied with the identity and Job environment in `inputs`, oldest first.
 
     The machines and pools are listed only if the caller needs more than the TerraformCluster.
     """
@@ -89,9 +103,15 @@ def candidates(
         applied = applied_settings(cache, owner)
         if applied is None or source_of(with_environment(applied, inputs)) != source:
             continue
-        verified = verified_values(cache, owner) or VerifiedValues("", {})
-        if verified.place == place and (verified.providers is None or provider in verified.providers):
-            yield Candidate(obj, owner, verified)
+        yield Candidate(obj, owner, verified_values(cache, owner) or VerifiedValues("", {}))
+
+
+def confirmed_by_v0_4_0(cache: CacheReader, evidence: Evidence, inputs: RunInputs) -> Iterator[TestedAccess]:
+    """Yield what the runner of v0.4.0 has seen in other objects, unless they moved after this object was created."""
+    for one in islice(sharing_access(cache, evidence, inputs), MAX_WITNESSES):
+        place = one.verified.place
+        if one.verified.seen and (place is None or place < evidence.created):
+            yield one.tested(inputs, one.verified.seen)
 
 
 def ask_after_blocked_job(client: Verbs, cache: CacheReader, logger: Logger, evidence: Evidence) -> None:
@@ -100,7 +120,9 @@ def ask_after_blocked_job(client: Verbs, cache: CacheReader, logger: Logger, evi
     All requests of one minute have the same value, so many blocked machines cause only one refresh of their cluster.
     """
     job = evidence.jobs.finished[0] if evidence.jobs.finished else None
-    if job is None or job.succeeded or not (job.verification and job.verification.unproven):
+    if job is None or job.succeeded or (report := job.verification) is None:
+        return
+    if not (report.unproven or (report.blocked and report.seen is not None)):
         return
     found = read_verification(client, job.job.reference)
     if found is None or found[1].changed:
@@ -108,8 +130,10 @@ def ask_after_blocked_job(client: Verbs, cache: CacheReader, logger: Logger, evi
     inputs, request = found
     count = MAX_WITNESSES if evidence.jobs.failures(job.op).n > 1 else 1
     value = format_time(evidence.now.replace(second=0, microsecond=0))
-    for provider in job.verification.unproven:
-        able = (one for one in candidates(cache, evidence, inputs, request.place, provider) if one.can_check)
+    groups = [candidates(cache, evidence, inputs, request.place, provider) for provider in report.unproven]
+    # The runner of v0.4.0 names no provider.
+    for group in groups or [sharing_access(cache, evidence, inputs)]:
+        able = (one for one in group if one.can_check)
         idle = (one for one in islice(able, MAX_WITNESSES) if not one.retries_by_itself)
         for candidate in islice(idle, count):
             try:

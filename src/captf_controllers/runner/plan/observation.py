@@ -130,6 +130,12 @@ class Observation:
         }
         return state | {"outputs": outputs, "resources": [*resources.values()]}
 
+    def put_back_into(self, state: State) -> dict[str, Any] | None:
+        """Return the state that a destroy has left with the missing resources in it, or None if it still has them."""
+        listed = resource_types(state)
+        dropped = {address: type_ for address, type_ in self.missing.items() if address not in listed}
+        return replace(self, after=state, missing=dropped).state_with_missing() if dropped else None
+
 
 def observe(saved_plan: str) -> Observation:
     """Read the observation from a plan file.

@@ -63,10 +63,11 @@ class Verdict(NamedTuple):
 
     addresses: tuple[str, ...] = ()
     cause: str = ""
+    effect: str = "Nothing was changed"
 
     @property
     def message(self) -> str:
-        return f"cannot find {join_limited(self.addresses, 120)} {self.cause}. Nothing was changed"
+        return f"cannot find {join_limited(self.addresses, 120)} {self.cause}. {self.effect}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,8 +84,8 @@ class Verification:
         ready: the name of the machine, or of each pool member, whose Node is Ready.
         node_down: whether the machine's Node is down. A check then removes deleted resources from the state, because
             some platforms reuse IDs, and the destroy could otherwise delete another instance.
-        early_attempt: whether this is one of the first attempts of a destroy. These take every missing resource for the
-            instance, because the outputs of many modules do not depend on it.
+        early_attempt: whether this is the first attempt of a destroy. It takes every newly missing resource for the
+            instance, so that one false response changes nothing. See `kept_by_destroy` for later attempts.
     """
 
     credentials: str = ""
@@ -125,13 +126,16 @@ class Verification:
             addresses, running = observation.newly_missing, list(self.ready)
         else:
             addresses, running = sorted(observation.missing), observation.lost_instances(self.ready)
-        if not (addresses and running):
-            return Verdict()
-        return Verdict(
-            tuple(addresses),
-            f"although the Node of {join_limited(running, 100)} is Ready. CAPTF retries until the instance is found "
-            "or the Node is no longer Ready",
-        )
+        return _contradiction(addresses, running)
+
+    def kept_by_destroy(self, observation: Observation) -> Verdict:
+        """Return the missing resources that stay in the state after a destroy that `judge` has allowed.
+
+        The outputs of many modules do not show which resource is the instance. If it is one that the destroy found, the
+        Node stops being Ready, and a later attempt finishes. Waiting before the destroy would never end in that case.
+        """
+        verdict = _contradiction(sorted(observation.missing), [] if self.allow_missing else list(self.ready))
+        return verdict._replace(effect="All other resources were destroyed")
 
     def unproven(self, observation: Observation) -> set[str]:
         """Return the providers for which the Job has new access that neither it nor a witness has confirmed."""
@@ -173,6 +177,16 @@ class Verification:
     @property
     def _settings_changed(self) -> bool:
         return bool({*self.changed} - SOURCES - {CREDENTIALS})
+
+
+def _contradiction(addresses: list[str], running: list[str]) -> Verdict:
+    if not (addresses and running):
+        return Verdict()
+    return Verdict(
+        tuple(addresses),
+        f"although the Node of {join_limited(running, 100)} is Ready. CAPTF retries until the instance is found "
+        "or the Node is no longer Ready",
+    )
 
 
 def provider_list(providers: Iterable[str]) -> list[str]:
