@@ -70,7 +70,7 @@ def test_nodes_join_with_their_claimed_addresses(vms: RealCluster, report: Repor
 @pytest.mark.on_request
 def test_virtual_ip_leaves_a_node_whose_api_server_is_down(vms: RealCluster, report: Report) -> None:
     holder = holder_among(vms, vms.nodes(CONTROL_PLANE))
-    rule = ("INPUT", "--protocol=tcp", "--dport=6443", "--jump=REJECT", "--reject-with=tcp-reset")
+    rule = ("INPUT", "--protocol", "tcp", "--dport", "6443", "--jump", "DROP")
     report(f"the API server of {holder} becomes unreachable")
     docker("exec", holder, "iptables", "--insert", *rule)
     until_failover(vms, holder, report)
