@@ -13,10 +13,7 @@ from tests.system.tenant import Tenant, Workload
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names, storage_keys
-from captf_controllers.api.kinds import (
-    TERRAFORM_CLUSTER_IDENTITY,
-    WORKLOAD_KINDS,
-)
+from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY, WORKLOAD_KINDS
 from captf_controllers.localenv import manifests
 from captf_runtime.objects import (
     CONFIG_MAP,

@@ -23,14 +23,10 @@ from pathlib import Path
 
 import click
 
-from captf_controllers.api.kinds import (
-    TERRAFORM_CLUSTER_IDENTITY,
-)
+from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.localenv import manifests
 from captf_controllers.localenv.environment import LocalEnvironment, find_runtime
-from captf_runtime.objects import (
-    SECRET,
-)
+from captf_runtime.objects import SECRET
 from captf_runtime.testing.programs import require
 from captf_runtime.testing.real_control_plane import reserved_port
 from captf_runtime.testing.running_manager import RunningManager

@@ -15,24 +15,11 @@ from datetime import datetime, timedelta
 from uuid import uuid4
 
 from captf_controllers.api import labels, names
-from captf_controllers.api.kinds import (
-    MACHINE,
-    TERRAFORM_MACHINE,
-)
+from captf_controllers.api.kinds import MACHINE, TERRAFORM_MACHINE
 from captf_controllers.api.owner import Owner
 from captf_controllers.localenv import manifests
 from captf_runtime import Client, Object
-from captf_runtime.objects import (
-    JOB,
-    LEASE,
-    SECRET,
-    Kind,
-    ObjectKey,
-    format_time,
-    labels_of,
-    name_of,
-    uid_of,
-)
+from captf_runtime.objects import JOB, LEASE, SECRET, Kind, ObjectKey, format_time, labels_of, name_of, uid_of
 from hack.bench.fleet.control_plane import ControlPlane
 
 #: The etcd key prefix of each kind that a Ready machine has objects of. Pods are omitted: the manager caches none.

@@ -13,10 +13,7 @@ from captf_controllers.api.annotations import DRIFT_REQUESTED_AT
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.workspace import DEFAULT_JOBS_HISTORY_LIMIT
 from captf_controllers.localenv import manifests
-from captf_runtime.objects import (
-    LEASE,
-    ObjectKey,
-)
+from captf_runtime.objects import LEASE, ObjectKey
 from hack.bench.fleet.meter import Meter, Usage
 from hack.bench.fleet.simulation import Fleet, machines_of, with_retries
 from hack.compat.releases import check_out

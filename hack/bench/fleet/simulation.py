@@ -17,27 +17,12 @@ from tests.support import state_secrets
 from tests.support.environment import DIGEST, OUTPUTS
 
 from captf_controllers.api import labels, names, reasons
-from captf_controllers.api.kinds import (
-    CLUSTER,
-    MACHINE,
-    TERRAFORM_CLUSTER,
-    TERRAFORM_MACHINE,
-)
+from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE
 from captf_controllers.localenv import manifests
 from captf_runtime import Client, Context, Controller, Object, Request
 from captf_runtime.cache import Added, Deleted, Event
 from captf_runtime.client import AlreadyExists, ApiError, NotFound
-from captf_runtime.objects import (
-    JOB,
-    LEASE,
-    NAMESPACE,
-    POD,
-    SECRET,
-    Kind,
-    ObjectKey,
-    format_time,
-    labels_of,
-)
+from captf_runtime.objects import JOB, LEASE, NAMESPACE, POD, SECRET, Kind, ObjectKey, format_time, labels_of
 from captf_runtime.testing.running_manager import RunningManager
 from hack.bench.fleet.meter import Meter
 

@@ -22,17 +22,9 @@ from captf_controllers.cli.screens.canvas import Span, as_text, table
 from captf_controllers.cli.target import Target
 from captf_controllers.observe.evidence import retained_by
 from captf_controllers.state.addresses import managed_addresses
-from captf_controllers.state.backups import (
-    BackupSet,
-    list_backups,
-    verify_backup,
-)
+from captf_controllers.state.backups import BackupSet, list_backups, verify_backup
 from captf_controllers.state.lock import Lock, LockKind, read_lock
-from captf_controllers.state.parsing import (
-    State,
-    StateUnreadable,
-    classify,
-)
+from captf_controllers.state.parsing import State, StateUnreadable, classify
 from captf_controllers.state.reader import fetch_state
 from captf_runtime.objects import annotations_of, format_time, name_of
 

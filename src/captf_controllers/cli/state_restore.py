@@ -17,10 +17,7 @@ from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.watching import ConfirmOptions, ask, patch_inspected, poll_until
 from captf_controllers.jobs.views import JobPhase
-from captf_controllers.state.backups import (
-    BackupSet,
-    verify_backup,
-)
+from captf_controllers.state.backups import BackupSet, verify_backup
 from captf_runtime.objects import Object
 
 #: The maximum number of added or removed addresses to print.

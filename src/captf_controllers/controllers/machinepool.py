@@ -12,10 +12,7 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.kinds import MACHINE_POOL, TERRAFORM_MACHINE_POOL
-from captf_controllers.api.machinepool import (
-    TerraformMachinePoolSpec,
-    TerraformMachinePoolStatus,
-)
+from captf_controllers.api.machinepool import TerraformMachinePoolSpec, TerraformMachinePoolStatus
 from captf_controllers.inputs.build import InputsRequest
 from captf_controllers.inputs.contract import autoscaling_of, desired_replicas
 from captf_controllers.jobs.blocker import Blocker

@@ -22,13 +22,7 @@ from typing import Literal
 from captf_controllers.api import reasons
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.observe import waits
-from captf_controllers.observe.evidence import (
-    DRAIN_BLOCKED,
-    NO_CREDENTIALS,
-    NO_INPUTS,
-    TERMINATING,
-    Facts,
-)
+from captf_controllers.observe.evidence import DRAIN_BLOCKED, NO_CREDENTIALS, NO_INPUTS, TERMINATING, Facts
 from captf_controllers.observe.holds import Hold
 from captf_controllers.observe.recovery import Context
 from captf_controllers.observe.waits import Wait

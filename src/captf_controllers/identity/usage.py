@@ -15,12 +15,7 @@ import msgspec
 
 from captf_controllers.api import labels
 from captf_controllers.api.identity import TerraformClusterIdentitySpec
-from captf_controllers.api.kinds import (
-    CLUSTER,
-    TERRAFORM_CLUSTER,
-    TERRAFORM_MACHINE,
-    TERRAFORM_MACHINE_POOL,
-)
+from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER, TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL
 from captf_controllers.api.references import infrastructure_reference, reference_group
 from captf_controllers.identity.allowed import namespace_allowed
 from captf_controllers.inputs.contract import at

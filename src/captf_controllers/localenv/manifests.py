@@ -15,14 +15,7 @@ from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE,
     TERRAFORM_MACHINE_POOL,
 )
-from captf_runtime.objects import (
-    NAMESPACE,
-    SECRET,
-    Kind,
-    Object,
-    name_of,
-    uid_of,
-)
+from captf_runtime.objects import NAMESPACE, SECRET, Kind, Object, name_of, uid_of
 
 DEFAULT_NAMESPACE = "tour"
 SYSTEM_NAMESPACE = "captf-system"

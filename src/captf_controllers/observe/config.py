@@ -39,12 +39,7 @@ from captf_controllers.api.workspace import (
     WorkspaceStatus,
 )
 from captf_controllers.identity.reference import effective_reference
-from captf_controllers.jobs.policy import (
-    EffectivePolicy,
-    environment_of,
-    is_reserved_env,
-    merge_policies,
-)
+from captf_controllers.jobs.policy import EffectivePolicy, environment_of, is_reserved_env, merge_policies
 from captf_controllers.ledger.access import Access, JobEnvironment, identity_of, with_accepted_defaults
 from captf_controllers.ledger.storage import applied_settings
 from captf_controllers.ledger.stored_inputs import StoredInputs

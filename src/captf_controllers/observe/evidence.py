@@ -34,10 +34,7 @@ from captf_controllers.jobs.stuck import StopSignals
 from captf_controllers.ledger import storage
 from captf_controllers.ledger.encoding import annotations_to_remove
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.observe.holds import (
-    Hold,
-    may_list_resources,
-)
+from captf_controllers.observe.holds import Hold, may_list_resources
 from captf_controllers.observe.node_health import (
     is_deleted_in_foreground,
     is_machine_drained,

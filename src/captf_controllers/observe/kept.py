@@ -12,10 +12,7 @@ from captf_controllers.state.backups import backup_chunks
 from captf_controllers.state.reader import list_state
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.objects import (
-    SECRET,
-    Object,
-)
+from captf_runtime.objects import SECRET, Object
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,15 +16,7 @@ from captf_runtime.client import AlreadyExists, Conflict, NotFound, retry_on_con
 from captf_runtime.client.deletes import delete_as_read
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.clock import SYSTEM_CLOCK, Clock
-from captf_runtime.objects import (
-    CLUSTER_ROLE,
-    JOB,
-    POD,
-    ROLE_BINDING,
-    SERVICE_ACCOUNT,
-    Object,
-    labels_of,
-)
+from captf_runtime.objects import CLUSTER_ROLE, JOB, POD, ROLE_BINDING, SERVICE_ACCOUNT, Object, labels_of
 
 BINDING: Final = "captf-runner"
 """The name of the RoleBinding, of its ClusterRole and of the default ServiceAccount."""

@@ -29,13 +29,7 @@ from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.ledger import transitions
 from captf_controllers.observe import observer
 from captf_controllers.observe.config import EffectiveConfig
-from captf_controllers.observe.evidence import (
-    TERMINATING,
-    Evidence,
-    Facts,
-    credentials_blocker,
-    gather_facts,
-)
+from captf_controllers.observe.evidence import TERMINATING, Evidence, Facts, credentials_blocker, gather_facts
 from captf_controllers.observe.kept import KeptSecrets
 from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile import state

@@ -17,10 +17,7 @@ from captf_controllers.jobs import history, summaries
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.operations import BACKGROUND
-from captf_controllers.jobs.outcomes import (
-    FinishedJob,
-    delete_run_secret,
-)
+from captf_controllers.jobs.outcomes import FinishedJob, delete_run_secret
 from captf_controllers.jobs.policy import EffectivePolicy
 from captf_controllers.jobs.summaries import sample_of
 from captf_controllers.jobs.views import delete_job

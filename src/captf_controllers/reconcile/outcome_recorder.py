@@ -10,12 +10,7 @@ from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.operations import BACKGROUND
-from captf_controllers.jobs.outcomes import (
-    FinishedJob,
-    crashed,
-    may_have_applied_now,
-    pinned_digest,
-)
+from captf_controllers.jobs.outcomes import FinishedJob, crashed, may_have_applied_now, pinned_digest
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.accepted import accept_access
 from captf_controllers.ledger.model import Ledger

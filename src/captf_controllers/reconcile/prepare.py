@@ -31,13 +31,7 @@ from captf_controllers.status.transitions import EventSpec
 from captf_runtime.client.errors import ApiError, Conflict, NotFound
 from captf_runtime.client.patches import add_finalizer
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.objects import (
-    annotations_of,
-    has_finalizer,
-    is_deleting,
-    name_of,
-    uid_of,
-)
+from captf_runtime.objects import annotations_of, has_finalizer, is_deleting, name_of, uid_of
 
 
 def run_preflight_checks(scope: Scope) -> Outcome | None:

@@ -35,13 +35,7 @@ from captf_controllers.runner.plan.verification import (
     provider_list,
     read_verification,
 )
-from captf_controllers.runner.redaction import (
-    MountedSecrets,
-    Redactor,
-    add_environment,
-    add_inputs,
-    add_plan,
-)
+from captf_controllers.runner.redaction import MountedSecrets, Redactor, add_environment, add_inputs, add_plan
 from captf_controllers.runner.report.apply_progress import DestroyProgress, Progress, RecordMismatchError
 from captf_controllers.runner.report.attachments import read_plan_report, save_debug_log, save_report
 from captf_controllers.runner.report.document import Failure, Result, Step, round_seconds, write_result

@@ -20,16 +20,7 @@ from captf_controllers.state.protection import discard
 from captf_controllers.state.reader import fetch_state
 from captf_runtime.client import Client
 from captf_runtime.client.errors import AlreadyExists, NotFound
-from captf_runtime.objects import (
-    EVENTS_V1,
-    NAMESPACE,
-    SECRET,
-    Kind,
-    Object,
-    is_deleting,
-    name_of,
-    uid_of,
-)
+from captf_runtime.objects import EVENTS_V1, NAMESPACE, SECRET, Kind, Object, is_deleting, name_of, uid_of
 from captf_runtime.testing.waiting import WaitTimeoutError, eventually
 
 TIMEOUT = 120.0

@@ -7,17 +7,7 @@ from tests.support.deletion_case import Case, arguments_of, credentials_of, imag
 from tests.support.environment import DIGEST, IMAGE, TEAM, Harness, secret
 from tests.support.owned_objects import MIRROR, reference_to, runner_objects
 from tests.support.situations import LOCK_ID, lock
-from tests.support.steps import (
-    Scenario,
-    check,
-    delays,
-    do,
-    given,
-    inject,
-    reconcile,
-    run_steps,
-    scenarios,
-)
+from tests.support.steps import Scenario, check, delays, do, given, inject, reconcile, run_steps, scenarios
 
 from captf_controllers.api import ledger_keys, names, storage_keys
 from captf_controllers.api.annotations import BLOCK_MOVE

@@ -4,17 +4,7 @@ from __future__ import annotations
 
 import pytest
 from tests.support.deletion_case import Case
-from tests.support.steps import (
-    Scenario,
-    check,
-    delays,
-    do,
-    given,
-    inject,
-    reconcile,
-    run_steps,
-    scenarios,
-)
+from tests.support.steps import Scenario, check, delays, do, given, inject, reconcile, run_steps, scenarios
 
 
 @pytest.mark.acceptance("HD2", "CG3")

@@ -5,17 +5,7 @@ from __future__ import annotations
 import pytest
 from tests.support.deletion_case import Case
 from tests.support.environment import IDENTITY, TEAM
-from tests.support.steps import (
-    Scenario,
-    check,
-    delays,
-    do,
-    given,
-    inject,
-    reconcile,
-    run_steps,
-    scenarios,
-)
+from tests.support.steps import Scenario, check, delays, do, given, inject, reconcile, run_steps, scenarios
 
 from captf_controllers.api import names
 from captf_runtime.objects import JOB, ROLE_BINDING, SECRET, SERVICE_ACCOUNT, Kind, Object, name_of

@@ -6,17 +6,7 @@ import pytest
 from tests.support.deletion_case import Case, image_of
 from tests.support.environment import DIGEST, TEAM
 from tests.support.owned_objects import patch_metadata
-from tests.support.steps import (
-    Scenario,
-    check,
-    delays,
-    do,
-    given,
-    inject,
-    reconcile,
-    run_steps,
-    scenarios,
-)
+from tests.support.steps import Scenario, check, delays, do, given, inject, reconcile, run_steps, scenarios
 
 from captf_runtime.objects import SECRET, annotations_of
 

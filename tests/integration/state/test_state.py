@@ -37,11 +37,7 @@ from captf_controllers.state.ownership import misowned, repair_owners
 from captf_controllers.state.parsing import StateProblem, metadata_of
 from captf_controllers.state.protection import discard
 from captf_controllers.state.reader import StateCache, read_state
-from captf_controllers.state.restore import (
-    RestoreFacts,
-    evaluate_restore,
-    requested_serial,
-)
+from captf_controllers.state.restore import RestoreFacts, evaluate_restore, requested_serial
 from captf_runtime.client import ApiError, Client
 from captf_runtime.client.observe import SilentObserver
 from captf_runtime.objects import (

@@ -4,12 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from captf_controllers.api.kinds import (
-    WORKLOAD_KINDS,
-)
-from captf_runtime.objects import (
-    Kind,
-)
+from captf_controllers.api.kinds import WORKLOAD_KINDS
+from captf_runtime.objects import Kind
 
 TEAM = "team-a"
 OPERATOR = "captf-system"

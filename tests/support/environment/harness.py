@@ -11,20 +11,14 @@ from functools import cached_property
 from typing import Any, Self
 
 from prometheus_client import generate_latest
-from tests.support.environment.defaults import (
-    OPERATOR,
-    RUNNER_IMAGE,
-    TEAM,
-)
+from tests.support.environment.defaults import OPERATOR, RUNNER_IMAGE, TEAM
 from tests.support.environment.jobs import JobActions
 from tests.support.environment.leases import LeaseActions
 from tests.support.environment.observers import EventLog, WriteWatch
 from tests.support.fake_server import MANAGER, ValidatingApiServer
 from tests.support.informers import LaggingCache
 
-from captf_controllers.api.kinds import (
-    API_VERSION,
-)
+from captf_controllers.api.kinds import API_VERSION
 from captf_controllers.api.owner import Owner
 from captf_controllers.controllers.setup import ADAPTERS
 from captf_controllers.jobs.slots import JobSlots
@@ -37,11 +31,7 @@ from captf_runtime import log
 from captf_runtime.client import Reader
 from captf_runtime.controller import Context, Request, Result
 from captf_runtime.election import Fence
-from captf_runtime.objects import (
-    NAMESPACE,
-    SECRET,
-    Object,
-)
+from captf_runtime.objects import NAMESPACE, SECRET, Object
 from captf_runtime.testing.clock import VirtualClock
 from captf_runtime.testing.fake import ServerSnapshot
 from captf_runtime.testing.front.request_log import LoggedRequest

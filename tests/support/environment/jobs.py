@@ -7,12 +7,7 @@ import json
 from collections.abc import Mapping
 from typing import Any, Literal
 
-from tests.support.environment.defaults import (
-    DIGEST,
-    IMAGE,
-    OUTPUTS,
-    TEAM,
-)
+from tests.support.environment.defaults import DIGEST, IMAGE, OUTPUTS, TEAM
 from tests.support.environment.states import StateActions
 from tests.support.fake_server import ValidatingApiServer
 

@@ -2,17 +2,11 @@
 
 from __future__ import annotations
 
-from tests.support.environment.defaults import (
-    TEAM,
-)
+from tests.support.environment.defaults import TEAM
 from tests.support.environment.objects import ObjectActions
 
 from captf_controllers.api import names
-from captf_runtime.objects import (
-    LEASE,
-    format_time,
-    name_of,
-)
+from captf_runtime.objects import LEASE, format_time, name_of
 from captf_runtime.testing.clock import VirtualClock
 
 

@@ -6,14 +6,7 @@ import base64
 from collections.abc import Mapping
 from typing import Any
 
-from tests.support.environment.defaults import (
-    FOREIGN_FINALIZER,
-    IDENTITY,
-    IMAGE,
-    KINDS,
-    OPERATOR,
-    TEAM,
-)
+from tests.support.environment.defaults import FOREIGN_FINALIZER, IDENTITY, IMAGE, KINDS, OPERATOR, TEAM
 
 from captf_controllers.api import names
 from captf_controllers.api.kinds import (
@@ -27,13 +20,7 @@ from captf_controllers.api.kinds import (
 from captf_controllers.state.protection import discard
 from captf_runtime.client import Client, Reader
 from captf_runtime.client.errors import AlreadyExists, NotFound
-from captf_runtime.objects import (
-    SECRET,
-    Kind,
-    Object,
-    name_of,
-    uid_of,
-)
+from captf_runtime.objects import SECRET, Kind, Object, name_of, uid_of
 
 
 class ObjectActions:

@@ -5,12 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from captf_runtime.objects import (
-    Object,
-    name_of,
-    namespace_of,
-    uid_of,
-)
+from captf_runtime.objects import Object, name_of, namespace_of, uid_of
 
 
 class Crash(BaseException):

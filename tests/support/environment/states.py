@@ -9,18 +9,12 @@ from collections.abc import Mapping
 from typing import Any
 
 from tests.support import state_secrets
-from tests.support.environment.defaults import (
-    TEAM,
-)
+from tests.support.environment.defaults import TEAM
 from tests.support.environment.objects import ObjectActions
 
 from captf_controllers.api import names
 from captf_runtime.client.errors import AlreadyExists, NotFound
-from captf_runtime.objects import (
-    SECRET,
-    Object,
-    name_of,
-)
+from captf_runtime.objects import SECRET, Object, name_of
 
 
 class StateActions(ObjectActions):

@@ -18,12 +18,7 @@ from tests.support.steps import Step, describe, named
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER_IDENTITY
-from captf_runtime.objects import (
-    JOB,
-    NAMESPACE,
-    SECRET,
-    name_of,
-)
+from captf_runtime.objects import JOB, NAMESPACE, SECRET, name_of
 
 #: The name of a Job that does not belong to the object under test.
 OTHER_JOB = "other-job"

@@ -21,16 +21,7 @@ from tests.support.owned_objects import (
 
 from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
-from captf_runtime.objects import (
-    JOB,
-    LEASE,
-    ROLE_BINDING,
-    SECRET,
-    SERVICE_ACCOUNT,
-    Kind,
-    Object,
-    name_of,
-)
+from captf_runtime.objects import JOB, LEASE, ROLE_BINDING, SECRET, SERVICE_ACCOUNT, Kind, Object, name_of
 from captf_runtime.testing.faults import Action, Match, conflict, forbidden, internal_error
 
 _VIEW_ROLE = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"}

@@ -6,13 +6,7 @@ import copy
 
 import pytest
 
-from captf_controllers.api.kinds import (
-    CLUSTER,
-    GROUP,
-    MACHINE,
-    TERRAFORM_CLUSTER,
-    TERRAFORM_MACHINE,
-)
+from captf_controllers.api.kinds import CLUSTER, GROUP, MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE
 from captf_controllers.observe.owners import find_owners
 from captf_runtime.client.errors import NotFound
 from captf_runtime.objects import Kind, Object

@@ -16,12 +16,7 @@ from tests.support.examples import examples
 from tests.support.state_secrets import SUFFIX, chunks_of, document, gzip_bomb, payload, secret, state_secrets
 
 from captf_controllers.runner.state.chunks import CHUNK_BYTES
-from captf_controllers.state.parsing import (
-    MAX_STATE_BYTES,
-    StateProblem,
-    chunk_index,
-    classify,
-)
+from captf_controllers.state.parsing import MAX_STATE_BYTES, StateProblem, chunk_index, classify
 from captf_runtime.objects import name_of
 
 BASE = f"tfstate-default-{SUFFIX}"

@@ -20,12 +20,7 @@ from captf_controllers.authoring.syntax import Node
 from captf_controllers.authoring.wrapping.configuration import Configuration, open_configuration
 from captf_controllers.authoring.wrapping.connections import Choices, connect
 from captf_controllers.authoring.wrapping.differences import differences
-from captf_controllers.authoring.wrapping.values import (
-    automatic_files,
-    load_values,
-    manifest,
-    secret_names,
-)
+from captf_controllers.authoring.wrapping.values import automatic_files, load_values, manifest, secret_names
 from captf_controllers.inputs.contract import InputVariable
 from captf_controllers.runner.terraform.working_files import MARKER_FILE
 from captf_runtime.objects import Object

@@ -29,11 +29,7 @@ from captf_controllers.api.workspace import DEFAULT_SERVICE_ACCOUNT_NAME, Active
 from captf_controllers.cache.reads import CacheReader, Read
 from captf_controllers.cache.revalidation import RevalidatingClient
 from captf_controllers.identity.copies import keep_copies
-from captf_controllers.identity.credentials import (
-    Credentials,
-    CredentialsRequest,
-    prepare_credentials,
-)
+from captf_controllers.identity.credentials import Credentials, CredentialsRequest, prepare_credentials
 from captf_controllers.identity.pod_references import Reference, references_of, secret_or_copy, with_copies
 from captf_controllers.inputs.build import InputsResult
 from captf_controllers.inputs.plan_key import ensure_plan_key
@@ -53,12 +49,7 @@ from captf_controllers.ledger.per_run import create_per_run
 from captf_controllers.ledger.values import JobValues, choose_access
 from captf_controllers.ledger.verified import VerificationRequest
 from captf_controllers.observe.config import EffectiveConfig, job_access, situation_of
-from captf_controllers.observe.evidence import (
-    TERMINATING,
-    TOO_LARGE,
-    Evidence,
-    missing_inputs_blocker,
-)
+from captf_controllers.observe.evidence import TERMINATING, TOO_LARGE, Evidence, missing_inputs_blocker
 from captf_controllers.observe.observer import is_namespace_terminating
 from captf_controllers.observe.owners import is_cluster_paused
 from captf_controllers.reconcile import run_requests, writes

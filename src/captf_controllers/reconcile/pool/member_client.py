@@ -16,10 +16,7 @@ from captf_controllers.inputs.contract import at
 from captf_controllers.metrics import Metrics
 from captf_controllers.observe.config import Remediation
 from captf_controllers.reconcile.pool.machines import deletion_timeouts
-from captf_controllers.reconcile.pool.member_status import (
-    desired_status,
-    ready_condition,
-)
+from captf_controllers.reconcile.pool.member_status import desired_status, ready_condition
 from captf_controllers.reconcile.pool.member_view import MemberView
 from captf_controllers.reconcile.remediation import annotate_machine, remediation_annotations
 from captf_controllers.status.events import Events

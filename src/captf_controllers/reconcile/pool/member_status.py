@@ -9,9 +9,7 @@ from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.commands import kubectl
 from captf_controllers.api.definitions import to_object
-from captf_controllers.api.pool_machine import (
-    TerraformMachinePoolMachineStatus,
-)
+from captf_controllers.api.pool_machine import TerraformMachinePoolMachineStatus
 from captf_controllers.api.workspace import Initialization
 from captf_controllers.observe.node_health import waiting_for_drain
 from captf_controllers.reconcile.pool.machines import machine_condition
@@ -20,12 +18,7 @@ from captf_controllers.reconcile.pool.member_view import MemberView
 from captf_controllers.reconcile.pool.next_members import Member
 from captf_controllers.state.outputs import Health, health_observation
 from captf_controllers.status.observation import Observation
-from captf_runtime.objects import (
-    Object,
-    annotations_of,
-    namespace_of,
-    uid_of,
-)
+from captf_runtime.objects import Object, annotations_of, namespace_of, uid_of
 from captf_runtime.resources.conditions import Conditions, clamp
 
 _MAX_QUOTED_BYTES = 400
