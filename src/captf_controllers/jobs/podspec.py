@@ -139,7 +139,6 @@ class JobRequest:
     uses: JobFingerprints | None = None
     #: Identifies the users' requests for a refresh, drift check or retry that the Job serves.
     serves_requests: str = ""
-    #: The settings in which the Job differs from the verified values.
 
     # These fields are for an apply. Most become Job annotations with the same name; see `api.annotations`.
     guard: Guard | None = None
