@@ -46,7 +46,11 @@ class Rule(StrEnum):
         "output-sensitive",
         "Warning: a sensitive value is in an output that CAPTF publishes in the object.",
     )
-    PLACEHOLDER = ("placeholder", "Note: a provider ID from `init` that no Node can have.")
+    PLACEHOLDER = (
+        "placeholder",
+        "Warning: the provider ID from `init` needs `machine_name`, which is unused."
+        " Note: an ID that no Node can have.",
+    )
     RESERVED_NAME = (
         "reserved-name",
         "Error: a variable that cannot be set has no default. Other uses of reserved names are warnings.",

@@ -30,7 +30,8 @@ def provider_id_findings(module: Module) -> Iterator[Finding]:
                 f"The output {name} is only a placeholder until the instance has var.machine_name as its host name. "
                 "Pass that variable to the instance, or output the spec.providerID that the Node will have."
             )
-            yield Finding(value.place, Rule.PLACEHOLDER, message, "note")
+            # No earlier release generated this ID, so the warning does not fail `--strict` for their scaffolds.
+            yield Finding(value.place, Rule.PLACEHOLDER, message, "warning")
 
 
 def _may_use_machine_name(module: Module) -> bool:

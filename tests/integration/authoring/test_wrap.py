@@ -27,7 +27,7 @@ def arguments() -> dict[str, str]:
 
 
 def passed_strict_check(options: str = "") -> str:
-    result = captf_module(f"check new --strict --ignore unused-input {options}")
+    result = captf_module(f"check new --strict --ignore unused-input,placeholder {options}")
     assert result.exit_code == 0, result.output
     return result.stdout
 

@@ -41,3 +41,11 @@ def test_new_pool_module_has_placeholder_provider_ids(
 ) -> None:
     assert captf_module(f"init --role machinepool {option} {tmp_path}").exit_code == 0
     assert reported_outputs(tmp_path) == expected
+
+
+def test_wrapper_that_does_not_name_its_instance_fails_the_strict_check(tmp_path: Path) -> None:
+    existing = write_files(tmp_path / "vm", {"main.tf": 'variable "host" {}'})
+    assert captf_module(f"init --role machine --wrap {existing} {tmp_path}/new").exit_code == 0
+    check = f"check --strict {tmp_path}/new --ignore unused-input"
+    assert captf_module(check).exit_code == 1
+    assert captf_module(f"{check},placeholder").exit_code == 0
