@@ -6,7 +6,6 @@ It shows two API versions with a conversion webhook, a timer, and admission webh
 from __future__ import annotations
 
 import secrets
-from base64 import b64decode
 from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Annotated
@@ -65,41 +64,41 @@ Token = Typed[Spec, Status]
 operator = Operator("tokens")
 
 
-def read_secret(token: Token, run: Run) -> tuple[str, datetime] | None:
-    """Return the current token and its issue time, or None if the Secret is missing or damaged."""
+def read_issue_time(token: Token, run: Run) -> datetime | None:
+    """Return when the current token was generated, or None if the Secret is missing or damaged."""
     with suppress(NotFound, KeyError, ValueError):
         secret = run.get(SECRET, token.name)
-        issued_at = datetime.fromisoformat(annotations_of(secret)[ISSUED_AT])
-        return b64decode(secret["data"]["token"]).decode(), issued_at
+        if secret["data"]["token"]:
+            return datetime.fromisoformat(annotations_of(secret)[ISSUED_AT])
     return None
 
 
-def write_secret(token: Token, run: Run, value: str, issued_at: datetime) -> Status:
-    """Apply the Secret. It holds the issue time too, so a failed status update cannot cause a second rotation."""
+def issue(token: Token, run: Run) -> datetime:
+    """Store a new token. The Secret holds the time too, so a failed status update cannot cause a second rotation."""
+    issued_at = run.clock.now()
     content = {
         "metadata": {"annotations": {ISSUED_AT: issued_at.isoformat()}},
-        "stringData": {"token": value},
+        "stringData": {"token": secrets.token_urlsafe()},
     }
     run.apply(SECRET, token.name, content)
-    return Status(issued_at.replace(microsecond=0))
+    return issued_at
 
 
 @operator.reconcile(TOKEN, owns=[SECRET])
 def ensure_secret(token: Token, run: Run) -> Status:
-    """Create the Secret, and create it again if it is deleted."""
-    value, issued_at = read_secret(token, run) or (secrets.token_urlsafe(), run.clock.now())
-    return write_secret(token, run, value, issued_at)
+    """Create the Secret if it is missing. Applying a cached token could bring back one that a user has just deleted."""
+    issued_at = read_issue_time(token, run) or issue(token, run)
+    return Status(issued_at.replace(microsecond=0))
 
 
 @operator.timer(TOKEN, interval=60, initial_delay=60)
 def rotate(token: Token, run: Run) -> Status | None:
     """Replace a token that has reached the end of its lifetime."""
-    current = read_secret(token, run)
-    if current is None or run.clock.now() - current[1] < timedelta(
-        minutes=token.spec.rotation.interval_minutes
-    ):
+    issued_at = read_issue_time(token, run)
+    lifetime = timedelta(minutes=token.spec.rotation.interval_minutes)
+    if issued_at is None or run.clock.now() - issued_at < lifetime:
         return None
-    status = write_secret(token, run, secrets.token_urlsafe(), run.clock.now())
+    status = Status(issue(token, run).replace(microsecond=0))
     run.event("Rotated", "Replaced the token.")
     return status
 
