@@ -8,7 +8,7 @@ from pathlib import Path
 from captf_controllers.authoring.findings import Finding, Rule
 from captf_controllers.authoring.source import SourceError, read_utf8
 from captf_controllers.authoring.syntax import Node, Place, parse_native
-from captf_controllers.runner.terraform.working_files import working_directory
+from captf_controllers.runner.terraform.working_files import MARKER_FILE
 
 LOCK_FILE = ".terraform.lock.hcl"
 MAX_LOCK_FILE_BYTES = 1 << 20
@@ -40,7 +40,8 @@ def mirror_versions(directory: Path) -> dict[str, str]:
     Only a wrapped root configuration has such versions. Other modules run the newest match in the mirror whatever their
     lock file selects, so following that file could downgrade the provider of an existing state.
     """
-    locked = locked_versions(directory) if working_directory(directory) else {}
+    # The directory that the marker names does not exist before a remote source is vendored.
+    locked = locked_versions(directory) if (directory / MARKER_FILE).is_file() else {}
     return {address: version.text for address, version in locked.items()}
 
 
