@@ -17,8 +17,9 @@ require_cluster_api() {
 
 install_kubernetes() {
   install_conda_packages "$home/programs" kubernetes-{server,node,client}=1.34 kustomize cni-plugins runc
-  install_debian_packages / etcd-server containerd iptables conntrack ethtool socat docker-registry buildah debootstrap jq \
+  install_debian_packages / etcd-server containerd iptables conntrack ethtool socat buildah debootstrap jq \
     curl gcc iproute2 libc6-dev openssl
+  extract_debian_binary docker-registry docker-registry
   mkdir -p "$home/assets"
   ln -sf /usr/bin/etcd "$home"/programs/bin/{kube-apiserver,kube-controller-manager,kube-scheduler,kubectl} "$home/assets"
 }

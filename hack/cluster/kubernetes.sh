@@ -96,6 +96,7 @@ state = "$folder/run/containerd"
 [plugins."io.containerd.grpc.v1.cri"]
   sandbox_image = "$pause_image"
   restrict_oom_score_adj = true
+  netns_mounts_under_state_dir = true
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = "$home/programs/lib/cni"
     conf_dir = "$folder/cni"

@@ -22,6 +22,11 @@ usage() {
 prepare_home() {
   [ "$(id -u)" = 0 ] || die "Run this command as root. It installs packages and creates network namespaces."
   mkdir -p "$home"/{log,run,go,images,roots,repository}
+  # After a reboot, the stored IDs belong to other processes.
+  local marker
+  marker=$home/run/boot-$(</proc/sys/kernel/random/boot_id)
+  [ -e "$marker" ] || rm -f "$home"/run/{*.pid,boot-*} "$home"/cloud/engine?/pid
+  touch "$marker"
 }
 
 # once NAME COMMAND...: runs the command unless a step of this name has succeeded. Concurrent callers wait for each other.
@@ -88,6 +93,17 @@ install_debian_packages() {
   chroot "$1" apt-get update -qq
   DEBIAN_FRONTEND=noninteractive chroot "$1" apt-get install -qq --yes --no-install-recommends "${@:2}"
 }
+
+# extract_debian_binary PACKAGE NAME: an installation of the package would also start its service, on all addresses.
+extract_debian_binary() (
+  folder=$(mktemp --directory)
+  trap 'rm -rf "$folder"' EXIT
+  cd "$folder"
+  apt-get update -qq
+  apt-get download -qq "$1"
+  dpkg-deb --extract ./*.deb .
+  install "usr/bin/$2" "$home/go"
+)
 
 # install_conda_packages FOLDER PACKAGE...
 install_conda_packages() {

@@ -29,7 +29,7 @@ def rebuild(version: str, folder: Path) -> Path:
 
 
 if __name__ == "__main__":
-    # CI runs this in the background, so that the scenarios do not have to wait for the builds.
+    # CI runs this ahead of time, so that the scenarios do not have to wait for the builds.
     build_all()
     with tempfile.TemporaryDirectory() as scratch:
         for release in RELEASES:

@@ -25,7 +25,7 @@ from captf_runtime.testing.waiting import eventually
 pytestmark = pytest.mark.slow
 
 MIRROR = REPOSITORY / "examples" / "embed" / "mirror.py"
-EXTRAS = ("aiohttp", "jsonpatch", "rich", "trustme", "cryptography", "pytest", "hypothesis", "mypy")
+EXTRAS = ("aiohttp", "rich", "trustme", "cryptography", "pytest", "hypothesis", "mypy")
 
 
 @pytest.fixture(scope="module")
