@@ -50,6 +50,11 @@ def _may_quote_secret(error: ApiError) -> bool:
     )
 
 
+def is_rbac_denial(error: Exception) -> bool:
+    """Return whether a request failed for lack of a permission, and not because of its content."""
+    return isinstance(error, Forbidden) and _RBAC_DENIAL.search(error.message) is not None
+
+
 def rbac_hint(error: Forbidden, registration: Registration) -> str:
     """Return the text to append to an RBAC denial. It is empty if a quota or a policy denied the request."""
     denial = _RBAC_DENIAL.search(error.message)

@@ -195,6 +195,8 @@ class Invocation:
         except Exception as error:
             if not is_temporary(error):
                 raise
+            if isinstance(error, Forbidden):
+                error.message += rbac_hint(error, self.registration)
             self.context.logger.warning("cannot store the result of the handler: retrying", err=error)
             if not (isinstance(error, Conflict) or self.context.stopping):
                 note = f"Cannot store the result of the {self._handler} handler. Retrying: {failure_message(error)}"

@@ -45,6 +45,7 @@ from captf_runtime.objects import (
 from captf_runtime.operator.daemons import Daemons
 from captf_runtime.operator.dependencies import Dependencies
 from captf_runtime.operator.exclusion import Exclusion, keep_backoff
+from captf_runtime.operator.failures import is_rbac_denial
 from captf_runtime.operator.invocation import Invocation, Target
 from captf_runtime.operator.live_reads import read_live
 from captf_runtime.operator.object_state import RECONCILE, ObjectState, UnsavedResult
@@ -210,8 +211,9 @@ class KindReconciler:
             store_unsaved(target.state)
         except ApiError as error:
             unsaved = target.state.unsaved.copy()
+            may_last = error.code >= 500 or is_rbac_denial(error)
             with suppress(NotFound):
-                if error.code >= 500 and is_deleting(obj := target.read()) and with_unsaved(obj, unsaved):
+                if may_last and is_deleting(obj := target.read()) and with_unsaved(obj, unsaved):
                     return unsaved
             raise
         return []

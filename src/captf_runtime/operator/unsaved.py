@@ -17,6 +17,7 @@ from captf_runtime.client import ApiError, Conflict, NotFound, TooManyRequests, 
 from captf_runtime.controller import NotLeader, Request, Stopping
 from captf_runtime.log import get_logger
 from captf_runtime.objects import Object
+from captf_runtime.operator.failures import is_rbac_denial
 from captf_runtime.operator.object_state import ObjectState, UnsavedResult
 
 #: The API server passes on these errors of etcd with status 500, although a retry cannot succeed.
@@ -29,7 +30,7 @@ def is_temporary(error: Exception) -> bool:
     """Return whether a write that failed with this error can succeed later with the same content."""
     if isinstance(error, (Conflict, TooManyRequests, TransportError, Unauthorized, Stopping, NotLeader)):
         return True
-    return (
+    return is_rbac_denial(error) or (
         isinstance(error, ApiError)
         and error.code >= 500
         and not any(text in error.message for text in _TOO_LARGE)

@@ -20,7 +20,7 @@ from tests.support.environment import RUNNER_IMAGE, Harness
 from tests.support.notes import NOTE, NoteStatus, StartOperator, create_note
 from tests.support.paths import REPOSITORY
 
-from captf_runtime import Client, Operator
+from captf_runtime import Client, Manager, Operator
 from captf_runtime.objects import CONFIG_MAP
 from captf_runtime.testing.apiserver import ApiServer
 from captf_runtime.testing.waiting import eventually
@@ -136,6 +136,26 @@ def test_embedded_provider_runs_beside_a_controller_and_an_operator(
         finally:
             stop.set()
     assert exit_status.result() == 0
+
+
+def test_cancelled_host_stops_its_manager(client: Client) -> None:
+    exec(chapters(GUIDE)[-2].program, example := {})
+    operator, manager, stop, ended = Operator("notes"), Manager(client=client), threading.Event(), []
+    started = threading.Event()
+    operator.on_startup(lambda: started.set())
+    operator.on_shutdown(lambda: ended.append(True))
+
+    async def host() -> None:
+        task = asyncio.create_task(example["serve"](operator, manager, stop))
+        try:
+            assert await asyncio.to_thread(started.wait, 60)
+            task.cancel()  # asyncio.run does this on Ctrl-C.
+            await asyncio.wait([task], timeout=60)
+            assert ended
+        finally:
+            stop.set()
+
+    asyncio.run(host())
 
 
 def test_the_guide_shows_the_example_as_it_is() -> None:

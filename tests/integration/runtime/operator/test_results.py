@@ -8,15 +8,17 @@ import pytest
 from tests.support.notes import NOTE, Note, NoteSpec, NoteStatus, StartOperator, create_note, wait_for_ready
 from tests.support.runnables import Running
 
-from captf_runtime import Client, Operator, Run
+from captf_runtime import Client, Manager, Operator, Run
 from captf_runtime.objects import EVENTS_V1, finalizers_of, resource_version_of
 from captf_runtime.resources import Condition, Resource, Typed, Wire
 from captf_runtime.testing.apiserver import ApiServer
-from captf_runtime.testing.faults import Match, conflict, error, internal_error, reset
+from captf_runtime.testing.faults import Match, conflict, error, forbidden, internal_error, reset
 from captf_runtime.testing.running_operator import running_operator
 from captf_runtime.testing.waiting import eventually
 
 pytestmark = pytest.mark.api_server(controllers=False)
+
+NO_RBAC_RULE = forbidden('User "notes" cannot patch resource "notes/status" in API group "example.com"')
 
 
 def test_result_is_merged_into_a_changed_object_with_the_generation_that_the_handler_saw(
@@ -73,6 +75,7 @@ def test_result_is_not_stored_in_a_new_object_of_the_same_name(
     [
         ("reconcile", conflict()),
         ("reconcile", reset()),
+        ("reconcile", NO_RBAC_RULE),
         ("timer", internal_error()),
         ("daemon", internal_error()),
     ],
@@ -106,8 +109,9 @@ def test_failed_write_is_repeated_instead_of_the_handler(
     assert calls == ["order", "remove one"]
 
 
+@pytest.mark.parametrize("fault", [internal_error(), NO_RBAC_RULE])
 def test_finalize_handler_gets_the_results_that_cannot_be_stored(
-    api_server: ApiServer, client: Client, start_operator: StartOperator
+    fault: object, api_server: ApiServer, client: Client, start_operator: StartOperator
 ) -> None:
     operator, calls = Operator("notes"), []
 
@@ -125,7 +129,7 @@ def test_finalize_handler_gets_the_results_that_cannot_be_stored(
         return NoteStatus("stopped", server=note.status.server)
 
     start_operator(operator)
-    api_server.faults.add(Match(resource="notes", subresource="status"), internal_error())
+    api_server.faults.add(Match(resource="notes", subresource="status"), fault)
     create_note(client, "a")
     eventually(lambda: "Cannot store the result" in str([*client.list(EVENTS_V1, "default")]))
     NOTE.delete(client, "a", "default")
@@ -133,14 +137,17 @@ def test_finalize_handler_gets_the_results_that_cannot_be_stored(
     assert calls == ["order", ("one", True, ""), ("one", True, "stopped")]
 
 
-def test_result_that_is_too_large_is_not_written_again(
-    api_server: ApiServer, client: Client, start_operator: StartOperator
+@pytest.mark.parametrize(
+    "fault",
+    [error(500, message="etcdserver: request is too large"), forbidden("a webhook denied the request")],
+)
+def test_rejected_result_is_not_written_again(
+    fault: object, api_server: ApiServer, client: Client, start_operator: StartOperator
 ) -> None:
     operator, texts = Operator("notes"), iter(["large"])
     operator.reconcile(NOTE)(lambda note, run: NoteStatus(next(texts, note.status.text or "small")))
     start_operator(operator)
-    too_large = error(500, message="etcdserver: request is too large")
-    api_server.faults.add(Match(resource="notes", subresource="status"), too_large, times=1)
+    api_server.faults.add(Match(resource="notes", subresource="status"), fault, times=1)
     create_note(client, "a")
     assert eventually(lambda: NOTE.get(client, "a", "default").status.text) == "small"
 
@@ -248,3 +255,33 @@ def test_crd_without_the_record_of_conditions_causes_no_further_writes(
     finally:
         assert running.end() == 0
     assert len(api_server.requests.select(resource="notes", subresource="status")) == 2
+
+
+def test_embedded_handler_stores_its_result_after_a_timeout_and_a_conflict_during_a_shutdown(
+    api_server: ApiServer, client: Client
+) -> None:
+    operator, manager, cancelled = Operator("notes"), Manager(client=client), threading.Event()
+
+    @operator.reconcile(NOTE, timeout=0.5)
+    async def order(note: Note, run: Run) -> NoteStatus:
+        try:
+            await asyncio.Event().wait()
+        except asyncio.CancelledError:
+            await asyncio.to_thread(client.patch, NOTE, "a", {"spec": {"text": "new"}}, "default")
+            cancelled.set()
+            await asyncio.to_thread(eventually, lambda: run.context.stopping)
+        return NoteStatus(server="one")
+
+    async def host() -> None:
+        operator.add_to(manager, event_loop=asyncio.get_running_loop())
+        running = Running(manager)
+        try:
+            assert await asyncio.to_thread(cancelled.wait, 60)
+        finally:
+            assert await asyncio.to_thread(running.end) == 0
+
+    api_server.apply_definition(NOTE.crd())
+    create_note(client, "a")
+    asyncio.run(host())
+    note = NOTE.get(client, "a", "default")
+    assert (note.status.server, note.conditions.get("Ready").observed_generation) == ("one", 1)
