@@ -257,8 +257,7 @@ def oversized_state_is_made_smaller(user: User) -> None:
     assert user.left_after(cluster) == []
 
 
-SCENARIOS = [
-    unreadable_addon_is_given_up,
+LONG_SCENARIOS = [
     renewed_key_ends_the_backoff,
     machine_comes_and_goes_while_a_taint_waits,
     protection_is_turned_off_as_advised,
@@ -270,6 +269,25 @@ SCENARIOS = [
 ]
 
 
-@pytest.mark.parametrize("scenario", SCENARIOS if os.environ.get("CI") else SCENARIOS[:2])
+@pytest.mark.parametrize(
+    "scenario",
+    [unreadable_addon_is_given_up, *(pytest.param(one, marks=pytest.mark.long) for one in LONG_SCENARIOS)],
+)
 def test_destroy_finishes(tenant: Tenant, tmp_path: Path, scenario: Callable[[User], None]) -> None:
     scenario(User(tenant, tmp_path))
+
+
+@pytest.mark.long
+def test_only_resource_of_a_provider_is_given_up_after_a_key_rotation(tenant: Tenant, tmp_path: Path) -> None:
+    user = User(tenant, tmp_path)
+    cluster = user.cluster("addon")
+    (user.cloud / "addon").unlink()
+    (user.cloud / "addon").mkdir()
+    fail_destroy(cluster)
+    advice = user.advice(cluster, "destroy the rest")
+    cluster.annotate("cluster.x-k8s.io/paused", "")
+    cluster.wait_condition("Paused", "True/Paused")
+    user.renew_key()
+    user.run(cluster, advice)
+    cluster.annotate("cluster.x-k8s.io/paused", None)
+    assert user.left_after(cluster) == ["addon"]

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+import shlex
+
 import pytest
 from tests.system.conftest import MEMBER_POOL
 from tests.system.tenant import Tenant, Workload
@@ -64,6 +67,7 @@ def drain(tenant: Tenant, name: str) -> None:
     client.patch(MACHINE, name, {"status": status}, namespace, subresource="status")
 
 
+@pytest.mark.long
 def test_pool_becomes_ready_with_the_members_that_can_be_created(tenant: Tenant) -> None:
     tenant.cloud.reject("create", 2, "the zone has no capacity")
     pool = create_pool(tenant)
@@ -78,6 +82,7 @@ def test_pool_becomes_ready_with_the_members_that_can_be_created(tenant: Tenant)
     assert "the zone has no capacity" in condition(failed, "Ready")["message"]
 
 
+@pytest.mark.long
 def test_member_that_cannot_be_destroyed_stops_no_other_and_is_never_created_again(tenant: Tenant) -> None:
     cloud = tenant.cloud
     pool = create_pool(tenant)
@@ -99,7 +104,11 @@ def test_member_that_cannot_be_destroyed_stops_no_other_and_is_never_created_aga
     pool.set_variables(health_message="a correction ends the backoff")
     pool.wait_condition("MembersReady", "False/MemberDestroying", containing="captf state rm")
     port = f'module.role.terraform_data.port["{protected}"]'
-    tenant.captf("state", "rm", "terraformmachinepool", pool.name, port, "--yes")
+    (command,) = re.findall(
+        r"(?m)^ +captf (state rm .*)", tenant.captf("why", "terraformmachinepool", pool.name)
+    )
+    assert command.endswith(f"-n {tenant.namespace} '{port}'")
+    tenant.captf(*shlex.split(command), "--yes")
     tenant.wait(lambda: protected not in members(tenant), "the member is removed")
     assert cloud.servers() == sorted(members(tenant))
     assert cloud.calls("create").count(protected) == 1

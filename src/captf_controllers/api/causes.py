@@ -19,5 +19,7 @@ INIT_FAILED: Final = "InitFailed"
 # Deleting, in addition to the reasons of blockers and side effects
 #: Retain would lose the state with the terminating namespace.
 AWAITING_RESCUE: Final = "AwaitingRescue"
+#: The destroy would delete a resource that a user wanted to remove from the state.
+STALE_EDIT: Final = "StaleEdit"
 NOT_STARTED: Final = "NotStarted"
 STEP_REJECTED: Final = "StepRefused"

@@ -843,52 +843,20 @@ EVENT_REPLICAS_WRITTEN_BACK: Final = _event(
     on="pool",
 )
 
-# These events have the name of the condition reason that they report.
-_event(PAUSED, "The object was paused.", type="Normal")
-_event(
-    LEFT_BEHIND,
-    "The deletion is held because the cluster may have been moved to another management cluster.",
-    type="Warning",
-)
-_event(
-    WAITING_FOR_DRAIN,
-    "The destroy is waiting until the Nodes are drained.",
-    type="Normal",
-    on="machine, pool",
-)
-_event(CRD_DELETED, "The deletion is held because a CRD was deleted.", type="Warning")
-_event(STALE_OWNER_REFERENCE, "The deletion is held because the owner reference is outdated.", type="Warning")
-_event(OUTPUTS_INVALID, "The module's outputs do not follow the module contract.", type="Warning")
-_event(JOB_DEADLINE_EXCEEDED, "A Job was stopped at its deadline.", type="Warning")
-_event(WAITING_FOR_RUN_LEASE, "A Job is waiting for another Job of the same object.", type="Normal")
-_event(
-    WAITING_FOR_JOB_SLOT, "A Job is waiting because the limit on concurrent Jobs is reached.", type="Normal"
-)
-_event(
-    WAITING_FOR_CLUSTER_OPERATION,
-    "A Job is waiting for a Job of the TerraformCluster.",
-    type="Normal",
-    on="machine, pool",
-)
-_event(
-    WAITING_FOR_MACHINE_OPERATIONS,
-    "A Job is waiting for Jobs of the cluster's machines and pools.",
-    type="Normal",
-    on="cluster",
-)
-_event(
-    PLAN_CHANGED,
-    "An approved apply stopped because its plan differs from the approved plan.",
-    type="Warning",
-)
-_event(
-    DESTRUCTIVE_PLAN_BLOCKED,
-    "An apply needs approval to delete or replace resources, change imported ones or forget missing ones.",
-    type="Warning",
-)
-_event(STATE_RESTORED, "A state backup was restored.", type="Normal")
+
+def _report(*names: str, type: str, on: str = "cluster, machine, pool") -> None:
+    """Define events that have the name and the meaning of a condition reason."""
+    for name in names:
+        clause = REASONS[name].description
+        _event(name, f"{clause[0].upper()}{clause[1:]}.", type=type, on=on)
+
+
+_report(PAUSED, WAITING_FOR_RUN_LEASE, WAITING_FOR_JOB_SLOT, STATE_RESTORED, type="Normal")
+_report(WAITING_FOR_DRAIN, WAITING_FOR_CLUSTER_OPERATION, type="Normal", on="machine, pool")
+_report(WAITING_FOR_MACHINE_OPERATIONS, type="Normal", on="cluster")
+_report(LEFT_BEHIND, CRD_DELETED, STALE_OWNER_REFERENCE, STATE_LOCKED, RETAINED_STATE_FOUND, type="Warning")
+_report(OUTPUTS_INVALID, JOB_DEADLINE_EXCEEDED, PLAN_CHANGED, DESTRUCTIVE_PLAN_BLOCKED, type="Warning")
+# Each of these events reports several reasons.
 _event(STATE_LOST, "The state is lost, or the outcome of an interrupted apply is unknown.", type="Warning")
-_event(STATE_LOCKED, "Another process holds the state lock.", type="Warning")
 _event(INSTANCE_UNHEALTHY, "The instance is unhealthy, degraded, stopped or terminated.", type="Warning")
 _event(IDENTITY_NOT_ALLOWED, "The identity cannot be used.", type="Warning")
-_event(RETAINED_STATE_FOUND, "The state of an earlier object with this name still exists.", type="Warning")

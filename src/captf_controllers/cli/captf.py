@@ -495,6 +495,7 @@ def pull(connection: Connection, target: Target) -> None:
     """Print the state of an object, as terraform state pull does. The output contains secrets.
 
     The command reads up to 128 MiB, so it also works for a state that is too large for the controller.
+    If no Job has stored your last edit yet, it prints the edited state.
     """
     from captf_controllers.cli import state_edits
 

@@ -110,8 +110,13 @@ class Inspection(Evidence):
 
     @property
     def complete_serials(self) -> tuple[int, ...]:
-        """The serials (state version numbers) that have a complete and undamaged backup, newest backup first."""
+        """The serials (state version numbers) that have a complete and undamaged backup, newest backup first.
+
+        An edit that never became the state comes last.
+        """
         whole = [item for item in self.backups or () if item.complete and item.name not in self.damaged]
+        if observed := self.status.observed_state_serial:
+            whole.sort(key=lambda item: item.serial > observed and not item.source_job)
         return tuple(dict.fromkeys(item.serial for item in whole))
 
     def retry_at(self, op: str) -> datetime | None:

@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from captf_controllers.api import names
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.state.addresses import managed_addresses
-from captf_controllers.state.backups import BackupSet
+from captf_controllers.state.backups import BackupSet, fetch_backup
 from captf_controllers.state.parsing import StateUnreadable
 from captf_controllers.state.reader import fetch_state
 from captf_runtime.client import Client
 from captf_runtime.client.errors import Forbidden, NotFound
-from captf_runtime.objects import SECRET, format_time
+from captf_runtime.objects import format_time
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,6 @@ def of_state(client: Client, inspection: Inspection) -> Inventory:
 def of_backup(client: Client, namespace: str, backup: BackupSet) -> tuple[str, ...] | None:
     """Return the resource addresses in a backup, or None if the backup cannot be read."""
     try:
-        secrets = [client.get(SECRET, chunk, namespace) for chunk in backup.chunks]
-        return managed_addresses(backup.name, secrets)
+        return managed_addresses(backup.name, fetch_backup(client, namespace, backup))
     except (NotFound, Forbidden, StateUnreadable):
         return None

@@ -41,15 +41,11 @@ def problem_conditions(conditions: Conditions, running: str, *, deleting: bool) 
         running: the operation of the object's running Job, or "".
     """
     ignored = {reasons.REPLICAS_MANAGED_EXTERNALLY}
-    if running in (
-        "apply",
-        "plan",
-        "destroy",
-    ):  # Until this Job finishes, the condition describes the previous one.
+    # Until such a Job finishes, the condition describes the previous one.
+    if running in ("apply", "plan", "destroy"):
         ignored |= reasons.APPROVAL_WAITS
-    if conditions.is_true(
-        types.INPUTS_APPLIED
-    ):  # The state was adopted or moved, so no first apply is needed.
+    # The state was adopted or moved, so no first apply is needed.
+    if conditions.is_true(types.INPUTS_APPLIED):
         ignored.add(reasons.NO_APPLY_YET)
     for condition in filter(None, map(conditions.get, _DELETING_ORDER if deleting else _LIVE_ORDER)):
         reason = condition.reason

@@ -1,7 +1,7 @@
 """``captf state pull``, ``rm``, ``taint`` and ``push``.
 
 No command writes the state. It stores the new state as a backup, which a Job writes under the object's leases and the
-state lock. See `state.restore.StateEdit`.
+state lock. See `state.restore.StateEdit`. Until then, each command works on the edited state.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from captf_controllers.cli.watching import ConfirmOptions, ask
 from captf_controllers.observe.observer import find_restore
 from captf_controllers.runner.text import join_limited
 from captf_controllers.state.addresses import managed_addresses
-from captf_controllers.state.backups import BackupNameConflictError, BackupWriter
+from captf_controllers.state.backups import BackupNameConflictError, BackupWriter, fetch_backup
 from captf_controllers.state.edits import StateDocument
 from captf_controllers.state.parsing import (
     Payload,
@@ -52,10 +52,10 @@ _UNTRACKED_BYTES = 320
 
 def pull(connection: Connection, target: Target) -> None:
     """Print the stored state, even if it is too large for the controller."""
+    obj = connection.get(target)
     with _errors("the state cannot be read"):
-        click.echo(
-            decompress(_stored(connection, Owner.of(connection.get(target))), MAX_FILE_BYTES), nl=False
-        )
+        pending = keys.STATE_EDIT in annotations_of(obj) and _pending_edit(Inspection(connection, obj))
+        click.echo(decompress(pending or _stored(connection, Owner.of(obj)), MAX_FILE_BYTES), nl=False)
 
 
 def remove(connection: Connection, target: Target, addresses: Sequence[str], flags: ConfirmOptions) -> None:
@@ -91,10 +91,12 @@ def taint(connection: Connection, target: Target, addresses: Sequence[str], flag
     def change(document: StateDocument) -> StateDocument:
         document.taint(addresses)
         print_addresses("marked for replacement", set(addresses))
-        is_cluster = inspection.owner.role == "cluster"
-        click.echo(
-            f"An apply follows. {'It waits for approval.' if is_cluster else 'It does not drain any Node.'}"
-        )
+        if inspection.owner.role != "cluster":
+            click.echo("An apply follows. It does not drain any Node.")
+        elif inspection.ledger.never_worked:
+            click.echo("An apply follows.")
+        else:
+            click.echo("An apply follows. It waits for approval.")
         return document
 
     _edit(inspection, change, flags, then_apply=True)
@@ -166,7 +168,12 @@ def _edit(
         document = StateDocument(decompress(stored, MAX_FILE_BYTES))
         before, lookups = document.addresses(), document.addresses("data")
         click.echo(f"{inspection.title}, state with serial {document.serial}:")
-        edited = change(document)
+        pending = _pending_edit(inspection)
+        edited = change(StateDocument(decompress(pending, MAX_FILE_BYTES)) if pending else document)
+        # A pending taint still needs its apply.
+        then_apply |= pending is not None and storage_keys.INPUTS_HASH not in annotations_of(
+            pending.secrets[0]
+        )
         untracked = before - edited.addresses()
         for what, addresses in (
             ("removed from the state, and left running untracked", untracked),
@@ -211,6 +218,17 @@ def _stored(connection: Connection, owner: Owner) -> Payload:
     raise click.ClickException(f"{owner.kind} {owner.namespace}/{owner.name} has no state")
 
 
+def _pending_edit(inspection: Inspection) -> Payload | None:
+    """Return the edited state that the next Job will store, and report it to the user."""
+    request = inspection.restore.start
+    if request is None or request.edit is None:
+        return None
+    click.echo("This includes an earlier edit that no Job has stored yet.", err=True)
+    return assemble(
+        request.backup.name, fetch_backup(inspection.client, inspection.namespace, request.backup)
+    )
+
+
 def _next_serial(inspection: Inspection, current: int) -> int:
     return (
         max(
@@ -235,7 +253,13 @@ def _confirm(
     now = Inspection.of(inspection.connection, Target(inspection.kind.kind, inspection.name))
     check(now)
     versions = {
-        (one.uid, one.deleting, one.paused, one.state and (one.state.lineage, one.state.serial))
+        (
+            one.uid,
+            one.deleting,
+            one.paused,
+            one.state_edit,
+            one.state and (one.state.lineage, one.state.serial),
+        )
         for one in (inspection, now)
     }
     if len(versions) > 1:
@@ -274,11 +298,11 @@ def _check_editable(inspection: Inspection) -> None:
         problem = f"the deletion is held: {inspection.side_effect.message}"
     elif inspection.namespace_terminating:
         problem = "no Job can start in a terminating namespace; run captf rescue first"
-    elif (
-        inspection.push_pending or find_restore(inspection.client, inspection, inspection.facts.policy).start
+    elif inspection.push_pending or (
+        not inspection.state_edit
+        and find_restore(inspection.client, inspection, inspection.facts.policy).start
     ):
-        request = keys.STATE_EDIT if inspection.state_edit else keys.RESTORE_STATE
-        problem = f"an earlier change is pending; wait for it, or remove the annotation {request}"
+        problem = f"a restore is pending; wait for it, or remove the annotation {keys.RESTORE_STATE}"
     else:
         return
     raise click.ClickException(f"the state was not changed: {one_line(problem)}. {inspection.owner.details}")

@@ -52,7 +52,8 @@ def request_restore(inspection: Inspection, serial: int, flags: ConfirmOptions, 
             raise click.ClickException("the object was deleted while waiting")
     earlier = frozenset(view.name for view in inspection.jobs.views)
     before = inspection.conditions.get(types.RESTORE_JOB_SUCCEEDED)
-    patch_inspected(inspection, {keys.RESTORE_STATE: str(serial), keys.STATE_EDIT: None, **annotations})
+    replaced = {} if inspection.deleting else {keys.STATE_EDIT: None}
+    patch_inspected(inspection, {keys.RESTORE_STATE: str(serial), **replaced, **annotations})
     if inspection.paused:
         click.echo(
             "The state is stored. When you unpause the object, it is restored before any other Job runs."
@@ -142,6 +143,8 @@ def preview(inspection: Inspection, what: str, then: Sequence[str] | None) -> No
         print_addresses("resources in the new state", set(then))
     if inspection.deleting:
         click.echo("The deletion is held; the destroy starts when the state is readable again.")
+    elif inspection.state_edit:
+        click.echo("This replaces an edit of the state that no Job has stored yet.")
 
 
 def print_addresses(what: str, addresses: set[str], limit: int = SHOWN) -> None:

@@ -8,6 +8,7 @@ The order of the checks is part of the product's contract:
 4. Retain takes precedence over abandon. In a terminating namespace it waits for `captf rescue`.
 5. Abandon takes precedence over a restore and a destroy, but only where a destroy cannot do the work.
 6. The deletion is held if the state is unreadable, or if it is a side effect of a move, a restore or an uninstall.
+   It also waits while the destroy would delete a resource that `captf state rm` was to keep.
 7. A machine waits until Cluster API has drained its Node.
 8. A destroy starts.
 
@@ -101,6 +102,8 @@ def decide(facts: Facts) -> Step:
         return Cleanup("no-state")
     if facts.side_effect is not None:
         return waits.for_side_effect(facts, facts.side_effect)
+    if facts.restore.blocks_destroy:
+        return waits.for_stale_edit(facts, abandonable=bool(cause))
     if facts.drain:
         draining = Blocker(reasons.WAITING_FOR_DRAIN, facts.drain)
         return waits.for_blocker(facts, "destroy", draining, abandonable=bool(cause))

@@ -276,8 +276,10 @@ class Evidence:
 
     @property
     def state_edit(self) -> StateEdit | None:
-        """The edit of the state that a user requests. A request to restore a backup takes precedence."""
-        return None if self.annotation(keys.RESTORE_STATE) else parse_edit(self.annotation(keys.STATE_EDIT))
+        """The edit of the state that a user requests. A restore takes precedence, unless the deletion ignores it."""
+        if self.annotation(keys.RESTORE_STATE) and (self.hold is not None or not self.deleting):
+            return None
+        return parse_edit(self.annotation(keys.STATE_EDIT))
 
     @property
     def requested_backup(self) -> str:

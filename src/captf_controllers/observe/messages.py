@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import causes, reasons
+from captf_controllers.api import reasons
 from captf_controllers.api.kinds import TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL
 from captf_controllers.observe.evidence import Dependent, Subject
 from captf_controllers.runner.text import join_first
@@ -15,25 +15,6 @@ from captf_runtime.objects import Object, name_of
 
 NAMES_SHOWN = 3
 PAUSED_BY_ANNOTATION = f"the annotation {keys.PAUSED} is set"
-
-
-def adoption_procedure(subject: Subject, cause: str = "") -> str:
-    """Return the steps that replace a terminating object with a new one and keep its infrastructure."""
-    if cause in (reasons.LEFT_BEHIND, causes.AWAITING_RESCUE):
-        return ""  # The object is moved instead.
-    save = subject.command("get", f"-o yaml > {subject.name}.yaml")
-    steps = [f"Save its manifest ({save})", "Retain it with the command below"]
-    if cause == reasons.CRD_DELETED:
-        steps.append("When the CRD is gone, install the provider again")
-    steps.append(
-        "Create the object again from the manifest, without metadata.ownerReferences and with "
-        "spec.adoptRetainedState: true"
-    )
-    numbered = " ".join(f"{number}. {step}." for number, step in enumerate(steps, start=1))
-    return (
-        "Kubernetes cannot undo a deletion, but a new object can adopt the infrastructure and its state: "
-        f"{numbered} Do not remove the finalizer by hand: that deletes the state. See docs/disaster-recovery.md."
-    )
 
 
 def deleting(message: str, cause: str = "", detail: str = "") -> Observation:
@@ -46,27 +27,9 @@ def waiting_for_job(operation: str, job: str) -> Observation:
     return deleting(f"Waiting for {f'{operation} Job {job}'.lstrip()} to finish")._replace(job=job)
 
 
-def waiting_for_run_lease(holder: str) -> Observation:
-    """Return the `Deleting` condition while a Job holds the run lease and may still write the state."""
-    return deleting(f"Waiting for Job {holder}, which holds the object's run lease, to finish")
-
-
-def step_failed(why: str) -> Observation:
-    """Return the `Deleting` condition for a request that the API server rejected, so that users see the error."""
-    return deleting(f"A step of the deletion failed and will be retried: {why}", causes.STEP_REJECTED)
-
-
 def paused_by_cluster(cluster: Object) -> str:
     """Return the cause of a pause that the Cluster has requested. The other cause is `PAUSED_BY_ANNOTATION`."""
     return f"Cluster {name_of(cluster)} has spec.paused: true"
-
-
-def paused() -> Observation:
-    """Return the `Deleting` condition for a paused object, whose deletion does not proceed in any mode."""
-    return deleting(
-        "Deletion waits until the object is unpaused (check the Cluster's spec.paused and the annotation "
-        f"{keys.PAUSED}). A paused object is not destroyed, retained or abandoned"
-    )
 
 
 def cannot_start(operation: str, why: str) -> str:

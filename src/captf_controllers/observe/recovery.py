@@ -84,6 +84,23 @@ def context_of(owner: Owner, **values: object) -> Context:
     }
 
 
+def adoption(*after_retain: str, when: str = "") -> Option:
+    """Return the steps that replace a terminating object with a new one and keep its infrastructure."""
+    steps = (
+        "Save its manifest (kubectl get $kind -n $namespace $name -o yaml > $name.yaml)",
+        "Retain it with the command below",
+        *after_retain,
+        "Create the object again from the manifest, without metadata.ownerReferences and with "
+        "spec.adoptRetainedState: true",
+    )
+    numbered = " ".join(f"{number}. {step}." for number, step in enumerate(steps, start=1))
+    return Option(
+        "Kubernetes cannot undo a deletion, but a new object can adopt the infrastructure and its state: "
+        f"{numbered} Do not remove the finalizer by hand: that deletes the state.",
+        when=when,
+    )
+
+
 def retry_phrase(owner: Owner) -> str:
     """Return the instruction to retry a failed Job, for a message."""
     option = RETRY.render(context_of(owner, in_backoff=True))
@@ -173,6 +190,9 @@ GIVE_UP_RESOURCES = (
         f"{_GIVE_UP} ({_REMOVE} ADDRESS; see captf state list)", when="can_edit", unless="failed_addresses"
     ),
 )
+DROP_EDIT = Option(
+    "destroy all resources, also those that the edit removes", _annotate(f"{keys.STATE_EDIT}-")
+)
 UNPROTECT = (
     Option(
         "retry, after you have turned the protection off at the cloud provider (a changed variable needs an "
@@ -253,6 +273,7 @@ RELEASE = Option(
     _annotate(f"{keys.MANAGED_BY}=captf"),
     when="in_use",
 )
+REINSTALL = "When the CRD is gone, install the provider again"
 INCLUDE_IN_MOVE = Option(
     "include the object and its state in another clusterctl move, if its cluster was moved",
     _patch({"metadata": {"ownerReferences": None, "labels": {labels.MOVE_HIERARCHY: ""}}}),

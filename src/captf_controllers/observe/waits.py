@@ -22,7 +22,7 @@ from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH
 from captf_controllers.observe import messages
-from captf_controllers.observe.advice import advice_for, options_for
+from captf_controllers.observe.advice import options_for
 from captf_controllers.observe.evidence import (
     BLOCKED_DRAIN_MINUTES,
     NO_CREDENTIALS,
@@ -71,23 +71,14 @@ class Wait:
     context: Context
     cause: str
 
-    @property
-    def title(self) -> str:
-        """A one-line summary of a deletion's wait."""
-        first = self.conditions[0]
-        return ("the deletion is held: " if first.reason in reasons.STATE_HOLDS else "") + advice_for(
-            first
-        ).title
 
-
-def deletion_context(facts: Facts, *, abandonable: bool = True, **values: object) -> Context:
+def deletion_context(facts: Facts, *, abandonable: bool = True) -> Context:
     """Return the values that decide how a deletion can finish without a destroy."""
     return {
         "deleting": True,
         "abandonable": abandonable,
         "namespace_terminating": facts.namespace_terminating or facts.retain_loses_state,
         "retain_loses_state": facts.retain_loses_state,
-        **values,
     }
 
 
@@ -184,8 +175,7 @@ def _for_remaining(facts: Facts, remaining: Sequence[Dependent]) -> Wait:
             f"{advice} Without an owner, {messages.dependents(unowned)} must be deleted directly.".strip()
         )
     found = wait(subject, waiting.reason, delays.GATE, waiting, context, advice)
-    procedure = messages.adoption_procedure(subject) if in_use else ""
-    return replace(found, cause=f"{found.cause} {advice} {procedure}".strip())
+    return replace(found, cause=f"{found.cause} {advice}".strip())
 
 
 def for_rescue(subject: Subject, *, can_abandon: bool = True) -> Wait:
@@ -210,18 +200,11 @@ def for_hold(facts: Facts, hold: Hold) -> Wait:
     advice = f"No destroy runs until {_SHRUNK}. {ignored}".strip() if hold.too_large else ignored
     condition = _state_condition(hold, f"Deletion is held: {hold.cause}")
     held = wait(facts.subject, "DeletionHeld", delays.STATE, condition, deletion_context(facts), advice)
-    cause, conditions = [held.cause], held.conditions
-    if ignored:
-        cause.append(f"{ignored} It is not this object's UID {facts.subject.uid}.")
-    if facts.restore.consumed and not hold.too_large:
-        cause.append(
-            f"{keys.RESTORE_STATE} names a backup whose restore already ran. To retry it, remove the annotation and "
-            "set it again."
-        )
     if problem := facts.restore.not_found:
         type_ = types.RESTORE_JOB_SUCCEEDED
-        conditions += (Observation(type_, types.FALSE, reasons.RESTORE_BACKUP_NOT_FOUND, problem),)
-    return replace(held, conditions=conditions, cause=" ".join(cause))
+        missing = Observation(type_, types.FALSE, reasons.RESTORE_BACKUP_NOT_FOUND, problem)
+        return replace(held, conditions=(*held.conditions, missing))
+    return held
 
 
 def for_side_effect(facts: Facts, side_effect: SideEffect) -> Wait:
@@ -229,12 +212,18 @@ def for_side_effect(facts: Facts, side_effect: SideEffect) -> Wait:
     condition = messages.deleting(f"Deletion is held: {side_effect.message}", side_effect.reason)
     # An abandon does not skip the wait for a cluster's machines and pools.
     context = deletion_context(facts, abandonable=not facts.dependents)
-    if side_effect.reason == reasons.LEFT_BEHIND:
-        return wait(facts.subject, side_effect.reason, delays.STATE, condition, context)
     advice = "Save the manifest: after Retain, a new object with spec.adoptRetainedState: true takes over."
-    held = wait(facts.subject, side_effect.reason, delays.STATE, condition, context, advice)
-    procedure = messages.adoption_procedure(facts.subject, side_effect.reason)
-    return replace(held, cause=f"{held.cause} {procedure}")
+    moved = side_effect.reason == reasons.LEFT_BEHIND
+    return wait(facts.subject, side_effect.reason, delays.STATE, condition, context, "" if moved else advice)
+
+
+def for_stale_edit(facts: Facts, *, abandonable: bool) -> Wait:
+    """Return the wait of a deletion whose edit of the state can no longer be stored."""
+    condition = messages.deleting(facts.restore.not_found, causes.STALE_EDIT)
+    context = deletion_context(facts, abandonable=abandonable)
+    return wait(
+        facts.subject, "DeletionHeld", delays.STATE, condition, context, "No destroy runs until then."
+    )
 
 
 def for_backoff(facts: Facts) -> Wait:
@@ -242,7 +231,7 @@ def for_backoff(facts: Facts) -> Wait:
     failed = facts.failed_destroy or FailedJob("", reasons.DESTROY_FAILED, _UNKNOWN_FAILURE)
     cause = causes.RESOURCES_MISSING if facts.resources_missing else failed.cause
     condition = _failure(failed.reason, failed.error, failed.name, cause)
-    context = deletion_context(facts, in_backoff=True)
+    context = {**deletion_context(facts), "in_backoff": True}
     retry = next_attempt(facts.next_attempt)
     return wait(facts.subject, "DeletingBackoff", facts.destroy_backoff, condition, context, retry)
 

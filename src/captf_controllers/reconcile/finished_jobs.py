@@ -153,7 +153,10 @@ def _consume_restore(scope: Scope) -> None:
         return
     transition = transitions.state_edited if restore.edit else transitions.state_restored
     scope.record(transition(scope.ledger))
-    if serial is None or requested_serial(scope.requested_backup) != serial:
+    wanted = scope.requested_backup if restore.edit else scope.annotation(keys.RESTORE_STATE)
+    if serial is None or requested_serial(wanted or "") != serial:
         return
-    request = (key for key in (keys.RESTORE_STATE, keys.STATE_EDIT) if scope.annotation(key))
+    # During a deletion, an edit outlives a restore, because it keeps resources from being destroyed.
+    edit = (keys.STATE_EDIT,) if restore.edit or not scope.deleting else ()
+    request = filter(scope.annotation, (keys.RESTORE_STATE, *edit))
     scope.finished.restore_consumed = writes.consume_annotations(scope, *request)

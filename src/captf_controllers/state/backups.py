@@ -202,6 +202,11 @@ def status_backups(sets: Sequence[BackupSet]) -> tuple[StateBackup, ...]:
     )[:MAX_LISTED]
 
 
+def fetch_backup(client: Verbs, namespace: str, backup: BackupSet) -> list[Object]:
+    """Return the Secrets of a backup with their data. Raise `NotFound` if one was deleted."""
+    return [client.get(SECRET, chunk, namespace) for chunk in backup.chunks]
+
+
 def verify_backup(client: Verbs, namespace: str, backup: BackupSet) -> bool:
     """Return whether a backup's data still matches its recorded digest. A backup without a digest is accepted.
 

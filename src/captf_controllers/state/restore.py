@@ -17,7 +17,14 @@ from captf_controllers.api import names
 from captf_controllers.api.kinds import workload_kind
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import StateBackup
-from captf_controllers.state.backups import BackupSet, list_backups, status_backups, verify_backup
+from captf_controllers.state.addresses import managed_addresses
+from captf_controllers.state.backups import (
+    BackupSet,
+    fetch_backup,
+    list_backups,
+    status_backups,
+    verify_backup,
+)
 from captf_controllers.state.parsing import StateUnreadable, assemble
 from captf_controllers.state.reader import fetch_state
 from captf_runtime.client.errors import NotFound
@@ -98,6 +105,7 @@ class RestoreEvaluation:
         forget: Whether no request exists. The caller then removes a `RestoreBackupNotFound` condition and resets
             `status.lastRestoredSerial`.
         consumed: Whether a Job has already run for this request, successfully or not.
+        blocks_destroy: Whether an edit cannot be stored, and a destroy could delete a resource that the edit removes.
     """
 
     start: RestoreRequest | None = None
@@ -105,6 +113,7 @@ class RestoreEvaluation:
     backups: tuple[StateBackup, ...] | None = None
     forget: bool = False
     consumed: bool = False
+    blocks_destroy: bool = False
 
 
 def requested_serial(text: str) -> int | None:
@@ -136,6 +145,16 @@ def _state_digest(client: Verbs, owner: Owner) -> str:
         return ""
 
 
+def _lists_more_than(client: Verbs, owner: Owner, edited: BackupSet) -> bool:
+    """Return whether the state may have a resource that the edited state lacks."""
+    try:
+        wanted = managed_addresses(edited.name, fetch_backup(client, owner.namespace, edited))
+        stored = fetch_state(client, owner.namespace, owner.suffix)
+        return not set(wanted).issuperset(managed_addresses(names.state_secret(owner.suffix), stored))
+    except (NotFound, StateUnreadable):
+        return True
+
+
 def evaluate_restore(
     client: Verbs, owner: Owner, facts: RestoreFacts, has_run: Callable[[Object, int], bool]
 ) -> RestoreEvaluation:
@@ -163,10 +182,16 @@ def evaluate_restore(
     sets = list_backups(client, owner.namespace, owner.suffix)
     named = (item for item in sets if item.complete and item.serial == serial)
     backup = next((item for item in named if verify_backup(client, owner.namespace, item)), None)
-    listed = status_backups(sets)
+    # Users restore the first entry of that list, and an edit may still be withdrawn.
+    listed = None if facts.edit else status_backups(sets)
     if facts.edit and (backup is None or facts.edit.base != _state_digest(client, owner)):
+        blocks = facts.deleting and (backup is None or _lists_more_than(client, owner, backup))
+        if serial == facts.last_restored_serial and not blocks:
+            return RestoreEvaluation()  # A destroy has stored the edit, and its result was lost.
         what = "The state" if backup else "The list of backups"
-        return RestoreEvaluation(not_found=_STALE_EDIT.format(what=what, serial=serial), backups=listed)
+        return RestoreEvaluation(
+            not_found=_STALE_EDIT.format(what=what, serial=serial), blocks_destroy=blocks
+        )
     if backup is None:
         return RestoreEvaluation(not_found=not_found_message(facts.annotation), backups=listed)
     try:

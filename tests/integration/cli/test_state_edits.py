@@ -45,7 +45,6 @@ def test_rm_backs_up_the_state_and_ends_the_backoff_once(captf: CommandLine, cas
     assert "left running untracked: 1\n    x.r0\n" in edit(captf, case).text
     assert before in [backup["data"] for backup in case.backups()]
     assert captf.why(case)["findings"][0]["code"] == "DestroyDue"
-    assert "an earlier change is pending" in edit(captf, case, address="x.r1").text
     store_edit(case)
     assert captf.on(case, "state list").text == "x.r1\n"
     (event,) = case.event_messages("ResourcesForgotten")

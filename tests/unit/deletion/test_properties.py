@@ -70,7 +70,13 @@ unreadable = st.builds(
 unknown_outcome = st.builds(Hold, st.just("ApplyOutcomeUnknown"), texts, names)  # type: ignore[arg-type]
 abandons = st.one_of(st.none(), st.just(UID), st.sampled_from((UID.upper(), f" {UID}", "")), texts)
 restores = st.sampled_from(
-    (RestoreEvaluation(), RestoreEvaluation(not_found="x"), RestoreEvaluation(consumed=True), STARTABLE)
+    (
+        RestoreEvaluation(),
+        RestoreEvaluation(not_found="x"),
+        RestoreEvaluation(not_found="x", blocks_destroy=True),
+        RestoreEvaluation(consumed=True),
+        STARTABLE,
+    )
 )
 failures = st.sampled_from(("", "DestroyFailed", "JobDeadlineExceeded", "ImagePullFailed", "ImageInvalid"))
 blockers = st.one_of(

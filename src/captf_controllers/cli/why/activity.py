@@ -36,12 +36,7 @@ def paused(inspection: Inspection) -> Finding:
         causes.append(messages.PAUSED_BY_ANNOTATION)
     message = f"{sentence(' and '.join(causes))}. A paused object starts no Job"
     message += " and is neither destroyed, retained nor abandoned." if inspection.deleting else "."
-    finding = explain(inspection, Observation(types.PAUSED, types.TRUE, reasons.PAUSED, message))
-    return (
-        replace(finding, title=f"the deletion is waiting: {finding.title}")
-        if inspection.deleting
-        else finding
-    )
+    return explain(inspection, Observation(types.PAUSED, types.TRUE, reasons.PAUSED, message))
 
 
 def job_running(inspection: Inspection, job: JobView) -> Finding:

@@ -36,22 +36,24 @@ from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import Forbidden, NotFound
 from captf_runtime.objects import CONFIG_MAP, SECRET, labels_of, name_of
 
+#: The causes of `Deleting` that hold a deletion until a user acts.
+HELD_CAUSES = (*reasons.SIDE_EFFECTS, causes.AWAITING_RESCUE)
+
 
 def explain(inspection: Inspection, condition: Observation, **decided: object) -> Finding:
     """Return the finding for a condition. `decided` has the values that only the deletion decision knows."""
-    advice = advice_for(condition)
+    advice = advice_for(condition, deleting=inspection.deleting)
     stored = inspection.conditions.get(condition.type)
     is_stored = stored and (stored.status, stored.reason) == (condition.status, condition.reason)
     next_attempt = (
         inspection.retry_at("destroy") if decided.get("in_backoff") else _next_attempt(inspection, condition)
     )
     context = {"in_backoff": next_attempt, **read_context(inspection, condition), **decided}
+    procedure = advice.procedure and advice.procedure.render(context)
     return Finding(
-        condition.cause
-        if condition.cause in (*reasons.SIDE_EFFECTS, causes.AWAITING_RESCUE)
-        else condition.reason,
+        condition.cause if condition.cause in HELD_CAUSES else condition.reason,
         advice.title,
-        condition.finding,
+        f"{condition.finding.rstrip('.')}. {procedure.purpose}" if procedure else condition.finding,
         since=stored.last_transition_time if stored and is_stored else None,
         ends=advice.ends,
         next_attempt=next_attempt,
@@ -59,9 +61,9 @@ def explain(inspection: Inspection, condition: Observation, **decided: object) -
     )
 
 
-def observed(inspection: Inspection, code: str, message: str, job: str = "") -> Finding:
+def observed(inspection: Inspection, code: str, message: str, job: str = "", cause: str = "") -> Finding:
     """Return the finding for a situation that no condition reports."""
-    return explain(inspection, Observation("", types.UNKNOWN, code, message, job))
+    return explain(inspection, Observation("", types.UNKNOWN, code, message, job, cause))
 
 
 def _next_attempt(inspection: Inspection, condition: Observation) -> datetime | None:
@@ -102,8 +104,9 @@ def read_context(found: Inspection, condition: Observation) -> Context:
             or found.paused
             or found.conditions.reason(types.STATE_READABLE) in reasons.STATE_HOLDS
         ),
-        can_edit=found.deleting and not found.namespace_terminating,
-        failed_addresses=_failed_addresses(found, condition.job),
+        can_edit=(found.deleting or condition.type == types.MEMBERS_READY)
+        and not found.namespace_terminating,
+        failed_addresses=_failed_addresses(found, condition),
         can_remediate=found.mutable and found.config.drift_action != "Remediate",
         pod_started=found.pod and found.pod.source_ever_started,
         pod_pending=found.pod is None or found.pod.phase == "Pending",
@@ -180,11 +183,12 @@ def _logs(found: Inspection, condition: Observation) -> Context:
     }
 
 
-def _failed_addresses(found: Inspection, job: str) -> str:
-    """Return the managed resources that a Job's errors name, as shell arguments."""
-    run = found.status.last_run
-    lines = (run.error.resources or ()) if run and run.job == job and run.error else ()
-    named = dict.fromkeys(line.partition(": ")[0] for line in lines)
+def _failed_addresses(found: Inspection, condition: Observation) -> str:
+    """Return the failed resources of the condition's Job, or those that its message names, as shell arguments."""
+    if (run := found.status.last_run) is None or run.error is None:
+        return ""
+    failed = dict.fromkeys(line.partition(": ")[0] for line in run.error.resources or ())
+    named = (one for one in failed if run.job == condition.job or f"{one}: " in condition.message)
     return shlex.join(
         one for one in named if is_address(one) and one.startswith(f"{MODULE}.") and not is_data_source(one)
     )

@@ -21,11 +21,10 @@ from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.owner_health import owner_findings
 from captf_controllers.cli.problems import problem_conditions
 from captf_controllers.cli.why import activity
-from captf_controllers.cli.why.explanation import explain, observed
+from captf_controllers.cli.why.explanation import HELD_CAUSES, explain, observed
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step, decide, decide_blocked
 from captf_controllers.jobs.operations import BACKGROUND, condition_type
 from captf_controllers.observe import messages, waits
-from captf_controllers.observe.advice import USER_ACTS
 from captf_controllers.observe.evidence import DRAIN_BLOCKED, NO_CREDENTIALS, TERMINATING, Facts
 from captf_controllers.observe.waits import Wait
 from captf_controllers.status.conditions import CONSEQUENCES
@@ -74,15 +73,13 @@ def _deleting(inspection: Inspection) -> Iterator[Finding]:
         if recorded and recorded.reason in (reasons.JOB_CANNOT_START, reasons.IMAGE_PULL_FAILED):
             yield explain(inspection, recorded)
     elif (
-        inspection.external
-        and inspection.namespace_terminating
-        and inspection.kept
-        and inspection.kept.states
-        and inspection.facts
+        inspection.external and inspection.namespace_terminating and (kept := inspection.kept) and kept.states
     ):
         yield from _waiting(inspection, waits.for_rescue(inspection.subject, can_abandon=False))
     elif inspection.external:
-        yield _external_release(inspection)
+        message = f"The annotation {keys.MANAGED_BY} is set: nothing is destroyed, and the state is kept."
+        released = observed(inspection, "ExternallyManaged", message, cause=reasons.DELETING)
+        yield replace(_after_run_lease(inspection, released), code=released.code)
     elif inspection.facts is None:
         yield from list(_deletion_from_conditions(inspection)) or [
             Finding(reasons.DELETING, "the deletion is in progress", ends="the next reconcile finishes it")
@@ -97,10 +94,10 @@ def _deleting(inspection: Inspection) -> Iterator[Finding]:
             )
 
 
-def _deleting_condition(inspection: Inspection, *wanted: str) -> Observation | None:
-    """Return the recorded `Deleting` condition if it has one of the given causes."""
+def _deleting_condition(inspection: Inspection, cause: str) -> Observation | None:
+    """Return the recorded `Deleting` condition if it has the given cause."""
     recorded = inspection.recorded_conditions.get(types.DELETING)
-    return recorded if recorded and recorded.cause in wanted else None
+    return recorded if recorded and recorded.cause == cause else None
 
 
 def next_step(inspection: Inspection, facts: Facts) -> Step:
@@ -124,13 +121,8 @@ def _decided(inspection: Inspection, facts: Facts) -> Iterator[Finding]:
         case Cleanup():
             yield _cleanup(inspection, step)
         case AdoptRetained(uid):
-            yield Finding(
-                "AdoptRetained",
-                "adopting the state of an earlier object with the same name",
-                f"spec.adoptRetainedState is true; the earlier object's UID is {uid}.",
-                ends="the next reconcile adopts the Secrets",
-                due=True,
-            )
+            message = f"spec.adoptRetainedState is true; the earlier object's UID is {uid}."
+            yield replace(observed(inspection, "AdoptRetained", message), due=True)
         case Start(operation):
             message = ""
             if stopped := _deleting_condition(inspection, causes.NOT_STARTED):
@@ -148,49 +140,26 @@ def _decided(inspection: Inspection, facts: Facts) -> Iterator[Finding]:
 
 def _waiting(inspection: Inspection, wait: Wait) -> Iterator[Finding]:
     first, *others = wait.conditions
-    finding = explain(inspection, first, **wait.context)
-    if first.reason in reasons.STATE_HOLDS:
-        finding = replace(finding, ends=f"the state is readable again (checked every minute), or {USER_ACTS}")
-    yield replace(finding, title=wait.title, message=wait.cause)
+    yield explain(inspection, first._replace(detail=wait.cause), **wait.context)
     yield from (explain(inspection, other) for other in others)
 
 
 def _cleanup(inspection: Inspection, step: Cleanup) -> Finding:
-    titles = {
-        "destroyed": "the destroy succeeded; the state and inputs will be deleted",
-        "no-state": "there is nothing to destroy; the finalizer will be removed",
-        "abandoned": "the infrastructure is abandoned; the finalizer will be removed without a destroy",
-        "retained": "the infrastructure is retained; the finalizer will be removed and the state kept",
-        "released": "the state belongs to an earlier object; the finalizer will be removed and the state kept",
-    }
     details = {
         "abandoned": f"Cause: {step.cause}.",
         "retained": "The effective deletionPolicy is Retain, or the state was pushed and never applied.",
         "released": f"The Secrets have the label {labels.RETAINED_FROM_UID}={step.retaining_uid}.",
     }
-    message = details.get(step.mode, "")
-    if inspection.lease is not None:
-        message = f"{message} Job {inspection.lease.holder} still holds its run lease.".strip()
-        return replace(observed(inspection, "RunLeaseLive", message), title=titles[step.mode])
     code = step.mode.title().replace("-", "")
-    return Finding(
-        code, titles[step.mode], message, ends="the next reconcile removes the finalizer", due=True
-    )
+    return _after_run_lease(inspection, observed(inspection, code, details.get(step.mode, "")))
 
 
-def _external_release(inspection: Inspection) -> Finding:
-    message = f"The annotation {keys.MANAGED_BY} is set: nothing is destroyed, and the state is kept."
-    if inspection.lease is not None:
-        message += f" Job {inspection.lease.holder} still holds its run lease."
-    return Finding(
-        "ExternallyManaged",
-        "the object is externally managed; the finalizer will be removed without a destroy",
-        message,
-        ends="the next reconcile removes the finalizer"
-        if inspection.lease is None
-        else "that Job has finished",
-        due=inspection.lease is None,
-    )
+def _after_run_lease(inspection: Inspection, last_step: Finding) -> Finding:
+    """Return the last step of a deletion, which is due unless a Job holds the run lease."""
+    if inspection.lease is None:
+        return replace(last_step, due=True)
+    message = f"{last_step.message} Job {inspection.lease.holder} still holds its run lease.".strip()
+    return replace(observed(inspection, "RunLeaseLive", message), title=last_step.title)
 
 
 def _deletion_from_conditions(inspection: Inspection) -> Iterator[Finding]:
@@ -198,12 +167,8 @@ def _deletion_from_conditions(inspection: Inspection) -> Iterator[Finding]:
     conditions = inspection.recorded_conditions
     blocked = inspection.conditions.is_true(types.DELETION_BLOCKED)
     deleting, job = conditions.get(types.DELETING), conditions.get(types.APPLY_JOB_SUCCEEDED)
-    if held := _deleting_condition(inspection, *reasons.SIDE_EFFECTS, causes.AWAITING_RESCUE):
-        finding = explain(inspection, held, abandonable=not blocked)
-        yield replace(
-            finding,
-            message=f"{finding.message}. {messages.adoption_procedure(inspection.owner, held.cause)}".strip(),
-        )
+    if deleting and deleting.cause in HELD_CAUSES:
+        yield explain(inspection, deleting, abandonable=not blocked)
     elif blocked:
         yield explain(inspection, conditions[types.DELETION_BLOCKED])
     elif (state := conditions.get(types.STATE_READABLE)) and state.reason in reasons.STATE_HOLDS:
@@ -213,7 +178,7 @@ def _deletion_from_conditions(inspection: Inspection) -> Iterator[Finding]:
             job = None
         if deleting and deleting.status == TRUE and (deleting.cause or job is None):
             yield explain(inspection, deleting, abandonable=deleting.cause in (NO_CREDENTIALS, TERMINATING))
-        if job:
+        if job and not _deleting_condition(inspection, causes.STALE_EDIT):
             failed = job.status == FALSE and job.reason != reasons.INPUTS_TOO_LARGE
             yield explain(
                 inspection, job, abandonable=failed or job.cause in (reasons.DESTROY_FAILED, DRAIN_BLOCKED)
@@ -251,7 +216,6 @@ def _live(inspection: Inspection) -> Iterator[Finding]:
 
 def _notes(inspection: Inspection) -> Iterator[str]:
     abandon = inspection.annotation(keys.ABANDON_INFRASTRUCTURE)
-    held = inspection.hold is not None
     if abandon == inspection.uid and not inspection.deleting:
         yield (
             f"{keys.ABANDON_INFRASTRUCTURE} is set: if a deletion of this object is held or its destroy "
@@ -260,13 +224,15 @@ def _notes(inspection: Inspection) -> Iterator[str]:
     elif abandon == inspection.uid and inspection.facts is not None and inspection.active is None:
         if isinstance(next_step(inspection, inspection.facts), Start):
             yield f"{keys.ABANDON_INFRASTRUCTURE} takes effect only if the destroy fails or cannot start"
-    elif abandon is not None and abandon != inspection.uid and not held:
+    elif abandon is not None and abandon != inspection.uid:
         yield f"{keys.ABANDON_INFRASTRUCTURE} is ignored: its value is not this object's UID {inspection.uid}"
     if not inspection.deleting and inspection.config.deletion_policy == "Retain":
         yield "a deletion keeps the infrastructure and its state: the effective deletionPolicy is Retain"
     restore = inspection.annotation(keys.RESTORE_STATE)
-    if restore and inspection.deleting and inspection.facts is not None and not held:
+    if restore and inspection.deleting and inspection.facts is not None and inspection.hold is None:
         yield f"{keys.RESTORE_STATE} is ignored, because the object is being deleted and the deletion is not held"
+    elif inspection.hold and not inspection.hold.too_large and inspection.restore.consumed:
+        yield f"{keys.RESTORE_STATE} names a backup whose restore already ran; to retry, remove it and set it again"
     waited = any(one.reason == reasons.WAITING_FOR_RUN_LEASE for one in inspection.conditions.items)
     if waited and inspection.lease is None and not inspection.not_read:
         yield "the controller last reported a wait for the run lease, but the lease is free now"

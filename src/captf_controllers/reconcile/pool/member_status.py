@@ -52,6 +52,7 @@ def facts_of(view: MemberView) -> Member:
         stage=view.stage,
         failure_domain=view.spec.failure_domain,
         failures=failure.count if failure else 0,
+        undeletable=view.stage == "drained" and bool(failure or view.name in view.pool.failed_removals),
         has_instance=has_instance(view.pool, view.name),
         ready=available_at is not None,
         warming_up=available_at is not None and available_at > view.now,

@@ -35,6 +35,7 @@ class Member:
 
     Attributes:
         failures: the number of consecutive failures to create or destroy the member's instance.
+        undeletable: the last attempt to destroy the member has failed.
         ready: the Node of the member's Machine is Ready, and the instance is not terminated.
         warming_up: the Node has been Ready for less than `minReadySeconds`.
         unhealthy: a MachineHealthCheck asks for the replacement of the Machine.
@@ -48,6 +49,7 @@ class Member:
     stage: Stage = "active"
     failure_domain: str | None = None
     failures: int = 0
+    undeletable: bool = False
     has_instance: bool = True
     ready: bool = False
     warming_up: bool = False
@@ -205,8 +207,10 @@ def pending_change(members: Sequence[Member], changes: Changes) -> Observation |
 
 
 def _waiting(reason: str, members: Sequence[Member]) -> Observation:
-    text = summarize([one.waiting_for for one in members])
-    return Observation(types.MEMBERS_READY, types.FALSE, reason, text)
+    failed = [one for one in members if one.undeletable]
+    text = summarize([one.waiting_for for one in (*failed, *(one for one in members if not one.undeletable))])
+    cause = reasons.DESTROY_FAILED if failed else ""
+    return Observation(types.MEMBERS_READY, types.FALSE, reason, text, cause=cause)
 
 
 def summarize(sentences: Sequence[str]) -> str:

@@ -28,6 +28,7 @@ from captf_controllers.jobs.views import JobView, Stop
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.oversized import oversized_records
 from captf_controllers.observe import messages, recovery, waits
+from captf_controllers.observe.advice import advice_for
 from captf_controllers.observe.evidence import NO_INPUTS, retained_by
 from captf_controllers.observe.owners import GATE_REASONS, Owners
 from captf_controllers.observe.side_effects import SideEffect
@@ -583,7 +584,9 @@ def _deleting(results: Results, current: MaybeCondition) -> MaybeCondition:
     # Report a rejected request, unless that would hide the recovery options or a Job that may still be running.
     keep_current = current.cause not in ("", STEP_REJECTED) or (current.job and results.status.active_job)
     if isinstance(results.error, ApiError) and is_rejection(results.error) and not keep_current:
-        return messages.step_failed(safe_message(results.error))
+        return messages.deleting(
+            f"A step of the deletion failed and will be retried: {safe_message(results.error)}", STEP_REJECTED
+        )
     return current
 
 
@@ -592,26 +595,21 @@ def _deletion_waits(results: Results) -> MaybeCondition:
     awaited = results.preflight.waiting_for
     if isinstance(awaited, Wait):
         return awaited.conditions[0]
+    if results.preflight.paused and not awaited:
+        return messages.deleting(
+            "Deletion waits until the object is unpaused (check the Cluster's spec.paused and the annotation "
+            f"{keys.PAUSED}). A paused object is not destroyed, retained or abandoned"
+        )
+    awaited = awaited or results.active.running or results.active.uncached
     if isinstance(awaited, JobView):
-        return messages.deleting(
-            f"Waiting for {awaited.op} Job {awaited.name} to finish before removing the finalizer"
-        )
-    if awaited:
-        return messages.deleting(
-            f"Waiting for Job {awaited.holder}, which holds the run lease, before removing the finalizer"
-        )
-    if results.preflight.paused:
-        return messages.paused()
-    if job := results.active.running or results.active.uncached:
-        return messages.waiting_for_job(job.op, job.name)
-    if results.deletion.lease_holder is not None:
-        return messages.waiting_for_run_lease(results.deletion.lease_holder)
+        return messages.waiting_for_job(awaited.op, awaited.name)
+    if (holder := awaited.holder if awaited else results.deletion.lease_holder) is not None:
+        return messages.deleting(f"Waiting for Job {holder}, which holds the object's run lease, to finish")
     if results.deletion.steps and isinstance(wait := results.deletion.steps[-1], Wait):
+        first = wait.conditions[0]
+        text = f"{sentence(advice_for(first, deleting=True).title)}. See the condition {first.type}"
         # `Ready` uses the detail if it has no room to repeat the cause.
-        detail = _BEING_DELETED if wait.conditions[0].type == types.STATE_READABLE else ""
-        return messages.deleting(
-            f"{sentence(wait.title)}. See the condition {wait.conditions[0].type}", detail=detail
-        )
+        return messages.deleting(text, detail=_BEING_DELETED if first.type == types.STATE_READABLE else "")
     request = results.start.request
     if request is None or results.start.blocker is not None:
         return None
