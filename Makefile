@@ -21,9 +21,9 @@ runner: ## Build the runner as a static executable (dist/captf-runner)
 	@$(HAS_PYTHON)
 	@"$(PYTHON)" -m hack.runner $(ARGS)
 
-test: $(STAMP) ## Run the tests that this machine supports (ARGS=... goes to pytest; ALL_KINDS=1 repeats every table for every kind)
+test: $(STAMP) ## Run the tests that this machine supports (ARGS=... goes to pytest; ALL_KINDS=1 adds the long tests, and every kind for every table)
 	@$(BIN)/python -m captf_runtime.testing.programs >/dev/null || echo "Tests that need the missing binaries will be skipped." >&2
-	@$(TEST_GO) $(BATCH) $(BIN)/python -m pytest --numprocesses=$(WORKERS) --dist=worksteal $(if $(ALL_KINDS),,--rotate-kinds) $(ARGS)
+	@$(TEST_GO) $(BATCH) $(BIN)/python -m pytest --numprocesses=$(WORKERS) --dist=worksteal $(if $(ALL_KINDS),,--rotate-kinds --skip-long) $(ARGS)
 
 test-quick: $(STAMP) ## Run the unit tests and the main reconcile tests in a minute (ARGS=... goes to pytest)
 	@CAPTF_EXAMPLES=10 $(BIN)/python -m pytest --numprocesses=auto --maxprocesses=4 --dist=worksteal --rotate-kinds \

@@ -42,12 +42,13 @@ def default_log_level() -> Iterator[None]:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the option with which `make test` and `make test-quick` save time."""
+    """Add the options with which `make test` and `make test-quick` save time."""
     parser.addoption(
         "--rotate-kinds",
         action="store_true",
         help="run each row of a parametrized test for one kind of object instead of all",
     )
+    parser.addoption("--skip-long", action="store_true", help="skip the tests with the marker long")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -80,7 +81,10 @@ def _unless_a_program_is_missing() -> Iterator[None]:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselect repeated kinds if that is requested, and order the tests for xdist."""
+    """Leave out long tests and repeated kinds if that is requested, and order the tests for xdist."""
+    for item in items:
+        if config.getoption("skip_long") and item.get_closest_marker("long"):
+            item.add_marker(pytest.mark.skip("a long test: `make test ALL_KINDS=1` and CI run it"))
     if config.getoption("rotate_kinds") and (repeated := repeated_kinds(items)):
         config.hook.pytest_deselected(items=list(repeated))
         items[:] = [item for item in items if item not in repeated]

@@ -14,7 +14,7 @@ STAMP := $(VENV)/.installed
 HAS_PYTHON = test -n "$(PYTHON)" || { echo "captf needs Python 3.11 or newer; name one with make PYTHON=/path/to/python3" >&2; exit 2; }
 # The number of test processes: one per CPU plus one, because tests often wait, and at most four.
 WORKERS ?= $(shell n=$$(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 2); echo $$((n > 3 ? 4 : n + 1)))
-# If this is empty, `make test` runs each row of a parametrized test for one kind of object.
+# If this is empty, `make test` skips the long tests, and runs each row of a parametrized test for one kind of object.
 ALL_KINDS ?= $(CI)$(ARGS)
 # Terraform, kubectl and the control plane are Go programs. With these settings they use more memory and less CPU time.
 TEST_GO := GOGC=$(or $(GOGC),400) GOMAXPROCS=$(or $(GOMAXPROCS),1) GODEBUG=$(or $(GODEBUG),madvdontneed=0)

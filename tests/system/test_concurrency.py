@@ -114,6 +114,7 @@ def check(history: History) -> None:
     assert len(history.ran("TerraformCluster", "apply")) == 3
 
 
+@pytest.mark.long
 def test_killed_manager_repeats_no_job_and_leaves_nothing_behind(tenant: Tenant) -> None:
     """The manager gets SIGKILL repeatedly, after a random number of events."""
     rng = random.Random(SEED)

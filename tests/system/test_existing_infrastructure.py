@@ -53,6 +53,7 @@ def ids(image: ModuleImage) -> dict[str, str]:
     return {item["name"]: item["instances"][0]["attributes"]["id"] for item in resources}
 
 
+@pytest.mark.long
 def test_import_needs_approval_only_if_it_changes_the_resource(image: ModuleImage) -> None:
     configure(image, {'terraform_data.net["other"]': "n"})
     assert 'terraform_data.net["other"]' in image.run("apply", "--guard-deletes").error["tail"]
@@ -65,6 +66,7 @@ def test_import_needs_approval_only_if_it_changes_the_resource(image: ModuleImag
     assert ids(image) == {"net": TEXT, "disk": "d"}
 
 
+@pytest.mark.long
 def test_pushed_root_state_is_moved_into_the_module(image: ModuleImage) -> None:
     image.write_root({"terraform": {"backend": image.backend}, "resource": RESOURCES}, {})
     image.run("apply")

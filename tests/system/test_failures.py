@@ -91,6 +91,7 @@ def test_a_failed_plan_is_quoted_and_needs_no_destroy(tenant: Tenant) -> None:
     assert all(note.startswith("Created apply Job") for note in created)
 
 
+@pytest.mark.long
 def test_failed_apply_and_failed_destroy_continue_after_their_backoff(tenant: Tenant) -> None:
     """The server whose creation failed is tainted in the state, so the retry replaces it without approval."""
     tenant.cloud.reject("create", 1)
@@ -122,6 +123,7 @@ def test_failed_apply_and_failed_destroy_continue_after_their_backoff(tenant: Te
     tenant.wait_for_cleanup()
 
 
+@pytest.mark.long
 def test_interrupted_destroy_is_retried_at_once_and_a_stale_lock_is_released(
     tenant: Tenant,
 ) -> None:
@@ -216,6 +218,7 @@ def newest_backup(workload: Workload) -> int:
     return int(workload.status["stateBackups"][0]["serial"])
 
 
+@pytest.mark.long
 def test_an_older_backup_replaces_a_state_and_the_current_spec_is_applied_again(tenant: Tenant) -> None:
     cluster = tenant.ready_cluster(variables={"servers": 1})
     first = newest_backup(cluster)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from tests.support.ipam import Allocator
 from tests.system.tenant import Tenant
 
@@ -9,6 +10,7 @@ from captf_controllers.api.kinds import IP_ADDRESS_CLAIM, MACHINE
 from captf_runtime.objects import is_deleting
 
 
+@pytest.mark.long
 def test_address_survives_a_foreground_deletion_until_the_destroy(tenant: Tenant) -> None:
     client, namespace = tenant.client, tenant.namespace
     tenant.ready_cluster()

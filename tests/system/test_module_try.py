@@ -37,6 +37,7 @@ def state_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_ctrl_c_destroys_and_a_failed_destroy_keeps_its_state(tmp_path: Path) -> None:
     for role, create, destroy in (
         ("cluster", "echo $TOY_KEY$UNASKED >network", "test -e fixed && rm network"),
@@ -97,6 +98,7 @@ def test_wrapped_and_scaffolded_modules_become_ready(tmp_path: Path, monkeypatch
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_write_to_the_module_directory_fails_the_trial(tmp_path: Path) -> None:
     module = shutil.copytree(MODULES / "cluster", tmp_path / "cluster")
     write_files(module, {"z.tf": RESOURCE % ("${path.module}", "touch kubeconfig", ".", "true")})
@@ -106,6 +108,7 @@ def test_write_to_the_module_directory_fails_the_trial(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_machine_that_needs_an_address_suggests_the_option(tmp_path: Path) -> None:
     module = shutil.copytree(MODULES / "machine", tmp_path / "machine")
     write_files(module, {"z.tf": 'resource "terraform_data" "nic" { input = var.captf_addresses[0] }'})

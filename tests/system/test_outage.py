@@ -38,6 +38,7 @@ def outage(local_env: LocalEnvironment) -> Iterator[None]:
 
 
 @pytest.mark.timeout(900 + OUTAGE)
+@pytest.mark.long
 def test_manager_survives_an_outage_and_handles_the_changes_it_missed(tenant: Tenant) -> None:
     tenant.ready_cluster(image=manifests.CLUSTER_IMAGE)
     first = tenant.machine("m1", image=manifests.MACHINE_IMAGE)
@@ -99,6 +100,7 @@ class Deployment:
                 return status or 0
 
 
+@pytest.mark.long
 def test_leader_that_lost_its_lease_exits_and_its_successor_continues(local_env: LocalEnvironment) -> None:
     """A leader that cannot renew its Lease exits with status 1, and the Deployment starts a new manager."""
     deployment = Deployment(local_env)

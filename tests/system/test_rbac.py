@@ -234,6 +234,7 @@ def read_metrics(local_env: LocalEnvironment) -> str:
         return str(response.read().decode())
 
 
+@pytest.mark.long
 def test_roles_grant_exactly_the_permissions_that_are_used(
     local_env: LocalEnvironment, tmp_path: Path
 ) -> None:

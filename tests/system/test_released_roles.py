@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -21,9 +20,6 @@ from captf_runtime.objects import CLUSTER_ROLE, JOB, name_of
 
 pytestmark = pytest.mark.slow
 
-#: The first release has the fewest permissions.
-TESTED = [*RELEASES] if os.environ.get("CI") else [*RELEASES][:1]
-
 
 @pytest.fixture(scope="module")
 def local_env(images: dict[str, Path]) -> Iterator[LocalEnvironment]:
@@ -32,7 +28,8 @@ def local_env(images: dict[str, Path]) -> Iterator[LocalEnvironment]:
         yield local_env
 
 
-@pytest.mark.parametrize("release", TESTED)
+@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.long
 def test_every_kind_is_created_and_destroyed(
     local_env: LocalEnvironment, release: str, tmp_path: Path
 ) -> None:

@@ -143,6 +143,7 @@ def test_backend_works_with_terminating_secrets(cluster: Cluster) -> None:
     assert cluster.state()["resources"] == []
 
 
+@pytest.mark.long
 def test_state_is_saved_after_the_sidecar_is_killed_during_an_apply(cluster: Cluster) -> None:
     image = cluster.image
     image.configure(sleep_seconds=3)

@@ -180,6 +180,7 @@ def periodic_saves(job: FinishedJob) -> float:
     return 6 * (duration(job) // 19)
 
 
+@pytest.mark.long
 def test_every_operation_runs_within_its_request_budget(node: Node) -> None:
     files = render("cluster", contract_inputs("cluster"))
     job = node.start("apply", files, guard=Guard(hash="h1:abc"))

@@ -30,6 +30,7 @@ BACKEND = [
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_opentofu_applies_restores_and_destroys_a_state_above_one_mebibyte(
     tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:

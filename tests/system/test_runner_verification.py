@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
 from pathlib import Path
 from typing import Any
@@ -85,6 +84,7 @@ def module(tmp_path: Path, original: AppliedModule) -> AppliedModule:
 
 
 @pytest.mark.parametrize("runtime", ["default", "tofu"])
+@pytest.mark.long
 def test_key_of_another_account_blocks_every_operation(
     tmp_path: Path, runtime: str, original: AppliedModule
 ) -> None:
@@ -136,7 +136,8 @@ def applied_machine(folder: Path, binary: Path) -> AppliedModule:
     return module
 
 
-@pytest.mark.parametrize("runtime", ["default", "tofu"] if os.environ.get("CI") else ["default"])
+@pytest.mark.parametrize("runtime", ["default", pytest.param("tofu", marks=pytest.mark.long)])
+@pytest.mark.long
 def test_node_decides_what_a_missing_instance_means(tmp_path: Path, runtime: str) -> None:
     module = applied_machine(tmp_path, require("tofu") if runtime == "tofu" else find_runtime())
     complete, vm = module.outputs(), module.cloud.folder / "prod.east/vm"
@@ -160,7 +161,7 @@ def test_node_decides_what_a_missing_instance_means(tmp_path: Path, runtime: str
     assert "here/vm" not in module.state_file.read_text()
 
 
-@pytest.mark.parametrize("runtime", ["default", "tofu"] if os.environ.get("CI") else ["default"])
+@pytest.mark.parametrize("runtime", ["default", pytest.param("tofu", marks=pytest.mark.long)])
 def test_destroy_keeps_a_missing_resource_that_no_output_depends_on_while_the_node_is_ready(
     tmp_path: Path, runtime: str
 ) -> None:

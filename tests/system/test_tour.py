@@ -53,6 +53,7 @@ def assert_in_order(output: str, *texts: str) -> None:
     assert re.search(".*".join(map(re.escape, texts)), output, re.DOTALL), f"expected {texts} in:\n{output}"
 
 
+@pytest.mark.long
 def test_tour_from_a_wheel_with_an_empty_path_recovers_a_held_deletion(tmp_path: Path) -> None:
     for binary in (find_runtime(), *map(require, ("etcd", "kube-apiserver", "kube-controller-manager"))):
         (tmp_path / binary.name).symlink_to(binary)

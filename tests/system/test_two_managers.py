@@ -6,6 +6,8 @@ import re
 from contextlib import ExitStack
 from urllib.request import urlopen
 
+import pytest
+
 from captf_controllers.api import labels
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER, TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.localenv import manifests
@@ -27,6 +29,7 @@ def idle_reconciles(port: int) -> float:
         return 0
 
 
+@pytest.mark.long
 def test_each_manager_handles_its_own_objects_and_skips_idle_ones() -> None:
     with LocalEnvironment(runtime=find_runtime()) as local_env, ExitStack() as stack:
         assert local_env.server is not None

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import shutil
 from collections.abc import Mapping
@@ -36,8 +35,6 @@ NEWEST = {
     "opentofu-1.11.5-ha770c72_0": "e960bb0f76a530a78c50a36f9e4cbfc69c64dcf2162382a1d250afa7f8dca27b",
 }
 PACKAGES = OLDEST | NEWEST
-MATRIX = list(PACKAGES) if os.environ.get("CI") else []
-only_in_ci = pytest.mark.skipif(not MATRIX, reason="this slow test runs only if CI is set")
 PROVIDER = "example.com/test/cloud"
 
 FLAT = {
@@ -194,7 +191,7 @@ def migration(tenant: Tenant, runtime: Runtime) -> Migration:
 
 
 @pytest.mark.parametrize(
-    "runtime", ["installed", *(name for name in MATRIX if name in OLDEST)], indirect=True
+    "runtime", ["installed", *(pytest.param(name, marks=pytest.mark.long) for name in OLDEST)], indirect=True
 )
 def test_directory_with_variable_files_and_relative_paths(
     migration: Migration, monkeypatch: pytest.MonkeyPatch
@@ -208,8 +205,9 @@ def test_directory_with_variable_files_and_relative_paths(
 
 
 @pytest.mark.parametrize(
-    ("runtime", "remote"), [("installed", False), *((name, True) for name in MATRIX)], indirect=["runtime"]
+    ("runtime", "remote"), [("installed", False), *((name, True) for name in PACKAGES)], indirect=["runtime"]
 )
+@pytest.mark.long
 def test_repository_with_sibling_modules_and_a_locked_provider(
     migration: Migration, tmp_path: Path, remote: bool
 ) -> None:
@@ -224,7 +222,7 @@ def test_repository_with_sibling_modules_and_a_locked_provider(
     migration.assert_import_changes_nothing()
 
 
-@only_in_ci
+@pytest.mark.long
 def test_network_is_split_from_the_state_of_a_whole_cluster(migration: Migration) -> None:
     write_files(".", {"old/main.tf": NETWORK + NODES, "network/main.tf": NETWORK})
     migration.apply("old")
@@ -235,7 +233,7 @@ def test_network_is_split_from_the_state_of_a_whole_cluster(migration: Migration
     assert migration.terraform("old", "state", "list") == "terraform_data.network\n"
 
 
-@only_in_ci
+@pytest.mark.long
 @pytest.mark.parametrize("runtime", NEWEST, indirect=True)
 def test_wrapper_is_tried_with_its_saved_values(runtime: Runtime) -> None:
     write_files("old", FLAT | {".terraform.lock.hcl": f'provider "{PROVIDER}" {{ version = "1.0.0" }}'})

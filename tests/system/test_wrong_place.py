@@ -48,6 +48,7 @@ def replace_key(tenant: Tenant, key: str) -> None:
     tenant.client.patch(SECRET, "cloud-credentials", change, manifests.SYSTEM_NAMESPACE)
 
 
+@pytest.mark.long
 def test_wrong_region_and_wrong_key_wait_but_a_rotated_key_does_not(tenant: Tenant, cloud: Places) -> None:
     cluster = tenant.ready_cluster(image=IMAGES["cluster"], variables={"servers": ["gateway"]})
     machine = tenant.machine("m1", image=IMAGES["machine"], variables={"servers": ["m1"]})

@@ -29,6 +29,7 @@ for command in sys.argv[2:]:
 
 
 @pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.long
 def test_example_modules_build(release: str) -> None:
     check_out(release, Path("release"), "examples/modules")
     for role in CONTRACT_INPUTS:
@@ -37,6 +38,7 @@ def test_example_modules_build(release: str) -> None:
 
 
 @pytest.mark.parametrize("release", [*RELEASES][2:])  # The command exists since v0.3.0.
+@pytest.mark.long
 def test_scaffolds_build(release: str) -> None:
     source = str(check_out(release, Path("release"), "src").absolute() / "src")
     write_files("existing", {"main.tf": 'variable "size" {}\noutput "size" { value = var.size }\n'})

@@ -116,6 +116,7 @@ def test_deleting_the_crd_holds_the_deletion_until_the_state_is_retained(
 
 
 @pytest.mark.real_apiserver
+@pytest.mark.long
 def test_a_cluster_is_retained_without_deleting_its_running_machines(
     machine_case: Case, captf: CommandLine
 ) -> None:
@@ -206,6 +207,7 @@ def test_an_object_that_reappears_with_a_reinstalled_crd_is_held(cluster_case: C
 
 @pytest.mark.real_apiserver
 @pytest.mark.parametrize("uninstalled", [True, False])
+@pytest.mark.long
 def test_discovery_reveals_a_terminating_crd_to_a_manager_that_may_not_read_crds(
     cluster_case: Case, uninstalled: bool
 ) -> None:
@@ -224,6 +226,7 @@ def test_discovery_reveals_a_terminating_crd_to_a_manager_that_may_not_read_crds
 
 
 @pytest.mark.real_apiserver
+@pytest.mark.long
 def test_rescue_retains_states_when_the_crd_and_the_namespace_are_both_terminating(
     machine_case: Case, captf: CommandLine
 ) -> None:

@@ -116,6 +116,7 @@ def test_every_command_of_the_page_is_accounted_for() -> None:
 
 
 @pytest.mark.real_apiserver
+@pytest.mark.long
 def test_back_up_and_restore(operator: Operator) -> None:
     harness, states = operator.harness, operator.states()
     operator.run("pause", "backup", "resume")
@@ -178,6 +179,7 @@ def test_flux_before_the_restore_creates_the_cluster_again(operator: Operator) -
 
 @pytest.mark.real_apiserver
 @pytest.mark.usefixtures("components")
+@pytest.mark.long
 def test_recover_from_deleted_crds(operator: Operator) -> None:
     harness, states = operator.harness, operator.states()
     for kind in ALL_KINDS:

@@ -46,6 +46,7 @@ def managed_cluster(harness: Harness, cluster_case: Case) -> Iterator[Case]:
     assert exit_status.result() == 0
 
 
+@pytest.mark.long
 def test_the_manager_holds_retains_and_adopts_across_a_reinstall(managed_cluster: Case) -> None:
     case, harness = managed_cluster, managed_cluster.harness
     state = case.states()[0]["data"]

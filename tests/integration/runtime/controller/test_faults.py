@@ -128,6 +128,7 @@ def fault_seconds() -> float:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_all_objects_converge_after_the_faults_stop() -> None:
     with FakeApiServer(seed=SEED) as server:
         user = Client.from_config(kubeconfig=server.kubeconfig())

@@ -59,6 +59,7 @@ def test_port_is_held_only_on_linux_and_always_released(monkeypatch: pytest.Monk
 
 
 @pytest.mark.real_apiserver
+@pytest.mark.long
 def test_server_without_controllers_needs_only_the_envtest_binaries(tmp_path: Path) -> None:
     for name in ("etcd", "kube-apiserver"):
         (tmp_path / name).symlink_to(require(name))
