@@ -6,9 +6,11 @@ state lock. See `state.restore.StateEdit`. Until then, each command works on the
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from typing import BinaryIO
 
 import click
@@ -19,6 +21,7 @@ from captf_controllers.api import names, storage_keys
 from captf_controllers.api.owner import Owner
 from captf_controllers.cli.connection import Connection, one_line
 from captf_controllers.cli.inspection import Inspection
+from captf_controllers.cli.inventory import of_backup
 from captf_controllers.cli.state_restore import check_restorable, preview, print_addresses, request_restore
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.watching import ConfirmOptions, ask
@@ -174,6 +177,11 @@ def _edit(
         then_apply |= pending is not None and storage_keys.INPUTS_HASH not in annotations_of(
             pending.secrets[0]
         )
+        if omitted := _removed_by_outdated_edit(inspection) & edited.addresses():
+            raise InvalidStateFileError(
+                f"the destroy would delete {', '.join(sorted(omitted))}, which your earlier edit removes. Name all "
+                f"addresses in one command, or first remove the annotation {keys.STATE_EDIT}"
+            )
         untracked = before - edited.addresses()
         for what, addresses in (
             ("removed from the state, and left running untracked", untracked),
@@ -227,6 +235,19 @@ def _pending_edit(inspection: Inspection) -> Payload | None:
     return assemble(
         request.backup.name, fetch_backup(inspection.client, inspection.namespace, request.backup)
     )
+
+
+def _removed_by_outdated_edit(inspection: Inspection) -> set[str]:
+    """Return the resources for which an edit that can no longer be stored holds the deletion."""
+    if (edit := inspection.state_edit) is None or not inspection.restore.blocks_destroy:
+        return set()
+    backups = inspection.backups or ()
+    read = partial(of_backup, inspection.client, inspection.namespace)
+    before = next((read(one) for one in backups if one.digest == edit.base), None)
+    after = next((read(one) for one in backups if one.serial == edit.serial), None)
+    removed = set() if before is None or after is None else set(before) - set(after)
+    # The annotation names only the first few, but it outlives the backups.
+    return removed.union(re.split(r", | and \d+ more$", edit.untracked))
 
 
 def _next_serial(inspection: Inspection, current: int) -> int:

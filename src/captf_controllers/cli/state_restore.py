@@ -41,10 +41,13 @@ def restore(connection: Connection, target: Target, serial: int, flags: ConfirmO
 
 def request_restore(inspection: Inspection, serial: int, flags: ConfirmOptions, annotations: Object) -> None:
     """Request the restore of a backup, set further annotations with the same patch, and wait as `flags` say."""
+    edit = inspection.state_edit
+    keeps_edit = inspection.deleting and not (edit and edit.serial == serial)
+    replaced = {} if keeps_edit else {keys.STATE_EDIT: None}
     if inspection.status.last_restored_serial == serial:
         # The controller restores a serial only once per request, so the old request must be removed first.
         click.echo("An earlier request already restored this serial or failed. Removing that request first.")
-        patch_inspected(inspection, {keys.RESTORE_STATE: None, keys.STATE_EDIT: None})
+        patch_inspected(inspection, {keys.RESTORE_STATE: None, **replaced})
         if (
             poll_until(inspection, flags.timeout, lambda now: None if now.status.last_restored_serial else "")
             is None
@@ -52,7 +55,6 @@ def request_restore(inspection: Inspection, serial: int, flags: ConfirmOptions, 
             raise click.ClickException("the object was deleted while waiting")
     earlier = frozenset(view.name for view in inspection.jobs.views)
     before = inspection.conditions.get(types.RESTORE_JOB_SUCCEEDED)
-    replaced = {} if inspection.deleting else {keys.STATE_EDIT: None}
     patch_inspected(inspection, {keys.RESTORE_STATE: str(serial), **replaced, **annotations})
     if inspection.paused:
         click.echo(

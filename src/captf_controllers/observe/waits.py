@@ -221,9 +221,7 @@ def for_stale_edit(facts: Facts, *, abandonable: bool) -> Wait:
     """Return the wait of a deletion whose edit of the state can no longer be stored."""
     condition = messages.deleting(facts.restore.not_found, causes.STALE_EDIT)
     context = deletion_context(facts, abandonable=abandonable)
-    return wait(
-        facts.subject, "DeletionHeld", delays.STATE, condition, context, "No destroy runs until then."
-    )
+    return wait(facts.subject, "DeletionHeld", delays.STATE, condition, context, "No destroy runs meanwhile.")
 
 
 def for_backoff(facts: Facts) -> Wait:

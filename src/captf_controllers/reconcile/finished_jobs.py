@@ -31,6 +31,7 @@ from captf_controllers.reconcile.outcome_recorder import OutcomeRecorder
 from captf_controllers.reconcile.report.emission import log_job
 from captf_controllers.reconcile.report.job_status import status_after_jobs
 from captf_controllers.reconcile.scope import Outcome, Scope
+from captf_controllers.state.backups import list_backups, status_backups
 from captf_controllers.state.restore import requested_serial
 from captf_controllers.status.conditions import legible
 from captf_controllers.status.events import Events
@@ -153,6 +154,9 @@ def _consume_restore(scope: Scope) -> None:
         return
     transition = transitions.state_edited if restore.edit else transitions.state_restored
     scope.record(transition(scope.ledger))
+    if restore.edit and scope.deleting:  # No new backup will list the edited state.
+        backups = list_backups(scope.client, scope.namespace, scope.owner.suffix)
+        scope.update_status(state_backups=status_backups(backups) or None)
     wanted = scope.requested_backup if restore.edit else scope.annotation(keys.RESTORE_STATE)
     if serial is None or requested_serial(wanted or "") != serial:
         return

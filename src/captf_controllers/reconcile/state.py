@@ -183,7 +183,9 @@ def evaluate_restore_request(scope: Scope) -> None:
     scope.restore = find_restore(scope.client, scope, scope.config.deletion_policy)
     if scope.restore.backups is not None:
         scope.update_status(state_backups=scope.restore.backups or None)
-    if scope.restore.forget and not scope.finished.restore_consumed:
+    edit = scope.state_edit
+    withdrawn = scope.restore.forget or (edit and edit.serial != scope.status.last_restored_serial)
+    if withdrawn and not scope.finished.restore_consumed:
         scope.update_status(last_restored_serial=None)
 
 

@@ -185,13 +185,14 @@ def evaluate_restore(
     # Users restore the first entry of that list, and an edit may still be withdrawn.
     listed = None if facts.edit else status_backups(sets)
     if facts.edit and (backup is None or facts.edit.base != _state_digest(client, owner)):
-        blocks = facts.deleting and (backup is None or _lists_more_than(client, owner, backup))
+        keeps_resources = facts.deleting and bool(facts.edit.untracked)
+        blocks = keeps_resources and (backup is None or _lists_more_than(client, owner, backup))
         if serial == facts.last_restored_serial and not blocks:
             return RestoreEvaluation()  # A destroy has stored the edit, and its result was lost.
-        what = "The state" if backup else "The list of backups"
-        return RestoreEvaluation(
-            not_found=_STALE_EDIT.format(what=what, serial=serial), blocks_destroy=blocks
-        )
+        text = _STALE_EDIT.format(what="The state" if backup else "The list of backups", serial=serial)
+        if facts.edit.untracked:
+            text += f". The edit removes {facts.edit.untracked}"
+        return RestoreEvaluation(not_found=text, blocks_destroy=blocks)
     if backup is None:
         return RestoreEvaluation(not_found=not_found_message(facts.annotation), backups=listed)
     try:

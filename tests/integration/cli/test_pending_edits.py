@@ -33,7 +33,7 @@ def test_destroy_waits_until_an_outdated_edit_is_repeated_or_withdrawn(
     case.advance(600)
     case.settle()
     assert not case.unfinished_jobs()
-    assert "No destroy runs until then" in case.message("Deleting")
+    assert "No destroy runs meanwhile" in case.message("Deleting")
     assert f"{keys.STATE_EDIT}-" in captf.commands(case)[0]
     if repeat:
         edit(captf, case)
@@ -171,3 +171,76 @@ def test_destroy_continues_if_the_result_of_a_stored_edit_is_lost(captf: Command
     assert captf.on(case, "state list").text == "x.r1\n"
     assert case.job("destroy")
     assert "repeat the edit" not in case.message("RestoreJobSucceeded")
+
+
+def test_retried_restore_keeps_the_edit_of_a_deletion(captf, case):
+    situations.failed_destroy(case)
+    edit(captf, case)
+    case.remove_secrets(case.states())
+    case.settle()
+    assert captf.on(case, "state restore --serial 1 --yes --no-wait").code == 0
+    case.settle()
+    case.end("failed")
+    case.settle()
+
+    def reconcile(seconds):
+        case.advance(seconds)
+        case.settle()
+
+    arguments = ("state", "restore", case.kind, case.name, "--serial", "1", "--yes", "--no-wait")
+    assert captf.run(*arguments, between=reconcile).code == 0
+    assert keys.STATE_EDIT in case.annotations
+
+
+def test_restore_can_be_retried_by_annotation_while_an_edit_is_pending(captf, case):
+    situations.failed_destroy(case)
+    edit(captf, case)
+    case.remove_secrets(case.states())
+    case.restore(1)
+    case.settle()
+    case.end("failed")
+    case.settle()
+    case.annotate(restore_state=None)
+    case.advance(600)
+    case.settle()
+    case.restore(1)
+    case.settle()
+    assert case.unfinished_jobs()
+
+
+def test_repeating_the_first_of_two_outdated_edits_does_not_silently_drop_the_second(captf, case):
+    situations.failed_destroy(case)
+    case.harness.write_state(case.kind, case.name, cluster=case.cluster, resources=3)
+    edit(captf, case)
+    edit(captf, case, address="x.r1")
+    case.harness.write_state(case.kind, case.name, cluster=case.cluster, resources=4)
+    case.settle()
+    assert "No destroy runs meanwhile" in case.message("Deleting")
+    assert "the destroy would delete x.r1" in edit(captf, case).text
+    assert "x.r1" in case.annotations[keys.STATE_EDIT]
+
+
+def test_stored_edit_is_the_first_listed_backup(captf, case):
+    case.add()
+    case.settle()
+    case.end(resources=2)
+    case.settle()
+    case.delete()
+    case.settle()
+    case.fail()
+    edit(captf, case)
+    store_edit(case)
+    serial = captf.on(case, "state pull").json["serial"]
+    case.remove_secrets(case.states())
+    case.settle()
+    assert case.status["stateBackups"][0]["serial"] == serial
+
+
+def test_outdated_taint_does_not_hold_a_deletion(captf, mutable_case):
+    (case := mutable_case).provision()
+    edit(captf, case, "taint")
+    grow_state(case)
+    case.settle()
+    case.delete()
+    case.settle()
+    assert case.jobs("destroy"), case.message("Deleting")
