@@ -23,10 +23,12 @@ prepare_home() {
   [ "$(id -u)" = 0 ] || die "Run this command as root. It installs packages and creates network namespaces."
   mkdir -p "$home"/{log,run,go,images,roots,repository}
   # After a reboot, the stored IDs belong to other processes.
-  local marker
+  local marker old
   marker=$home/run/boot-$(</proc/sys/kernel/random/boot_id)
-  [ -e "$marker" ] || rm -f "$home"/run/{*.pid,boot-*} "$home"/cloud/engine?/pid
   touch "$marker"
+  for old in "$home"/run/boot-*; do
+    [ "$old" = "$marker" ] || rm -f "$old" "$home"/run/*.pid "$home"/cloud/engine?/pid
+  done
 }
 
 # once NAME COMMAND...: runs the command unless a step of this name has succeeded. Concurrent callers wait for each other.
