@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from captf_controllers.api.annotations import BLOCK_MOVE
 from captf_controllers.api.kinds import (
     ALL_KINDS,
     GROUP,
@@ -9,6 +10,7 @@ from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE,
     TERRAFORM_MACHINE_POOL_MACHINE,
     VERSION,
+    WORKLOAD_KINDS,
 )
 from captf_runtime.objects import Kind, Object
 
@@ -19,6 +21,14 @@ GUARDED = (TERRAFORM_MACHINE, TERRAFORM_CLUSTER_IDENTITY, TERRAFORM_MACHINE_POOL
 #: Kinds whose creates and updates are validated. The CRD has all rules for the members of a pool.
 VALIDATED = tuple(kind for kind in ALL_KINDS if kind != TERRAFORM_MACHINE_POOL_MACHINE)
 DELETING = "has(object.metadata.deletionTimestamp)"
+_OLD, _NEW = "oldObject.metadata.annotations", "object.metadata.annotations"
+#: Every Job sets and removes the block-move annotation. No rule can reject that, so it needs no call of the webhook.
+#: The limit on the size keeps the expression within its cost budget.
+_ONLY_BLOCKS_MOVE = (
+    f"oldObject != null && object.metadata.generation == oldObject.metadata.generation && has({_OLD}) && has({_NEW})"
+    f" && ('{BLOCK_MOVE}' in {_OLD}) != ('{BLOCK_MOVE}' in {_NEW}) && size({_NEW}) < 100"
+    f" && {_NEW}.all(key, key == '{BLOCK_MOVE}' || key in {_OLD} && {_OLD}[key] == {_NEW}[key])"
+)
 
 
 def path_of(kind: Kind) -> str:
@@ -86,4 +96,6 @@ def _entry(
     }
     if condition:
         entry["matchConditions"] = [{"name": "deletion", "expression": condition}]
+    if kind in WORKLOAD_KINDS and policy == "Fail":
+        entry["matchConditions"].append({"name": "change", "expression": f"!({_ONLY_BLOCKS_MOVE})"})
     return entry

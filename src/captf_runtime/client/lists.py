@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, cast
@@ -85,6 +86,7 @@ _LIST_LEVELS = 2
 _METADATA_LEVELS = 4
 """The number of nesting levels from an object down to the fields of its owner references."""
 _STREAM_BATCH_BYTES = 1 << 17
+_COMPRESSED_BATCH_BYTES = 1 << 20
 _STREAM_SECONDS = 20.0
 """After this time the rest of a list is only buffered, because the server aborts a response after a minute."""
 _FIRST_ITEM = re.compile(rb'\{(?:[^\[{}]|\{[^{}]*\})*?(?<=[{,])"items":\[(\{[^{]*\{)')
@@ -155,13 +157,13 @@ def stream_items(pieces: Iterable[bytes], take: TakeItems) -> bytes:
     Item boundaries are guessed from the prefix of the first item, then verified by decoding the batch. After a wrong
     guess, or for an unexpected format, the items simply remain in the returned body.
     """
-    text, enough, left = bytearray(), _STREAM_BATCH_BYTES, countdown(_STREAM_SECONDS)
-    for piece in pieces:
+    text, enough = bytearray(), _STREAM_BATCH_BYTES
+    for piece in _read_in_time(pieces):
         text += piece
         if len(text) < enough:
             continue
         enough = 2 * len(text)  # Doubling the threshold keeps the total cost of failed attempts linear.
-        if left() > 0 and (first := _FIRST_ITEM.match(text[:4096])):
+        if first := _FIRST_ITEM.match(text[:4096]):
             start = first.start(1)
             end = text.rfind(b"," + first[1], start)
             try:
@@ -173,6 +175,26 @@ def stream_items(pieces: Iterable[bytes], take: TakeItems) -> bytes:
                 del text[start : end + 1]
                 enough = len(text) + _STREAM_BATCH_BYTES
     return bytes(text)
+
+
+def _read_in_time(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield a response as it arrives. After `_STREAM_SECONDS`, read all of the rest before yielding more.
+
+    That rest is compressed meanwhile, because the JSON of a large list needs more memory than its cache.
+    """
+    left = countdown(_STREAM_SECONDS)
+    compressed: list[bytes] = []
+    late = bytearray()
+    for piece in pieces:
+        if left() > 0:
+            yield piece
+            continue
+        late += piece
+        if len(late) >= _COMPRESSED_BATCH_BYTES:
+            compressed.append(zlib.compress(late, zlib.Z_BEST_SPEED))
+            late.clear()
+    yield from map(zlib.decompress, compressed)
+    yield bytes(late)
 
 
 def _split_without_recursion(data: bytes) -> tuple[_ListMeta, list[bytes]]:

@@ -46,6 +46,8 @@ from captf_runtime.threads import ManagedThread, stack_of, start_thread
 
 GRACE_PERIOD: Final = 20.0
 CACHE_SYNC_TIMEOUT: Final = 120.0
+#: The server copies each write twice, and the metrics of a large fleet have several MiB.
+_WRITE_BYTES: Final = 1 << 18
 _READY_POLL: Final = 0.02
 _ELECTION_CONNECTIONS: Final = 2
 _LATE: Final = "runnable did not stop within the grace period"
@@ -488,4 +490,5 @@ class Manager:
         """A WSGI application that serves `/metrics`. It performs no authentication."""
         if environ.get("PATH_INFO") != "/metrics":
             return respond_text(start_response, 404, "not found")
-        return respond(start_response, "200 OK", self.metrics.exposition(), CONTENT_TYPE)
+        (body,) = respond(start_response, "200 OK", self.metrics.exposition(), CONTENT_TYPE)
+        return (body[at : at + _WRITE_BYTES] for at in range(0, len(body), _WRITE_BYTES))

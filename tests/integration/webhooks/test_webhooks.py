@@ -26,6 +26,7 @@ from tests.support.manifests import of_kind, rendered
 from tests.unit.webhooks.test_rules import ALICE, MANAGER, PHASE, PLAN, SHARED, by, review, spec
 
 from captf_controllers.api import kinds
+from captf_controllers.api.annotations import BLOCK_MOVE, DESTROY_IMAGE
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE, TERRAFORM_PLAN
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY as IDENTITY
 from captf_controllers.api.labels import RUNNER
@@ -426,3 +427,21 @@ def test_only_terminating_objects_can_be_updated_without_a_manager(admission: Ad
                 admission.admin.get(*admission.address(created))
     finally:
         admission.start()  # other tests of the module may run after this one
+
+
+def test_webhook_is_not_called_if_only_the_block_of_a_move_changes(admission: AdmissionEnvironment) -> None:
+    created = admission.create(TERRAFORM_MACHINE, spec(), annotations={"a": "b"})
+    blocked = {"annotations": {BLOCK_MOVE: ""}}
+    admission.stop()
+    try:
+        admission.patch(created, metadata=blocked)
+        admission.patch(created, metadata={"annotations": {BLOCK_MOVE: None}})
+        for patch in (
+            {"metadata": blocked, "spec": {"deletionPolicy": "Retain"}},
+            {"metadata": {"annotations": {BLOCK_MOVE: "", DESTROY_IMAGE: "no image"}}},
+            {"metadata": {"annotations": {BLOCK_MOVE: "", "a": "c"}}},
+        ):
+            with pytest.raises(ApiError, match="failed calling webhook"):
+                admission.patch(created, **patch)
+    finally:
+        admission.start()
