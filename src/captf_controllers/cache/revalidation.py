@@ -70,11 +70,13 @@ class RevalidatingClient(ContextClient):
 
     Attributes:
         reads: all reads so far, from which `SkipCache` decides whether the next reconcile is needed.
+        written: the kind, name and new resourceVersion ("" for a deletion) of each successful write.
     """
 
     def __init__(self, client: Client, ctx: Context, contents: ContentCache, lookup: VersionLookup) -> None:
         super().__init__(client, ctx)
         self.reads = ReadSet()
+        self.written: list[tuple[Kind, str, str]] = []
         self._contents, self._lookup = contents, lookup
         self._uses_informers = True
         self._in_read_cached = False
@@ -244,6 +246,7 @@ class RevalidatingClient(ContextClient):
         ]
         listed = {read: self._live.pop(read) for read in lists}
         stored = send()
+        self.written.append((kind, name, "" if deletes else objects.resource_version_of(stored)))
         if not deletes and not objects.is_deleting(stored) and _is_cacheable(kind, name):
             self._contents.store_write(kind, before, stored)
             self._live[by_name] = written = versions_of([stored])

@@ -24,6 +24,7 @@ class _Entry(NamedTuple):
     normalized_hash: int
     #: When the next check is due. None if only a change ends the skipping.
     expires: datetime | None
+    job_runs: bool
 
     def is_due(self, now: datetime) -> bool:
         return self.expires is not None and now >= self.expires
@@ -50,7 +51,9 @@ class SkipCache:
         self._lookup, self._normalize_versions = lookup, normalize_versions
         self._entries: dict[Request, _Entry] = {}
 
-    def add(self, request: Request, reads: ReadSet, now: datetime, seconds: float) -> None:
+    def add(
+        self, request: Request, reads: ReadSet, now: datetime, seconds: float, *, job_runs: bool = False
+    ) -> None:
         """Skip the object's reconciles for `seconds` (0 for no limit) while the results of `reads` stay the same.
 
         `reads` are the reads of the last reconcile. Nothing is skipped if that reconcile made any other request.
@@ -59,7 +62,11 @@ class SkipCache:
             expires = now + timedelta(seconds=seconds) if seconds else None
             results = tuple(reads.results.values())
             self._entries[request] = _Entry(
-                tuple(map(_interned, reads.results)), hash(results), self._normalized_hash(results), expires
+                tuple(map(_interned, reads.results)),
+                hash(results),
+                self._normalized_hash(results),
+                expires,
+                job_runs,
             )
 
     def remaining(self, request: Request, now: datetime) -> float | None:
@@ -81,9 +88,14 @@ class SkipCache:
         This changes nothing, so any thread may call it. It returns False while the object is being reconciled.
         """
         entry = self._entries.get(request)
-        if entry is None or entry.is_due(now):
+        if entry is None or entry.job_runs or entry.is_due(now):
             return False
         return hash(tuple(map(self._lookup, entry.reads))) == entry.exact_hash
+
+    def job_runs(self, request: Request) -> bool:
+        """Return whether the object is skipped while its check runs, and not because it is up to date."""
+        entry = self._entries.get(request)
+        return entry is not None and entry.job_runs
 
     def _normalized_hash(self, results: Iterable[Versions | None]) -> int:
         return hash(tuple(map(self._normalize_versions, results)))

@@ -20,9 +20,11 @@ from captf_controllers.api.labels import is_watched
 from captf_controllers.cache.reads import Read, RecordingCache, versions_of
 from captf_controllers.cache.revalidation import RevalidatingClient, StaleCacheError
 from captf_controllers.cache.skipping import SkipCache
+from captf_controllers.jobs.stuck import FIRST_CHECK_AGE
 from captf_controllers.ledger.status_copies import recovered_status
 from captf_controllers.reconcile import (
     delete,
+    echoes,
     finished_jobs,
     normal,
     outputs,
@@ -37,7 +39,7 @@ from captf_controllers.reconcile.next_job import UP_TO_DATE
 from captf_controllers.reconcile.scope import Adapter, Outcome, Scope
 from captf_runtime.client.errors import ApiError, NotFound
 from captf_runtime.controller import Context, Request, Result
-from captf_runtime.objects import has_finalizer, is_deleting
+from captf_runtime.objects import has_finalizer, is_deleting, key_of, resource_version_of
 from captf_runtime.queue import DEFAULT, LOW
 
 
@@ -114,8 +116,9 @@ class WorkloadReconciler:
         """
         env, kind = self._env, self._adapter.kind.kind
         if (remaining := self._unchanged.remaining(request, env.clock.now())) is not None:
-            env.metrics.decision(kind, "none", UP_TO_DATE)
-            return Result(remaining, priority=LOW)
+            job_runs = self._unchanged.job_runs(request)
+            env.metrics.decision(kind, "none", "JobActive" if job_runs else UP_TO_DATE)
+            return Result(remaining, priority=DEFAULT if job_runs else LOW)
         client = partial(RevalidatingClient, env.api, ctx, env.contents)
         try:
             with suppress(StaleCacheError):
@@ -169,6 +172,12 @@ class WorkloadReconciler:
             self._own_writes.wrote(scope.uid, scope.write)
         if outcome.error is not None:
             raise outcome.error
+        if (stored := scope.write.stored) and (reads := echoes.reads_after_check(scope)):
+            # The next reconcile is already queued, and must find the write in the cache.
+            env.cache.wait_for(kind, key_of(stored), resource_version_of(stored), writes.CACHE_WAIT_SECONDS)
+            job_runs = bool(scope.start.created_job)
+            seconds = FIRST_CHECK_AGE.total_seconds() if job_runs else outcome.requeue_after
+            self._unchanged.add(request, reads, now, seconds, job_runs=job_runs)
         if (
             scope.normal.decision is not None
             and scope.normal.decision.reason == UP_TO_DATE

@@ -226,7 +226,7 @@ def block_move(scope: Scope, ledger: Ledger, *, blocked: bool) -> Object | None:
             return
         stored = _annotate(scope.client, scope.kind, scope.before, scope.obj, changes)
         # Use the new resourceVersion only without a concurrent change. Otherwise later locked writes must conflict.
-        if _content(stored) == _content(scope.before):
+        if content_of(stored) == content_of(scope.before):
             _track_resource_version(scope.before, stored)
 
     scope.record(ledger, patch)
@@ -255,7 +255,8 @@ def _track_resource_version(before: Object, stored: Object) -> None:
     before["metadata"]["resourceVersion"] = resource_version_of(stored)
 
 
-def _content(obj: Object) -> tuple[object, ...]:
+def content_of(obj: Object) -> tuple[object, ...]:
+    """Return an object without the metadata that every write changes, for a comparison."""
     metadata = obj["metadata"] | dict.fromkeys(("resourceVersion", "managedFields", "annotations"))
     return metadata, annotations_of(obj), obj.get("spec"), obj.get("status") or {}
 

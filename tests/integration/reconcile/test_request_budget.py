@@ -16,7 +16,9 @@ from tests.support.environment import IDENTITY, OPERATOR, TEAM, Harness
 from captf_controllers.api import names
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.api.owner import Owner
-from captf_runtime.objects import LEASE, ROLE_BINDING, SECRET, SERVICE_ACCOUNT
+from captf_controllers.reconcile import reconciler, writes
+from captf_runtime.objects import JOB, LEASE, ROLE_BINDING, SECRET, SERVICE_ACCOUNT, name_of
+from captf_runtime.queue import DEFAULT
 from captf_runtime.testing.front.request_log import LoggedRequest
 
 #: The maximum number of requests from an object's creation to its deletion. Lower a limit when a change saves
@@ -207,3 +209,80 @@ def test_stale_informer_does_not_start_a_job(case: Case, monkeypatch: pytest.Mon
     asked = {entry.resource for entry in requests_of_one_reconcile(case)}
     assert TERRAFORM_CLUSTER_IDENTITY.plural in asked
     assert "jobs" not in asked
+
+
+@pytest.fixture
+def full_reconciles(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    found, run = [], reconciler.run_phases
+    monkeypatch.setattr(reconciler, "run_phases", lambda scope: found.append(scope.name) or run(scope))
+    return found
+
+
+def test_own_writes_of_a_check_cause_no_reconcile(due: Case, full_reconciles: list[str]) -> None:
+    requests_until_settled(due)
+    assert len(full_reconciles) == 1
+    due.end(verification=FOUND_ALL)
+    requests_until_settled(due)
+    assert len(full_reconciles) == 2
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_skipped_reconcile_would_write_nothing(due: Case, has_ended: bool) -> None:
+    due.reconcile()
+    if has_ended:
+        due.end(verification=FOUND_ALL)
+        due.reconcile()
+    due.harness.restart()
+    assert {entry.verb for entry in requests_of_one_reconcile(due)} <= {"get", "list"}
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_deletion_just_before_the_status_write_of_a_check_is_not_missed(
+    due: Case, has_ended: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if has_ended:
+        due.settle()
+        due.end(verification=FOUND_ALL)
+    write = writes.patch_object
+
+    def delete_first(*arguments):
+        due.delete()
+        return write(*arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(writes, "patch_object", delete_first)
+        due.reconcile()
+    due.reconcile()
+    assert due.status_and_reason("Deleting") == "True/Deleting"
+
+
+def test_poll_of_a_started_check_keeps_its_priority(due):
+    due.reconcile()
+    assert due.harness.reconcile_result(due.kind, due.name).priority == DEFAULT
+
+
+def test_running_check_is_not_counted_as_up_to_date(due, monkeypatch):
+    due.reconcile()
+    seen = []
+    monkeypatch.setattr(
+        type(due.harness.env.metrics), "decision", lambda self, *labels: seen.append(labels[-1])
+    )
+    due.reconcile()
+    assert seen == ["JobActive"]
+
+
+def test_vanished_check_ends_the_skip(due):
+    due.reconcile()
+    due.harness.client.delete(JOB, name_of(due.job("drift")), TEAM, propagation_policy="Background")
+    assert requests_of_one_reconcile(due)
+
+
+@pytest.mark.parametrize("news", [{}, {"credentials": "cd", "matches": []}])
+def test_skip_leaves_no_write_and_keeps_the_schedule(due, news):
+    due.settle()
+    due.end(verification=FOUND_ALL | news)
+    due.reconcile()
+    delay = due.reconcile()
+    due.harness.restart()
+    assert {entry.verb for entry in requests_of_one_reconcile(due)} <= {"get", "list"}
+    assert due.reconcile() == pytest.approx(delay, abs=1)
