@@ -4,7 +4,7 @@ The fleet grows in equal steps. A new manager then takes over while Jobs run, th
 and a fifth of it is deleted. Finally, other work competes with a burst of machines. Drift checks and webhooks are off.
 
 With --defaults, both are on. After the growth, the manager is measured while the fleet's drift checks come due.
-The manager of v0.4.0 then takes over the same fleet, as the reference for the CPU time.
+Before that, its CPU time is compared with that of v0.4.0 on a part of the fleet.
 
 Use an idle machine and etcd 3.5.13 or newer. With an older etcd, the API server reads a whole namespace for each list.
 The default of 10,000 machines takes about an hour of CPU time.
@@ -18,6 +18,7 @@ import gc
 import os
 import subprocess
 import sys
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -26,7 +27,7 @@ import click
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.localenv import manifests
 from captf_controllers.localenv.environment import LocalEnvironment, find_runtime
-from captf_runtime.objects import SECRET
+from captf_runtime.objects import SECRET, ObjectKey
 from captf_runtime.testing.programs import require
 from captf_runtime.testing.real_control_plane import reserved_port
 from captf_runtime.testing.running_manager import RunningManager
@@ -46,6 +47,8 @@ MANAGER_FLAGS = (
 )
 #: The manager's default for --max-active-jobs.
 JOB_SLOTS = 200
+#: The mean time between two checks, relative to their interval.
+MEAN_JITTER = 1.05
 
 
 @click.command(help=__doc__, context_settings={"show_default": True})
@@ -93,7 +96,7 @@ def main(
         raise click.ClickException(
             "The fleet benchmark needs Linux, because it reads CPU and memory use from /proc."
         )
-    period = 1.05 * drift_interval  # The mean jitter is a twentieth.
+    period = MEAN_JITTER * drift_interval
     os.environ.update(SERVER_ENVIRONMENT)
     gc.set_threshold(50_000)
     with (
@@ -136,19 +139,24 @@ def main(
 
             (original,), added = machines_of(namespaces[:1], [0]), machines_of(copied, range(machines))
 
-            def add_copies() -> None:
-                spread = period if defaults else 0
-                copy_machine(plane, local_env.client, original, added, spread=spread)
-                meter.wait("copies not visible", lambda: len(set(added) - fleet.job_created.keys()))
+            def add_copies(keys: Sequence[ObjectKey] = added, spread: float = 0) -> None:
+                copy_machine(plane, local_env.client, original, keys, spread=spread)
+                meter.wait("copies not visible", lambda: len(set(keys) - fleet.job_created.keys()))
 
             if defaults:
+                compared = added[: min(phases.COMPARED_MACHINES, len(added) // 2)]
+                others = added[len(compared) :]
                 phases.fill_job_history(fleet, original)
+                phases.set_drift_interval(fleet, [original], phases.COMPARED_INTERVAL)
                 local_env.stop_manager()
-                add_copies()
+                add_copies(compared, MEAN_JITTER * phases.COMPARED_INTERVAL)
+                phases.compare_with_release(fleet, flags)
+                phases.set_drift_interval(fleet, [original, *compared], None)
+                local_env.stop_manager()
+                add_copies(others, period)
                 plane.start_controllers()
                 flags = (*flags, f"--drift-default-interval={drift_interval}s")
-                cpu_per_check = phases.steady_state(fleet, flags, idle, len(added) / period)
-                phases.compare_with_release(fleet, flags, idle, cpu_per_check)
+                phases.steady_state(fleet, flags, idle, len(others) / period)
             else:
                 deleted = machines_of(namespaces, (machines - 2, machines - 1))[-JOB_SLOTS:]
                 phases.take_over(fleet, deleted, flags, add_copies)

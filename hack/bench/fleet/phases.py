@@ -7,6 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
+from statistics import mean
 
 from captf_controllers.api import names
 from captf_controllers.api.annotations import DRIFT_REQUESTED_AT
@@ -21,6 +22,9 @@ from hack.compat.releases import check_out
 SCRAPE_SECONDS = 30
 #: The release whose CPU time per drift check is the reference.
 REFERENCE_RELEASE = "v0.4.0"
+#: The machines and the drift interval of the comparison with that release, which give three checks per second.
+COMPARED_MACHINES, COMPARED_INTERVAL = 300, 90
+COMPARISON_ROUNDS = 3
 #: The manager's default for --cluster-max-active-jobs.
 CLUSTER_JOB_SLOTS = 20
 #: The smallest burst whose queue for Job slots is still long after two rounds of Jobs have started.
@@ -120,13 +124,12 @@ def fill_job_history(fleet: Fleet, machine: ObjectKey) -> None:
         fleet.meter.drain()
 
 
-def steady_state(fleet: Fleet, flags: Sequence[str], seconds: int, rate: float) -> float:
-    """Start a manager, measure it while `rate` drift checks per second come due, and return its CPU time for one."""
+def steady_state(fleet: Fleet, flags: Sequence[str], seconds: int, rate: float) -> None:
+    """Start a manager, and measure it while `rate` drift checks per second come due."""
     meter = fleet.meter
     with meter.row("A new manager, until it has reconciled every object"):
         meter.local_env.start_manager(*flags)
-        started = len(fleet.jobs) + 1
-        meter.wait("drift checks not started", partial(_jobs_missing, fleet, started))
+        meter.wait("objects not reconciled", lambda: len(fleet.present) - meter.read()["reconcile_total"], 2)
         meter.drain()
     before = len(fleet.jobs)
     with meter.row(f"{len(fleet.present):,} objects with drift checks for {seconds} s") as used:
@@ -144,33 +147,45 @@ def steady_state(fleet: Fleet, flags: Sequence[str], seconds: int, rate: float) 
     # Only the leader election sends updates. The rounding allows for the checks that overlap the start or the end.
     requests = used["requests"] - used["update"] - used["watch"]
     meter.check("requests per drift check", round(requests / max(checks, 1)), 20)
-    return used["CPU"] / max(checks, 1)
 
 
-def compare_with_release(fleet: Fleet, flags: Sequence[str], seconds: int, cpu_per_check: float) -> None:
-    """Replace the manager with the one of `REFERENCE_RELEASE`, and compare their CPU time per drift check.
+def compare_with_release(fleet: Fleet, flags: Sequence[str]) -> None:
+    """Compare the CPU time per drift check with that of `REFERENCE_RELEASE`. The current manager runs last.
 
-    No Job finishes until that manager has reconciled every object, so its start does not count as a cost of checks.
+    The load must be low enough for both managers, because the work in a backlog would not be counted. They take turns,
+    because the speed of a shared host changes within minutes.
     """
     meter, local_env = fleet.meter, fleet.meter.local_env
     source = check_out(REFERENCE_RELEASE, local_env.folder / "release", "src") / "src"
-    local_env.stop_manager()
-    fleet.holding = True
-    with meter.row(f"The manager of {REFERENCE_RELEASE}, until it has reconciled every object"):
-        local_env.start_manager(*flags, wrapper=("env", f"PYTHONPATH={source}"))
+
+    def cpu_per_check(name: str, *wrapper: str) -> float:
+        local_env.stop_manager()
+        local_env.start_manager(*flags, wrapper=wrapper)
         meter.wait("drift checks not started", partial(_jobs_missing, fleet, len(fleet.jobs) + 1))
         meter.drain()
-    fleet.holding = False
-    with meter.row(f"{REFERENCE_RELEASE} with drift checks for {seconds} s") as used:
-        fleet.finish_held_jobs()
         before = len(fleet.jobs)
-        _scrape_for(meter, seconds)
-    # A check makes three deletes when it ends. Count each start and each end as half of a check.
-    checks = max((len(fleet.jobs) - before + used["delete"] / 3) / 2, 1)
-    reference = used["CPU"] / checks
-    meter.report(f"ms of CPU per drift check with {REFERENCE_RELEASE}", 1000 * reference)
-    meter.report(f"requests per drift check with {REFERENCE_RELEASE}", used["requests"] / checks)
-    meter.check(f"times the CPU time of {REFERENCE_RELEASE} per drift check", cpu_per_check / reference, 0.6)
+        with meter.row(f"{name}, with {len(fleet.present):,} objects") as used:
+            _scrape_for(meter, SCRAPE_SECONDS)
+        if pending := min(meter.read()["depth"] for _ in range(5)):
+            meter.check("reconciles pending in the comparison", pending, 0)
+        return used["CPU"] / max(len(fleet.jobs) - before, 1)
+
+    reference, current = [], []
+    for _ in range(COMPARISON_ROUNDS):
+        reference.append(cpu_per_check(f"The manager of {REFERENCE_RELEASE}", "env", f"PYTHONPATH={source}"))
+        current.append(cpu_per_check("The current manager"))
+    meter.report(f"ms of CPU per drift check in the comparison, {REFERENCE_RELEASE}", 1000 * mean(reference))
+    meter.report("ms of CPU per drift check in the comparison, current", 1000 * mean(current))
+    ratio = mean(current) / mean(reference)
+    meter.check(f"times the CPU time of {REFERENCE_RELEASE} per drift check, at a low load", ratio, 0.6)
+
+
+def set_drift_interval(fleet: Fleet, machines: Sequence[ObjectKey], seconds: int | None) -> None:
+    """Give machines their own drift interval, or the manager's default."""
+    patch = {"spec": {"drift": seconds and {"intervalSeconds": seconds}}}
+    for key in machines:
+        fleet.client.patch(TERRAFORM_MACHINE, key.name, patch, key.namespace)
+    fleet.meter.drain()
 
 
 def shrink(fleet: Fleet, machines: Sequence[ObjectKey]) -> None:
