@@ -4,7 +4,7 @@ The fleet grows in equal steps. A new manager then takes over while Jobs run, th
 and a fifth of it is deleted. Finally, other work competes with a burst of machines. Drift checks and webhooks are off.
 
 With --defaults, both are on. After the growth, the manager is measured while the fleet's drift checks come due.
-Before that, its CPU time is compared with that of v0.4.0 on a part of the fleet.
+Before that, v0.4.0 and the current manager alternate on a part of the fleet, to compare their CPU times.
 
 Use an idle machine and etcd 3.5.13 or newer. With an older etcd, the API server reads a whole namespace for each list.
 The default of 10,000 machines takes about an hour of CPU time.

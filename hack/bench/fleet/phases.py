@@ -150,7 +150,7 @@ def steady_state(fleet: Fleet, flags: Sequence[str], seconds: int, rate: float) 
 
 
 def compare_with_release(fleet: Fleet, flags: Sequence[str]) -> None:
-    """Compare the CPU time per drift check with that of `REFERENCE_RELEASE`. The current manager runs last.
+    """Compare the CPU time per drift check of `REFERENCE_RELEASE` and the current manager, which runs last.
 
     The load must be low enough for both managers, because the work in a backlog would not be counted. They take turns,
     because the speed of a shared host changes within minutes.

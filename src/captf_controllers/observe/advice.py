@@ -19,7 +19,7 @@ from captf_controllers.status.observation import Observation
 class Advice:
     """The options of a situation.
 
-    `title` and `ends` replace those of the reason in `api.reasons`. `captf why` adds `procedure` to the message.
+    `title` and `ends` override the default texts in `api.reasons`. `captf why` adds `procedure` to the message.
     """
 
     def __init__(self, *options: Option, title: str = "", ends: str = "", procedure: Option | None = None):

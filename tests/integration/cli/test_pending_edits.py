@@ -18,6 +18,15 @@ from captf_controllers.api import annotations as keys
 from captf_runtime.objects import NAMESPACE
 
 
+def start_restore_after_edit(captf: CommandLine, case: Case) -> None:
+    situations.failed_destroy(case)
+    edit(captf, case)
+    case.remove_secrets(case.states())
+    case.settle()
+    assert captf.on(case, "state restore --serial 1 --yes --no-wait").code == 0
+    case.settle()
+
+
 def delete_backups(case: Case) -> None:
     case.remove_secrets(case.backups())
 
@@ -53,12 +62,7 @@ def test_ignored_restore_request_does_not_cancel_an_edit(captf: CommandLine, cas
 
 
 def test_edit_outlives_the_restore_of_a_lost_state(captf: CommandLine, case: Case) -> None:
-    situations.failed_destroy(case)
-    edit(captf, case)
-    case.remove_secrets(case.states())
-    case.settle()
-    assert captf.on(case, "state restore --serial 1 --yes --no-wait").code == 0
-    case.settle()
+    start_restore_after_edit(captf, case)
     case.harness.finish_job(case.job("restore"))
     case.advance(600)
     case.settle()
@@ -174,12 +178,7 @@ def test_destroy_continues_if_the_result_of_a_stored_edit_is_lost(captf: Command
 
 
 def test_retried_restore_keeps_the_edit_of_a_deletion(captf, case):
-    situations.failed_destroy(case)
-    edit(captf, case)
-    case.remove_secrets(case.states())
-    case.settle()
-    assert captf.on(case, "state restore --serial 1 --yes --no-wait").code == 0
-    case.settle()
+    start_restore_after_edit(captf, case)
     case.end("failed")
     case.settle()
 
