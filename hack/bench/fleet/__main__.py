@@ -4,7 +4,8 @@ The fleet grows in equal steps. A new manager then takes over while Jobs run, th
 and a fifth of it is deleted. Finally, other work competes with a burst of machines. Drift checks and webhooks are off.
 
 With --defaults, both are on. After the growth, the manager is measured while the fleet's drift checks come due.
-Before that, v0.4.0 and the current manager alternate on a part of the fleet, to compare their CPU times.
+Before that, v0.4.0 and the current manager each manage one cluster, to compare their CPU times. That needs three
+clusters of copies, which are created even if --copies is lower.
 
 Use an idle machine and etcd 3.5.13 or newer. With an older etcd, the API server reads a whole namespace for each list.
 The default of 10,000 machines takes about an hour of CPU time.
@@ -20,6 +21,7 @@ import subprocess
 import sys
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import click
@@ -31,12 +33,13 @@ from captf_runtime.objects import SECRET, ObjectKey
 from captf_runtime.testing.programs import require
 from captf_runtime.testing.real_control_plane import reserved_port
 from captf_runtime.testing.running_manager import RunningManager
-from hack.bench.fleet import phases
+from hack.bench.fleet import comparison, phases
 from hack.bench.fleet.control_plane import SERVER_ENVIRONMENT, SERVER_FLAGS, ControlPlane
 from hack.bench.fleet.copies import copy_machine
 from hack.bench.fleet.meter import HEAD, Meter
 from hack.bench.fleet.simulation import Fleet, create, machines_of
-from hack.bench.fleet.webhooks import install_webhooks
+from hack.bench.fleet.webhooks import registered_webhooks
+from hack.compat.releases import REPOSITORY
 
 #: A stalled API server must show in the results, not stop the manager.
 MANAGER_FLAGS = (
@@ -72,6 +75,11 @@ MEAN_JITTER = 1.05
     default=1800,
     help="Seconds, for --defaults. A shorter interval gives a small fleet enough checks.",
 )
+@click.option(
+    "--slow-checks",
+    is_flag=True,
+    help="Drift checks take 14 s and report progress, instead of ending at once.",
+)
 @click.option("--log", type=Path, help="Keep the managers' log in this file.")
 def main(
     *,
@@ -84,6 +92,7 @@ def main(
     burst: int,
     defaults: bool,
     drift_interval: int,
+    slow_checks: bool,
     log: Path | None,
 ) -> None:
     if 0 < burst < phases.SMALLEST_BURST:
@@ -104,7 +113,7 @@ def main(
         LocalEnvironment(runtime=find_runtime(), kubeconfig=plane.kubeconfig) as local_env,
         RunningManager(local_env.client) as node,
         reserved_port() as port,
-        reserved_port() as webhook_port,
+        ExitStack() as webhooks,
         ThreadPoolExecutor(4) as pool,
     ):
         local_env.kubelet.stop()
@@ -117,12 +126,17 @@ def main(
             manifests.secret("cloud-credentials", manifests.SYSTEM_NAMESPACE, {"KEY": "none"}),
         )
         create(local_env.client, TERRAFORM_CLUSTER_IDENTITY, manifests.identity())
-        settings = (
-            install_webhooks(local_env.client, webhook_port, local_env.folder)
-            if defaults
-            else ("--drift-default-interval=24h",)
-        )
-        flags = (*MANAGER_FLAGS, *settings, f"--diagnostics-address=127.0.0.1:{port}")
+
+        def prepare_manager() -> tuple[str, ...]:
+            """Register the webhooks if they are on, and return the flags for a manager of all namespaces."""
+            settings = (
+                webhooks.enter_context(registered_webhooks(local_env.client, REPOSITORY))
+                if defaults
+                else ("--drift-default-interval=24h",)
+            )
+            return (*MANAGER_FLAGS, *settings, f"--diagnostics-address=127.0.0.1:{port}")
+
+        flags = prepare_manager()
         etcd = subprocess.check_output([require("etcd"), "--version"], text=True).split()[2]
         click.echo(f"etcd {etcd} (a large fleet needs 3.5.13 or later), {os.cpu_count()} cores\n\n{HEAD}")
         try:
@@ -134,7 +148,7 @@ def main(
                     lambda: "conditions" not in local_env.client.get(*identity)["status"],
                 )
             namespaces = phases.grow(fleet, clusters, machines, steps, minutes)
-            copied = [f"copy{number}" for number in range(copies)]
+            copied = [f"copy{number}" for number in range(max(copies, 3) if defaults else copies)]
             fleet.provision_clusters(copied)
 
             (original,), added = machines_of(namespaces[:1], [0]), machines_of(copied, range(machines))
@@ -144,18 +158,16 @@ def main(
                 meter.wait("copies not visible", lambda: len(set(keys) - fleet.job_created.keys()))
 
             if defaults:
-                compared = added[: min(phases.COMPARED_MACHINES, len(added) // 2)]
-                others = added[len(compared) :]
+                compared, others = copied[:2], machines_of(copied[2:], range(machines))
                 phases.fill_job_history(fleet, original)
-                phases.set_drift_interval(fleet, [original], phases.COMPARED_INTERVAL)
                 local_env.stop_manager()
-                add_copies(compared, MEAN_JITTER * phases.COMPARED_INTERVAL)
-                phases.compare_with_release(fleet, flags)
-                phases.set_drift_interval(fleet, [original, *compared], None)
-                local_env.stop_manager()
+                webhooks.close()
+                fleet.slow_checks = slow_checks
+                add_copies(machines_of(compared, range(machines)), MEAN_JITTER * comparison.DRIFT_INTERVAL)
+                comparison.compare_with_release(fleet, compared)
                 add_copies(others, period)
                 plane.start_controllers()
-                flags = (*flags, f"--drift-default-interval={drift_interval}s")
+                flags = (*prepare_manager(), f"--drift-default-interval={drift_interval}s")
                 phases.steady_state(fleet, flags, idle, len(others) / period)
             else:
                 deleted = machines_of(namespaces, (machines - 2, machines - 1))[-JOB_SLOTS:]

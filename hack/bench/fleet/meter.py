@@ -17,9 +17,10 @@ from hack.bench.fleet.control_plane import LOOPBACK
 
 #: A wait fails after this many seconds without progress. This is longer than the manager's requeue after a lost race.
 STALL_TIMEOUT = 150
+SCRAPE_SECONDS = 30
 SERIES = re.compile(
     r"\n(?:rest_client_request_duration_seconds_count\S*verb=\"(\w+)\""
-    r"|(?:controller_runtime|workqueue)_(reconcile_total|depth|active_workers))\S* (\S+)"
+    r"|(?:controller_runtime|workqueue)_(reconcile_total|reconcile_errors_total|depth|active_workers))\S* (\S+)"
 )
 VERBS = ("get", "list", "watch", "create", "update", "patch", "delete")
 HEAD = """\
@@ -102,3 +103,16 @@ class Meter:
     def drain(self) -> None:
         """Wait until the manager's work queues are empty and its workers are idle."""
         self.wait("pending reconciles", lambda: (now := self.read())["depth"] + now["active_workers"], 2)
+
+    def backlog(self) -> float:
+        """Return the number of pending reconciles. A manager that keeps up has none most of the time."""
+        return min(self.read()["depth"] for _ in range(5))
+
+
+def scrape_for(seconds: int, *meters: Meter) -> None:
+    """Let time pass, and scrape the managers as Prometheus would. The end of a `row` makes the last scrape."""
+    time.sleep(min(seconds, SCRAPE_SECONDS))
+    for left in range(seconds - SCRAPE_SECONDS, 0, -SCRAPE_SECONDS):
+        for meter in meters:
+            meter.read()
+        time.sleep(min(left, SCRAPE_SECONDS))

@@ -7,7 +7,6 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
-from statistics import mean
 
 from captf_controllers.api import names
 from captf_controllers.api.annotations import DRIFT_REQUESTED_AT
@@ -15,16 +14,9 @@ from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.workspace import DEFAULT_JOBS_HISTORY_LIMIT
 from captf_controllers.localenv import manifests
 from captf_runtime.objects import LEASE, ObjectKey
-from hack.bench.fleet.meter import Meter, Usage
+from hack.bench.fleet.meter import SCRAPE_SECONDS, Meter, Usage, scrape_for
 from hack.bench.fleet.simulation import Fleet, machines_of, with_retries
-from hack.compat.releases import check_out
 
-SCRAPE_SECONDS = 30
-#: The release whose CPU time per drift check is the reference.
-REFERENCE_RELEASE = "v0.4.0"
-#: The machines and the drift interval of the comparison with that release, which give three checks per second.
-COMPARED_MACHINES, COMPARED_INTERVAL = 300, 90
-COMPARISON_ROUNDS = 3
 #: The manager's default for --cluster-max-active-jobs.
 CLUSTER_JOB_SLOTS = 20
 #: The smallest burst whose queue for Job slots is still long after two rounds of Jobs have started.
@@ -98,16 +90,9 @@ def take_over(
 def idle(meter: Meter, seconds: int) -> None:
     """Measure the manager while only its metrics are scraped."""
     with meter.row(f"Idle for {seconds} s, scraped every {SCRAPE_SECONDS} s") as used:
-        _scrape_for(meter, seconds)
+        scrape_for(seconds, meter)
     meter.check("% of a core while idle", 100 * used["CPU"] / used["seconds"], 1)
     meter.check("MiB while idle", used["mib"], 300)
-
-
-def _scrape_for(meter: Meter, seconds: int) -> None:
-    time.sleep(min(seconds, SCRAPE_SECONDS))
-    for left in range(seconds - SCRAPE_SECONDS, 0, -SCRAPE_SECONDS):
-        meter.read()
-        time.sleep(min(left, SCRAPE_SECONDS))
 
 
 def _jobs_missing(fleet: Fleet, expected: int) -> int:
@@ -133,10 +118,9 @@ def steady_state(fleet: Fleet, flags: Sequence[str], seconds: int, rate: float) 
         meter.drain()
     before = len(fleet.jobs)
     with meter.row(f"{len(fleet.present):,} objects with drift checks for {seconds} s") as used:
-        _scrape_for(meter, seconds)
+        scrape_for(seconds, meter)
     checks = len(fleet.jobs) - before
-    # A manager that keeps up has an empty queue most of the time, but not at every moment.
-    meter.check("reconciles pending at the end", min(meter.read()["depth"] for _ in range(5)), 0)
+    meter.check("reconciles pending at the end", meter.backlog(), 0)
     meter.check("MiB at the peak", meter.peak, 380)
     expected = rate * seconds
     meter.check(f"times as many drift checks due as the {checks} that ran", expected / max(checks, 1), 1.25)
@@ -147,45 +131,6 @@ def steady_state(fleet: Fleet, flags: Sequence[str], seconds: int, rate: float) 
     # Only the leader election sends updates. The rounding allows for the checks that overlap the start or the end.
     requests = used["requests"] - used["update"] - used["watch"]
     meter.check("requests per drift check", round(requests / max(checks, 1)), 20)
-
-
-def compare_with_release(fleet: Fleet, flags: Sequence[str]) -> None:
-    """Compare the CPU time per drift check of `REFERENCE_RELEASE` and the current manager, which runs last.
-
-    The load must be low enough for both managers, because the work in a backlog would not be counted. They take turns,
-    because the speed of a shared host changes within minutes.
-    """
-    meter, local_env = fleet.meter, fleet.meter.local_env
-    source = check_out(REFERENCE_RELEASE, local_env.folder / "release", "src") / "src"
-
-    def cpu_per_check(name: str, *wrapper: str) -> float:
-        local_env.stop_manager()
-        local_env.start_manager(*flags, wrapper=wrapper)
-        meter.wait("drift checks not started", partial(_jobs_missing, fleet, len(fleet.jobs) + 1))
-        meter.drain()
-        before = len(fleet.jobs)
-        with meter.row(f"{name}, with {len(fleet.present):,} objects") as used:
-            _scrape_for(meter, SCRAPE_SECONDS)
-        if pending := min(meter.read()["depth"] for _ in range(5)):
-            meter.check("reconciles pending in the comparison", pending, 0)
-        return used["CPU"] / max(len(fleet.jobs) - before, 1)
-
-    reference, current = [], []
-    for _ in range(COMPARISON_ROUNDS):
-        reference.append(cpu_per_check(f"The manager of {REFERENCE_RELEASE}", "env", f"PYTHONPATH={source}"))
-        current.append(cpu_per_check("The current manager"))
-    meter.report(f"ms of CPU per drift check in the comparison, {REFERENCE_RELEASE}", 1000 * mean(reference))
-    meter.report("ms of CPU per drift check in the comparison, current", 1000 * mean(current))
-    ratio = mean(current) / mean(reference)
-    meter.check(f"times the CPU time of {REFERENCE_RELEASE} per drift check, at a low load", ratio, 0.6)
-
-
-def set_drift_interval(fleet: Fleet, machines: Sequence[ObjectKey], seconds: int | None) -> None:
-    """Give machines their own drift interval, or the manager's default."""
-    patch = {"spec": {"drift": seconds and {"intervalSeconds": seconds}}}
-    for key in machines:
-        fleet.client.patch(TERRAFORM_MACHINE, key.name, patch, key.namespace)
-    fleet.meter.drain()
 
 
 def shrink(fleet: Fleet, machines: Sequence[ObjectKey]) -> None:

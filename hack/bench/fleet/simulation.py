@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -19,12 +19,15 @@ from tests.support.environment import DIGEST, OUTPUTS
 from captf_controllers.api import labels, names, reasons
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE
 from captf_controllers.localenv import manifests
-from captf_runtime import Client, Context, Controller, Object, Request
+from captf_runtime import Client, Context, Controller, Object, Request, Result
 from captf_runtime.cache import Added, Deleted, Event
 from captf_runtime.client import AlreadyExists, ApiError, NotFound
 from captf_runtime.objects import JOB, LEASE, NAMESPACE, POD, SECRET, Kind, ObjectKey, format_time, labels_of
 from captf_runtime.testing.running_manager import RunningManager
 from hack.bench.fleet.meter import Meter
+
+#: The status updates of a Job whose pod starts, runs and exits, each with the seconds until the next one.
+PROGRESS = (({"active": 1, "ready": 0}, 3), ({"ready": 1}, 10), ({"ready": 0}, 1), ({"active": 0}, 0.1))
 
 with_retries = retry(
     retry=retry_if_exception_type(ApiError), stop=stop_after_attempt(10), wait=wait_fixed(2), reraise=True
@@ -106,8 +109,10 @@ class Fleet:
     Attributes:
         present, ready, waiting: the objects that exist, that have been Ready, and that have waited for a Job slot.
         jobs: the operation of each Job that was ever created, by its UID.
+        checks: the number of drift checks that were ever created in each namespace.
         job_created: when the newest Job of each object was first observed, in seconds of `time.monotonic`.
         holding: while True, new Jobs keep running until `finish_held_jobs` is called.
+        slow_checks: while True, a drift check goes through `PROGRESS`. Other Jobs end at once.
     """
 
     def __init__(self, node: RunningManager, meter: Meter, pool: ThreadPoolExecutor) -> None:
@@ -116,8 +121,11 @@ class Fleet:
         self.ready: set[ObjectKey] = set()
         self.waiting: set[ObjectKey] = set()
         self.jobs: dict[str, str] = {}
+        self.checks: Counter[str] = Counter()
         self.job_created: dict[ObjectKey, float] = {}
         self.holding = False
+        self.slow_checks = False
+        self._steps_done: Counter[Request] = Counter()
         self._held: deque[Request] = deque()
         for kind in (TERRAFORM_CLUSTER, TERRAFORM_MACHINE):
             node.cache.informer(kind).add_handler(self._on_object, name="fleet")
@@ -148,13 +156,24 @@ class Fleet:
             request = Request(job.namespace, job.name)
             (self._held.append if self.holding else self._node.enqueue)(request)
             self.job_created[ObjectKey(job.namespace, job.labels[labels.OWNER_NAME])] = time.monotonic()
+            self.checks[job.namespace] += job.labels[labels.OP] == "drift"
             self.jobs[job.uid] = job.labels[labels.OP]
 
-    def _finish_job(self, _: Context, request: Request) -> None:
+    def _finish_job(self, _: Context, request: Request) -> Result | None:
         with suppress(NotFound):
             job = self.cache.get(JOB, request.name, request.namespace)
-            if not job.get("status", {}).get("succeeded"):
-                end_job(self.client, job)
+            if job.get("status", {}).get("succeeded"):
+                return None
+            is_slow = self.slow_checks and labels_of(job)[labels.OP] == "drift"
+            if is_slow and self._steps_done[request] < len(PROGRESS):
+                status, seconds = PROGRESS[self._steps_done[request]]
+                self.client.patch(
+                    JOB, request.name, {"status": status}, request.namespace, subresource="status"
+                )
+                self._steps_done[request] += 1
+                return Result(requeue_after=seconds)
+            end_job(self.client, job)
+        return None
 
     def finish_held_jobs(self) -> None:
         """Complete the Jobs that were created while `holding` was True."""
