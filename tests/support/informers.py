@@ -8,6 +8,7 @@ import msgspec
 from tests.support.fake_server import ValidatingApiServer
 
 from captf_controllers.cache.reads import Read, Versions, versions_of
+from captf_runtime.cache.stored import Form, Header, store_object
 from captf_runtime.client.errors import NotFound
 from captf_runtime.objects import JOB, Kind, Object, ObjectKey, key_of, name_of, parse_label_selector
 from captf_runtime.testing.clock import VirtualClock
@@ -70,6 +71,11 @@ class LaggingCache:
 
     def list(self, kind: Kind, namespace: str = "", *, label_selector: str = "") -> list[Object]:
         return msgspec.json.decode(msgspec.json.encode(self._find(kind, namespace, "", label_selector)))
+
+    def headers(self, kind: Kind, namespace: str = "", *, label_selector: str = "") -> list[Header]:
+        return [
+            store_object(obj, Form(kind)).header for obj in self._find(kind, namespace, "", label_selector)
+        ]
 
     def wait_for(self, kind: Kind, key: ObjectKey, resource_version: str, timeout: float) -> bool:
         for seconds, change in self._pending_changes(kind.kind):

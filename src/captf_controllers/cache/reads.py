@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, Protocol
 
+from captf_runtime.cache import Header
 from captf_runtime.client import NotFound
 from captf_runtime.objects import Kind, Object, ObjectKey, name_of, resource_version_of
 
@@ -54,6 +55,8 @@ class CacheReader(Protocol):
 
     def list(self, kind: Kind, namespace: str = "", *, label_selector: str = "") -> list[Object]: ...
 
+    def headers(self, kind: Kind, namespace: str = "", *, label_selector: str = "") -> Sequence[Header]: ...
+
     def wait_for(self, kind: Kind, key: ObjectKey, resource_version: str, timeout: float) -> bool: ...
 
 
@@ -78,4 +81,10 @@ class RecordingCache:
     def list(self, kind: Kind, namespace: str = "", *, label_selector: str = "") -> list[Object]:
         found = self._cache.list(kind, namespace, label_selector=label_selector)
         self._reads.add(Read(False, kind, namespace, selector=label_selector), versions_of(found))
+        return found
+
+    def headers(self, kind: Kind, namespace: str = "", *, label_selector: str = "") -> Sequence[Header]:
+        found = self._cache.headers(kind, namespace, label_selector=label_selector)
+        versions = frozenset((one.name, one.resource_version) for one in found)
+        self._reads.add(Read(False, kind, namespace, selector=label_selector), versions)
         return found

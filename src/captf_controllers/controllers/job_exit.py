@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 from captf_controllers.controllers.setup import JOB_SELECTOR, Caches
-from captf_controllers.jobs.exits import UNFINISHED_PODS, exited_successfully, mark_if_succeeded
+from captf_controllers.jobs.exits import (
+    MARKED_OPERATIONS,
+    UNFINISHED_PODS,
+    exited_successfully,
+    mark_if_succeeded,
+)
 from captf_controllers.reconcile.environment import Environment
 from captf_runtime.cache import Cache, Deleted, Event
 from captf_runtime.controller import Context, Controller, Request, Watch, enqueue_owner
@@ -27,7 +32,8 @@ def job_exit_controller(env: Environment, caches: Caches, pods: Cache) -> Contro
     def has_exited(event: Event) -> bool:
         return not isinstance(event, Deleted) and exited_successfully(event.obj.decode())
 
-    options = caches.options(POD) | {"label_selector": JOB_SELECTOR, "field_selector": UNFINISHED_PODS}
+    selector = f"{JOB_SELECTOR},{MARKED_OPERATIONS}"
+    options = caches.options(POD) | {"label_selector": selector, "field_selector": UNFINISHED_PODS}
     return caches.controller(
         JOB,
         "job-exit",

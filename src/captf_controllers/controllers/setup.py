@@ -154,8 +154,16 @@ def _controller(env: Environment, caches: Caches, kind: Kind, concurrency: int) 
         controller.enqueue(Request(event.obj.header.namespace, event.obj.header.name))
         return ()
 
+    owners_of = enqueue_owner(kind)
+
+    def enqueue_job_owner(event: Event) -> tuple[()]:
+        for request in owners_of(event):
+            controller.enqueue(request, after=watches.job_event_delay(event))
+        return ()
+
     watched = [
         Watch(kind, enqueue_first, [watches.initially_unfinished]),
+        caches.watch(JOB, enqueue_job_owner),
         *_watches(caches, kind, dependents),
     ]
     reconciler = WorkloadReconciler(env, ADAPTERS[kind]())
@@ -196,7 +204,6 @@ def connect_job_slots(slots: JobSlots, caches: Caches) -> None:
 
 def _watches(caches: Caches, kind: Kind, dependents: watches.DependencyIndex) -> Iterator[Watch]:
     watch = caches.watch
-    yield watch(JOB, enqueue_owner(kind))
     yield watch(TERRAFORM_PLAN, enqueue_owner(kind))
     yield watch(SECRET, dependents.by_secret, watches.not_only_mirror_owners_changed)
     yield watch(TERRAFORM_CLUSTER_IDENTITY, enqueue_mapped(dependents.by_identity), watches.identity_changed)

@@ -14,7 +14,8 @@ from captf_controllers.api import labels, names
 from captf_controllers.api.conditions import READY
 from captf_controllers.api.kinds import CLUSTER, GROUP, TERRAFORM_CLUSTER, TERRAFORM_MACHINE
 from captf_controllers.api.references import infrastructure_reference, reference_group
-from captf_controllers.jobs.views import mapping_at
+from captf_controllers.jobs.stuck import FIRST_CHECK_AGE
+from captf_controllers.jobs.views import mapping_at, view_job
 from captf_controllers.ledger.encoding import decode_inputs
 from captf_runtime.cache import Added, Cache, Deleted, Event, Header, Updated
 from captf_runtime.client import NotFound
@@ -168,6 +169,19 @@ def initially_unfinished(event: Event) -> bool:
 
 def _ready(status: Mapping[str, Any]) -> list[Object]:
     return [one for one in status.get("conditions") or () if one.get("type") == READY]
+
+
+def job_event_delay(event: Event) -> float:
+    """Return the seconds for which the reconcile that an event of a Job causes may wait.
+
+    Kubernetes updates a Job several times while its pod starts and ends. For a drift check, these updates matter only
+    if the pod cannot start, or if an injected sidecar keeps it running. With a delay they share one reconcile, usually
+    the one for the end of the Job.
+    """
+    is_check = isinstance(event, Updated) and event.new.header.labels.get(labels.OP) == "drift"
+    if is_check and not view_job(event.obj.decode()).is_finished:
+        return FIRST_CHECK_AGE.total_seconds()
+    return 0.0
 
 
 def is_mirror(event: Event) -> bool:

@@ -56,8 +56,8 @@ class CredentialsRequest:
         reference: its effective identity reference, or None if it has none.
         service_account: the effective `jobs.serviceAccountName`.
         job_running: whether one of its Jobs is running. If so, a denial is reported but no access is revoked.
-        mirrors: cached metadata of the namespace's mirrors. The object is removed from the owners of those that it no
-            longer uses.
+        mirrors: cached metadata of mirrors in the namespace. The object is removed from the owners of those that it
+            no longer uses.
         references: the Secrets and ConfigMaps of the namespace that its Jobs reference, of which copies are kept.
         deleting: whether the object is terminating. If so, it uses the copies and may use a terminating Secret.
         allowed_while_deleting: whether an earlier reconcile observed the deletion and the identity has not been denied

@@ -24,6 +24,8 @@ from captf_runtime.objects import JOB, POD, controller_of, format_time
 
 #: The field selector of the pod informer. It keeps the pods of finished Jobs, which are the majority, out of the cache.
 UNFINISHED_PODS: Final = "status.phase!=Succeeded,status.phase!=Failed"
+#: The part of its label selector that excludes drift checks, which cause most of the pod events of a fleet.
+MARKED_OPERATIONS: Final = f"{labels.OP}!=drift"
 
 
 def exited_successfully(pod: Mapping[str, Any]) -> bool:
@@ -49,12 +51,7 @@ def mark_if_succeeded(
     """
     with suppress(NotFound):
         job = view_job(cache.get(JOB, name, namespace))
-        if (
-            job.op == "drift"
-            or job.is_finished
-            or job.stop is not None
-            or not _is_watched(cache, job, watch_filter)
-        ):
+        if job.is_finished or job.stop is not None or not _is_watched(cache, job, watch_filter):
             return
         named = pods.list(POD, namespace, label_selector=f"job-name={name}")
         own = [pod for pod in named if (owner := controller_of(pod)) and owner.uid == job.uid]

@@ -196,6 +196,7 @@ class JobView:
 def view_job(job: Mapping[str, Any]) -> JobView:
     """Convert a Job object to a `JobView`. Invalid times and labels count as absent and never raise an error."""
     job_labels, status, created = labels_of(job), mapping_at(job, "status"), created_at(job)
+    annotations = annotations_of(job)
     phase, finished, reason = JobPhase.RUNNING, None, ""
     true_conditions = _conditions(status, "True")
     if end := true_conditions.get("Failed") or true_conditions.get("Complete"):
@@ -204,10 +205,10 @@ def view_job(job: Mapping[str, Any]) -> JobView:
             end.get("reason", ""),
         )
         finished = time_of(end.get("lastTransitionTime")) or time_of(status.get("completionTime")) or created
-    stop = try_decode(annotations_of(job).get(storage_keys.STOPPED), Stop)
+    stop = try_decode(annotations.get(storage_keys.STOPPED), Stop)
     if stop and stop.at:
         phase, finished = JobPhase.SUCCEEDED if stop.cause == "RunSucceeded" else JobPhase.FAILED, stop.at
-    elif marked := time_of(annotations_of(job).get(storage_keys.SUCCEEDED_AT)):
+    elif marked := time_of(annotations.get(storage_keys.SUCCEEDED_AT)):
         # The manager's clock wrote this time. The bounds keep the Jobs in order if it differs from the cluster's.
         phase, finished = JobPhase.SUCCEEDED, max(created, min(marked, finished or marked))
     failed_by_itself = phase is JobPhase.FAILED and stop is None
@@ -232,7 +233,7 @@ def view_job(job: Mapping[str, Any]) -> JobView:
         owner_name=job_labels.get(labels.OWNER_NAME, ""),
         cluster_name=job_labels.get(labels.CLUSTER_NAME, ""),
         image=_source(mapping_at(job, "spec", "template", "spec").get("containers")).get("image", ""),
-        annotations=annotations_of(job),
+        annotations=annotations,
         ready=bool(status.get("ready")),
         unready=bool(status.get("active")) and status.get("ready") == 0,
         stop=stop,

@@ -210,7 +210,8 @@ class Evidence:
         self.ledger = storage.from_object(self.owner, obj, state_checked=self.previous.state_checked)
 
     def annotation(self, key: str) -> str | None:
-        return annotations_of(self.obj).get(key)
+        annotations: dict[str, str] = self.obj["metadata"].get("annotations") or {}
+        return annotations.get(key)
 
     @property
     def cluster_name(self) -> str:

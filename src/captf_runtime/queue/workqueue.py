@@ -6,8 +6,8 @@ One lock protects these invariants:
   again when the worker is done) or *delayed* (to become ready at a later time). A ready key is not running. A ready
   or dirty key is not delayed.
 - A key therefore has at most one pending run, at the earliest time that was requested.
-- Each key that becomes ready unblocks one waiting `get`, and `get` checks for ready keys before it blocks. So no
-  worker stays blocked while a key is ready.
+- Each key that becomes ready unblocks one waiting `get`, unless the same call takes a key. `get` checks for ready
+  keys before it blocks. So no worker stays blocked while a key is ready.
 - At most one blocked worker, the *timer*, waits with a timeout for the next delayed key. When it takes a key, another
   worker becomes the timer. There is no timer thread, and an idle queue uses no CPU.
 """
@@ -219,7 +219,7 @@ class WorkQueue(Generic[K]):
         with self._lock:
             now = self._promote_due()
             if done is not None:
-                self._finish(done.key, now)
+                self._finish(done.key, now, notify=False)  # This worker is about to take a key itself.
             while not self._ready:
                 if not self._accepting:
                     return None
@@ -336,6 +336,7 @@ class WorkQueue(Generic[K]):
             self._dirty[key] = priority
         else:
             self._make_ready(key, priority, since)
+            self._notify_one()
 
     def _merge_if_pending(self, key: K, priority: int) -> bool:
         """If the key is already queued, or will be when its worker is done, raise its priority and return True.
@@ -371,7 +372,6 @@ class WorkQueue(Generic[K]):
         self._seen_priorities.add(priority)
         if priority < DEFAULT:
             self._aging.append(entry)
-        self._notify_one()
 
     def _move(self, entry: _Ready[K], level: int, group: Hashable) -> None:
         """Move a ready key to the end of another level or group. Do nothing if it is already in that one."""
@@ -399,13 +399,15 @@ class WorkQueue(Generic[K]):
             self._notify_one()  # Another worker must become the timer while this one is busy.
         return Item(key, entry.priority)
 
-    def _finish(self, key: K, now: float) -> None:
+    def _finish(self, key: K, now: float, *, notify: bool = True) -> None:
         running = self._running.pop(key, None)
         if running is None:
             raise ValueError(f"key: {key!r} is not being processed")
         self._work_durations.observe(now - running[0])
         if key in self._dirty:
             self._make_ready(key, self._dirty.pop(key), now)
+            if notify:
+                self._notify_one()
         if not self._accepting:
             self._drained.notify_all()
 

@@ -118,12 +118,16 @@ def test_destroy_is_recorded_before_its_job_completes(case: Case) -> None:
     assert case.released
 
 
-def test_drift_check_is_not_marked(cluster_case: Case) -> None:
+def test_pod_of_a_drift_check_is_not_watched(cluster_case: Case, pod_cache: Cache) -> None:
     cluster_case.provision()
     cluster_case.advance(2400)
     cluster_case.settle()
     exited = exit_container(cluster_case)
-    exited.mark()
+    of_apply = {"name": "later", "labels": exited.pod["metadata"]["labels"] | {labels.OP: "apply"}}
+    cluster_case.harness.client.create(POD, {"metadata": of_apply, "spec": exited.pod["spec"]}, TEAM)
+    pod_cache.wait_for_sync(120)
+    eventually(lambda: pod_cache.header(POD, "later", TEAM))
+    assert pod_cache.count(POD) == 1
     assert (exited.view.op, exited.view.phase) == ("drift", JobPhase.RUNNING)
 
 

@@ -18,6 +18,7 @@ from captf_controllers.cache.reads import CacheReader
 from captf_controllers.identity.copies import last_version
 from captf_controllers.identity.mirror import secret_bytes, source_hash
 from captf_controllers.identity.pod_references import Reference, references_of
+from captf_controllers.identity.reference import is_local_secret
 from captf_controllers.identity.sources import source_of
 from captf_controllers.inputs.build import Inputs, InputsRequest, gather
 from captf_controllers.inputs.gate import Gate
@@ -267,6 +268,20 @@ def read_variable_sources(client: Verbs, evidence: Evidence) -> VariableSources:
             merged.append((f"{ref.kind}/{ref.name}", variables))
     merged.append(("spec", merge_variables(role, evidence.obj["spec"].get("variables", msgspec.UNSET), ())))
     return [(name, None if isinstance(variables, Gate) else variables) for name, variables in merged]
+
+
+def other_mirrors(cache: CacheReader, namespace: str, identity: IdentityRef | None) -> tuple[Object, ...]:
+    """Return the cached metadata of the namespace's credential mirrors, except for the mirror of this identity.
+
+    That one is not decoded, because it has an owner reference for every object that uses it.
+    """
+    used = "" if identity is None or is_local_secret(identity) else names.credential_mirror(identity.name)
+    found = []
+    for mirror in cache.headers(SECRET, namespace, label_selector=MIRRORS):
+        if mirror.name != used:
+            with suppress(NotFound):
+                found.append(cache.get(SECRET, mirror.name, namespace))
+    return tuple(found)
 
 
 def _credentials_version(

@@ -132,7 +132,7 @@ def _prepare_credentials(
             allowed_while_deleting=evidence.deleting
             and evidence.previous.deleting_since is not None
             and not evidence.previous.identity_denied,
-            mirrors=tuple(env.cache.list(SECRET, evidence.namespace, label_selector=job_inputs.MIRRORS)),
+            mirrors=job_inputs.other_mirrors(env.cache, evidence.namespace, access.identity),
         ),
         Events(env.recorder, evidence.obj),
         clock=env.clock,

@@ -7,9 +7,13 @@ from captf_runtime.cache.shorthand import Shorthand
 
 
 @given(st.lists(st.dictionaries(st.text(), st.text())))
-@example([{f"more words than codes {chr(300 + n)}": '"\x0e#"' for n in range(5000)}])
+@example([{f"more words than codes {chr(300 + n)}": ",\x0e-," for n in range(5000)}])
 def test_compression_shortens_repeated_strings_and_round_trips(objects):
-    texts = [json.dumps({"metadata": obj}, ensure_ascii=False).encode() for obj in objects for _ in range(2)]
+    texts = [
+        json.dumps({"kind": "Job", "metadata": obj}, ensure_ascii=False).encode()
+        for obj in objects
+        for _ in range(2)
+    ]
     shorthand = Shorthand()
     kept = list(map(shorthand.shorten, texts))
     assert list(map(shorthand.expand, kept)) == texts
