@@ -11,7 +11,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
 from captf_controllers.api import labels, names
@@ -43,7 +43,7 @@ def copy_machine(
     No manager may be running, because it would see a machine before its other objects.
 
     Args:
-        spread: The copies are older than the original by up to this many seconds, in equal steps.
+        spread: The last changes of the copies are up to this many seconds ago, in equal steps.
     """
     template = {
         f"{_PREFIXES[kind]}/{original.namespace}/{name_of(obj)}": obj
@@ -51,21 +51,24 @@ def copy_machine(
     }
     uids = [uid_of(obj) for obj in template.values()]
     encoded = {key: json.dumps(obj) for key, obj in template.items()}
-    # The oldest come first, so that no replaced time is replaced again.
-    times = sorted({found for text in encoded.values() for found in _TIME.findall(text)})
+    times = {
+        found: datetime.fromisoformat(found) for text in encoded.values() for found in _TIME.findall(text)
+    }
+    since_last_change = datetime.now(UTC) - max(times.values())
     (machine_uid,) = (uid_of(obj) for obj in template.values() if obj["kind"] == TERRAFORM_MACHINE.kind)
 
     def write(number: int, copy: ObjectKey) -> Owner:
-        age = timedelta(seconds=spread * number / len(copies))
+        shift = since_last_change - timedelta(seconds=spread * number / len(copies))
         changes = {uid: str(uuid4()) for uid in uids} | {
             original.name: copy.name,
             _suffix(original): _suffix(copy),
             f'"{original.namespace}"': f'"{copy.namespace}"',
             f"/{original.namespace}/": f"/{copy.namespace}/",
         }
-        changes |= {text: format_time(datetime.fromisoformat(text) - age) for text in times if age}
+        shifted = {text: format_time(time + shift) for text, time in times.items()}
+        dated = {key: _TIME.sub(lambda found: shifted[found[0]], text) for key, text in encoded.items()}
         # One transaction per machine: a watch that resumes would miss the other objects with the same revision.
-        plane.put({_replace(key, changes): _replace(text, changes) for key, text in encoded.items()})
+        plane.put({_replace(key, changes): _replace(text, changes) for key, text in dated.items()})
         return Owner(TERRAFORM_MACHINE.kind, *copy, changes[machine_uid])
 
     users: defaultdict[str, list[Object]] = defaultdict(list)
