@@ -93,6 +93,7 @@ def _running(meter: Meter, candidate: Candidate) -> Iterator[Meter]:
             f"--namespace={candidate.namespace}",
             f"--drift-default-interval={DRIFT_INTERVAL}s",
             f"--diagnostics-address=127.0.0.1:{port}",
+            "--cluster-max-active-jobs=200",  # At this interval, slow checks would otherwise wait for Job slots.
             "--log-format=json",
             wrapper=("env", f"PYTHONPATH={candidate.checkout / 'src'}"),
         )

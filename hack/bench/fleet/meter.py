@@ -105,8 +105,14 @@ class Meter:
         self.wait("pending reconciles", lambda: (now := self.read())["depth"] + now["active_workers"], 2)
 
     def backlog(self) -> float:
-        """Return the number of pending reconciles. A manager that keeps up has none most of the time."""
-        return min(self.read()["depth"] for _ in range(5))
+        """Return the lowest number of pending reconciles in ten seconds. It is 0 if the manager keeps up."""
+        depths: list[float] = []
+        while len(depths) < 5 and 0 not in depths:
+            time.sleep(
+                2
+            )  # A scrape of a large fleet holds the GIL, so scrapes without a pause would fill the queue.
+            depths.append(self.read()["depth"])
+        return min(depths)
 
 
 def scrape_for(seconds: int, *meters: Meter) -> None:

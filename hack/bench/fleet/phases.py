@@ -7,6 +7,9 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import pairwise
+from statistics import median_low
+from typing import NamedTuple
 
 from captf_controllers.api import names
 from captf_controllers.api.annotations import DRIFT_REQUESTED_AT
@@ -17,6 +20,8 @@ from captf_runtime.objects import LEASE, ObjectKey
 from hack.bench.fleet.meter import SCRAPE_SECONDS, Meter, Usage, scrape_for
 from hack.bench.fleet.simulation import Fleet, machines_of, with_retries
 
+#: Each poll is a scrape of the whole fleet's metrics, so frequent polls would slow the start that they measure.
+START_POLL_SECONDS = 10
 #: The manager's default for --cluster-max-active-jobs.
 CLUSTER_JOB_SLOTS = 20
 #: The smallest burst whose queue for Job slots is still long after two rounds of Jobs have started.
@@ -109,17 +114,35 @@ def fill_job_history(fleet: Fleet, machine: ObjectKey) -> None:
         fleet.meter.drain()
 
 
+class _Sample(NamedTuple):
+    checks: int
+    #: Without watches and updates. Only the leader election sends updates.
+    requests: float
+
+
 def steady_state(fleet: Fleet, flags: Sequence[str], seconds: int, rate: float) -> None:
     """Start a manager, and measure it while `rate` drift checks per second come due."""
     meter = fleet.meter
+
+    def objects_left() -> float:
+        # With continuous checks, the workers are hardly ever all idle, so only the queue counts.
+        now = meter.read()
+        return max(len(fleet.present) - now["reconcile_total"], 0) + now.get("depth", 0)
+
+    def sample() -> _Sample:
+        checks, now = fleet.checks.total(), meter.read()
+        return _Sample(checks, now["requests"] - now["update"] - now["watch"])
+
     with meter.row("A new manager, until it has reconciled every object"):
         meter.local_env.start_manager(*flags)
-        meter.wait("objects not reconciled", lambda: len(fleet.present) - meter.read()["reconcile_total"], 2)
-        meter.drain()
-    before = len(fleet.jobs)
+        meter.wait("objects not reconciled", objects_left, START_POLL_SECONDS)
+    samples = []
     with meter.row(f"{len(fleet.present):,} objects with drift checks for {seconds} s") as used:
-        scrape_for(seconds, meter)
-    checks = len(fleet.jobs) - before
+        samples.append(sample())
+        for left in range(seconds, 0, -SCRAPE_SECONDS):
+            time.sleep(min(left, SCRAPE_SECONDS))
+            samples.append(sample())
+    checks = samples[-1].checks - samples[0].checks
     meter.check("reconciles pending at the end", meter.backlog(), 0)
     meter.check("MiB at the peak", meter.peak, 380)
     expected = rate * seconds
@@ -128,9 +151,12 @@ def steady_state(fleet: Fleet, flags: Sequence[str], seconds: int, rate: float) 
     meter.report("MiB with drift checks", used["mib"])
     meter.report("ms of the manager's CPU per drift check", 1000 * used["CPU"] / max(checks, 1))
     meter.report("ms of the servers' CPU per drift check", 1000 * used["servers"] / max(checks, 1))
-    # Only the leader election sends updates. The rounding allows for the checks that overlap the start or the end.
-    requests = used["requests"] - used["update"] - used["watch"]
-    meter.check("requests per drift check", round(requests / max(checks, 1)), 20)
+    meter.report("requests of any kind per drift check", used["requests"] / max(checks, 1))
+    # The median leaves out the periodic sweep. The rounding allows for the checks that overlap a sample.
+    ratios = [
+        (new.requests - old.requests) / max(new.checks - old.checks, 1) for old, new in pairwise(samples)
+    ]
+    meter.check("requests per drift check", round(median_low(ratios)), 20)
 
 
 def shrink(fleet: Fleet, machines: Sequence[ObjectKey]) -> None:
