@@ -78,7 +78,7 @@ MEAN_JITTER = 1.05
 @click.option(
     "--slow-checks",
     is_flag=True,
-    help="Drift checks take 14 s and report progress, instead of ending at once.",
+    help="With --defaults, drift checks take 14 s and report progress, instead of ending at once.",
 )
 @click.option("--log", type=Path, help="Keep the managers' log in this file.")
 def main(

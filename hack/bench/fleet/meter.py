@@ -108,9 +108,8 @@ class Meter:
         """Return the lowest number of pending reconciles in ten seconds. It is 0 if the manager keeps up."""
         depths: list[float] = []
         while len(depths) < 5 and 0 not in depths:
-            time.sleep(
-                2
-            )  # A scrape of a large fleet holds the GIL, so scrapes without a pause would fill the queue.
+            # A scrape of a large fleet holds the GIL, so scrapes without a pause would fill the queue.
+            time.sleep(2)
             depths.append(self.read()["depth"])
         return min(depths)
 

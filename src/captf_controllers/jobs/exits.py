@@ -44,7 +44,7 @@ def mark_if_succeeded(
 
     Args:
         cache: the cache of Jobs and Terraform objects.
-        pods: the cache of unfinished pods.
+        pods: the cache of unfinished pods that match `MARKED_OPERATIONS`.
 
     Raises:
         Conflict: the cached Job is out of date.

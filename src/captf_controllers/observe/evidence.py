@@ -210,6 +210,7 @@ class Evidence:
         self.ledger = storage.from_object(self.owner, obj, state_checked=self.previous.state_checked)
 
     def annotation(self, key: str) -> str | None:
+        # `annotations_of` would copy all annotations, and a reconcile calls this about 25 times.
         annotations: dict[str, str] = self.obj["metadata"].get("annotations") or {}
         return annotations.get(key)
 
