@@ -13,6 +13,8 @@ RELEASES = {
     "v0.2.0": "6a8d55282f47da25c96c329078961b07d4d5f8a0",
     "v0.3.0": "9b641bac6192c23cf5010b5d1ef7068bffd60800",
     "v0.4.0": "525eaa2ab077a179a046f126028940755015259a",
+    # This commit has no tag, and its package has the version 0.4.0. clusterctl needs a distinct version for it.
+    "v0.4.1": "003a8ba019474e03ded0f15dd310196844f0b1b8",
 }
 
 
