@@ -22,7 +22,7 @@ from typing import Any, Literal, NamedTuple
 from tests.support.environment import TEAM, Outcome
 
 from captf_controllers.api import names
-from captf_controllers.runner.plan.observation import Observation
+from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.plan.verification import Verification
 from captf_runtime.objects import Object
 
@@ -138,7 +138,7 @@ class Run:
     #: The step in which the runner stopped before it changed anything, or "".
     rejected_in: str = ""
     #: What the run's plan found, if the run had to verify its values.
-    observation: Observation | None = None
+    observation: RefreshResult | None = None
     #: The member `verification` of the result.
     report: Object = field(default_factory=dict)
     #: The cloud responds "not found" for the server, although it may exist.

@@ -25,11 +25,11 @@ from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.inputs.rendering import TFVARS_FILE
 from captf_controllers.jobs.result import EMPTY_PLAN_HASH
 from captf_controllers.ledger.per_run import JOB_UID_FILE
-from captf_controllers.runner.plan.observation import WITHOUT_ACCOUNT, Observation
+from captf_controllers.runner.plan.refresh_result import WITHOUT_ACCOUNT, RefreshResult
 from captf_controllers.runner.plan.summary import NO_CHANGES
 from captf_controllers.runner.plan.verification import (
     REQUEST_FILE,
-    Credentials,
+    PodCredentials,
     parse_verification,
     provider_list,
 )
@@ -170,7 +170,7 @@ class SimulatedRunner:
         files = self._read_secret(names.per_run_secret(run.name)) or {}
         run.expected_uid = files.get(JOB_UID_FILE, "")
         if request := files.get(REQUEST_FILE):
-            credentials = Credentials({"TOKEN": values.key.encode()}, {"TOKEN": values.key}, (), {})
+            credentials = PodCredentials({"TOKEN": values.key.encode()}, {"TOKEN": values.key}, (), {})
             run.verification = parse_verification(json.loads(request), credentials)
             run.report = run.verification.report()
         return True
@@ -246,7 +246,7 @@ class SimulatedRunner:
             "resources": found,
             "outputs": json.loads(state_secrets.document(outputs=outputs))["outputs"],
         }
-        observation = Observation.of(run.state.document, run.state.document | refreshed)
+        observation = RefreshResult.of(run.state.document, run.state.document | refreshed)
         run.observation = observation if run.op == "apply" else observation.with_outputs(NO_CHANGES)
         run.report = run.verification.report(run.observation)
         return list(run.verification.judge(run.observation).addresses)

@@ -21,9 +21,9 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import names
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.observe.node_health import is_node_ready
-from captf_controllers.runner.plan.observation import Observation
+from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.plan.summary import NO_CHANGES
-from captf_controllers.runner.plan.verification import REQUEST_FILE, Credentials, parse_verification
+from captf_controllers.runner.plan.verification import REQUEST_FILE, PodCredentials, parse_verification
 from captf_runtime.objects import SECRET, Object, annotations_of, is_deleting, name_of
 
 #: "rejected" leaves no resource, "tainted" leaves one, and "plan" stops the run before any change and names no address.
@@ -108,18 +108,18 @@ class CloudPool(MemberPool):
 
     # The module
 
-    def _verify(self, job: Object, operation: str) -> Observation | None:
+    def _verify(self, job: Object, operation: str) -> RefreshResult | None:
         """Make the runner's check for missing resources. Return None if it has ended the Job."""
         key = self._read_secret(credentials_of(job))["TOKEN"]
         request = json.loads(self._read_secret(names.per_run_secret(name_of(job)))[REQUEST_FILE])
-        check = parse_verification(request, Credentials({"TOKEN": key.encode()}, {"TOKEN": key}, (), {}))
+        check = parse_verification(request, PodCredentials({"TOKEN": key.encode()}, {"TOKEN": key}, (), {}))
         visible = (
             set() if key == WRONG_KEY else self._in_state & {*self.servers, *self._tainted} - self.hidden
         )
         outputs = pool_outputs(
             name for name in self.inputs()["captf_members"] if name in visible - self._tainted
         )
-        observation = Observation.of(self._state, self._document(visible, outputs))
+        observation = RefreshResult.of(self._state, self._document(visible, outputs))
         if operation != "apply":
             observation = observation.with_outputs(NO_CHANGES)
         self._verification = check.report(observation) | {"providers": [PROVIDER]}
@@ -177,7 +177,7 @@ class CloudPool(MemberPool):
         self._finish(job, outcome, tail=tail, errors=tuple(errors[:10]), state=self._outputs)
         self._write_state(self._document(self._in_state, self._outputs))
 
-    def _refresh(self, job: Object, observation: Observation) -> None:
+    def _refresh(self, job: Object, observation: RefreshResult) -> None:
         self._outputs = {name: output["value"] for name, output in observation.after["outputs"].items()}
         self._finish(job)
         self._write_state(

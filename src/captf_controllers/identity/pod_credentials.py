@@ -9,7 +9,7 @@ from captf_controllers.identity.copies import copied_data
 from captf_controllers.identity.mirror import secret_bytes
 from captf_controllers.identity.pod_references import Reference, env_sources, volume_source
 from captf_controllers.ledger.access import JobEnvironment
-from captf_controllers.runner.plan.verification import Credentials
+from captf_controllers.runner.plan.verification import PodCredentials
 from captf_runtime.client import NotFound, Reader
 from captf_runtime.objects import SECRET
 
@@ -21,7 +21,7 @@ def referenced_variables(environment: JobEnvironment) -> tuple[str, ...]:
 
 def read_pod_credentials(
     reader: Reader, namespace: str, secret: str, environment: JobEnvironment
-) -> Credentials:
+) -> PodCredentials:
     """Return what the kubelet would give a pod now. `secret` is the credentials Secret. A missing source is empty."""
 
     @cache
@@ -48,4 +48,4 @@ def read_pod_credentials(
         for volume in environment.volumes
         for key, value in read(volume_source(volume)).items()
     }
-    return Credentials(files, environ, referenced_variables(environment), volumes)
+    return PodCredentials(files, environ, referenced_variables(environment), volumes)

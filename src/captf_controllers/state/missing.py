@@ -1,4 +1,4 @@
-"""Reads which resources of a state the last check did not find. See `runner.plan.observation`."""
+"""Reads which resources of a state the last check did not find. See `runner.plan.refresh_result`."""
 
 from __future__ import annotations
 

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 from tests.support.fake_runtime import FakeImage
 
-from captf_controllers.runner.plan.observation import Observation
+from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.plan.summary import EMPTY_PLAN_HASH, Plan, PlanError
 from captf_controllers.runner.plan.verification import (
     REQUEST_FILE,
-    Credentials,
+    PodCredentials,
     Verification,
     parse_verification,
 )
@@ -20,7 +20,7 @@ from captf_controllers.runner.plan.verification import (
 
 def pod(key: str, *, variable: str = "", **request: Any) -> Verification:
     return parse_verification(
-        {"salt": "s", **request}, Credentials({"KEY": key.encode()}, {"KEY": variable or key}, (), {})
+        {"salt": "s", **request}, PodCredentials({"KEY": key.encode()}, {"KEY": variable or key}, (), {})
     )
 
 
@@ -74,10 +74,10 @@ def test_missing_resource_counts_as_deleted_only_with_evidence(
 ) -> None:
     verification = pod(key, credentials=VERIFIED, **request_)
     before = state(f"vm.a {found}", missed_before)
-    assert verification.judge(Observation.of(before, state(found))).addresses == (
+    assert verification.judge(RefreshResult.of(before, state(found))).addresses == (
         () if deleted else ("vm.a",)
     )
-    assert verification.judge(Observation.of(before, before)).addresses == ()
+    assert verification.judge(RefreshResult.of(before, before)).addresses == ()
 
 
 @pytest.mark.parametrize(
@@ -92,11 +92,11 @@ def test_missing_resource_counts_as_deleted_only_with_evidence(
 )
 def test_state_with_an_unknown_layout_is_not_taken_for_an_empty_one(change: dict[str, Any]) -> None:
     with pytest.raises(PlanError, match="unknown layout"):
-        Observation.of(state("vm.a") | change, state(""))
+        RefreshResult.of(state("vm.a") | change, state(""))
 
 
 def test_content_of_variables_and_volumes_is_part_of_the_credentials() -> None:
-    east = Credentials({}, {"REGION": "east"}, ["REGION"], {"cloud/region": b"east"})
+    east = PodCredentials({}, {"REGION": "east"}, ["REGION"], {"cloud/region": b"east"})
     request = {"salt": "s", "credentials": east.fingerprint("s")}
     assert not parse_verification(request, east._replace(environ={"REGION": "east", "POD": "b"})).changed
     for west in (east._replace(environ={"REGION": "west"}), east._replace(volumes={"cloud/region": b"west"})):
@@ -105,7 +105,7 @@ def test_content_of_variables_and_volumes_is_part_of_the_credentials() -> None:
 
 def test_fingerprint_of_v0_4_0_still_matches() -> None:
     stored = hmac.new(b"s", b'[["KEY", "6b", "k"]]', "sha256").hexdigest()[:24]
-    credentials = Credentials({"KEY": b"k"}, {"KEY": "k"}, (), {"ca/bundle": b"x"})
+    credentials = PodCredentials({"KEY": b"k"}, {"KEY": "k"}, (), {"ca/bundle": b"x"})
     assert not parse_verification({"salt": "s", "credentials": stored}, credentials).changed
 
 

@@ -36,7 +36,7 @@ from captf_controllers.reconcile.launch.witnesses import (
     sharing_access,
 )
 from captf_controllers.reconcile.run_requests import refresh_is_awaited
-from captf_controllers.runner.plan.verification import Credentials
+from captf_controllers.runner.plan.verification import PodCredentials
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import name_of
 
@@ -77,7 +77,7 @@ def prepare_verification(
     if op != "apply" or not observes_nothing or cluster is None or evidence.kind == TERRAFORM_CLUSTER:
         return request
 
-    def credentials() -> Credentials:
+    def credentials() -> PodCredentials:
         return read_pod_credentials(client, evidence.namespace, credentials_secret, values.access.environment)
 
     # After a restore or an upgrade, the cluster has no list until the next check, but its objects have their records.
@@ -124,7 +124,7 @@ def _with_witnesses(
     cluster: Owner,
     inputs: RunInputs,
     request: VerificationRequest,
-    credentials: Credentials,
+    credentials: PodCredentials,
 ) -> VerificationRequest | Blocker:
     """Have new credentials tested before a first apply, by one witness at a time, and pass on the result.
 

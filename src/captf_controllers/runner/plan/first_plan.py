@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from captf_controllers.runner.plan.observation import observe
+from captf_controllers.runner.plan.refresh_result import observe
 from captf_controllers.runner.plan.summary import Change, Plan, PlanError
 from captf_controllers.runner.text import at, list_at, text_at
 

@@ -17,14 +17,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from captf_controllers.runner.plan.observation import WITHOUT_ACCOUNT, Observation
+from captf_controllers.runner.plan.refresh_result import WITHOUT_ACCOUNT, RefreshResult
 from captf_controllers.runner.redaction import credentials_directory
 from captf_controllers.runner.terraform.workspace import PrepareError
 from captf_controllers.runner.text import at, join_limited, json_object, list_at, text_at
 
 #: The file of the per-run Secret with the manager's instructions.
 REQUEST_FILE = "verify.json"
-#: The name of the `Credentials` in a list of changed settings.
+#: The name of the `PodCredentials` in a list of changed settings.
 CREDENTIALS = "credentials"
 #: The settings that name the sources of the credentials.
 SOURCES = frozenset({"identityRef", "jobs"})
@@ -36,7 +36,7 @@ MAX_PROVIDER_LENGTH = 64
 _LOCKED_PROVIDER = re.compile(r'^provider "[^"/]*/([^"]+)"', re.MULTILINE)
 
 
-class Credentials(NamedTuple):
+class PodCredentials(NamedTuple):
     """The data with which a pod reaches the cloud.
 
     Attributes:
@@ -103,18 +103,18 @@ class Verification:
         """Whether the Job must save a plan with a refresh, and judge it, before it writes anything."""
         return bool(self.credentials) and not self.allow_missing
 
-    def judge(self, observation: Observation) -> Verdict:
+    def judge(self, refreshed: RefreshResult) -> Verdict:
         """Decide which missing resources may still exist. The Job must change nothing if there are any."""
-        if self.allow_missing or not observation.missing:
+        if self.allow_missing or not refreshed.missing:
             return Verdict()
         # Other settings count only for what a check with the applied settings has missed too.
-        doubtful = set(observation.newly_missing if self._settings_changed else ())
-        unproven = self.unproven(observation)
+        doubtful = set(refreshed.newly_missing if self._settings_changed else ())
+        unproven = self.unproven(refreshed)
         doubtful.update(
             address
-            for address, type_ in observation.missing.items()
+            for address, type_ in refreshed.missing.items()
             if type_.provider in unproven
-            and not (self._source_changed and address in observation.missed_before)
+            and not (self._source_changed and address in refreshed.missed_before)
         )
         if doubtful:
             cause = f"after a change of {join_limited(self.changed, 80)}, which"
@@ -122,27 +122,27 @@ class Verification:
                 cause = "with values that were never verified and"
             return Verdict(tuple(sorted(doubtful)), f"{cause} may select another cloud account or region")
         # Without outputs, only a later check can show whether these resources are instances.
-        if observation.outputs is None or (self.early_attempt and observation.newly_missing):
-            addresses, running = observation.newly_missing, list(self.ready)
+        if refreshed.outputs is None or (self.early_attempt and refreshed.newly_missing):
+            addresses, running = refreshed.newly_missing, list(self.ready)
         else:
-            addresses, running = sorted(observation.missing), observation.lost_instances(self.ready)
+            addresses, running = sorted(refreshed.missing), refreshed.lost_instances(self.ready)
         return _contradiction(addresses, running)
 
-    def kept_by_destroy(self, observation: Observation) -> Verdict:
+    def kept_by_destroy(self, refreshed: RefreshResult) -> Verdict:
         """Return the missing resources that stay in the state after a destroy that `judge` has allowed.
 
         The outputs of many modules do not show which resource is the instance. If it is one that the destroy found, the
         Node stops being Ready, and a later attempt finishes. Waiting before the destroy would never end in that case.
         """
-        verdict = _contradiction(sorted(observation.missing), [] if self.allow_missing else list(self.ready))
+        verdict = _contradiction(sorted(refreshed.missing), [] if self.allow_missing else list(self.ready))
         return verdict._replace(effect="All other resources were destroyed")
 
-    def unproven(self, observation: Observation) -> set[str]:
+    def unproven(self, refreshed: RefreshResult) -> set[str]:
         """Return the providers for which the Job has new access that neither it nor a witness has confirmed."""
         if not (self._source_changed or CREDENTIALS in self.changed):
             return set()
         accepted = frozenset() if self._source_changed else self.accepted
-        return observation.providers - observation.witnessed(observation.missed_before) - accepted
+        return refreshed.providers - refreshed.witnessed(refreshed.missed_before) - accepted
 
     def may_skip_refresh(self, providers: Iterable[str]) -> bool:
         """Return whether a destroy may run although it cannot observe the resources of these providers."""
@@ -150,20 +150,20 @@ class Verification:
             return True
         return self.changed == (CREDENTIALS,) and self.accepted.issuperset(providers)
 
-    def report(self, observation: Observation | None = None) -> dict[str, Any]:
+    def report(self, refreshed: RefreshResult | None = None) -> dict[str, Any]:
         """Return the member `verification` of the Job's result. See `ledger.verified.VerificationReport`."""
         if not self.credentials:
             return {}
         report: dict[str, Any] = {"credentials": self.credentials, "matches": self.matches}
-        if observation is None:
+        if refreshed is None:
             return report
         return report | {
-            "providers": provider_list(observation.providers),
-            "witnessed": provider_list(observation.witnessed()),
-            "unproven": provider_list(self.unproven(observation)),
-            "missing": len(observation.newly_missing),
-            "resources": sorted(observation.missing),
-            "blocked": bool(self.judge(observation).addresses),
+            "providers": provider_list(refreshed.providers),
+            "witnessed": provider_list(refreshed.witnessed()),
+            "unproven": provider_list(self.unproven(refreshed)),
+            "missing": len(refreshed.newly_missing),
+            "resources": sorted(refreshed.missing),
+            "blocked": bool(self.judge(refreshed).addresses),
         }
 
     def report_without_refresh(self, providers: Collection[str]) -> dict[str, Any]:
@@ -218,13 +218,13 @@ def read_verification(root: Path, config: Path, environ: Mapping[str, str]) -> V
         raise PrepareError(f"{error.filename} cannot be read: {error.strerror}") from None
     if request is None:
         raise PrepareError(f"{REQUEST_FILE} is not a JSON object")
-    return parse_verification(request, Credentials(files, environ, _texts(request, "variables"), volumes))
+    return parse_verification(request, PodCredentials(files, environ, _texts(request, "variables"), volumes))
 
 
-def parse_verification(request: Mapping[str, Any], credentials: Credentials) -> Verification:
+def parse_verification(request: Mapping[str, Any], credentials: PodCredentials) -> Verification:
     """Combine the manager's instructions with the pod's credentials. This function is pure."""
 
-    def matches(entry: object, data: Credentials = credentials) -> bool:
+    def matches(entry: object, data: PodCredentials = credentials) -> bool:
         return data.fingerprint(text_at(entry, "salt")) == text_at(entry, "credentials")
 
     def providers(entries: Iterable[object]) -> frozenset[str]:

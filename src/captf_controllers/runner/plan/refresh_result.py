@@ -46,7 +46,7 @@ class ResourceType(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Observation:
+class RefreshResult:
     """The outcome of the refresh in a plan. It covers only the resources of providers that have an account.
 
     Attributes:
@@ -61,7 +61,7 @@ class Observation:
     outputs: Mapping[str, Any] | None = field(default=None, repr=False)
 
     @classmethod
-    def of(cls, before: State, after: State) -> Observation:
+    def of(cls, before: State, after: State) -> RefreshResult:
         """Compare two states. Raise `PlanError` if one has an unknown layout."""
         listed = resource_types(before)
         remaining = resource_types(after)
@@ -69,7 +69,7 @@ class Observation:
         missing = {address: type_ for address, type_ in listed.items() if address not in remaining}
         return cls(before, after, found, missing)
 
-    def with_outputs(self, plan: Plan) -> Observation:
+    def with_outputs(self, plan: Plan) -> RefreshResult:
         """Add the outputs of a refresh-only plan. Its state still has the old value of each unknown output."""
         changes = at(plan.document, "output_changes")
         outputs = (self.after.get("outputs") or {}).items()
@@ -137,7 +137,7 @@ class Observation:
         return replace(self, after=state, missing=dropped).state_with_missing() if dropped else None
 
 
-def observe(saved_plan: str) -> Observation:
+def observe(saved_plan: str) -> RefreshResult:
     """Read the observation from a plan file.
 
     A plan file is a ZIP archive that contains both states, with `moved` blocks already applied. That format is not a
@@ -149,7 +149,7 @@ def observe(saved_plan: str) -> Observation:
     """
     try:
         with zipfile.ZipFile(saved_plan) as archive:
-            return Observation.of(_read_state(archive, "tfstate-prev"), _read_state(archive, "tfstate"))
+            return RefreshResult.of(_read_state(archive, "tfstate-prev"), _read_state(archive, "tfstate"))
     except (OSError, KeyError, zipfile.BadZipFile, zlib.error):
         raise PlanError("the saved plan cannot be read, so the resources could not be verified") from None
 

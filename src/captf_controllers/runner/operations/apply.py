@@ -1,0 +1,134 @@
+"""The operations `apply` and `plan`, and the approval of a plan."""
+
+from __future__ import annotations
+
+from captf_controllers.runner.operations.commands import (
+    ALLOW_FORGET,
+    LIST_BYTES,
+    VARIABLES,
+    VARIABLES_FILE,
+    Run,
+    read_key,
+)
+from captf_controllers.runner.plan.summary import NO_CHANGES, Plan
+from captf_controllers.runner.plan.varying import PlanDigests
+from captf_controllers.runner.plan.verification import (
+    installed_providers,
+    provider_list,
+)
+from captf_controllers.runner.report.attachments import save_report
+from captf_controllers.runner.report.document import Failure
+from captf_controllers.runner.terraform.diagnostics import TAIL_LIMIT, UiReader
+from captf_controllers.runner.text import join_limited
+
+_CHANGED_BYTES = 256
+
+
+def apply(run: Run) -> None:
+    """Apply the configuration. On an existing state, plan first so that the plan can be checked and recorded."""
+    if not (run.guarded or run.settings.state_lineage or run.may_import or run.verification.wanted):
+        run.change("-auto-approve", VARIABLES)
+        return
+    if run.guarded:
+        plan = run.plan()
+        _require_approval(run, plan)
+    else:
+        plan = run.plan("-json", ui=UiReader(run.redact))
+        _reject_missing(run, plan)
+    # A plan without changes still removes a missing resource that the module no longer declares.
+    if plan is NO_CHANGES and not run.result.verification.get("resources"):
+        run.result.changes = {"add": 0, "change": 0, "destroy": 0}
+        return
+    abandoned = [run.redact(change.name) for change in plan.resources if change.abandons_old_object]
+    if abandoned and not (run.settings.expect_plan or run.settings.allow_forget):
+        raise Failure(
+            "step",
+            "plan",
+            f"the plan replaces {join_limited(abandoned, LIST_BYTES - 20)} without destroying the old "
+            f"resource, which would keep running untracked. Nothing was applied; to accept that, {ALLOW_FORGET}",
+        )
+    run.change(run.saved_plan, plan=plan)
+
+
+def _require_approval(run: Run, plan: Plan) -> None:
+    """Raise `Failure` if the plan differs from the approved plan, or needs an approval that it does not have."""
+    expected, allowed = run.settings.expect_plan, run.settings.allow_deletes_hash
+    if expected and not _is_approved_plan(run, plan):
+        submitted = submit_for_approval(run, plan)
+        difference = f"the approved hash is {expected}, now it is {submitted.summarise(run.key)['hash']}"
+        if varying := submitted.varying_attributes():
+            difference = f"the values of {join_limited(list(map(run.redact, varying)), LIST_BYTES)} differ"
+        raise Failure(
+            "plan-changed",
+            None,
+            f"The plan changed after it was approved: {difference}. Nothing was applied; review and approve the "
+            "new plan.",
+        )
+    if not expected:  # Only the approval of this exact plan covers its missing resources.
+        _reject_missing(run, plan)
+    approved = expected or (allowed and allowed == run.settings.inputs_hash)
+    if not approved and (changes := plan.needing_approval()):
+        submit_for_approval(run, plan)
+        verb = "destroys" if all("delete" in change.actions for change in changes) else "changes"
+        text = f"The plan {verb} {len(changes)} resource{'s' if changes[1:] else ''} and needs approval: "
+        entries = [run.redact(str(change)) for change in changes]
+        raise Failure("blocked", None, text + join_limited(entries, TAIL_LIMIT - len(text)))
+
+
+def _is_approved_plan(run: Run, plan: Plan) -> bool:
+    """Return whether the plan is the approved one, apart from the attributes that the approval lets vary."""
+    if plan.summarise(run.key)["hash"] == run.settings.expect_plan:
+        return True
+    digests = _digests(run, plan)
+    marked = digests.marked(digests.varying(run.previous_plan.get("digests", ""), compare=False))
+    return bool(marked.summarise(run.key)["hash"] == run.settings.expect_plan)
+
+
+def _digests(run: Run, plan: Plan) -> PlanDigests:
+    return PlanDigests.of(plan, (run.root / VARIABLES_FILE).read_bytes(), run.key)
+
+
+def _reject_missing(run: Run, plan: Plan) -> None:
+    """Raise `Failure` and submit the plan for approval if it treats missing resources as deleted."""
+    if plan.missing:
+        run.key = run.key or read_key(run.settings.plan_key_file)
+        submit_for_approval(run, plan)
+        run.stop_if_missing()
+
+
+def reject_unaccepted_access(run: Run) -> None:
+    """Raise `Failure` if a first apply has credentials with which the witnesses missed their resources."""
+    if rejected := provider_list(run.verification.rejected & installed_providers(run.root)):
+        raise Failure(
+            "step",
+            "init",
+            f"the other objects of this cluster cannot find their resources of {', '.join(rejected)} with these "
+            "credentials, which may select another cloud account or region. Nothing was created. Correct the "
+            "credentials, or see the condition DriftJobSucceeded of those objects",
+        )
+
+
+def submit_for_approval(run: Run, plan: Plan) -> Plan:
+    """Put the plan's summary into the result, and save its diff. The manager builds a TerraformPlan from both.
+
+    Return the plan with its varying attributes marked.
+    """
+    # This import is deferred because most runs need no diff.
+    from captf_controllers.runner.plan.plan_diff import render_diff
+
+    digests, previous = _digests(run, plan), {} if plan is NO_CHANGES else run.previous_plan
+    was_approved = previous.get("hash") == run.settings.expect_plan
+    varying = digests.varying(previous.get("digests", ""), compare=was_approved)
+    plan = digests.marked(varying)
+    run.result.plan = summary = plan.summarise(run.key)
+    if changed := run.verification.changed:
+        summary["changedSettings"] = join_limited(changed, _CHANGED_BYTES)
+    try:
+        diff = render_diff(plan, run.redact)
+    except RecursionError:
+        run.log.warning("the plan of this run could not be saved", reason="a value is nested too deeply")
+        return plan
+    if diff:
+        report = {"hash": summary["hash"], "diff": diff, "digests": digests.encode(varying)}
+        save_report("plan", report, run.environ, run.log)
+    return plan

@@ -1,0 +1,288 @@
+"""The Terraform commands that several operations use, and the facts that one Job collects from them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+from functools import cached_property
+from pathlib import Path
+
+from captf_controllers.runner import origin
+from captf_controllers.runner.plan.first_plan import read_first_plan
+from captf_controllers.runner.plan.module_imports import may_import, reject_module_imports
+from captf_controllers.runner.plan.refresh_result import RefreshResult, observe, resource_types
+from captf_controllers.runner.plan.resource_types import SideEffects
+from captf_controllers.runner.plan.summary import NO_CHANGES, Plan, PlanError, parse_plan
+from captf_controllers.runner.plan.verification import (
+    Verdict,
+    installed_providers,
+    provider_list,
+    read_verification,
+)
+from captf_controllers.runner.redaction import add_plan
+from captf_controllers.runner.report.apply_progress import DestroyProgress, Progress, RecordMismatchError
+from captf_controllers.runner.report.attachments import read_plan_report
+from captf_controllers.runner.report.document import Failure, Result
+from captf_controllers.runner.report.events import post
+from captf_controllers.runner.service_account import ApiError
+from captf_controllers.runner.sidecar.client import Sidecar
+from captf_controllers.runner.state import restoration
+from captf_controllers.runner.state.backend import Backend
+from captf_controllers.runner.state.state_upload import STEP as UPLOAD_STEP
+from captf_controllers.runner.state.state_upload import UploadError
+from captf_controllers.runner.terraform.diagnostics import UiReader
+from captf_controllers.runner.terraform.lines import Capture, LineSplitter
+from captf_controllers.runner.terraform.runtime import Runtime
+from captf_controllers.runner.terraform.workspace import PrepareError, write_private
+from captf_controllers.runner.text import join_limited
+
+# The plan is parsed in memory. A larger one could exceed the container's memory limit.
+MAX_PLAN_BYTES = 128 << 20
+_MIN_KEY_BYTES = 32
+LIST_BYTES = 320
+VARIABLES_FILE = "terraform.tfvars.json"
+VARIABLES = f"-var-file={VARIABLES_FILE}"
+ALLOW_FORGET = "annotate the object with captf.io/allow-forget=true"
+
+
+class Run:
+    """Runs the Terraform commands of one Job, such as an apply or a destroy. A step that fails raises `Failure`."""
+
+    def __init__(self, runtime: Runtime, environ: Mapping[str, str], result: Result) -> None:
+        self.runtime = runtime
+        self.environ = environ
+        self.result = result
+        self.settings = settings = runtime.settings
+        self.log = runtime.log
+        self.redact = runtime.redactor.redact
+        self.root = runtime.workspace.root
+        self.locking = ("-input=false", "-no-color", settings.lock_timeout_argument)
+        self.saved_plan = str(self.root.parent / f"{settings.op}.tfplan")
+        self.guarded = settings.op == "apply" and bool(settings.guard_deletes or settings.expect_plan)
+        self.key = read_key(settings.plan_key_file) if self.guarded or settings.op == "plan" else b""
+        self.backend = Backend(runtime, environ)
+        self.backup_file = self.root.parent / "restore.tfstate"
+        if settings.op == "restore" or settings.store_edit:
+            backup = restoration.read_chunks(Path(settings.config), settings.restore_chunks)
+            try:
+                write_private(self.backup_file, restoration.assemble(backup)[0])
+            except OSError as error:
+                raise PrepareError(f"the restored state cannot be written: {error.strerror}") from None
+        self.expected_job_uid = origin.expected_job_uid(self.root)
+        self.verification = read_verification(self.root, Path(settings.config), environ)
+        self.verdict = Verdict()
+        self.refreshed: RefreshResult | None = None
+
+    def post_event(self, reason: str, note: str) -> None:
+        post(self.settings, reason, self.redact(note), self.environ, self.log)
+
+    def observe(self) -> RefreshResult:
+        try:
+            return observe(self.saved_plan)
+        except PlanError as error:
+            self.runtime.reject(str(error))
+
+    def judge(self, refreshed: RefreshResult) -> None:
+        self.result.verification = self.verification.report(refreshed)
+        self.verdict = self.verification.judge(refreshed)
+        self.refreshed = refreshed
+        for address in refreshed.missing:
+            self.log.warning("a resource of the state was not found", address=self.redact(address))
+
+    def stop_if_missing(self) -> None:
+        if self.verdict.addresses:
+            raise Failure("blocked", None, self.verdict.message)
+
+    def plan_refresh(self) -> tuple[RefreshResult, bool]:
+        """Save a refresh-only plan. Return its refreshed, and whether it changes the state."""
+        differs = self.save_plan("-refresh-only", "-json", ui=UiReader(self.redact))
+        refreshed = self.observe()
+        return refreshed.with_outputs(self.read_plan()) if refreshed.missing else refreshed, differs
+
+    def save_plan(self, *extra: str, ui: UiReader | None = None, text: LineSplitter | None = None) -> bool:
+        """Write a plan file, and return whether the plan has changes. Either `ui` or `text` consumes the output."""
+        arguments = (*self.locking, "-detailed-exitcode", *extra, VARIABLES, f"-out={self.saved_plan}")
+        try:
+            return self.runtime.step("plan", "plan", *arguments, ui=ui, capture=text) != 0
+        except Failure:
+            self.runtime.raise_validation_errors()
+            raise
+
+    def plan(self, *extra: str, ui: UiReader | None = None) -> Plan:
+        """Create and return a plan. Its diff is logged after its sensitive values are registered for redaction."""
+        diff = Capture()
+        with self.runtime.deferred_diff(diff) as text:
+            plan = NO_CHANGES
+            if self.save_plan(*extra, ui=ui, text=None if ui else text):
+                plan = self._first_plan(diff) or self.read_plan()
+                add_plan(self.runtime.redactor, plan.document)
+        if self.settings.op not in ("apply", "plan"):
+            return plan
+        if plan is not NO_CHANGES and self.may_import:
+            reject_module_imports(plan, self.root)
+        if self.verification.wanted:
+            self.judge(self.observe())
+        return replace(plan, missing=self.verdict.addresses) if self.verdict.addresses else plan
+
+    def _first_plan(self, diff: Capture) -> Plan | None:
+        settings = self.settings
+        if settings.op != "apply" or settings.state_lineage or settings.expect_plan or self.may_import:
+            return None
+        return read_first_plan(diff.text(), self.saved_plan)
+
+    def read_plan(self) -> Plan:
+        captured = Capture(MAX_PLAN_BYTES)
+        self.runtime.step("show-json", "show", "-json", "-no-color", self.saved_plan, capture=captured)
+        if captured.overflowed:
+            self.runtime.reject(f"the plan document is larger than {MAX_PLAN_BYTES} bytes")
+        try:
+            return parse_plan(captured.take())
+        except PlanError as error:
+            self.runtime.reject(str(error))
+
+    @cached_property
+    def previous_plan(self) -> dict[str, str]:
+        return read_plan_report(self.environ, self.log)
+
+    @cached_property
+    def may_import(self) -> bool:
+        return may_import(self.settings.module, self.runtime.workspace)
+
+    def change(self, *arguments: str, plan: Plan | None = None) -> None:
+        """Run `terraform apply` or `destroy`, record its progress, and upload a state that it could not store."""
+        ui = UiReader(self.redact, on_wait=lambda line: self.post_event("RunWaiting", line))
+        progress = self._begin_apply(ui, plan or NO_CHANGES)
+        if self.settings.op == "destroy" and self.environ.get("CAPTF_PROGRESS_RECORD"):
+            ui.on_caught_up = DestroyProgress(self.environ, self.log).count
+        failure = None
+        try:
+            self.runtime.step(self.settings.op, "apply", *self.locking, "-json", *arguments, ui=ui)
+        except Failure as error:
+            failure = error
+        crashed, uploads = self.runtime.crashed, self.backend.unsaved_file() is not None
+        # Neither runtime reports the forgotten half of a replacement in its machine-readable output.
+        changes = plan.resources if plan else ()
+        replaced = (self.redact(change.name) for change in changes if change.abandons_old_object)
+        forgotten = [*ui.forgotten, *(name for name in replaced if not failure or name in ui.started)]
+        self.result.changes = ui.changes
+        self.result.forgotten = join_limited(list(dict.fromkeys(forgotten)), LIST_BYTES)
+        if progress:
+            progress.runtime_exited()
+        saved = False
+        try:
+            saved = self.save_state(failure, progress)
+        finally:
+            if progress:
+                progress.end(state_saved=saved and not crashed, unknown=ui.unknown_outcome)
+        if self.settings.op == "apply" and self.result.verification:
+            self.result.verification["providers"] = provider_list(self._providers_in_state())
+        if failure:
+            if ui.diagnostics and not (crashed or uploads or plan):
+                self._attribute_early_failure(failure, ui)
+            raise failure
+
+    def _providers_in_state(self) -> set[str]:
+        """Return the providers with an account that have resources, or else all that may have some."""
+        installed = installed_providers(self.root)
+        if installed and not self.runtime.interruption:
+            with suppress(ApiError, PlanError):
+                return {type_.provider for type_ in resource_types(self.backend.read()).values()}
+        return installed
+
+    def _attribute_early_failure(self, failure: Failure, ui: UiReader) -> None:
+        """Report an apply that failed before it changed anything as a failure of `validate` or `plan`.
+
+        This is for an apply that ran without a separate plan step.
+
+        The manager assumes that the values of a failed `apply` step may be in use.
+        """
+        if not ui.began:
+            self.runtime.raise_validation_errors()
+        elif self.settings.op == "apply" and ui.refreshed and not ui.started:
+            failure.step = "plan"
+            self.result.steps[-1] = self.result.steps[-1]._replace(name=failure.step)
+
+    def progress(self) -> Progress | None:
+        """Return the object that records the apply's progress on a Secret, or None if this Job records no progress."""
+        settings = self.settings
+        if settings.op != "apply" or not settings.attempt_record:
+            return None
+        job_uid = self.expected_job_uid and self.environ.get(origin.JOB_UID_VARIABLE, "")
+        sidecar = Sidecar.of(self.environ)
+        return Progress(sidecar, settings.attempt_record, settings.job_name, self.log, job_uid)
+
+    def _begin_apply(self, ui: UiReader, plan: Plan) -> Progress | None:
+        """Write the start of the apply, and the resources that it will create, to the progress annotation.
+
+        `ui`, the parser of Terraform's `-json` output, then keeps that annotation up to date.
+
+        Raises:
+            Failure: the start could not be recorded, so the apply must not run.
+        """
+        side_effects = SideEffects([Path(self.settings.module), self.root.parent / ".terraform" / "modules"])
+        try:
+            if self.runtime.interruption or (progress := self.progress()) is None:
+                return None
+
+            def plan_creation(address: str, replaces: bool) -> None:
+                if side_effects.outside_state(address):
+                    progress.plan_creation(address, replaces)
+
+            for change in plan.resources:
+                if "create" in change.actions:
+                    plan_creation(self.redact(change.name), len(change.actions) > 1)
+            progress.begin()
+        except (ApiError, RecordMismatchError) as error:
+            text = f"the start of the apply could not be recorded, so nothing was applied: {error}"
+            raise Failure("step", "apply", text) from None
+        ui.on_plan_create, ui.on_create, ui.on_caught_up = plan_creation, progress.creating, progress.count
+        return progress
+
+    def save_state(self, failure: Failure | None = None, progress: Progress | None = None) -> bool:
+        """Upload a Terraform state that exists only in the pod, and return whether the stored state is current.
+
+        Args:
+            failure: the failure of the step that wrote the state, if it failed.
+            progress: the apply's progress record, to which the cause of a delayed upload is written.
+
+        Raises:
+            Failure: the upload failed after a successful step.
+        """
+        if (path := self.backend.unsaved_file()) is None:
+            return True
+
+        def on_delay(cause: str) -> None:
+            if progress:
+                progress.state_not_saved(self.redact(cause))
+            self.post_event(
+                "RunWaiting", f"The state is not saved yet: {cause}. Retrying until the Job's deadline"
+            )
+
+        try:
+            self.backend.save(path, on_delay)
+        except UploadError as error:
+            self.result.unsaved_state = cause = self.redact(str(error))
+            self.log.error("the local copy of the state could not be uploaded and is lost", reason=cause)
+            if progress:
+                progress.state_not_saved(cause)
+            if failure is None:
+                raise Failure("step", UPLOAD_STEP, f"the state could not be saved: {cause}") from None
+            return False
+        self.log.info("the local copy of the state was uploaded")
+        if failure:
+            # The manager joins the lines with semicolons, so this one is a clause without a period.
+            failure.tail = f"the runner saved the state of this run afterwards\n{failure.tail}"
+        return True
+
+
+def read_key(path: str) -> bytes:
+    """Read the HMAC key for plan hashes. Raise `PrepareError` if it is missing or too short."""
+    try:
+        key = Path(path).read_bytes()
+        if len(key) >= _MIN_KEY_BYTES:
+            return key
+        problem = f"{path} holds {len(key)} bytes, but at least {_MIN_KEY_BYTES} are required"
+    except OSError as error:
+        problem = f"{path}: {error.strerror}" if path else "--plan-key-file is empty"
+    raise PrepareError(f"the plan key could not be read: {problem}")

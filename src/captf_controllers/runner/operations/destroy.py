@@ -1,0 +1,138 @@
+"""The operation `destroy`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+
+from captf_controllers.runner.operations.commands import ALLOW_FORGET, LIST_BYTES, Run
+from captf_controllers.runner.plan.refresh_result import RefreshResult, observe
+from captf_controllers.runner.plan.summary import PlanError
+from captf_controllers.runner.report.document import Failure
+from captf_controllers.runner.service_account import ApiError
+from captf_controllers.runner.terraform.arguments import drop_undeclared, rejects_arguments
+from captf_controllers.runner.terraform.diagnostics import UiReader
+from captf_controllers.runner.text import join_limited
+
+_DESTROY_WITHOUT_REFRESH = (
+    "if a data source finds nothing and the cloud account and region are unchanged, "
+    "annotate the object with captf.io/destroy-infrastructure=<UID>/allow-missing to destroy without a refresh"
+)
+
+
+def destroy(run: Run) -> None:
+    """Destroy all resources. Variables that the module does not declare are dropped, and the destroy is repeated.
+
+    Any other rejected argument is reported as a failure of `validate`, which the manager does not retry unchanged.
+    """
+    try:
+        ui = _plan_destroy(run)
+        if ui.forgotten and not run.settings.allow_forget:
+            raise Failure(
+                "blocked",
+                None,
+                f"the module would forget {join_limited(ui.forgotten, LIST_BYTES)}, which would keep running "
+                f"untracked. Nothing was destroyed; to accept that and destroy the rest, {ALLOW_FORGET}",
+            )
+        # Without the flag, OpenTofu fails a destroy that forgets resources after it has completed it.
+        quiet = ui.forgotten and _version_at_least(run, 1, 12) and run.runtime.is_opentofu()
+        try:
+            run.change(*(["-suppress-forget-errors"] if quiet else []), run.saved_plan)
+        finally:
+            _keep_possible_instances(run)
+        run.stop_if_missing()
+    except Failure as error:
+        if not rejects_arguments(error.found):
+            raise
+        failed = run.result.steps.pop()
+        dropped = drop_undeclared(run.root, error.found)
+        if not dropped:
+            error.step = "validate"
+            run.result.steps.append(failed._replace(name=error.step))
+            raise
+        run.log.warning("dropping variables that the module does not declare", names=dropped)
+        destroy(run)
+
+
+def _keep_possible_instances(run: Run) -> None:
+    """Put the resources of `Verification.kept_by_destroy` back into the state, from which Terraform drops them."""
+    if run.refreshed is None or run.result.unsaved_state:
+        return
+    run.verdict = run.verification.kept_by_destroy(run.refreshed)
+    if not run.verdict.addresses:
+        return
+    try:
+        state = run.refreshed.put_back_into(run.backend.read())
+    except (ApiError, PlanError) as error:
+        raise Failure(
+            "step", "destroy", f"the missing resources could not be kept in the state: {error}"
+        ) from None
+    if state is not None:
+        run.backend.stage(state)
+        run.save_state()
+    run.result.verification["blocked"] = True
+
+
+def _plan_destroy(run: Run) -> UiReader:
+    """Save the plan of a destroy. If a data source fails, for example for a retired image, plan without a refresh.
+
+    Such a plan cannot observe whether the resources are visible, so it needs accepted access or a confirmation.
+    """
+    ui = UiReader(run.redact)
+    try:
+        run.save_plan("-destroy", "-json", ui=ui)
+    except Failure as failure:
+        errors = [found for found in ui.diagnostics if found.severity == "error"]
+        by_lookup = ui.reading and errors and all(found.may_come_from_data_source for found in errors)
+        if not by_lookup or failure.kind != "step" or rejects_arguments(errors):
+            raise
+        run.log.warning("a data source may have failed, so the destroy is planned again without a refresh")
+        ui = UiReader(run.redact)
+        run.save_plan("-destroy", "-refresh=false", "-json", ui=ui)
+        providers = run.observe().providers if run.verification.wanted else set()
+        if not run.verification.may_skip_refresh(providers):
+            run.result.verification = run.verification.report_without_refresh(providers)
+            failure.tail = f"{_DESTROY_WITHOUT_REFRESH}\n{failure.tail}"
+            raise
+    else:
+        _verify_destroy(run)
+    return ui
+
+
+def _verify_destroy(run: Run) -> None:
+    """Raise `Failure` if the saved plan of a destroy misses resources that may still exist."""
+    if not run.verification.wanted:
+        with suppress(PlanError):
+            run.judge(observe(run.saved_plan))
+        return
+    refreshed = run.observe()
+    if refreshed.missing and run.verification.ready:
+        refreshed = replace(refreshed, outputs=_outputs_without(run, refreshed))
+    run.judge(refreshed)
+    run.stop_if_missing()
+
+
+def _outputs_without(run: Run, refreshed: RefreshResult) -> Mapping[str, object] | None:
+    """Return the outputs that the module has without the missing resources, or else the stored outputs.
+
+    They show whether an instance is among those resources. The plan of a destroy has no outputs.
+    """
+    destroy_plan = run.saved_plan
+    run.saved_plan = str(run.root.parent / "refresh.tfplan")
+    try:
+        again, _ = run.plan_refresh()
+    except Failure as failure:
+        if failure.kind != "step":
+            raise
+        return refreshed.before.get("outputs") or {}
+    finally:
+        run.saved_plan = destroy_plan
+    if again.missing != refreshed.missing:
+        run.runtime.reject("two consecutive plans found different resources, so nothing was destroyed")
+    return again.outputs
+
+
+def _version_at_least(run: Run, major: int, minor: int) -> bool:
+    numbers = [int(part) for part in run.result.runtime_version.split(".")[:2] if part.isdecimal()]
+    return numbers >= [major, minor]

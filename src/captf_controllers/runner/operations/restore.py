@@ -1,0 +1,21 @@
+"""The operation `restore`, which stores a backup or an edited state."""
+
+from __future__ import annotations
+
+from captf_controllers.runner.operations.commands import (
+    Run,
+)
+from captf_controllers.runner.state import restoration
+from captf_controllers.runner.terraform.lines import Capture
+
+
+def restore(run: Run) -> None:
+    captured, expected = Capture(), run.settings.restore_resources
+    timeout = run.settings.lock_timeout_argument
+    run.runtime.step("state-push", "state", "push", "-force", timeout, str(run.backup_file))
+    run.save_state()
+    run.runtime.step("state-list", "state", "list", capture=captured)
+    listing = captured.take()
+    run.runtime.printer("stdout").feed(listing)
+    if expected > 0 and not restoration.managed_count(listing.decode("utf-8", "replace")):
+        run.runtime.reject(f"the restored state lists 0 managed resources, but the backup had {expected}")
