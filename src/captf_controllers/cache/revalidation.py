@@ -6,9 +6,9 @@ server, because only the current value is safe:
     Read                        Reason                                                  Module
     run and cluster Leases      of two concurrent starts, one must see the other        jobs.leases
     a single Job, its pods      a stale "no Job" must not allow a move or a cleanup     jobs.uncached, state.lock
-    the object, its Cluster     a pause, an edit or a withdrawn abandon takes priority  reconcile.launch.start
-    the inherited policy        a new Retain takes priority over destroy and abandon    reconcile.launch.start
-    the state, before cleanup   a pod may have written it until its Lease ended         reconcile.launch.start
+    the object, its Cluster     a pause, an edit or a withdrawn abandon takes priority  reconcile.launch.staleness
+    the inherited policy        a new Retain takes priority over destroy and abandon    reconcile.launch.staleness
+    the state, before cleanup   a pod may have written it until its Lease ended         reconcile.launch.staleness
     the object, after a write   the informer has not shown the write in time            reconcile.writes
     a restore request           it must run only once                                   state.restore
     a cluster's machines        a machine that is not cached would lose its network     observe.observer

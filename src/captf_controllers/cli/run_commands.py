@@ -17,7 +17,7 @@ from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.why.findings import diagnose
 from captf_controllers.observe.evidence import Evidence
-from captf_controllers.reconcile.run_requests import ANNOTATIONS
+from captf_controllers.observe.run_requests import ANNOTATIONS
 from captf_controllers.status.conditions import Conditions
 from captf_runtime.client.errors import NotFound
 from captf_runtime.objects import format_micro_time, has_finalizer, uid_of

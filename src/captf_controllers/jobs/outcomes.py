@@ -18,10 +18,10 @@ from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.result import RunResult, parse_result
 from captf_controllers.jobs.views import JobPhase, JobView, PodFacts, list_pods, newest_pod
 from captf_controllers.ledger.unfinished import Progress
-from captf_controllers.ledger.verified import VerificationReport
 from captf_controllers.metrics import JobResult
 from captf_controllers.state.lock import lock_unchanged, lock_version
 from captf_controllers.state.restore import StateEdit, parse_edit
+from captf_controllers.verification.protocol import VerificationReport
 from captf_runtime.client.errors import ApiError, Conflict, Invalid, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import get_logger

@@ -7,7 +7,5 @@ stored in several copies. This package is the only code that knows the copies.
 * `storage.load` reads a ledger, and `storage.store` writes the difference between two ledgers in a crash-safe order.
 * `transitions`, `exports` and `status_copies` contain pure functions from one ledger to the next.
 * `values.choose_values` chooses the files, image, identity and Job environment of a Job.
-* `verified` compares the values of a Job with those that last saw the resources.
-* `accepted` stores the credentials that a cluster has accepted for all of its objects.
 * `encoding` maps the ledger to annotations and Secret data. All releases share that format.
 """

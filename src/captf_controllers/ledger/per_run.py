@@ -12,10 +12,8 @@ from captf_controllers.ledger.encoding import decode_inputs, encode_annotations
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.storage import without_none
 from captf_controllers.ledger.stored_inputs import RunInputs
-from captf_controllers.ledger.verified import VerificationRequest
 from captf_controllers.runner.origin import JOB_UID_FILE, SECRET_NAME_FILE
 from captf_controllers.runner.plan.verification import REQUEST_FILE
-from captf_controllers.state.parsing import data_of
 from captf_runtime.client.errors import AlreadyExists, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (
@@ -31,11 +29,12 @@ from captf_runtime.objects import (
 
 
 def create_per_run(
-    client: Verbs, job: Object, inputs: RunInputs, verification: VerificationRequest | None = None
+    client: Verbs, job: Object, inputs: RunInputs, verification: msgspec.Struct | None = None
 ) -> None:
     """Create the per-run Secret of a Job. For an apply, store `transitions.apply_started` first.
 
     If the Secret of an earlier Job with the same name still awaits garbage collection, it is deleted first.
+    `verification` is the `VerificationRequest` for the Job's runner.
     """
     name, namespace = names.per_run_secret(name_of(job)), namespace_of(job)
     origin = {JOB_UID_FILE: uid_of(job), SECRET_NAME_FILE: name}
@@ -66,17 +65,6 @@ def create_per_run(
             return
         client.delete(SECRET, name, namespace, propagation_policy="Background", uid=uid_of(existing))
     client.create(SECRET, secret, namespace)
-
-
-def read_verification(client: Verbs, job: Object) -> tuple[RunInputs, VerificationRequest] | None:
-    """Return the inputs of a Job and the check that it had to make, or None if its per-run Secret has neither."""
-    with suppress(NotFound, msgspec.DecodeError, UnicodeError, RecursionError):
-        secret = client.get(SECRET, names.per_run_secret(name_of(job)), namespace_of(job))
-        if data_of(secret, JOB_UID_FILE) == uid_of(job).encode():
-            return decode_inputs(secret), msgspec.json.decode(
-                data_of(secret, REQUEST_FILE), type=VerificationRequest
-            )
-    return None
 
 
 def inputs_of_apply(client: Verbs, ledger: Ledger, job: str) -> RunInputs | None:

@@ -85,13 +85,12 @@ class ExportsChange(msgspec.Struct, frozen=True, omit_defaults=True, rename="cam
     summary: str = ""
 
 
-#: Identifies a group of objects that were shown to be in one account and region, by the time at which its first object
-#: was created with access that the cluster had not accepted. Normally all objects have the place None.
-Place = Annotated[datetime, msgspec.Meta(tz=True)] | None
+#: The ID of a group of objects in one account and region. See `verification.account_groups`.
+AccountGroup = Annotated[datetime, msgspec.Meta(tz=True)] | None
 
 
 class TestedAccess(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Credentials with which a Job has found, or has missed, the resources of these providers in one place.
+    """Credentials with which a Job has found, or has missed, the resources of these providers in one group.
 
     Attributes:
         source: a hash of the identity and the Job environment that the credentials came from.
@@ -101,11 +100,11 @@ class TestedAccess(msgspec.Struct, frozen=True, omit_defaults=True):
     salt: str
     credentials: str
     providers: tuple[str, ...]
-    place: Place = None
+    group: AccountGroup = msgspec.field(default=None, name="place")
 
 
 class VerifiedValues(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
-    """Salted fingerprints of the values that last saw the object's resources. See `ledger.verified`.
+    """Salted fingerprints of the values that last saw the object's resources. See `verification.fingerprints`.
 
     Attributes:
         settings: the fingerprint of each setting, by its name for users.
@@ -121,7 +120,7 @@ class VerifiedValues(msgspec.Struct, frozen=True, omit_defaults=True, rename="ca
     credentials: str = ""
     providers: tuple[str, ...] | None = None
     apply_job: str = ""
-    place: Place = msgspec.field(default=None, name="relocated")
+    group: AccountGroup = msgspec.field(default=None, name="relocated")
     rejected: TestedAccess | None = None
     seen: tuple[str, ...] = ()
 

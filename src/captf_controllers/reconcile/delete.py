@@ -34,6 +34,8 @@ from captf_controllers.observe.kept import KeptSecrets
 from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile import state
 from captf_controllers.reconcile.launch import job_inputs, start
+from captf_controllers.reconcile.launch.credentials import ensure_credentials
+from captf_controllers.reconcile.launch.staleness import is_decision_stale
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.state.backups import backup_chunks
@@ -110,7 +112,7 @@ def _execute_decision(scope: Scope, facts: Facts, step: Step) -> Outcome:
             if operation == "destroy":
                 scope.record(transitions.creations_tracked(scope.ledger))
             result = (
-                _credentials_blocker(scope.client, scope.namespace, start.ensure_credentials(scope))
+                _credentials_blocker(scope.client, scope.namespace, ensure_credentials(scope))
                 or (scope.adapter.before_destroy(scope) if operation == "destroy" else None)
                 or start.start_job(scope, StartRequest(operation, reason))
             )
@@ -146,7 +148,7 @@ def _clean_up(scope: Scope, facts: Facts, step: Cleanup) -> Outcome:
     If this completes, the last patch of the reconcile removes the finalizer.
     """
     log = scope.ctx.logger
-    if step.mode != "destroyed" and start.is_decision_stale(scope.client, scope, scope.before):
+    if step.mode != "destroyed" and is_decision_stale(scope.client, scope, scope.before):
         return Outcome(delays.LAG)
     if step.mode == "abandoned" and (backups := backup_chunks(scope.client, scope.owner)):
         log.warning(

@@ -26,7 +26,6 @@ from captf_controllers.metrics import Metrics
 from captf_controllers.observe import observer
 from captf_controllers.observe.evidence import retained_by
 from captf_controllers.reconcile import writes
-from captf_controllers.reconcile.launch.witnesses import ask_after_blocked_job, cluster_of
 from captf_controllers.reconcile.outcome_recorder import OutcomeRecorder
 from captf_controllers.reconcile.report.emission import log_job
 from captf_controllers.reconcile.report.job_status import status_after_jobs
@@ -36,6 +35,7 @@ from captf_controllers.state.restore import requested_serial
 from captf_controllers.status.conditions import legible
 from captf_controllers.status.events import Events
 from captf_controllers.status.transitions import EventSpec
+from captf_controllers.verification.witnesses import ask_after_blocked_job, cluster_of
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import Logger
 

@@ -26,10 +26,12 @@ from captf_controllers.jobs.policy import EffectivePolicy, policy_problem
 from captf_controllers.jobs.slots import JobSlots
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.access import encode_defaults
+from captf_controllers.observe import run_requests
 from captf_controllers.observe.config import EffectiveConfig
 from captf_controllers.observe.evidence import Evidence
-from captf_controllers.reconcile import plans, run_requests, state
+from captf_controllers.reconcile import plans, state
 from captf_controllers.reconcile.launch import job_inputs, start
+from captf_controllers.reconcile.launch.credentials import ensure_credentials
 from captf_controllers.reconcile.next_job import (
     STATE_HELD,
     Approval,
@@ -64,7 +66,7 @@ def reconcile_normal(scope: Scope) -> Outcome:
         if scope.spec.adopt_retained_state:
             return state.adopt_retained(scope.client, scope.emitter, scope)
         return Outcome(delays.STATE)
-    credentials = start.ensure_credentials(scope)
+    credentials = ensure_credentials(scope)
     state.repair_secrets(scope)
     if not scope.mutable and scope.provisioned and scope.state is not None:
         scope.normal.inputs_lost = not scope.state_hash and scope.ledger.to_reapply is None

@@ -12,16 +12,16 @@ from captf_controllers.jobs.history import History
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.outcomes import FinishedJob, crashed, may_have_applied_now, pinned_digest
 from captf_controllers.ledger import transitions
-from captf_controllers.ledger.accepted import accept_access
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.ledger.per_run import inputs_of_apply, read_verification
-from captf_controllers.ledger.verified import (
-    VerificationRequest,
+from captf_controllers.ledger.per_run import inputs_of_apply
+from captf_controllers.status.events import Events
+from captf_controllers.verification.accepted import accept_access
+from captf_controllers.verification.protocol import VerificationRequest, read_request
+from captf_controllers.verification.results import (
     access_rejected,
     newly_accepted,
     values_verified,
 )
-from captf_controllers.status.events import Events
 from captf_runtime.client.errors import BadRequest, Forbidden, Invalid, RequestTooLarge
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import Logger
@@ -133,6 +133,6 @@ class OutcomeRecorder:
 
     def _request_of(self, job: FinishedJob) -> VerificationRequest | None:
         if job.name not in self._requests:
-            found = read_verification(self.client, job.job.reference)
+            found = read_request(self.client, job.job.reference)
             self._requests[job.name] = found[1] if found else None
         return self._requests[job.name]

@@ -25,7 +25,7 @@ from captf_controllers.observe.kept import KeptSecrets, state_chunks
 from captf_controllers.observe.observer import find_dependents, find_hold
 from captf_controllers.observe.owners import Owners, find_owners
 from captf_controllers.reconcile import running_job, writes
-from captf_controllers.reconcile.launch import start
+from captf_controllers.reconcile.launch.staleness import is_decision_stale
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.status.transitions import EventSpec
 from captf_runtime.client.errors import ApiError, Conflict, NotFound
@@ -176,7 +176,7 @@ def _release_externally_managed(scope: Scope) -> Outcome:
     """
     views = list_jobs(scope.env.cache, scope.namespace, scope.kind.kind, scope.name, uid=scope.uid)
     job = active_job(views) or running_job.check_cache_lag(scope.leases, scope.emitter, scope, views)
-    if not job and start.is_decision_stale(scope.client, scope, scope.before):
+    if not job and is_decision_stale(scope.client, scope, scope.before):
         return Outcome(delays.LAG)
     if (
         not job

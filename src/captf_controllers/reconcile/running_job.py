@@ -31,7 +31,8 @@ from captf_controllers.ledger.access import Access
 from captf_controllers.ledger.values import SpecValues, choose_values
 from captf_controllers.observe.config import situation_of
 from captf_controllers.observe.evidence import Evidence
-from captf_controllers.reconcile.launch import job_inputs, start
+from captf_controllers.reconcile.launch import job_inputs
+from captf_controllers.reconcile.launch.credentials import ensure_credentials, update_copies
 from captf_controllers.reconcile.report.emission import log_job
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.status.events import Events
@@ -72,9 +73,9 @@ def _wait_for_job(scope: Scope, job: JobView) -> Outcome:
         scope.env.metrics.decision(scope.kind.kind, "none", "JobActive")
         scope.annotate(BLOCK_MOVE, "")
         if scope.deleting:
-            start.update_copies(scope.client, scope, scope.config)
+            update_copies(scope.client, scope, scope.config)
         else:
-            start.ensure_credentials(scope)
+            ensure_credentials(scope)
     if job.unready:
         # Pod events do not trigger a reconcile, so poll to find out why the pod does not start.
         return Outcome(stuck.FIRST_CHECK_AGE.total_seconds())

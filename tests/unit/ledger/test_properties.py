@@ -25,9 +25,9 @@ from captf_controllers.ledger.access import Access, JobEnvironment
 from captf_controllers.ledger.model import EverApplied, Ledger
 from captf_controllers.ledger.unfinished import Progress, encode_progress
 from captf_controllers.ledger.values import JobValues, Situation, SpecValues, choose_values
-from captf_controllers.ledger.verified import request_verification
 from captf_controllers.observe.holds import missing_state
 from captf_controllers.state.parsing import State
+from captf_controllers.verification.fingerprints import request_verification
 from captf_runtime.client import Conflict, NotFound
 from captf_runtime.objects import Kind, Object
 from captf_runtime.testing.fake.objects import merge

@@ -39,9 +39,9 @@ from captf_controllers.ledger.values import (
     has_unapplied_access,
     needs_upgrade_image,
 )
+from captf_controllers.observe import run_requests
 from captf_controllers.observe.config import EffectiveConfig, job_access, situation_of
 from captf_controllers.observe.evidence import Evidence
-from captf_controllers.reconcile import run_requests
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.scope import Scope
 from captf_runtime.client.errors import NotFound

@@ -37,7 +37,8 @@ from captf_controllers.observe.crds import read_crd
 from captf_controllers.observe.evidence import BLOCKED_DRAIN_MINUTES, DRAIN_BLOCKED, Evidence
 from captf_controllers.observe.node_health import is_machine_drained, waiting_for_drain
 from captf_controllers.reconcile.environment import Environment
-from captf_controllers.reconcile.launch import job_inputs, start
+from captf_controllers.reconcile.launch import job_inputs
+from captf_controllers.reconcile.launch.staleness import is_decision_stale
 from captf_controllers.reconcile.pool import member_facts, next_members
 from captf_controllers.reconcile.pool.machines import is_owned
 from captf_controllers.reconcile.pool.member_client import MemberClient
@@ -142,7 +143,7 @@ def drain_before_destroy(scope: Scope) -> Blocker | None:
     if pool.machine_pool:
         waiting = [client.copy_timeouts(machine, pool.machine_spec) for machine in waiting]
     live = [machine for machine in waiting if not is_deleting(machine)]
-    if live and not start.is_decision_stale(scope.client, scope, scope.before):
+    if live and not is_decision_stale(scope.client, scope, scope.before):
         for machine in live:
             client.delete_machine(machine, "the pool is being deleted")
     began = min(deletion_timestamp_of(machine) or scope.now for machine in waiting)
@@ -279,7 +280,7 @@ def _update_members(scope: Scope, pool: PoolFacts, result: Children) -> None:
     if not (changes.add or changes.retry or removable or orphans):
         result.unchanged = None if written else objects
         return
-    if start.is_decision_stale(scope.client, scope, scope.before):
+    if is_decision_stale(scope.client, scope, scope.before):
         result.requeue_after = delays.GATE
         return
     for machine in orphans:

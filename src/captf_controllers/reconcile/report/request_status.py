@@ -15,9 +15,8 @@ from captf_controllers.jobs.history import History
 from captf_controllers.jobs.operations import BACKGROUND, condition_type
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.views import JobView
-from captf_controllers.observe import recovery
+from captf_controllers.observe import recovery, run_requests
 from captf_controllers.observe.waits import Wait
-from captf_controllers.reconcile import run_requests
 from captf_controllers.reconcile.next_job import STATE_HELD
 from captf_controllers.reconcile.results import ActiveJobCheck, JobStart, Normal, Results
 from captf_controllers.status.conditions import job_message, legible

@@ -22,11 +22,11 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.cache.reads import CacheReader
 from captf_controllers.inputs.contract import at
 from captf_controllers.jobs.operations import BACKGROUND
-from captf_controllers.ledger.per_run import read_verification
 from captf_controllers.ledger.storage import applied_settings, verified_values
-from captf_controllers.ledger.stored_inputs import Place, RunInputs, TestedAccess, VerifiedValues
-from captf_controllers.ledger.verified import source_of, with_environment
+from captf_controllers.ledger.stored_inputs import AccountGroup, RunInputs, TestedAccess, VerifiedValues
 from captf_controllers.observe.evidence import Evidence
+from captf_controllers.verification.fingerprints import source_of, with_environment
+from captf_controllers.verification.protocol import read_request
 from captf_runtime.client.errors import ApiError
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import Logger
@@ -66,7 +66,7 @@ class Candidate(NamedTuple):
     def tested(self, inputs: RunInputs, providers: tuple[str, ...]) -> TestedAccess:
         """Return the credentials that last saw the object's resources of these providers."""
         verified = self.verified
-        return TestedAccess(source_of(inputs), verified.salt, verified.credentials, providers, verified.place)
+        return TestedAccess(source_of(inputs), verified.salt, verified.credentials, providers, verified.group)
 
     def request_refresh(self, client: Verbs, value: str) -> None:
         if annotations_of(self.obj).get(keys.REFRESH_REQUESTED_AT) != value:
@@ -82,11 +82,11 @@ def cluster_of(evidence: Evidence) -> Owner | None:
 
 
 def candidates(
-    cache: CacheReader, evidence: Evidence, inputs: RunInputs, place: Place, provider: str
+    cache: CacheReader, evidence: Evidence, inputs: RunInputs, group: AccountGroup, provider: str
 ) -> Iterator[Candidate]:
-    """Yield the objects of `sharing_access` in one place that may have resources of the provider."""
+    """Yield the objects of `sharing_access` in one group that may have resources of the provider."""
     for one in sharing_access(cache, evidence, inputs):
-        if one.verified.place == place and (
+        if one.verified.group == group and (
             one.verified.providers is None or provider in one.verified.providers
         ):
             yield one
@@ -109,8 +109,8 @@ def sharing_access(cache: CacheReader, evidence: Evidence, inputs: RunInputs) ->
 def confirmed_by_v0_4_0(cache: CacheReader, evidence: Evidence, inputs: RunInputs) -> Iterator[TestedAccess]:
     """Yield what the runner of v0.4.0 has seen in other objects, unless they moved after this object was created."""
     for one in islice(sharing_access(cache, evidence, inputs), MAX_WITNESSES):
-        place = one.verified.place
-        if one.verified.seen and (place is None or place < evidence.created):
+        group = one.verified.group
+        if one.verified.seen and (group is None or group < evidence.created):
             yield one.tested(inputs, one.verified.seen)
 
 
@@ -124,13 +124,13 @@ def ask_after_blocked_job(client: Verbs, cache: CacheReader, logger: Logger, evi
         return
     if not (report.unproven or (report.blocked and report.seen is not None)):
         return
-    found = read_verification(client, job.job.reference)
+    found = read_request(client, job.job.reference)
     if found is None or found[1].changed:
         return
     inputs, request = found
     count = MAX_WITNESSES if evidence.jobs.failures(job.op).n > 1 else 1
     value = format_time(evidence.now.replace(second=0, microsecond=0))
-    groups = [candidates(cache, evidence, inputs, request.place, provider) for provider in report.unproven]
+    groups = [candidates(cache, evidence, inputs, request.group, provider) for provider in report.unproven]
     # The runner of v0.4.0 names no provider.
     for group in groups or [sharing_access(cache, evidence, inputs)]:
         able = (one for one in group if one.can_check)

@@ -15,13 +15,13 @@ from captf_controllers.api import labels, ledger_keys, names
 from captf_controllers.api.owner import Owner
 from captf_controllers.ledger.storage import owned_secret
 from captf_controllers.ledger.stored_inputs import TestedAccess
-from captf_controllers.ledger.verified import MAX_ACCEPTED
 from captf_runtime.client import Reader
 from captf_runtime.client.errors import AlreadyExists, Conflict, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import SECRET, Object, annotations_of, owner_references, resource_version_of
 
 _ATTEMPTS: Final = 3
+_MAX_ENTRIES: Final = 32
 
 
 def read_accepted_access(reader: Reader, cluster: Owner, source: str) -> tuple[TestedAccess, ...]:
@@ -52,10 +52,10 @@ def accept_access(client: Verbs, cluster: Owner, entry: TestedAccess) -> None:
 
 def _with_entry(entries: list[TestedAccess], new: TestedAccess) -> list[TestedAccess]:
     """Keep one older entry of the same scope, because Jobs with an old and a new key can finish in any order."""
-    scope = new.source, new.place, new.providers
+    scope = new.source, new.group, new.providers
     older = [one for one in entries if one != new]
-    outdated = [one for one in older if (one.source, one.place, one.providers) == scope][1:]
-    return [new, *(one for one in older if one not in outdated)][:MAX_ACCEPTED]
+    outdated = [one for one in older if (one.source, one.group, one.providers) == scope][1:]
+    return [new, *(one for one in older if one not in outdated)][:_MAX_ENTRIES]
 
 
 def _read(reader: Reader, cluster: Owner) -> Object:
@@ -70,5 +70,5 @@ def _entries(secret: Object, cluster: Owner) -> list[TestedAccess]:
     if any(reference.uid == cluster.uid for reference in owner_references(secret)):
         with suppress(msgspec.DecodeError, UnicodeError, RecursionError):
             text = annotations_of(secret).get(ledger_keys.ACCEPTED_ACCESS, "")
-            return msgspec.json.decode(text, type=list[TestedAccess])[:MAX_ACCEPTED]
+            return msgspec.json.decode(text, type=list[TestedAccess])[:_MAX_ENTRIES]
     return []

@@ -16,27 +16,24 @@ from captf_controllers.api.workspace import Operation
 from captf_controllers.cache.reads import CacheReader
 from captf_controllers.identity.pod_credentials import read_pod_credentials, referenced_variables
 from captf_controllers.jobs.blocker import Blocker
-from captf_controllers.ledger.accepted import read_accepted_access
 from captf_controllers.ledger.storage import verified_values
-from captf_controllers.ledger.stored_inputs import Place, RunInputs, TestedAccess
+from captf_controllers.ledger.stored_inputs import AccountGroup, RunInputs, TestedAccess
 from captf_controllers.ledger.values import JobValues
-from captf_controllers.ledger.verified import (
-    VerificationRequest,
-    oldest_place,
-    providers_in,
-    request_verification,
-)
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.observe.node_health import is_node_down, is_node_ready
-from captf_controllers.reconcile.launch.witnesses import (
+from captf_controllers.observe.run_requests import refresh_is_awaited
+from captf_controllers.runner.plan.verification import PodCredentials
+from captf_controllers.verification.accepted import read_accepted_access
+from captf_controllers.verification.account_groups import oldest_group, providers_in
+from captf_controllers.verification.fingerprints import request_verification
+from captf_controllers.verification.protocol import VerificationRequest
+from captf_controllers.verification.witnesses import (
     MAX_WITNESSES,
     candidates,
     cluster_of,
     confirmed_by_v0_4_0,
     sharing_access,
 )
-from captf_controllers.reconcile.run_requests import refresh_is_awaited
-from captf_controllers.runner.plan.verification import PodCredentials
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import name_of
 
@@ -84,14 +81,14 @@ def prepare_verification(
     oldest = [] if request.accepted else list(islice(sharing_access(cache, evidence, inputs), MAX_WITNESSES))
     recorded = (one.tested(inputs, one.verified.providers) for one in oldest if one.verified.providers)
     if accepted := request.accepted or tuple(recorded):
-        request = replace(request, accepted=accepted, place=_first_place(cache, cluster, accepted))
+        request = replace(request, accepted=accepted, group=_first_group(cache, cluster, accepted))
         return _with_witnesses(client, cache, evidence, cluster, inputs, request, credentials())
-    # Earlier releases recorded no providers, so only the same credentials show that the place is the same.
+    # Earlier releases recorded no providers, so only the same credentials show that the group is the same.
     older = next((one.verified for one in oldest if one.verified.providers is None), None)
     if older is None:
-        return replace(request, place=None)
+        return replace(request, group=None)
     is_same = older.credentials and older.credentials == credentials().fingerprint(older.salt)
-    return replace(request, place=older.place if is_same else evidence.now)
+    return replace(request, group=older.group if is_same else evidence.now)
 
 
 def _ready_instances(cache: CacheReader, evidence: Evidence) -> tuple[str, ...]:
@@ -108,13 +105,13 @@ def _ready_instances(cache: CacheReader, evidence: Evidence) -> tuple[str, ...]:
     return tuple(name for name in map(pool_member_of, ready) if names.is_member_name(evidence.name, name))
 
 
-def _first_place(cache: CacheReader, cluster: Owner, accepted: tuple[TestedAccess, ...]) -> Place:
-    """Return the place in which a new machine or pool is expected to be."""
+def _first_group(cache: CacheReader, cluster: Owner, accepted: tuple[TestedAccess, ...]) -> AccountGroup:
+    """Return the group in which a new machine or pool is expected to be."""
     verified = verified_values(cache, cluster)
-    places = {entry.place for entry in accepted}
-    if verified is not None and verified.place in places:
-        return verified.place
-    return oldest_place(places)
+    groups = {entry.group for entry in accepted}
+    if verified is not None and verified.group in groups:
+        return verified.group
+    return oldest_group(groups)
 
 
 def _with_witnesses(
@@ -137,16 +134,16 @@ def _with_witnesses(
     def read_again() -> tuple[TestedAccess, ...]:
         return read_accepted_access(client, cluster, request.source) or request.accepted
 
-    place, accepted = request.place, request.accepted
+    group, accepted = request.group, request.accepted
     rejected: list[TestedAccess] = []
-    unused = providers_in(place, accepted) - providers_in(place, filter(is_current, accepted))
+    unused = providers_in(group, accepted) - providers_in(group, filter(is_current, accepted))
     for provider in sorted(unused):
         asked = 0
-        for candidate in candidates(cache, evidence, inputs, place, provider):
+        for candidate in candidates(cache, evidence, inputs, group, provider):
             unused.discard(provider)
             # The cache may show that a witness has finished before it shows the result.
             accepted = read_again() if asked else accepted
-            if asked == MAX_WITNESSES or provider in providers_in(place, filter(is_current, accepted)):
+            if asked == MAX_WITNESSES or provider in providers_in(group, filter(is_current, accepted)):
                 break
             if not candidate.can_check:
                 continue

@@ -9,7 +9,7 @@ that a value has been handled:
 - `status.runRequests` has the latest request of each type. This covers a tool that replaces all annotations.
 
 A request only makes a check due or ends a backoff. It never changes another input of the decision about the next Job.
-`request_status` reports the progress of each request.
+`reconcile.report.request_status` reports the progress of each request.
 """
 
 from __future__ import annotations

@@ -15,12 +15,9 @@ from captf_controllers.inputs.rendering import Files
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import RunInputs, VerifiedValues
-from captf_controllers.ledger.verified import (
-    VerificationReport,
-    newly_accepted,
-    request_verification,
-    values_verified,
-)
+from captf_controllers.verification.fingerprints import request_verification
+from captf_controllers.verification.protocol import VerificationReport
+from captf_controllers.verification.results import newly_accepted, values_verified
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -94,13 +91,13 @@ def test_object_that_was_moved_to_another_account_is_no_witness_for_those_that_s
     request = request_verification(ledger, inputs(), "salt")
     report = VerificationReport("other", providers=("aws",), unproven=("aws",), blocked=True)
     ledger = values_verified(ledger, request, report, NOW, apply_job="second")
-    assert (request.place, newly_accepted(ledger, request, report, "second").place) == (None, NOW)
+    assert (request.group, newly_accepted(ledger, request, report, "second").group) == (None, NOW)
 
 
 def test_record_and_result_of_v0_4_0_are_read_but_accept_nothing() -> None:
     stored = '{"salt":"s","settings":{},"credentials":"ab","seen":["aws"],"relocated":"2026-01-01T00:00:00Z"}'
     assert msgspec.json.decode(stored, type=VerifiedValues) == VerifiedValues(
-        "s", {}, "ab", place=NOW, seen=("aws",)
+        "s", {}, "ab", group=NOW, seen=("aws",)
     )
     report = msgspec.json.decode('{"credentials":"ab","seen":["aws"],"missing":0}', type=VerificationReport)
     ledger = verified(applied(inputs()), "ab")

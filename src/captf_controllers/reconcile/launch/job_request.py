@@ -1,0 +1,141 @@
+"""Describes the Job that a reconcile is about to create."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from captf_controllers.api.annotations import (
+    STATE_EDIT,
+)
+from captf_controllers.api.owner import Owner
+from captf_controllers.cache.reads import CacheReader
+from captf_controllers.identity.pod_references import secret_or_copy, with_copies
+from captf_controllers.inputs.build import InputsResult
+from captf_controllers.inputs.plan_key import ensure_plan_key
+from captf_controllers.jobs.operations import BACKGROUND, tick_for
+from captf_controllers.jobs.podspec import Approval, Guard, JobRequest, JobTarget, Restore
+from captf_controllers.jobs.policy import with_environment
+from captf_controllers.jobs.views import view_job
+from captf_controllers.ledger.values import JobValues
+from captf_controllers.observe import run_requests
+from captf_controllers.observe.evidence import Evidence
+from captf_controllers.reconcile.launch import job_inputs
+from captf_controllers.reconcile.next_job import Decision
+from captf_controllers.reconcile.results import StartRequest
+from captf_controllers.reconcile.scope import Adapter, Scope
+from captf_controllers.state.lock import lock_version
+from captf_runtime.client.errors import NotFound
+from captf_runtime.objects import (
+    JOB,
+)
+
+
+def prepare_job_request(scope: Scope, start_request: StartRequest, values: JobValues) -> JobRequest:
+    """Describe the Job to create. The plan key Secret is created if the Job needs it."""
+    op, credentials = start_request.operation, scope.start.credentials
+    assert credentials is not None
+    remediation = start_request.reason == "DriftRemediation"
+    inputs, decision, apply = scope.rendered, scope.normal.decision, op == "apply"
+    backup = scope.restore.start.backup if op in ("restore", "destroy") and scope.restore.start else None
+    policy = with_environment(scope.config.jobs, with_copies(values.access.environment, credentials.copies))
+    pull_secrets = tuple(secret_or_copy(name, credentials.copies) for name in policy.image_pull_secrets)
+    job_request = JobRequest(
+        target=JobTarget(scope.kind.kind, scope.namespace, scope.name, scope.uid, scope.cluster_name),
+        op=op,
+        attempt=scope.jobs.next_attempt(op),
+        inputs_hash=values.inputs_hash,
+        tick=tick_for(
+            op,
+            last_refresh=scope.status.last_refresh,
+            last_drift_check=scope.status.last_drift_check,
+            backup=backup.name if backup is not None else "",
+            remediation=remediation,
+        ),
+        policy=replace(policy, image_pull_secrets=pull_secrets),
+        image=values.image,
+        image_pull_policy=scope.spec.source.image_pull_policy,
+        runner_image=scope.env.options.runner_image,
+        runner_image_has_cp=scope.env.options.runner_image_has_cp,
+        limit_ranges=scope.env.limit_ranges(scope.namespace),
+        credentials_secret=credentials.secret_name,
+        service_account=credentials.service_account,
+        force_unlock=scope.lock.id if scope.lock is not None and scope.lock.kind == "stale" else "",
+        guard=_guard(scope.adapter, scope, values, inputs, decision) if apply else None,
+        approval=_approval(decision) if apply else None,
+        has_resources=apply and scope.state is not None and scope.state.managed_resources > 0,
+        restore=Restore(
+            backup.serial,
+            backup.chunks,
+            backup.resources,
+            scope.annotation(STATE_EDIT) if scope.state_edit else None,
+        )
+        if backup is not None
+        else None,
+        runner_events=scope.env.options.runner_events and op not in BACKGROUND,
+        image_fallbacks=values.fallbacks,
+        drift_remediation=apply and remediation,
+        after_failed_apply=apply and scope.apply_stays_due,
+        after_interrupted_apply=scope.ledger.unfinished.unconfirmed_job if apply else "",
+        cluster_outputs_hash=inputs.exports_hash if apply and inputs is not None else "",
+        uses=job_inputs.uses(
+            scope.client,
+            scope.env,
+            scope,
+            scope.config,
+            scope.normal.inputs if op != "restore" else None,
+            upgrade_image=values.upgrade_image,
+        ),
+        state_lineage=scope.state.lineage if scope.state is not None else "",
+        serves_requests=run_requests.job_annotation(scope, op),
+        allow_forget=job_inputs.may_forget(scope.obj),
+        held_cluster_outputs=apply and inputs is not None and inputs.held_exports,
+        state_lock_version=(lock_version(scope.client, scope.namespace, scope.owner.suffix) if apply else ""),
+    )
+    while _name_is_taken(scope.env.cache, scope.owner, job_request.name):
+        job_request = replace(job_request, attempt=job_request.attempt + 1)
+    if job_request.needs_plan_key:
+        ensure_plan_key(scope.client, scope.owner)
+    return job_request
+
+
+def _name_is_taken(cache: CacheReader, owner: Owner, job: str) -> bool:
+    """Return whether a Job with this name belongs to another object.
+
+    Job names contain a hash of a long object name, and another object may use that hash as its name.
+    """
+    try:
+        found = view_job(cache.get(JOB, job, owner.namespace))
+    except NotFound:
+        return False
+    return found.of_workload and not found.is_of(owner.kind, owner.name)
+
+
+def _guard(
+    adapter: Adapter,
+    evidence: Evidence,
+    values: JobValues,
+    inputs: InputsResult | None,
+    decision: Decision | None,
+) -> Guard | None:
+    """Return the settings that make an apply Job stop before unapproved destructive changes.
+
+    Return None if the apply may run any plan.
+    """
+    if values.files.takes_over or (evidence.state is not None and evidence.state.pushed):
+        wanted = inputs.approval_hash if inputs is not None else values.inputs_hash
+        return Guard(wanted, wanted)
+    if adapter.guards_every_apply:
+        free = evidence.ledger.never_worked  # The resources of a failed first apply are not in use.
+        return Guard(values.inputs_hash, allow_deletes_hash=values.inputs_hash if free else "")
+    if adapter.guards_exports and inputs is not None and inputs.guarded:
+        if decision is None or not decision.allow_deletes:
+            return Guard(inputs.approval_hash, inputs.approval_hash)
+        plan = decision.plan or ""
+        return Guard(inputs.approval_hash, inputs.approval_hash, inputs.approval_hash, plan)
+    return None
+
+
+def _approval(decision: Decision | None) -> Approval | None:
+    if decision is None or decision.expect_plan is None:
+        return None
+    return Approval(decision.expect_plan, decision.plan or "")

@@ -1,0 +1,1 @@
+"""Establishes whether a Job's access and settings can see the object's resources."""

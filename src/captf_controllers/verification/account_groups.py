@@ -1,0 +1,21 @@
+"""Groups the objects of a cluster that are known to be in one account and region. All functions are pure.
+
+Accepted access counts only within its group. Normally all objects are in the group None. An apply that creates
+resources with access that its group has not accepted starts a new group, whose ID is the time of that apply. An object
+joins an older group when it finds its resources with access that this group has accepted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from captf_controllers.ledger.stored_inputs import AccountGroup, TestedAccess
+
+
+def providers_in(group: AccountGroup, entries: Iterable[TestedAccess]) -> set[str]:
+    """Return the providers that the entries of one group name."""
+    return {name for entry in entries if entry.group == group for name in entry.providers}
+
+
+def oldest_group(groups: Iterable[AccountGroup]) -> AccountGroup:
+    return min(groups, key=lambda group: group.timestamp() if group else 0.0, default=None)

@@ -1,0 +1,77 @@
+"""Compares the settings of a Job with the verified values: those that last saw the resources. All functions are pure.
+
+Only salted fingerprints are stored. The salt is random and never leaves Secrets. It therefore survives a move and a
+restore, and a reader of Jobs or pods cannot test guesses of the credentials.
+"""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Mapping
+from dataclasses import replace
+from hashlib import sha256
+from typing import Final
+
+from captf_controllers.api.canonical import Json, canonical
+from captf_controllers.api.kinds import Role
+from captf_controllers.inputs.contract import contract_inputs
+from captf_controllers.ledger.applied_values import last_run_inputs
+from captf_controllers.ledger.model import Ledger
+from captf_controllers.ledger.stored_inputs import RunInputs, VerifiedValues
+from captf_controllers.runner.plan.verification import UNKNOWN
+from captf_controllers.verification.protocol import VerificationRequest
+
+#: With more variables than this, they share one fingerprint, so that the fingerprints fit in an annotation.
+_MAX_NAMED_VARIABLES: Final = 100
+_JOBS: Final = "jobs"
+
+
+def request_verification(ledger: Ledger, inputs: RunInputs, new_salt: str) -> VerificationRequest:
+    """Compare the settings of a new Job with the verified values. `new_salt` is used if none are recorded.
+
+    Without a record, the settings of the last apply that ran count as verified, and its credentials are unknown. This
+    covers the objects of earlier releases, and an apply that ended without a result.
+    """
+    role, verified, source = ledger.owner.role, ledger.verified, source_of(inputs)
+    if verified is None:
+        if (applied := last_run_inputs(ledger)) is None:
+            return VerificationRequest(
+                new_salt, _fingerprints(role, inputs, new_salt), "", (UNKNOWN,), source=source
+            )
+        verified = VerifiedValues(new_salt, _fingerprints(role, with_environment(applied, inputs), new_salt))
+    settings = _fingerprints(role, inputs, verified.salt)
+    changed = tuple(sorted({path for path, _ in settings.items() ^ verified.settings.items()}))
+    return VerificationRequest(
+        verified.salt, settings, verified.credentials, changed, source=source, group=verified.group
+    )
+
+
+def source_of(inputs: RunInputs) -> str:
+    """Return the hash of an identity and a Job environment. A witness must share both."""
+    return sha256(
+        canonical([inputs.identity_kind, inputs.identity, inputs.environment]).encode()
+    ).hexdigest()[:16]
+
+
+def with_environment(applied: RunInputs, current: RunInputs) -> RunInputs:
+    """Fill in the Job environment, which v0.2.0 did not record. The credentials of such an object are unknown too."""
+    return applied if applied.environment else replace(applied, environment=current.environment)
+
+
+def _fingerprints(role: Role, inputs: RunInputs, salt: str) -> dict[str, str]:
+    """Return a fingerprint of each setting that may select a cloud account or region, by its name for users."""
+    values = inputs.tfvars() or {}
+    contract = contract_inputs(role, values)
+    variables = {f"variables.{name}": value for name, value in values.items() if name not in contract}
+    settings: Mapping[str, Json] = {
+        "source.image": inputs.image,
+        "identityRef": [inputs.identity_kind, inputs.identity],
+        _JOBS: inputs.environment,
+        "exports": values.get("captf_cluster_outputs"),
+        **(variables if len(variables) <= _MAX_NAMED_VARIABLES else {"variables": variables}),
+    }
+    return {path: _fingerprint(salt, path, value) for path, value in settings.items()}
+
+
+def _fingerprint(salt: str, path: str, value: Json) -> str:
+    return hmac.digest(salt.encode(), canonical([path, value]).encode(), "sha256").hex()[:16]

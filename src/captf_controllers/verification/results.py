@@ -1,0 +1,82 @@
+"""Derives an object's verified values and its cluster's accepted access from a Job's report. All functions are pure."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+import msgspec
+
+from captf_controllers.ledger.model import Ledger
+from captf_controllers.ledger.stored_inputs import TestedAccess, VerifiedValues
+from captf_controllers.ledger.transitions import with_durable
+from captf_controllers.verification.account_groups import oldest_group, providers_in
+from captf_controllers.verification.protocol import VerificationReport, VerificationRequest
+
+
+def values_verified(
+    ledger: Ledger,
+    request: VerificationRequest,
+    report: VerificationReport,
+    now: datetime,
+    *,
+    apply_job: str = "",
+) -> Ledger:
+    """Record the values of a Job that has acted on the resources. `apply_job` is its name if it is an apply."""
+    before = ledger.verified or VerifiedValues(request.salt, request.settings)
+    if apply_job and apply_job == before.apply_job:
+        return ledger
+    group, matching, providers = request.group, _matching(request, report), set(report.providers or ())
+    if apply_job:
+        # The apply may have created resources in another account than the one that it or the cluster had used.
+        unchanged = set(before.providers or ()) - {*report.unproven} if not request.allow_missing else set()
+        first_use = (providers - unchanged - {*report.witnessed}) & providers_in(group, request.accepted)
+        moved = (
+            report.blocked and report.providers is None and report.credentials != before.credentials
+        )  # v0.4.0
+        if moved or {*first_use, *report.unproven} - providers_in(group, matching):
+            group = now
+    if providers and (apply_job or providers == {*report.witnessed}):
+        same = (one.group for one in matching if providers <= providers_in(one.group, matching))
+        group = oldest_group([group, *same])
+    # A machine or pool may have been created with a wrong key, so it confirms only a key that replaced another one.
+    confirms = report.credentials != before.credentials or (report.seen and ledger.owner.role == "cluster")
+    is_withdrawn = before.rejected is not None and before.rejected.credentials == report.credentials
+    verified = VerifiedValues(
+        salt=request.salt,
+        settings=request.settings,
+        credentials=report.credentials,
+        providers=before.providers if report.providers is None else report.providers,
+        apply_job=apply_job or before.apply_job,
+        group=group,
+        rejected=None if is_withdrawn else before.rejected,
+        seen=(report.seen or ()) if confirms else before.seen,
+    )
+    return with_durable(ledger, verified=verified)
+
+
+def access_rejected(ledger: Ledger, request: VerificationRequest, report: VerificationReport) -> Ledger:
+    """Record that a Job with the verified settings and new credentials has missed the resources."""
+    if request.changed or not report.unproven or report.providers is None:
+        return ledger
+    before = ledger.verified or VerifiedValues(request.salt, request.settings)
+    rejected = TestedAccess(request.source, request.salt, report.credentials, report.unproven, request.group)
+    return with_durable(ledger, verified=msgspec.structs.replace(before, rejected=rejected))
+
+
+def newly_accepted(
+    ledger: Ledger, request: VerificationRequest, report: VerificationReport, job: str
+) -> TestedAccess | None:
+    """Return what a Job adds to its cluster's accepted access, or None. `ledger` has the Job's outcome."""
+    verified = ledger.verified
+    if verified is None:  # The object's group is unknown.
+        return None
+    providers = report.witnessed
+    if verified.apply_job == job and (request.allow_missing or verified.group != request.group):
+        providers = report.providers or ()  # The Job has created the resources.
+    if providers_in(verified.group, _matching(request, report)).issuperset(providers):
+        return None
+    return TestedAccess(request.source, request.salt, report.credentials, providers, verified.group)
+
+
+def _matching(request: VerificationRequest, report: VerificationReport) -> list[TestedAccess]:
+    return [entry for index, entry in enumerate(request.accepted) if index in report.matches]
