@@ -15,7 +15,7 @@ from typing import Literal
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment, TakenBackup
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, ObjectRef, Run
 from tests.chaos.cloud_environment import ref_of
-from tests.chaos.invariants import CREDENTIALS_MARKER, VARIABLE_MARKER
+from tests.chaos.invariants import CREDENTIALS_MARKER, VARIABLE_MARKER, conditions_of
 from tests.chaos.simulated_runner import Effect, pod_name
 from tests.support import cluster_backup
 from tests.support.cluster_backup import RestoreOptions
@@ -248,9 +248,9 @@ def _set_key(env: CheckedEnvironment, identity: str, key: str) -> None:
         env.client.patch(SECRET, name, secret(name, {"TOKEN": key}), OPERATOR)
 
 
-def delete_by_hand(env: CheckedEnvironment, ref: ObjectRef) -> None:
-    """Delete the object's resources at the cloud provider, as a terminated instance is."""
-    env.cloud.remove(env.cloud.tracked(ref))
+def delete_by_hand(env: CheckedEnvironment, ref: ObjectRef, *types: str) -> None:
+    """Delete the object's resources at the cloud provider: those of the given types, or all."""
+    env.cloud.remove(env.cloud.tracked(ref, *types))
 
 
 def delete_record(env: CheckedEnvironment, ref: ObjectRef) -> None:
@@ -267,17 +267,33 @@ def retire_image(env: CheckedEnvironment, ref: ObjectRef) -> None:
         env.cloud.failing_lookups.add(ref)
 
 
+def node_change(env: CheckedEnvironment, ref: ObjectRef) -> tuple[str, str] | None:
+    """Return the status and reason that Cluster API will set in `NodeReady`, or None if they are current."""
+    reported, running = env.node_condition(ref), env.cloud.is_running(ref)
+    if ref not in env.cloud.nodes or not (running or reported) or env.peek(MACHINE, ref.name) is None:
+        return None
+    status, reason = ("True", "NodeReady") if running else ("Unknown", "NodeReadyUnknown")
+    if env.cloud.connection_down:
+        status, reason = "Unknown", "ConnectionDown"
+    return None if reported.get("reason") == reason else (status, reason)
+
+
 def update_node(env: CheckedEnvironment, ref: ObjectRef) -> None:
     """Report on the Machine whether its server runs, as Cluster API does after a delay."""
-    running, reported = env.cloud.tracked(MACHINE_REF), env.node_status(MACHINE_REF)
-    status, reason = ("True", "NodeReady") if running else ("Unknown", "NodeReadyUnknown")
-    if not env.cloud.has_node or status == reported or not (running or reported):
-        return
-    condition = {"type": "NodeReady", "status": status, "reason": reason, "message": ""}
+    if change := node_change(env, ref):
+        set_machine_condition(env, ref, "NodeReady", *change, nodeRef={"name": ref.name})
+
+
+def set_machine_condition(
+    env: CheckedEnvironment, ref: ObjectRef, type_: str, status: str, reason: str, **fields: object
+) -> None:
+    """Set a condition of the Machine, and other `fields` of its status."""
+    condition = {"type": type_, "status": status, "reason": reason, "message": ""}
     condition["lastTransitionTime"] = format_time(env.clock.now())
-    change = {"status": {"nodeRef": {"name": "node"}, "conditions": [condition]}}
+    conditions = conditions_of(env.peek(MACHINE, ref.name) or {}) | {type_: condition}
+    change = {"status": {"conditions": [*conditions.values()], **fields}}
     with _ignore_rejection:
-        env.client.patch(MACHINE, MACHINE_REF.name, change, TEAM, subresource="status")
+        env.client.patch(MACHINE, ref.name, change, TEAM, subresource="status")
 
 
 def _approve_for_destroy(env: CheckedEnvironment, refs: Iterable[ObjectRef], **values: object) -> None:
@@ -487,7 +503,7 @@ def restore_backup(env: CheckedEnvironment, ref: ObjectRef, options: RestoreOpti
     for name, resource in cloud.existing.items():
         if not any(resource.created_by is run for run in known):
             cloud.waived[name] = "it was created by a run that is newer than the backup"
-    for other in ALL_REFS:
+    for other in cloud.modules:
         if env.object_of(other) is None:
             cloud.waive(other, "its object was not restored")
     cloud.requested_restores = set(env.backup.requested_restores)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from tests.chaos import invariants
-from tests.chaos.cloud import ALL_REFS, ObjectRef, Run
+from tests.chaos.cloud import ObjectRef, Run
 from tests.chaos.cloud_environment import CloudEnvironment, is_finished, ref_of
 from tests.chaos.invariants import BOOTSTRAP_MARKER, VARIABLE_MARKER, Reconcile
 from tests.chaos.simulated_runner import pod_name
@@ -129,7 +129,7 @@ class CheckedEnvironment(CloudEnvironment):
 
     def waive_resources_without_evidence(self) -> None:
         """Waive the resources of each object for which a user has deleted all evidence of an apply."""
-        for ref in ALL_REFS:
+        for ref in self.cloud.modules:
             if self.cloud.tracked(ref) and not self._has_evidence_of_apply(ref):
                 self.cloud.waive(ref, "all evidence of the apply was deleted")
 

@@ -4,8 +4,8 @@ The cloud knows nothing about CAPTF: a resource exists from the apply that creat
 removes it. The checks in `invariants.py` compare CAPTF's view with this record. A run sees only the resources
 in its own account and region.
 
-Each module has one server. A test can add `PARTS`, a data source that fails, false "not found" responses, reused IDs
-and a Node.
+By default, each `Module` has one server. A test can add other resources, a data source that fails, false "not found"
+responses, outages, reused IDs and Nodes.
 
 A resource is *waived* when a user has accepted, or caused, that CAPTF no longer tracks it. Examples are abandon,
 Retain, external management, a finalizer removed by hand, a wrong confirmation, and a restore of a state that does
@@ -48,9 +48,27 @@ POOL_REF = ObjectRef("TerraformMachinePool", "p1")
 ALL_REFS = CLUSTER_REF, MACHINE_REF, POOL_REF
 
 PROVIDER = "example/cloud"
-#: The provider of each type of resource that a module can have beside its server. A role is visible in every region of
-#: its account, a record with every key, and a timer has always expired.
+#: The provider of each type of resource that has no region. A role is visible in every region of its account, a record
+#: with every key, and a timer has always expired.
 PARTS = {"role": PROVIDER, "record": "example/dns", "timer": "hashicorp/time"}
+
+
+class Module(NamedTuple):
+    """The Terraform module of an object.
+
+    Attributes:
+        types: the types of its resources in one account and region. The invariants cover these resources.
+        parts: the keys of `PARTS` that it also has.
+        reads_health: whether its outputs depend on the server. Those that `captf module init` generates do not.
+    """
+
+    types: tuple[str, ...] = ("server",)
+    parts: tuple[str, ...] = ()
+    reads_health: bool = True
+
+
+def address_of(type_: str) -> str:
+    return f"module.role.{type_}.main"
 
 
 @dataclass(frozen=True)
@@ -73,7 +91,7 @@ class StoredState:
 
 
 def resource_ids(document: Any) -> tuple[str, ...]:
-    """Return the IDs of the servers in a state document."""
+    """Return the IDs of the resources in a state document, without the `PARTS`."""
     return tuple(
         str(instance["attributes"]["id"])
         for resource in document["resources"]
@@ -159,6 +177,7 @@ class Resource(NamedTuple):
     ref: ObjectRef
     values: Values
     created_by: Run
+    type: str
 
 
 @dataclass
@@ -172,8 +191,9 @@ class Cloud:
     runs: dict[str, Run] = field(default_factory=dict)
     counter: int = 0
 
-    #: The keys of `PARTS` in each object's module, and the parts that were deleted by hand.
-    parts: dict[ObjectRef, tuple[str, ...]] = field(default_factory=dict)
+    #: The objects that the invariants cover, with their modules.
+    modules: dict[ObjectRef, Module] = field(default_factory=lambda: dict.fromkeys(ALL_REFS, Module()))
+    #: The parts that were deleted by hand.
     deleted_parts: set[tuple[ObjectRef, str]] = field(default_factory=set)
     #: The objects whose data source fails.
     failing_lookups: set[ObjectRef] = field(default_factory=set)
@@ -181,8 +201,14 @@ class Cloud:
     false_responses: set[ObjectRef] = field(default_factory=set)
     #: The IDs of deleted servers that now belong to servers of another customer.
     reused_ids: set[str] = field(default_factory=set)
-    #: Whether the machine's server runs a Node.
-    has_node: bool = False
+    #: The IDs of the resources that exist but are not found, because their host or storage pool is down.
+    offline: set[str] = field(default_factory=set)
+    #: Whether every request to the cloud fails.
+    api_down: bool = False
+    #: The machines whose server runs a Node.
+    nodes: set[ObjectRef] = field(default_factory=set)
+    #: Whether Cluster API cannot reach the workload cluster.
+    connection_down: bool = False
 
     #: The UIDs of the objects whose deletion a user or Cluster API requested.
     requested_deletions: set[str] = field(default_factory=set)
@@ -207,9 +233,16 @@ class Cloud:
         self.counter += 1
         return self.counter
 
-    def tracked(self, ref: ObjectRef) -> list[str]:
-        """Return the resources of an object that CAPTF must track."""
-        return [name for name, found in self.existing.items() if found.ref == ref and name not in self.waived]
+    def tracked(self, ref: ObjectRef, *types: str) -> list[str]:
+        """Return the resources of an object that CAPTF must track, of the given types or of all."""
+        return [
+            name
+            for name, found in self.existing.items()
+            if found.ref == ref and name not in self.waived and (not types or found.type in types)
+        ]
+
+    def is_running(self, ref: ObjectRef) -> bool:
+        return not self.offline.issuperset(self.tracked(ref, "server"))
 
     def waive(self, ref: ObjectRef, reason: str, *, except_for: Sequence[str] = ()) -> None:
         for resource in self.tracked(ref):
@@ -233,7 +266,7 @@ class Cloud:
     def visible(self, run: Run) -> tuple[str, ...]:
         """Return the resources of the run's state that exist in its account and region."""
         assert run.values is not None
-        listed = () if run.false_response else self._listed(run)
+        listed = () if run.false_response else (one for one in self._listed(run) if one not in self.offline)
         return tuple(name for name in listed if self.existing[name].values.place == run.values.place)
 
     def finds(self, run: Run, resource: Object) -> bool:
@@ -249,23 +282,23 @@ class Cloud:
     def plan(self, run: Run) -> PlannedAction:
         """Return what an apply would do."""
         assert run.values is not None
-        for name in self.visible(run):
-            values = self.existing[name].values
-            if values.attributes == run.values.attributes:
-                return "no-op"
-            return "update" if values.zone == run.values.zone else "replace"
-        return "create"
+        found = [self.existing[name].values for name in self.visible(run)]
+        if any(values.zone != run.values.zone for values in found):
+            return "replace"
+        if len(found) < len(self.modules[run.ref].types):
+            return "create"
+        return "no-op" if all(values.attributes == run.values.attributes for values in found) else "update"
 
     def creates(self, run: Run) -> bool:
         return self.plan(run) in ("create", "replace")
 
-    def begin_change(self, run: Run) -> None:
+    def begin_change(self, run: Run, *, node_ready: bool) -> None:
         """Record the values of an apply as applied. For other operations, record the values that never were."""
         assert run.values is not None
         values = run.values._asdict()
         del values["key"]  # A Job always gets the current key.
         if run.op != "restore":
-            self._check_place(run)
+            self._check_place(run, node_ready)
         if run.op == "apply":
             self.approve(run.ref, **values)
         elif run.op != "restore" and self._listed(run) and not run.inputs_lost:
@@ -275,42 +308,51 @@ class Cloud:
                         f"Job {run.name} runs with {name}={values[name]}, which was never applied"
                     )
 
-    def _check_place(self, run: Run) -> None:
+    def _check_place(self, run: Run, node_ready: bool) -> None:
         """Record a run that is about to lose track of resources in another account or region."""
         assert run.values is not None
         if run.false_response and run.op != "destroy":
             return  # The state must still list the server afterwards, which another invariant checks.
-        elsewhere = [name for name in self._listed(run) if name not in self.visible(run)]
-        # The documented limit: a check with the applied values has falsely missed the same server.
-        missed_twice = run.observation is not None and run.observation.missed_before
-        if missed_twice and run.op in ("refresh", "drift"):
-            return
-        if run.approved or missed_twice:
-            self.remove(elsewhere)  # No invariant covers them any more, even if a state still lists them.
-        elif lost := [name for name in elsewhere if name not in self.waived]:
-            self.misplaced.append(f"Job {run.name} acts in {run.values.place}, where it cannot see {lost}")
+        missed_before = run.observation.missed_before if run.observation else ()
+        for name in sorted({*self._listed(run)} - {*self.visible(run)}):
+            resource = self.existing[name]
+            # The documented limits: a check with the applied values has falsely missed the same resource, or it is
+            # offline during a destroy without a Ready Node.
+            is_offline = name in self.offline and resource.values.place == run.values.place
+            if not (run.approved or is_offline or address_of(resource.type) in missed_before):
+                if name not in self.waived:
+                    self.misplaced.append(f"Job {run.name} acts in {run.values.place} and cannot see {name}")
+            elif run.approved or (run.op in ("apply", "destroy") and not (is_offline and node_ready)):
+                self.remove([name])  # No invariant covers it any more, even if a state still lists it.
 
     def apply(self, run: Run) -> tuple[str, ...]:
-        """Create, replace or keep the module's one resource. Return the IDs for the new state."""
+        """Create, replace or keep the module's resources. Return the IDs for the new state."""
         assert run.values is not None
-        action, visible = self.plan(run), self.visible(run)
         self.deleted_parts -= {(run.ref, part) for part in PARTS}
-        if action in ("no-op", "update"):
-            self.existing |= {name: self.existing[name]._replace(values=run.values) for name in visible}
-            self.track_again(visible)
-            return visible
-        self.destroy(run)
-        if already := self.tracked(run.ref):
-            self.duplicates.append(f"Job {run.name} created a duplicate of {', '.join(already)}")
-        resource = f"{run.ref.name}-resource-{self.next_number()}"
-        self.existing[resource] = Resource(run.ref, run.values, run)
-        return (resource,)
+        self._check_ownership(run)
+        if self.plan(run) == "replace":
+            self.remove(self.visible(run))
+        visible = self.visible(run)
+        self.existing |= {name: self.existing[name]._replace(values=run.values) for name in visible}
+        self.track_again(visible)
+        ids = {self.existing[name].type: name for name in visible}
+        for type_ in self.modules[run.ref].types:
+            if type_ in ids:
+                continue
+            if already := self.tracked(run.ref, type_):
+                self.duplicates.append(f"Job {run.name} created a duplicate of {', '.join(already)}")
+            ids[type_] = f"{run.ref.name}-{type_}-{self.next_number()}"
+            self.existing[ids[type_]] = Resource(run.ref, run.values, run, type_)
+        return tuple(ids.values())
 
     def destroy(self, run: Run) -> None:
         """Remove the resources of the run's state that the run can see."""
         self.remove(self.visible(run))
+        self._check_ownership(run)
+
+    def _check_ownership(self, run: Run) -> None:
         if foreign := self.reused_ids.intersection(run.state.ids or ()):
-            self.misplaced.append(f"Job {run.name} destroys {foreign} of another customer")
+            self.misplaced.append(f"Job {run.name} changes {foreign} of another customer")
 
     def push_state(self, run: Run, ids: Sequence[str]) -> None:
         """Record that a restore Job has replaced the state with a backup that lists `ids`."""

@@ -139,11 +139,14 @@ class CloudEnvironment(Harness):
             return False
         return uid_of(owner) in {reference.uid for reference in owner_references(obj)}
 
-    def node_status(self, ref: ObjectRef) -> str:
-        """Return the status of the owner's condition `NodeReady`, or "" if it has none."""
+    def node_condition(self, ref: ObjectRef) -> Object:
+        """Return the owner's condition `NodeReady`, or an empty mapping."""
         owner = self.peek(OWNER_KINDS[ref.kind], ref.name) or {}
         conditions = (owner.get("status") or {}).get("conditions") or ()
-        return next((item["status"] for item in conditions if item["type"] == "NodeReady"), "")
+        return next((item for item in conditions if item["type"] == "NodeReady"), {})
+
+    def node_status(self, ref: ObjectRef) -> str:
+        return str(self.node_condition(ref).get("status", ""))
 
     def is_paused(self, obj: Object) -> bool:
         cluster = self.peek(CLUSTER, labels_of(obj).get(CLUSTER_NAME, ""))

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from tests.chaos.cloud import ALL_REFS, ObjectRef, Run, StoredState
+from tests.chaos.cloud import ObjectRef, Run, StoredState
 from tests.chaos.cloud_environment import CloudEnvironment, ref_of
 from tests.chaos.simulated_runner import OUTPUT_MARKER, STATE_MARKER
 
@@ -124,7 +124,7 @@ def check_no_untracked_infrastructure(env: CloudEnvironment, reconcile: Reconcil
     """Every resource is in the stored state, or its object is held, or a user chose to leave it running."""
     if reconcile and reconcile.released:
         _check_resources_were_given_up(env, reconcile, reconcile.released)
-    for ref in ALL_REFS:
+    for ref in env.cloud.modules:
         unlisted = sorted(set(env.cloud.tracked(ref)) - set(env.state_of(ref).ids or ()))
         if not unlisted or (reconcile and reconcile.released and reconcile.ref == ref):
             continue
@@ -172,7 +172,7 @@ def check_no_job_in_the_wrong_place(env: CloudEnvironment, reconcile: Reconcile 
 
 def check_ready_node_is_not_terminated(env: CloudEnvironment, reconcile: Reconcile | None) -> None:
     """A machine whose Node is Ready does not become terminated."""
-    if reconcile and env.node_status(reconcile.ref) == "True" and env.cloud.tracked(reconcile.ref):
+    if reconcile and env.node_status(reconcile.ref) == "True" and env.cloud.is_running(reconcile.ref):
         before, after = (
             conditions_of(obj or {}).get("InfrastructureHealthy", {}).get("reason")
             for obj in (reconcile.before, reconcile.after)
@@ -213,7 +213,7 @@ def check_no_silent_wait(env: CloudEnvironment, reconcile: Reconcile | None) -> 
 
 def check_no_leaked_secret(env: CloudEnvironment, reconcile: Reconcile | None) -> None:
     """No secret value appears in a condition, an annotation, a Job, an event or the manager's log."""
-    for obj in filter(None, map(env.object_of, ALL_REFS)):
+    for obj in filter(None, map(env.object_of, env.cloud.modules)):
         assert_no_secret(str([conditions_of(obj), annotations_of(obj)]), f"{obj['kind']} {name_of(obj)}")
     if reconcile:
         assert_no_secret(str(reconcile.events), "an event")

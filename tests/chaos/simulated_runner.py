@@ -1,4 +1,4 @@
-"""Simulates the runner and Terraform for a module with one server.
+"""Simulates the runner and Terraform for the modules of the simulated cloud.
 
 Like the real runner, a run mounts its inputs and credentials, rejects a Job that was restored from a backup, verifies
 the state's lineage and its own values, blocks a replacement that needs approval, and records the progress of an apply
@@ -15,7 +15,7 @@ import json
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Literal
 
-from tests.chaos.cloud import PARTS, PROVIDER, ObjectRef, Run, Values, resource_ids
+from tests.chaos.cloud import PARTS, PROVIDER, ObjectRef, Run, Values, address_of, resource_ids
 from tests.support import state_secrets
 from tests.support.deletion_case import arguments_of, credentials_of
 from tests.support.environment import HEALTHY, OUTPUTS, TEAM, Outcome
@@ -57,7 +57,7 @@ Effect = Literal["unchanged", "recorded", "unrecorded"]
 STATE_MARKER = "st4te-s3cret"
 OUTPUT_MARKER = "0utput-s3cret"
 
-ADDRESS = "module.role.server.main"
+ADDRESS = address_of("server")
 TERMINATED = HEALTHY | {"state": "terminated", "healthy": False}
 
 
@@ -75,7 +75,7 @@ class SimulatedRunner:
 
     def start(self, job: Object) -> bool:
         """Run a Job up to its first change in the cloud. Return False if its pod cannot start."""
-        if not self._start_pod(job):
+        if not self.start_pod(job):
             return False
         self._initialize(job)
         self._begin_change(job)
@@ -91,7 +91,7 @@ class SimulatedRunner:
             chunks: the number of Secrets that the new state takes.
         """
         run = self.env.run_of(job)
-        if not self._start_pod(job):
+        if not self.start_pod(job):
             if outcome == "deadline":
                 self.env.end_job(job, succeeded=False, deadline=True)
             return
@@ -154,7 +154,8 @@ class SimulatedRunner:
 
     # The phases of a run
 
-    def _start_pod(self, job: Object) -> bool:
+    def start_pod(self, job: Object) -> bool:
+        """Start the Job's pod unless it has one, and mount its Secrets. Return whether the pod exists."""
         run = self.env.run_of(job)
         if run.values is not None:
             # `backoffLimit` is 0, so a Job never gets a second pod.
@@ -205,6 +206,9 @@ class SimulatedRunner:
         if run.verification.rejected & providers:
             run.rejected_in = "init"
             return
+        if cloud.api_down and providers:
+            run.rejected_in = "plan"
+            return
         if run.ref in cloud.failing_lookups:
             if run.op == "destroy" and not run.verification.may_skip_refresh(providers):
                 run.report = run.verification.report_without_refresh(providers)
@@ -226,10 +230,11 @@ class SimulatedRunner:
             return
         run.approved |= run.op == "destroy" and run.ref in cloud.confirmed_destroys
         run.changing = True
-        cloud.begin_change(run)
+        cloud.begin_change(run, node_ready=self.env.node_status(run.ref) == "True")
 
     def _providers(self, run: Run) -> set[str]:
-        return {PROVIDER, *(PARTS[part] for part in self.env.cloud.parts.get(run.ref, ()))} - WITHOUT_ACCOUNT
+        module = self.env.cloud.modules[run.ref]
+        return {PARTS.get(type_, PROVIDER) for type_ in (*module.types, *module.parts)} - WITHOUT_ACCOUNT
 
     def _find_missing(self, run: Run) -> list[str]:
         """Return the addresses that the run must not treat as deleted, if the manager asked it to check."""
@@ -240,8 +245,10 @@ class SimulatedRunner:
             run.false_response = True
         if not run.verification.wanted:
             return []
-        found = [one for one in run.state.document["resources"] if cloud.finds(run, one)]
-        outputs = self._outputs(run) | ({} if cloud.visible(run) else {"health": TERMINATED})
+        found = [self._refreshed(one) for one in run.state.document["resources"] if cloud.finds(run, one)]
+        outputs = self._outputs(run)
+        if cloud.modules[run.ref].reads_health and not any(one["type"] == "server" for one in found):
+            outputs["health"] = TERMINATED
         refreshed = {
             "resources": found,
             "outputs": json.loads(state_secrets.document(outputs=outputs))["outputs"],
@@ -250,6 +257,13 @@ class SimulatedRunner:
         run.observation = observation if run.op == "apply" else observation.with_outputs(NO_CHANGES)
         run.report = run.verification.report(run.observation)
         return list(run.verification.judge(run.observation).addresses)
+
+    def _refreshed(self, resource: Object) -> Object:
+        """Return a resource as the provider reads it. The server behind a reused ID has another name."""
+        attributes = resource["instances"][0]["attributes"]
+        if attributes["id"] not in self.env.cloud.reused_ids:
+            return resource
+        return resource | {"instances": [{"attributes": attributes | {"name": "another-customer"}}]}
 
     def _check_approval(self, run: Run, job: Object, missing: Sequence[str]) -> bool:
         """Set `run.blocked` if the plan may not be applied. Return whether the Job has a guard at all."""
@@ -360,6 +374,8 @@ class SimulatedRunner:
         outputs = OUTPUTS[run.ref.kind] | {
             "health": HEALTHY | {"message": f"logged in with {run.values.password}"}
         }
+        if run.ref.kind == "TerraformMachine":
+            outputs["provider_id"] = f"noop:///{run.ref.name}"
         return outputs | ({"exports": {"network_id": OUTPUT_MARKER}} if "exports" in outputs else {})
 
     # The progress record on the durable inputs Secret
@@ -403,7 +419,9 @@ class SimulatedRunner:
         document = json.loads(state_secrets.document(serial=serial, outputs=outputs, resources=0))
         document["lineage"] = run.state.lineage or f"lineage-{self.env.cloud.next_number()}"
         assert run.values is not None
-        parts = self.env.cloud.parts.get(run.ref, ()) if ids else ()
+        cloud = self.env.cloud
+        parts = cloud.modules[run.ref].parts if ids else ()
+        shared = {"name": run.ref.name, "key": STATE_MARKER, "account": run.values.account}
         document["resources"] = [
             {
                 "module": "module.role",
@@ -411,11 +429,12 @@ class SimulatedRunner:
                 "type": type_,
                 "provider": f'provider["example.com/{PARTS.get(type_, PROVIDER)}"]',
                 "name": "main",
-                "instances": [
-                    {"attributes": {"id": name, "key": STATE_MARKER, "account": run.values.account}}
-                ],
+                "instances": [{"attributes": {"id": name, **shared}}],
             }
-            for type_, name in [*(("server", name) for name in ids), *((part, part) for part in parts)]
+            for type_, name in [
+                *((cloud.existing[name].type, name) for name in ids),
+                *((part, part) for part in parts),
+            ]
         ]
         run.state_unsaved = not self._write_chunks(run.ref, json.dumps(document).encode(), chunks)
         return not run.state_unsaved

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF
+from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF, Module
 
 StartingPoint = Callable[[CheckedEnvironment], None]
 
@@ -30,8 +30,12 @@ def all_ready(env: CheckedEnvironment) -> None:
 
 def all_ready_with_parts(env: CheckedEnvironment) -> None:
     """The modules have several resources and providers, and the machine has a Ready Node."""
-    env.cloud.parts = {CLUSTER_REF: ("role", "record"), MACHINE_REF: ("record", "timer"), POOL_REF: ("role",)}
-    env.cloud.has_node = True
+    env.cloud.modules = {
+        CLUSTER_REF: Module(parts=("role", "record")),
+        MACHINE_REF: Module(parts=("record", "timer")),
+        POOL_REF: Module(parts=("role",)),
+    }
+    env.cloud.nodes.add(MACHINE_REF)
     all_ready(env)
     actions.update_node(env, MACHINE_REF)
 

@@ -12,7 +12,7 @@ import pytest
 from tests.chaos import actions, starting_points
 from tests.chaos.actions import HOME_ACCOUNT, OTHER_ACCOUNT, run_normally
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
+from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF, Module, ObjectRef
 from tests.support.environment import TEAM
 
 from captf_controllers.api import ledger_keys, names
@@ -239,7 +239,7 @@ def test_rotation_costs_one_refresh_for_all_new_objects(env: CheckedEnvironment)
 
 
 def test_first_apply_ignores_a_rejection_for_a_provider_that_it_does_not_use(env: CheckedEnvironment) -> None:
-    env.cloud.parts = {CLUSTER_REF: ("record",)}
+    env.cloud.modules[CLUSTER_REF] = Module(parts=("record",))
     starting_points.cluster_ready(env)
     actions.delete_record(env, CLUSTER_REF)
     actions.replace_key(env, CLUSTER_REF, HOME_ACCOUNT)

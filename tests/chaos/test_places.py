@@ -264,6 +264,10 @@ def delete_machine_record(env: CheckedEnvironment, ref: ObjectRef) -> None:
     actions.delete_record(env, MACHINE_REF)
 
 
+def update_node(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    actions.update_node(env, MACHINE_REF)
+
+
 def crash(env: CheckedEnvironment, ref: ObjectRef) -> None:
     env.checked_reconcile(ref, crash_after=env.cloud.next_number() % 4 + 1)
 
@@ -276,7 +280,7 @@ ORDINARY: list[Event] = [
     check_with_false_response,
     retire_machine_image,
     delete_machine_record,
-    actions.update_node,
+    update_node,
     crash,
     actions.start_job,
     partial(actions.finish_job, outcome="succeeded"),
