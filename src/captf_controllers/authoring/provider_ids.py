@@ -28,12 +28,16 @@ def provider_id_findings(module: Module) -> Iterator[Finding]:
         elif expression == HOST_NAME_PROVIDER_ID and not _may_use_machine_name(module):
             message = (
                 f"The output {name} is only a placeholder until the instance has var.machine_name as its host name. "
-                "Pass that variable to the instance, or output the spec.providerID that the Node will have."
+                "Pass that variable or local.cloud_init_metadata to the instance, "
+                "or output the spec.providerID that the Node will have."
             )
             # No earlier release generated this ID, so the warning does not fail `--strict` for their scaffolds.
             yield Finding(value.place, Rule.PLACEHOLDER, message, "warning")
 
 
 def _may_use_machine_name(module: Module) -> bool:
-    blocks = (block for block in module.files.find("*") if block.name not in ("variable", "output"))
-    return bool(module.unparsed) or any("var.machine_name" in references(block) for block in blocks)
+    named = {"var.machine_name"}
+    for level in module.local_levels:
+        named.update([name for name in level if named & references(module.locals[name])])
+    blocks = (block for block in module.files.find("*") if block.name not in ("variable", "locals", "output"))
+    return bool(module.unparsed) or any(named & references(block) for block in blocks)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping
 from pathlib import Path
 
 from captf_controllers.api.kinds import Role
 from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.check import input_type
+from captf_controllers.authoring.cloud_init import CLOUD_INIT_FILE, cloud_init_file
 from captf_controllers.authoring.contents import MANIFEST_FILE
 from captf_controllers.authoring.formatting import format_block, format_file
 from captf_controllers.authoring.provider_ids import HOST_NAME_PROVIDER_ID, PLACEHOLDER_ID_PREFIX
@@ -24,6 +26,7 @@ from captf_controllers.inputs.contract import (
 )
 from captf_controllers.inputs.variables import RESERVED_PREFIX
 
+_DECLARATION = re.compile(r'^variable "(.+)" \{$', re.MULTILINE)
 _PLACEHOLDER = """\
 # Replace this placeholder with your resources, and put var.captf_tags on everything that takes tags.
 resource "terraform_data" "placeholder" {
@@ -37,9 +40,9 @@ resource "terraform_data" "bootstrap_placeholder" {
 }
 """
 _NAME_PLACEHOLDER = """
-# Replace this placeholder too: the output provider_id needs var.machine_name as the host name of the instance.
+# Replace this placeholder too: the output provider_id needs the host name from this metadata, var.machine_name.
 resource "terraform_data" "name_placeholder" {
-  input = var.machine_name
+  input = local.cloud_init_metadata
 }
 """
 _HEALTH = (
@@ -122,6 +125,10 @@ def init_module(
         draft = Draft({"main.tf": main})
     else:
         draft = draft_wrapper(directory, role, _inputs(role), wrap)
+    if role == "machine":
+        draft.files[CLOUD_INIT_FILE] = cloud_init_file(
+            _DECLARATION.findall(draft.files.get("variables.tf", ""))
+        )
     draft.files["contract.tf"] = _contract(role, pool_machines=pool_machines)
     draft.files["outputs.tf"] = _outputs(role, draft.outputs, pool_machines=pool_machines)
     _write(directory, draft)

@@ -56,7 +56,8 @@ variable "tags" { type = map(string) }
     assert arguments()["kubernetes_version"] == "var.wrapped_kubernetes_version"
     assert build(directory="new").exit_code == 0
     schema = json.loads(image_config()["config"]["Labels"]["io.captf.variables-schema"])
-    assert list(schema["properties"]) == schema["required"] == ["tags", *renamed]
+    assert schema["required"] == ["tags", *renamed]
+    assert list(schema["properties"]) == ["name_servers", "tags", *renamed]
 
 
 @pytest.mark.parametrize(

@@ -20,6 +20,7 @@ def reported_outputs(module: Path) -> list[str]:
     [
         ("", ["provider_id"]),
         ('module "this" { host = var.machine_name }', []),
+        ('module "this" { host = local.cloud_init_metadata }', []),
         ('output "provider_id" { value = "cloud://${var.machine_name}" }', []),
         ('output "provider_id" { value = "placeholder:///${var.captf_object.name}" }', ["provider_id"]),
     ],

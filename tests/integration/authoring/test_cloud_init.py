@@ -1,0 +1,84 @@
+"""The values of `cloud-init.tf`, as the real runtime computes them."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+from tests.support.cloud_init import ADDRESSES, cloud_init_values
+from tests.support.modules import captf_module, write_files
+
+from captf_controllers.authoring.runtime import Runtime
+
+ROUTE_4 = {"to": "0.0.0.0/0", "via": "192.0.2.1"}
+ROUTE_6 = {"to": "::/0", "via": "2001:db8::1"}
+
+
+@pytest.fixture
+def module() -> Path:
+    assert captf_module("init --role machine new").exit_code == 0
+    return Path("new")
+
+
+def test_machine_without_addresses_uses_dhcp(runtime: Runtime, module: Path) -> None:
+    metadata, network, macs = cloud_init_values(runtime, module)
+    assert metadata == {
+        "instance-id": "a-1",
+        "local-hostname": "a-1",
+        "kubernetes_version": "",
+    }
+    interface = {"match": {"name": "e*"}, "dhcp4": True, "nameservers": {"addresses": []}}
+    assert network == {"version": 2, "ethernets": {"eth0": interface}}
+    assert macs == []
+
+
+def test_dual_stack_addresses_share_an_interface(runtime: Runtime, module: Path) -> None:
+    metadata, network, _ = cloud_init_values(
+        runtime,
+        module,
+        captf_addresses=ADDRESSES["dual stack"],
+        kubernetes_version="v1.34.3",
+        name_servers=["192.0.2.53"],
+    )
+    assert metadata["kubernetes_version"] == "v1.34.3"
+    assert network["ethernets"] == {
+        "eth0": {
+            "match": {"name": "e*"},
+            "addresses": ["192.0.2.5/24", "2001:db8::5/64"],
+            "routes": [ROUTE_4, ROUTE_6],
+            "nameservers": {"addresses": ["192.0.2.53"]},
+        }
+    }
+
+
+@pytest.mark.parametrize("first_gateway", ["192.0.2.1", None])
+def test_two_networks_are_matched_by_mac_address_and_have_one_default_route(
+    runtime: Runtime, module: Path, first_gateway: str | None
+) -> None:
+    first, second = ADDRESSES["two networks"]
+    _, network, macs = cloud_init_values(
+        runtime, module, captf_addresses=[first | {"gateway": first_gateway}, second]
+    )
+    interfaces = list(network["ethernets"].values())
+    assert len({mac for mac in macs if re.fullmatch("02(:[0-9a-f]{2}){5}", mac)}) == 2
+    assert [each["match"] for each in interfaces] == [{"macaddress": mac} for mac in macs]
+    assert [each["addresses"] for each in interfaces] == [["192.0.2.5/24"], ["198.51.100.5/25"]]
+    routes = [[ROUTE_4], []] if first_gateway else [[], [ROUTE_4 | {"via": "198.51.100.1"}]]
+    assert [each["routes"] for each in interfaces] == routes
+
+
+@pytest.mark.parametrize(
+    ("default", "expected"),
+    [('["192.0.2.53"]', ["192.0.2.53"]), ('"192.0.2.53"', ["192.0.2.53"]), ("{ a = 1 }", [])],
+)
+def test_wrapper_connects_the_values_and_shares_a_variable_of_the_same_name(
+    runtime: Runtime, default: str, expected: list[str]
+) -> None:
+    text = f'variable "seed" {{}}\nvariable "name_servers" {{ default = {default} }}\n'
+    write_files("existing", {"main.tf": text})
+    result = captf_module("init --role machine --wrap existing new --connect seed=local.cloud_init_metadata")
+    assert result.exit_code == 0, result.stderr
+    assert captf_module("check --strict --ignore unused-input new").exit_code == 0
+    _, network, _ = cloud_init_values(runtime, Path("new"))
+    assert network["ethernets"]["eth0"]["nameservers"] == {"addresses": expected}

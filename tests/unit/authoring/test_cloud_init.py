@@ -1,0 +1,12 @@
+"""The shipped machine modules contain the `cloud-init.tf` of the scaffold."""
+
+from __future__ import annotations
+
+from tests.support.paths import REPOSITORY
+
+from captf_controllers.authoring.cloud_init import CLOUD_INIT_FILE, cloud_init_file
+
+
+def test_shipped_modules_have_the_text_of_the_scaffold() -> None:
+    copies = REPOSITORY.glob(f"examples/modules/*/machine/{CLOUD_INIT_FILE}")
+    assert {copy.read_text() for copy in copies} == {cloud_init_file()}
