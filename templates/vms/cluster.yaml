@@ -26,6 +26,9 @@ metadata:
 spec:
   source:
     image: ${CLUSTER_MODULE_IMAGE}
+  # Server-side apply rejects a null, so an optional field must be absent unless its setting has a value.
+  # The substitution NAME/old/new puts the field's name before the value's first bracket.
+  ${CLUSTER_VARIABLES/{/variables: {}
   controlPlaneEndpoint:
     host: ${CONTROL_PLANE_ENDPOINT_IP}
     port: 6443
@@ -34,6 +37,7 @@ spec:
     name: ${IDENTITY_NAME:=${CLUSTER_NAME}-credentials}
   jobs:
     automountServiceAccountToken: false
+    ${IMAGE_PULL_SECRETS/[/imagePullSecrets: [}
   defaults:
     # Have a MachineHealthCheck replace a machine as soon as its instance is terminated. Lower the two numbers to also
     # replace machines that the module reports as unhealthy.
@@ -65,8 +69,20 @@ spec:
           value: captf://{{ v1.local_hostname }}
     preKubeadmCommands:
     # cloud-init continues after a failed command, but a node that cannot hold the virtual IP must not join.
+    - sh /etc/captf/first-boot.sh keepalived curl || exit 1
     - sh /etc/keepalived/configure.sh ${CONTROL_PLANE_ENDPOINT_IP} ${VIRTUAL_ROUTER_ID:=auto} || exit 1
     files:
+    - path: /etc/captf/settings
+      permissions: "0600"
+      contentFrom:
+        secret:
+          name: ${CLUSTER_NAME}-first-boot
+          key: settings
+    - path: /etc/captf/first-boot.sh
+      contentFrom:
+        secret:
+          name: ${CLUSTER_NAME}-first-boot
+          key: script
     - path: /etc/keepalived/configure.sh
       content: |
         # Starts keepalived, which assigns the virtual IP to one of the nodes whose API server is ready.
@@ -79,8 +95,7 @@ spec:
           exit 1
         }
 
-        command -v keepalived >/dev/null || fail "install keepalived in the machine image."
-        curl=$(command -v curl) || fail "install curl in the machine image."
+        curl=$(command -v curl)
         interface=$(ip -4 route show match "$address" scope link | awk '$1 != "default" { print $3; exit }')
         [ -n "$interface" ] || fail "it must be an IPv4 address in a subnet of this machine."
         if [ "$router_id" = auto ]; then
@@ -130,6 +145,10 @@ spec:
     spec:
       source:
         image: ${MACHINE_MODULE_IMAGE}
+      # A key of the mapping overrides the same key in the merge (<<).
+      <<: {${MACHINE_VARIABLES/{/variables: {}}
+      ${CONTROL_PLANE_MACHINE_VARIABLES/{/variables: {}
+      ${MACHINE_VARIABLES_FROM/[/variablesFrom: [}
       addressesFromPools:
       - apiGroup: ${IP_POOL_API_GROUP:=ipam.cluster.x-k8s.io}
         kind: ${IP_POOL_KIND:=InClusterIPPool}

@@ -34,6 +34,20 @@ spec:
           kubeletExtraArgs:
           - name: provider-id
             value: captf://{{ v1.local_hostname }}
+      preKubeadmCommands:
+      - sh /etc/captf/first-boot.sh || exit 1
+      files:
+      - path: /etc/captf/settings
+        permissions: "0600"
+        contentFrom:
+          secret:
+            name: ${CLUSTER_NAME}-first-boot
+            key: settings
+      - path: /etc/captf/first-boot.sh
+        contentFrom:
+          secret:
+            name: ${CLUSTER_NAME}-first-boot
+            key: script
 ---
 apiVersion: infrastructure.cluster.x-k8s.io/v1alpha1
 kind: TerraformMachineTemplate
@@ -44,6 +58,10 @@ spec:
     spec:
       source:
         image: ${MACHINE_MODULE_IMAGE}
+      # A key of the mapping overrides the same key in the merge (<<).
+      <<: {${MACHINE_VARIABLES/{/variables: {}}
+      ${WORKER_MACHINE_VARIABLES/{/variables: {}
+      ${MACHINE_VARIABLES_FROM/[/variablesFrom: [}
       addressesFromPools:
       - apiGroup: ${IP_POOL_API_GROUP:=ipam.cluster.x-k8s.io}
         kind: ${IP_POOL_KIND:=InClusterIPPool}

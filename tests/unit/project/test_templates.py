@@ -24,6 +24,11 @@ def generate(name: str, variables: dict[str, str]) -> list[Object]:
 
 def substitute(text: str, variables: dict[str, str]) -> list[Object]:
     """Return a template's objects. A variable without a value or a default is replaced by its name."""
+    text = re.sub(
+        r"\$\{(\w+)/([^/]+)/([^}]*)\}",
+        lambda found: variables.get(found[1], "").replace(found[2], found[3], 1),
+        text,
+    )
     count = 1
     while count:
         text, count = re.subn(
@@ -81,7 +86,7 @@ def test_terminated_instances_are_replaced_without_the_node_timeout(name: str) -
 
 @pytest.mark.parametrize("name", FLAVORS)
 def test_flux_does_not_replace_the_credentials_with_the_empty_secret(name: str) -> None:
-    (secret,) = [obj for obj in generate(name, {}) if obj["kind"] == "Secret"]
+    (secret,) = [obj for obj in generate(name, {}) if obj["metadata"]["name"].endswith("-credentials")]
     assert secret["metadata"]["annotations"]["kustomize.toolkit.fluxcd.io/ssa"] == "IfNotPresent"
 
 

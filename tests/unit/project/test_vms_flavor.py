@@ -1,4 +1,4 @@
-"""The provider IDs of the flavor `vms`, and the script that sets up its virtual IP."""
+"""The provider IDs and the variables of the flavor `vms`, and the script that sets up its virtual IP."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from tests.unit.project.test_templates import generate
 from captf_controllers.authoring.provider_ids import HOST_NAME_PROVIDER_ID
 from captf_runtime.objects import Object
 
+#: A field without a setting must be absent, because server-side apply rejects a null.
+UNSET = "absent"
 ROUTES = "default dev ppp0\n10.0.0.0/16 dev ens19 proto kernel src 10.0.0.5"
 
 
@@ -24,13 +26,13 @@ def bootstrap_configs(**variables: str) -> tuple[Object, Object]:
 
 
 def boot(folder: Path, address: str, routes: str, **variables: str) -> str:
-    """Run a control plane node's commands as cloud-init does, with stubs for its programs, and return the output."""
+    """Run the command for the virtual IP as cloud-init does, with stubs for its programs, and return the output."""
     config, _ = bootstrap_configs(CONTROL_PLANE_ENDPOINT_IP=address, **variables)
     for name, output in {"ip": routes, "keepalived": "", "curl": "", "systemctl": ""}.items():
         (folder / name).write_text(f"#!/bin/sh\nprintf '{output}'\n")
         (folder / name).chmod(0o755)
-    (folder / "configure.sh").write_text(config["files"][0]["content"].replace("/etc/keepalived", "."))
-    script = "\n".join([*config["preKubeadmCommands"], "echo joined"]).replace("/etc/keepalived", ".")
+    (folder / "configure.sh").write_text(config["files"][-1]["content"].replace("/etc/keepalived", "."))
+    script = "\n".join([config["preKubeadmCommands"][-1], "echo joined"]).replace("/etc/keepalived", ".")
     environment = {"PATH": f"{folder}:{os.defpath}"}
     done = subprocess.run(
         ["sh", "-c", script], cwd=folder, env=environment, capture_output=True, text=True, check=False
@@ -47,6 +49,25 @@ def test_every_kubelet_has_the_provider_id_of_a_new_machine_module() -> None:
         workers["joinConfiguration"],
     ):
         assert {"name": "provider-id", "value": expected} in config["nodeRegistration"]["kubeletExtraArgs"]
+
+
+@pytest.mark.parametrize(
+    ("variables", "expected"),
+    [
+        ({}, [UNSET, UNSET, UNSET]),
+        (
+            {"CLUSTER_VARIABLES": '{"a": [1]}', "MACHINE_VARIABLES": "{b: 2}"},
+            [{"a": [1]}, {"b": 2}, {"b": 2}],
+        ),
+        ({"MACHINE_VARIABLES": "{b: 2}", "WORKER_MACHINE_VARIABLES": "{c: 3}"}, [UNSET, {"b": 2}, {"c": 3}]),
+        ({"CONTROL_PLANE_MACHINE_VARIABLES": "{c: 3}"}, [UNSET, {"c": 3}, UNSET]),
+    ],
+)
+def test_modules_receive_only_the_given_variables(variables: dict[str, str], expected: list[object]) -> None:
+    objects = generate("cluster-template-vms.yaml", variables)
+    specs = [obj["spec"] for obj in objects if obj["kind"] == "TerraformCluster"]
+    specs += [obj["spec"]["template"]["spec"] for obj in objects if obj["kind"] == "TerraformMachineTemplate"]
+    assert [spec.get("variables", UNSET) for spec in specs] == expected
 
 
 @pytest.mark.parametrize(("variables", "router_id"), [({}, 42), ({"VIRTUAL_ROUTER_ID": "7"}, 7)])
