@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 from string import Template
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -17,6 +17,31 @@ from captf_controllers.api.owner import Owner
 
 #: What is known about an object, by placeholder. A value that costs a request is a function without arguments.
 Context: TypeAlias = Mapping[str, object]
+
+#: The names that an option and a context may use. An option whose name has no value is not offered, so a misspelled
+#: name would hide it.
+PLACEHOLDERS: Final = frozenset(
+    {
+        # The object and its owners
+        "kind", "namespace", "name", "uid", "cluster_label", "terraform_cluster", "owner_kind", "owner_resource",
+        "paused_cluster", "paused_itself",
+        # Jobs
+        "job", "operation", "logged_job", "saved_job", "pod_started", "pod_pending", "in_backoff", "lease",
+        "lease_holder", "plan", "can_check", "can_remediate", "failed_addresses",
+        # Deletion
+        "deleting", "abandonable", "namespace_terminating", "retain_loses_state", "rescue_namespace", "in_use",
+        "delete_unowned",
+        # The state
+        "serial", "backups", "no_backup", "request", "override", "can_edit", "lock_holder", "unlock", "retained_by",
+        # Credentials and variables
+        "identity", "no_identity", "local_secret", "source_secret", "account", "fix_sources",
+    }
+)  # fmt: skip
+
+
+def _check_placeholders(used: Iterable[str]) -> None:
+    if unknown := sorted(set(used) - PLACEHOLDERS):
+        raise ValueError(f"unknown placeholder {', '.join(unknown)}: correct it, or add it to PLACEHOLDERS")
 
 
 class RecoveryOption(msgspec.Struct, frozen=True):
@@ -55,6 +80,7 @@ class Option:
         self.needs = [*when.split(), *(name for text in self._texts for name in text.get_identifiers())]
         self.unless = unless
         self.safe = safe
+        _check_placeholders([*self.needs, *filter(None, [unless])])
 
     def render(self, context: Context) -> RecoveryOption | None:
         """Return the option with its placeholders filled in, or None if it does not apply."""
@@ -72,6 +98,7 @@ class Option:
 
 def context_of(owner: Owner, **values: object) -> Context:
     """Return the placeholders that name an object, together with further values."""
+    _check_placeholders(values)
     return {
         "kind": owner.kind.lower(),
         "namespace": owner.namespace,

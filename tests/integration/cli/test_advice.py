@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import re
 from collections.abc import Iterable
+from typing import Any
 
 import pytest
 from tests.integration.cli.test_why import inspect
@@ -12,6 +13,7 @@ from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.situations import DELETIONS, LIVE
 
+from captf_controllers.api.owner import Owner
 from captf_controllers.api.reasons import REASONS
 from captf_controllers.cli.why.explanation import explain
 from captf_controllers.observe import recovery
@@ -93,6 +95,19 @@ def test_user_without_secrets_gets_no_step_that_an_administrator_does_not(
     if situation in (oversized, oversized_and_deleted):
         assert "restore-state=" not in str(complete)
         assert "captf state rm" in str(captf.why(case)["findings"][0]["exits"])
+
+
+@pytest.mark.parametrize(
+    "typo", [{"when": "deleting deletng"}, {"unless": "deletng"}, {"setting": "$deletng"}]
+)
+def test_option_with_a_misspelled_placeholder_is_rejected(typo: dict[str, Any]) -> None:
+    with pytest.raises(ValueError, match="unknown placeholder deletng:"):
+        recovery.Option("retry", **typo)
+
+
+def test_context_with_a_misspelled_placeholder_is_rejected() -> None:
+    with pytest.raises(ValueError, match="unknown placeholder deletng:"):
+        recovery.context_of(Owner("TerraformMachine", "team", "m1", "uid"), deletng=True)
 
 
 def test_retain_and_then_abandon_are_the_last_options() -> None:
