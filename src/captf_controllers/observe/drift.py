@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import datetime
 from typing import NamedTuple
 
 from captf_controllers.api.workspace import DriftAction
 from captf_controllers.jobs.history import History
+from captf_controllers.observe.messages import NAMES_SHOWN
 
 
 class Drift(NamedTuple):
@@ -36,9 +38,19 @@ def find_drift(
             f"Job {check.name} found drift: {found.create} to create, {found.update} to update, "
             f"{found.replace} to replace, {found.delete} to delete"
         )
+        if found.resources:
+            total = found.create + found.update + found.replace + found.delete
+            known += f" ({_first_resources(found.resources, total)})"
     if known is None:
         return None
     apply = jobs.newest_success("apply")
     if action == "Remediate" and apply and last_check and apply.finished_at > last_check:
         return Drift(False, f"Job {apply.name} applied after the drift was found")
     return Drift(True, known)
+
+
+def _first_resources(addresses: Sequence[str], total: int) -> str:
+    """Name the first drifted resources. A Job reports only some addresses, so the rest is counted from `total`."""
+    shown = addresses[:NAMES_SHOWN]
+    more = max(total, len(addresses)) - len(shown)
+    return ", ".join(shown) + (f" and {more} more" if more else "")

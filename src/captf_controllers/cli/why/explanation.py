@@ -160,11 +160,15 @@ def _identity(found: Inspection) -> Context:
 
 
 def _logs(found: Inspection, condition: Observation) -> Context:
-    """Name the newest finished Job behind a condition, if it still has its pod or a saved log."""
+    """Name the finished Job behind a condition, if it still has its pod or a saved log."""
     ops = {op for op in OPERATIONS if condition_type(op) == condition.type} or BACKGROUND
     if found.deleting:
         ops = {"destroy"}
     job = found.jobs.newest(*ops)
+    if condition.type == types.DRIFT_DETECTED:
+        # Only the check that found the drift has logged it. A saved log belongs to a failed Job.
+        job = found.jobs.newest_success("drift")
+        ops = set()
 
     def logged_job() -> str:
         pods = list_pods(found.client, found.namespace, job.name) if job else ()

@@ -20,7 +20,7 @@ from captf_controllers.cli.diagnosis import Diagnosis, Finding, when
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.owner_health import owner_findings
 from captf_controllers.cli.problems import problem_conditions
-from captf_controllers.cli.why import activity
+from captf_controllers.cli.why import activity, health
 from captf_controllers.cli.why.explanation import HELD_CAUSES, explain, observed
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step, decide, decide_blocked
 from captf_controllers.jobs.operations import BACKGROUND, condition_type
@@ -210,7 +210,11 @@ def _live(inspection: Inspection) -> Iterator[Finding]:
         condition = inspection.recorded_conditions[type_]
         if inspection.hold and condition.reason in reasons.STATE_HOLDS:  # The recorded cause may be outdated.
             condition = waits.for_state(inspection.owner, inspection.hold).conditions[0]
-        yield explain(inspection, condition)
+        finding = explain(inspection, condition)
+        failed_check = (type_, condition.status) == (types.DRIFT_JOB_SUCCEEDED, FALSE)
+        yield health.with_unverified_health(inspection, finding) if failed_check else finding
+    if inspection.conditions.status(types.DRIFT_JOB_SUCCEEDED) != FALSE:
+        yield from health.earlier_failed_check(inspection)
     yield from owner_findings(inspection)
 
 
