@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -91,7 +92,8 @@ def test_failing_apply_names_the_cause_and_the_resource(tmp_path: Path) -> None:
     image.configure(fail=True)
     failed = image.run("apply")
     assert (failed.exit, failed.error["kind"], failed.error["step"]) == (1, "step", "apply")
-    assert "instance: Error: Resource postcondition failed: The instance was told" in failed.error["tail"]
+    cause = r"terraform_data.instance \(main.tf:\d+\): Error: Resource postcondition failed: The instance was told"
+    assert re.match(cause, failed.error["tail"])
     assert failed.error["resources"] == ["terraform_data.instance: Resource postcondition failed"]
     assert "Error: Resource postcondition failed" in failed.stderr
 

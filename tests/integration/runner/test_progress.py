@@ -82,6 +82,9 @@ CREATED = (
     + ui_line("apply_start", "aws_b.y")
 )
 ERRORED = ui_line("apply_errored", "aws_b.y")
+CANCELLED = failure(
+    "Request cancelled", detail="The plugin.(*GRPCProvider).ApplyResourceChange request was cancelled."
+)
 REPLACED = ui_line("planned_change", "aws_a.x", "replace") + ui_line("apply_start", "aws_a.x")
 
 
@@ -90,7 +93,7 @@ REPLACED = ui_line("planned_change", "aws_a.x", "replace") + ui_line("apply_star
     [
         (CREATED, None),
         (CREATED + ERRORED + prints(failure("Quota exceeded", address="aws_b.y")) + "exit 1", None),
-        (CREATED + ERRORED + prints(failure("Plugin did not respond", address="aws_b.y")) + "exit 1", {"aws_b.y"}),
+        (CREATED + ERRORED + prints(CANCELLED) + "exit 1", {"aws_b.y"}),
         (CREATED + "kill -9 $$", {"aws_a.x", "aws_b.y"}),
         (CREATED + "exit 11", {"aws_a.x", "aws_b.y"}),
         (REPLACED + "exit 2", {"aws_a.x"}),

@@ -51,25 +51,88 @@ def test_plan_summary_is_not_reported_as_applied_changes() -> None:
 
 def test_error_summary_prefers_structured_errors() -> None:
     found = [error("One", "first\nsecond"), Diagnostic("warning", "No", "", "", ""), error("Two\nlines", "")]
-    assert summarize_errors(found, "Error: raw", "nothing") == "Error: One: first\nError: Two"
+    assert summarize_errors(found, "Error: raw", "nothing") == "Error: One: first second\nError: Two lines"
 
 
 def test_error_summary_falls_back_to_stderr() -> None:
     stderr = "noise\n\x1b[31mError: \x1b[0mone\n\n  on main.tf line 1:\n  Error: two\nWarning: three\n\nx\n"
-    assert summarize_errors([], stderr, "nothing") == "Error: one\nError: two"
+    assert summarize_errors([], stderr, "nothing") == "main.tf:1: Error: one\nError: two"
     assert summarize_errors([], "noise", "init failed with exit code 1") == "init failed with exit code 1"
     assert summarize_errors([], "Error loading state: forbidden\n", "") == "Error loading state: forbidden"
 
 
-def test_error_summary_has_the_first_detail_line_and_no_source_code() -> None:
+def test_error_summary_has_the_location_and_the_detail_but_no_source_code() -> None:
     stderr = (
-        'Error: Precondition failed\n\n  on main.tf line 5, in resource "a" "b":\n   5:   condition = false\n'
-        "    │ var.x is 1\n\nThe module is broken.\nIn more words.\n\nError: Other\n\nWhy.\n"
+        'Error: Precondition failed\n\n  on ../../module/vm/main.tf line 999, in resource "a" "b":\n'
+        " 999:   condition = (\n1000:     false)\n    │ var.x is 1\n\nThe module is broken.\nIn more words.\n\n"
+        'Error: Other\n\n  with module.role.a.c,\n  on main.tf line 1, in resource "a" "c":\n   1: resource {\n\n'
+        "1 error occurred:\n\t* no route to host\n"
     )
-    assert (
-        summarize_errors([], stderr, "")
-        == "Error: Precondition failed: The module is broken.\nError: Other: Why."
-    )
+    assert summarize_errors([], stderr, "").splitlines() == [
+        "a.b (vm/main.tf:999): Error: Precondition failed: The module is broken. In more words.",
+        "module.role.a.c: Error: Other: 1 error occurred: * no route to host",
+    ]
+
+
+@pytest.mark.parametrize(
+    "detail",
+    [
+        "An error occurred.\n\nURI: qemu+tls://host/system\nError: the cause",
+        "long " * 200 + "the cause\n" + "advice " * 200,
+        "An error occurred.\nthe cause\n" + "advice " * 200,
+        "long " * 200 + "\n" + "output\n" * 200 + "the cause",
+    ],
+    ids=["short", "end of the first line", "second line", "last line"],
+)
+def test_error_summary_keeps_the_cause(detail: str) -> None:
+    tail = summarize_errors([error(detail=detail), error("Other", detail)], "", "")
+    assert ["the cause" in line for line in tail.splitlines()] == [True, True]
+    assert len(tail.encode()) <= 512
+
+
+IN_MODULE = {"range": {"filename": "../../module/outputs.tf", "start": {"line": 7}}}
+
+
+@pytest.mark.parametrize(
+    ("message", "subject", "may_depend_on_refresh"),
+    [
+        (failure("Invalid index", **IN_MODULE), "outputs.tf:7", True),
+        (failure("No image", address="module.role.data.a.b", **IN_MODULE), "module.role.data.a.b", True),
+        (failure("Outage", address="module.role.a.b", **IN_MODULE), "module.role.a.b", False),
+        (failure("Invalid key", address='provider["a"]', **IN_MODULE), 'provider["a"]', False),
+        (failure("Plugin did not respond"), "", False),
+        (failure("Invalid value for variable", range={"filename": "main.tf.json"}), "", False),
+        (failure("Instance cannot be destroyed", **IN_MODULE), "outputs.tf:7", False),
+    ],
+)
+def test_errors_of_the_module_are_distinguished_from_errors_of_a_provider(
+    message: dict[str, Any], subject: str, may_depend_on_refresh: bool
+) -> None:
+    found = diagnostics.parse_diagnostic(message["diagnostic"], str)
+    assert (found.subject, found.may_depend_on_refresh) == (subject, may_depend_on_refresh)
+
+
+CALL = "plugin6.(*GRPCProvider).ApplyResourceChange"
+
+
+@pytest.mark.parametrize(
+    ("detail", "lost"),
+    [
+        (f"The plugin encountered an error, and failed to respond to the {CALL} call.", True),
+        (f"The {CALL} request was cancelled.", True),
+        (f"The plugin returned an unexpected error from {CALL}: rpc error: code = Internal", True),
+        ("... produced an unexpected new value: Root object was present, but now absent.", True),
+        ("After applying a Create plan, the provider returned a null object for a.lost.", True),
+        ('Provider "a" produced an invalid value after apply for a.lost.', True),
+        ("... produced an unexpected new value: .name: was null, but now cty.StringVal(x).", False),
+        ("The plugin6.(*GRPCProvider).ReadDataSource request was cancelled.", False),
+    ],
+)
+@pytest.mark.parametrize("address", ["", "a.lost"])
+def test_outcome_is_unknown_if_the_runtime_has_no_result(detail: str, lost: bool, address: str) -> None:
+    found = [error(detail=detail, address=address), error("Quota exceeded", address="a.rejected")]
+    reader = UiReader(str, diagnostics=found, errored=["a.lost", "a.rejected"])
+    assert reader.unknown_outcome == ({"a.lost"} if lost else set())
 
 
 def test_failed_resource_comes_from_diagnostic_hook_or_snippet() -> None:

@@ -241,7 +241,7 @@ class TestFailures:
         image.script("validate", prints({"diagnostics": [found["diagnostic"]]}) + "exit 1")
         ran = image.run("apply")
         assert ran.steps == [("init", 0), (step, 1)]
-        assert ran.error == {"kind": "step", "step": step, "tail": "Error: Bad: No y."}
+        assert ran.error == {"kind": "step", "step": step, "tail": "Error: Bad: No y. More."}
         assert "Error: Bad\nNo y.\nMore." in ran.stderr
         assert "its-code" not in ran.log
 

@@ -16,7 +16,7 @@ from captf_controllers.runner.terraform.diagnostics import UiReader
 from captf_controllers.runner.text import join_limited
 
 _DESTROY_WITHOUT_REFRESH = (
-    "if a data source finds nothing and the cloud account and region are unchanged, "
+    "if the error below is expected and the cloud account and region are unchanged, "
     "annotate the object with captf.io/destroy-infrastructure=<UID>/allow-missing to destroy without a refresh"
 )
 
@@ -75,8 +75,9 @@ def _keep_possible_instances(run: Run) -> None:
 
 
 def _plan_destroy(run: Run) -> UiReader:
-    """Save the plan of a destroy. If a data source fails, for example for a retired image, plan without a refresh.
+    """Save the plan of a destroy. If the module fails on refreshed values, plan with the values of the state.
 
+    Examples are a data source for a retired image, and an output that reads the address of a VM that is powered off.
     Such a plan cannot observe whether the resources are visible, so it needs accepted access or a confirmation.
     """
     ui = UiReader(run.redact)
@@ -84,10 +85,10 @@ def _plan_destroy(run: Run) -> UiReader:
         run.save_plan("-destroy", "-json", ui=ui)
     except Failure as failure:
         errors = [found for found in ui.diagnostics if found.severity == "error"]
-        by_lookup = ui.reading and errors and all(found.may_come_from_data_source for found in errors)
-        if not by_lookup or failure.kind != "step" or rejects_arguments(errors):
+        by_refresh = (ui.reading or ui.refreshed) and all(found.may_depend_on_refresh for found in errors)
+        if not (errors and by_refresh) or failure.kind != "step":
             raise
-        run.log.warning("a data source may have failed, so the destroy is planned again without a refresh")
+        run.log.warning("the module fails on refreshed values, so the destroy is planned without a refresh")
         ui = UiReader(run.redact)
         run.save_plan("-destroy", "-refresh=false", "-json", ui=ui)
         providers = run.observe().providers if run.verification.wanted else set()

@@ -1,14 +1,14 @@
 """Parses the progress messages, errors and warnings that Terraform or OpenTofu prints with `-json`.
 
-All input is untrusted. A diagnostic's source snippet may contain secrets, so only the address of the block that it
-belongs to is used.
+All input is untrusted. A diagnostic's source snippet may contain secrets, so only its file, its line and the address
+of its block are used.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Literal
 
 from captf_controllers.runner.plan.resource_types import STATE_ONLY_PROVIDERS, is_data_source
@@ -28,21 +28,37 @@ TAIL_LIMIT = 512
 RESOURCE_LIMIT = 512
 MAX_RESOURCES = 10
 _MAX_ERRORS = 3
-# The column at which the runtimes wrap lines when their output is not a terminal.
-_WIDTH = 77
+#: The root module that CAPTF renders, and the path from it to the module of the image.
+_ROOT_FILE = "main.tf.json"
+_MODULE_PATH = "../../module/"
 
 Stream = Literal["stdout", "stderr"]
 
 _ANSI = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
 # This also matches errors that are not diagnostics, such as `Error loading state: …`.
 _HEADLINE = re.compile(r"(Error|Warning)(?: [a-z][a-z ]*)?: ")
+# The lines between the summary and the detail of an error in the human-readable output.
+_WITH = re.compile(r"  with (.+),")
+_ON = re.compile(r"  on (.+?) line (\d{1,9})(?:, in (.+))?:")
+_SOURCE_LINE = re.compile(r"\s|\d+: ")
 _BLOCK = re.compile(r'^(resource|data) "([^"]+)" "([^"]+)"')
 # Request and resource IDs, which are ignored when errors are compared.
 _IDENTIFIER = re.compile(r"[0-9a-f]{8}[0-9a-f-]*")
 _STEPS = {"create": 1, "update": 1, "delete": 1, "replace": 2}
 #: The part of the summary of a `prevent_destroy` error that Terraform and OpenTofu share, in lowercase.
 PREVENT_DESTROY = "instance cannot be destroyed"
-_PROVIDER_CRASHED = "Plugin did not respond"
+#: Matches the detail of each error with which Terraform and OpenTofu report that they have no result of a change.
+_RESULT_LOST = re.compile(
+    # The call to the provider failed. The summary depends on the gRPC status: "Plugin did not respond", "Request
+    # cancelled" or "Plugin error". Source: `grpcErr` in internal/plugin/grpc_error.go.
+    r"\(\*GRPCProvider\)\.ApplyResourceChange"
+    # The provider reported success, but no object that the state can hold. Source: `apply` in
+    # node_resource_abstract_instance.go.
+    r"|Root (?:object|resource) was present, but now absent"
+    r"|the provider returned a null object for"
+    r"|produced an invalid (?:nil )?value after apply"
+    r"|returned a value for the write-only attribute .* after apply"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +68,8 @@ class Diagnostic:
     Attributes:
         address: the affected resource, or "" if the runtime named none.
         block: the address of the source block that the diagnostic points at, or "" if that is not a resource.
-        in_root: whether the diagnostic points at the root module that CAPTF rendered.
+        file: the source file that the diagnostic points at, as the runtime names it, or "".
+        line: the line in that file.
     """
 
     severity: str
@@ -60,33 +77,56 @@ class Diagnostic:
     detail: str
     address: str
     block: str
-    in_root: bool = False
+    file: str = ""
+    line: int = 0
 
     @property
-    def may_come_from_data_source(self) -> bool:
-        """Whether this belongs to a data source or to an expression, and not to a managed resource or a provider."""
-        if PREVENT_DESTROY in self.summary.lower():
-            return False  # This error of a managed resource has no address.
-        return not self.address or is_data_source(self.address)
+    def in_root(self) -> bool:
+        """Whether the diagnostic points at the root module that CAPTF rendered."""
+        return self.file == _ROOT_FILE
 
     @property
-    def headline(self) -> str:
-        """The diagnostic in one line: `Error: <summary>[: <first line of detail>]`."""
-        detail = first_line(self.detail)
-        return f"Error: {first_line(self.summary)}" + (f": {detail}" if detail else "")
+    def location(self) -> str:
+        """`<file>:<line>` relative to the module of the image, or "" if the diagnostic does not point at its code."""
+        return "" if self.in_root or not self.file else f"{self.file.removeprefix(_MODULE_PATH)}:{self.line}"
+
+    @property
+    def subject(self) -> str:
+        """The affected resource. An error of an expression has none, so its block and its location are returned."""
+        if self.address:
+            return self.address
+        return (
+            f"{self.block} ({self.location})" if self.block and self.location else self.block or self.location
+        )
+
+    @property
+    def may_depend_on_refresh(self) -> bool:
+        """Whether this belongs to a data source or to an expression of the module.
+
+        An error of a provider names the resource or the provider block. If the module does not declare that block, or
+        the provider has crashed, the error has no location either.
+        """
+        if self.address:
+            return is_data_source(self.address)
+        return bool(self.location) and PREVENT_DESTROY not in self.summary.lower()
 
 
 def parse_diagnostic(value: object, redact: Callable[[str], str]) -> Diagnostic:
     """Parse an error or warning from the `-json` output of Terraform or OpenTofu, and redact its secrets."""
-    found = _BLOCK.match(text_at(value, "snippet", "context"))
     return Diagnostic(
         severity=text_at(value, "severity"),
         summary=redact(text_at(value, "summary")),
         detail=redact(text_at(value, "detail")),
         address=redact(text_at(value, "address")),
-        block=redact(".".join(found.groups()).removeprefix("resource.")) if found else "",
-        in_root=at(value, "range", "filename") == "main.tf.json",
+        block=redact(_block_address(text_at(value, "snippet", "context"))),
+        file=text_at(value, "range", "filename"),
+        line=_count(at(value, "range", "start", "line")),
     )
+
+
+def _block_address(header: str) -> str:
+    found = _BLOCK.match(header)
+    return ".".join(found.groups()).removeprefix("resource.") if found else ""
 
 
 def render_diagnostic(diagnostic: Diagnostic) -> tuple[Stream, str]:
@@ -95,6 +135,8 @@ def render_diagnostic(diagnostic: Diagnostic) -> tuple[Stream, str]:
     lines = [f"{'Error' if is_error else 'Warning'}: {diagnostic.summary}"]
     if diagnostic.address:
         lines.append(f"  with {diagnostic.address}")
+    if diagnostic.location:
+        lines.append(f"  on {diagnostic.location}")
     if diagnostic.detail:
         lines.append(diagnostic.detail)
     return ("stderr" if is_error else "stdout"), "\n".join(lines)
@@ -145,9 +187,16 @@ class UiReader:
 
     @property
     def unknown_outcome(self) -> frozenset[str]:
-        """The addresses of resources whose provider crashed during their change. Their outcome is unknown."""
-        found = {item.address for item in self.diagnostics if item.summary == _PROVIDER_CRASHED}
-        return frozenset(self.errored if "" in found else found)
+        """The addresses of the failed changes that have no result, for example because the provider crashed.
+
+        Newer releases do not name the resource in such an error. Every failed change without an error of its own then
+        counts.
+        """
+        errors = [item for item in self.diagnostics if item.severity == "error"]
+        lost = {item.address for item in errors if _RESULT_LOST.search(item.detail)}
+        if "" in lost:
+            lost |= set(self.errored) - {item.address for item in errors}
+        return frozenset(lost - {""})
 
     def read(self, line: str) -> list[tuple[Stream, str]]:
         """Process one line of Terraform's `-json` output, and return the text to log for it.
@@ -227,49 +276,80 @@ def summarize_errors(diagnostics: Iterable[Diagnostic], stderr: str, otherwise: 
 
     Args:
         diagnostics: the structured diagnostics of the step. Their errors take precedence.
-        stderr: the redacted standard error. If there are no structured errors, its `Error: ` lines are used, each
-            with the first line of its detail.
+        stderr: the redacted standard error. Its errors are used if there are no structured ones.
         otherwise: the text to return if neither contains an error.
     """
-    errors = [(item.headline, item.address or item.block) for item in diagnostics if item.severity == "error"]
+    errors = [
+        (f"Error: {_with_detail(item)}", item.subject) for item in diagnostics if item.severity == "error"
+    ] or [(_with_detail(item), item.subject) for item in _parse_errors(stderr)]
     alike: dict[str, list[tuple[str, str]]] = {}
-    for line, address in errors or [(line, "") for line in _error_lines(stderr)]:
-        alike.setdefault(_IDENTIFIER.sub("", line), []).append((line, address))
-    lines = [_merge_errors(same) for same in alike.values()]
-    if len(lines) > _MAX_ERRORS:
-        lines[_MAX_ERRORS:] = [f"and {len(lines) - _MAX_ERRORS} more in the log"]
-    room = TAIL_LIMIT - len(lines) + 1
-    for done, index in enumerate(sorted(range(len(lines)), key=lambda index: len(lines[index]))):
-        lines[index] = elide_middle(lines[index], room // (len(lines) - done))
-        room -= len(encoded(lines[index]))
-    return "\n".join(lines) or truncate(otherwise, TAIL_LIMIT)
+    for text, subject in errors:
+        alike.setdefault(_IDENTIFIER.sub("", first_line(text)), []).append((text, subject))
+    texts = [_merge_errors(same) for same in alike.values()]
+    if len(texts) > _MAX_ERRORS:
+        texts[_MAX_ERRORS:] = [f"and {len(texts) - _MAX_ERRORS} more in the log"]
+    room = TAIL_LIMIT - len(texts) + 1
+    for done, index in enumerate(sorted(range(len(texts)), key=lambda index: len(texts[index]))):
+        texts[index] = _one_line(texts[index], room // (len(texts) - done))
+        room -= len(encoded(texts[index]))
+    return "\n".join(texts) or truncate(otherwise, TAIL_LIMIT)
+
+
+def _with_detail(error: Diagnostic) -> str:
+    return ": ".join(filter(None, (error.summary.strip(), error.detail.strip())))
 
 
 def _merge_errors(errors: Sequence[tuple[str, str]]) -> str:
-    """Merge equal errors, each a pair of a message and an address, into one line."""
-    line = errors[0][0]
-    addresses = list(dict.fromkeys(address for _, address in errors if address))
-    return f"{join_first(addresses, 1)}: {line}" if addresses else line
+    """Merge equal errors, each a pair of a message and its subject, into one message."""
+    text = errors[0][0]
+    subjects = list(dict.fromkeys(subject for _, subject in errors if subject))
+    return f"{join_first(subjects, 1)}: {text}" if subjects else text
 
 
-def _error_lines(stderr: str) -> list[str]:
-    """Extract the errors from human-readable output, in the format of `Diagnostic.headline`.
+def _one_line(error: str, limit: int) -> str:
+    """Join the lines of an error in at most `limit` bytes.
 
-    The indented source snippet between an error's first line and its detail is skipped.
+    Providers put the cause at the end of the first line, on the next line or on the last line. The first line and the
+    remaining ones are therefore shortened separately, and the remaining ones get at least a third of the room.
     """
-    lines: list[str] = []
-    joint, previous = "", ""
+    first, _, remaining = error.partition("\n")
+    first = first.rstrip()
+    remaining = " ".join(remaining.split())
+    if not remaining:
+        return elide_middle(first, limit)
+    remaining = elide_middle(remaining, max(limit - len(encoded(first)) - 1, limit // 3))
+    return f"{elide_middle(first, limit - len(encoded(remaining)) - 1)} {remaining}"
+
+
+def _parse_errors(stderr: str) -> list[Diagnostic]:
+    """Parse the errors in human-readable output. Each summary includes its prefix, such as `Error: `."""
+    messages: list[list[str]] = []
     for line in _ANSI.sub("", stderr).splitlines():
-        text = line.strip()
-        if headline := _HEADLINE.match(text):
-            joint = ": " if headline[1] == "Error" else ""
-            lines += [text] if joint else []
-        elif joint == " " and (not text or len(previous) + len(text.split()[0]) < _WIDTH - 1):
-            joint = ""
-        elif joint and text and not line[0].isspace():
-            lines[-1] += joint + text
-            joint, previous = " ", text
-    return lines
+        if _HEADLINE.match(line.strip()):
+            messages.append([])
+        if messages:
+            messages[-1].append(line)
+    return [_parse_error(lines) for lines in messages if lines[0].strip().startswith("Error")]
+
+
+def _parse_error(lines: Sequence[str]) -> Diagnostic:
+    """Parse the lines of one error, without its source snippet. Each paragraph of the detail becomes one line."""
+    error = Diagnostic("error", lines[0], "", "", "")
+    detail: list[str] = []
+    in_snippet = True
+    for line in lines[1:]:
+        if found := _WITH.fullmatch(line):
+            error = replace(error, address=found[1])
+            in_snippet = True
+        elif found := _ON.fullmatch(line):
+            error = replace(error, file=found[1], line=int(found[2]), block=_block_address(found[3] or ""))
+            in_snippet = True
+        elif not line.strip():
+            detail.append("\n")
+        elif not (in_snippet and _SOURCE_LINE.match(line)):
+            detail.append(f"{line.strip()} ")
+            in_snippet = False
+    return replace(error, detail="".join(detail))
 
 
 def failed_resources(diagnostics: Sequence[Diagnostic], errored: Sequence[str]) -> list[str]:

@@ -1,0 +1,76 @@
+"""The runner handles the faults of real providers, as Terraform and OpenTofu report them."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from tests.system.hypervisor import PROVIDER, Hypervisor, write_mirror, write_runtime_without_tls
+from tests.system.module_image import ModuleImage
+
+from captf_controllers.localenv.environment import find_runtime
+from captf_controllers.runner.terraform.diagnostics import UiReader
+from captf_runtime.testing.programs import require
+
+VMS = """
+variable "names" { default = ["web"] }
+resource "hv_vm" "this" {
+  for_each = toset(var.names)
+  name     = each.key
+}
+"""
+
+
+class VmImage(ModuleImage):
+    """A machine module that creates one VM for each of its `names`."""
+
+    def __init__(self, folder: Path, binary: Path) -> None:
+        super().__init__(folder, "machine", binary)
+        self.hypervisor = Hypervisor(folder / "hypervisor")
+        write_runtime_without_tls(self.runtime, binary)
+        write_mirror(folder / "providers")
+        (self.module / "vms.tf").write_text(PROVIDER + VMS)
+        self.configure(hypervisor=str(self.hypervisor.folder))
+
+
+@pytest.fixture(params=["default", pytest.param("tofu", marks=pytest.mark.long)])
+def image(request: pytest.FixtureRequest, tmp_path: Path) -> VmImage:
+    return VmImage(tmp_path, require("tofu") if request.param == "tofu" else find_runtime())
+
+
+def address(name: str) -> str:
+    return f"module.role.hv_vm.this[{json.dumps(name)}]"
+
+
+def test_destroy_skips_the_refresh_for_a_failing_expression_but_not_for_an_outage(image: VmImage) -> None:
+    (image.module / "ip.tf").write_text('\noutput "ip" { value = hv_vm.this["web"].ips[0] }\n')
+    assert image.run("apply").exit == 0
+    image.hypervisor.inject("web", "outage")
+    failed = image.run("destroy")
+    assert (failed.steps[1:], image.hypervisor.vms()) == ([("plan", 1)], {100: "web"})
+    assert failed.error["tail"] == (
+        f"{address('web')}: Error: Connection failed: The host did not respond. Error: connection refused"
+    )
+
+    image.hypervisor.inject("web", None)
+    image.hypervisor.edit(100, ips=[])
+    assert image.run("refresh").error["tail"].startswith("ip.tf:2: Error: Invalid index: ")
+    assert (image.run("destroy").exit, image.hypervisor.vms()) == (0, {})
+
+
+def test_each_creation_without_a_result_is_recognized(image: VmImage) -> None:
+    lost = ("cancelled", "internal", "no object")
+    names = (*lost, "untracked", "tainted")
+    for name in names:
+        image.hypervisor.inject(name, name)
+    image.configure(hypervisor=str(image.hypervisor.folder), names=[*names, "healthy"])
+    output = image.directory / "output"
+    inner = image.runtime.rename(image.directory / "inner")
+    image.runtime.write_text(f'#!/bin/bash\nset -o pipefail\n{inner} "$@" | tee -a {output}\n')
+    image.runtime.chmod(0o755)
+    assert image.run("apply").error["step"] == "apply"
+    ui = UiReader(str)
+    for line in output.read_text().splitlines():
+        ui.read(line)
+    assert ui.unknown_outcome == set(map(address, lost))
