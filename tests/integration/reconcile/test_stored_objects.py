@@ -1,8 +1,8 @@
 """Objects that a released version stored are read correctly: they stay unchanged, and can be recovered.
 
-The recording contains the objects that `tests/e2e/test_upgrade.py` finds in its namespace just before the upgrade.
-Unused data is removed: managed fields, the pod templates of Jobs except for their images, and the status of Cluster API
-objects except for `initialization`.
+The recording of v0.1.0 contains the objects that `tests/e2e/test_upgrade.py` finds in its namespace just before the
+upgrade. The recording of v0.4.1 contains what its reconcilers stored in the simulation of `tests/chaos`, including a
+rotated key and a missing disk. Unused data is removed, such as managed fields and most of each Job's pod template.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import json
 from datetime import timedelta
 from pathlib import Path
 
+import msgspec
 import pytest
 from tests.support.environment import Harness
 
@@ -25,6 +26,8 @@ from captf_controllers.api.kinds import (
     TERRAFORM_PLAN,
     WORKLOAD_KINDS,
 )
+from captf_controllers.ledger.stored_inputs import TestedAccess as Access
+from captf_controllers.ledger.stored_inputs import VerifiedValues
 from captf_runtime.objects import (
     JOB,
     LEASE,
@@ -98,6 +101,20 @@ def says(obj: Object) -> dict[str, tuple[str, str]]:
         item for item in obj["status"]["conditions"] if item["type"] not in ("Reconciling", "Stalled")
     )
     return {item["type"]: (item["status"], item["reason"]) for item in conditions}
+
+
+@pytest.mark.parametrize(
+    ("key", "type_"),
+    [(ledger_keys.VERIFIED_VALUES, VerifiedValues), (ledger_keys.ACCEPTED_ACCESS, list[Access])],
+)
+def test_stored_results_of_verification_are_read_whole(key: str, type_: type) -> None:
+    objects = (
+        json.loads(line) for path in RECORDINGS for line in gzip.decompress(path.read_bytes()).splitlines()
+    )
+    stored = [annotations_of(obj)[key] for obj in objects if key in annotations_of(obj)]
+    assert stored
+    for text in stored:
+        assert json.loads(msgspec.json.encode(msgspec.json.decode(text, type=type_))) == json.loads(text)
 
 
 @pytest.mark.parametrize("recording", RECORDINGS, ids=lambda path: path.name)

@@ -31,6 +31,7 @@ from tests.support.environment import (
 from captf_controllers.api import labels, ledger_keys, names, storage_keys
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER_IDENTITY, WORKLOAD_KINDS
 from captf_controllers.identity.usage import users_of
+from captf_controllers.runner.origin import JOB_UID_FILE
 from captf_runtime.client.errors import Invalid
 from captf_runtime.objects import (
     JOB,
@@ -344,7 +345,7 @@ ODD_TIMES = ["0001-01-01T00:00:00+23:59", "9999-12-31T23:59:59-23:59", "9" * 500
 
 @pytest.mark.parametrize("acquired", [*ODD_TIMES, "yesterday", "2026-02-31T00:00:00Z"])
 def test_forged_lease_time_does_not_block_the_apply(harness: Harness, case: Case, acquired: str) -> None:
-    harness.hold_run_lease(KIND, "m1", "captf-tfm-m1-apply-a1-000000", op="apply")
+    harness.hold_run_lease(KIND, "m1", "captf-m-m1-apply-a1-000000", op="apply")
     patch = {"metadata": {"annotations": {storage_keys.LEASE_ACQUIRED_AT: acquired}}}
     harness.client.patch(LEASE, names.run_lease(SUFFIX), patch, TEAM)
     harness.add(KIND, "m1")
@@ -436,7 +437,7 @@ def test_job_of_another_object_is_ignored(harness: Harness, applied: Case, op: s
 @pytest.mark.parametrize("op", ["apply", "refresh", "drift", "plan", "restore", "nonsense"])
 def test_forged_job_of_the_object_does_not_block_deletion(harness: Harness, applied: Case, op: str) -> None:
     forge_job(harness, "x" * 63, op, applied.object)
-    forge_job(harness, "captf-tfm-m1-apply-a2147483647-ffffff", op, applied.object)
+    forge_job(harness, "captf-m-m1-apply-a2147483647-ffffff", op, applied.object)
     run(applied)
     applied.delete()
     applied.settle()
@@ -450,7 +451,7 @@ STATUSES = {
     "dots": {"activeJob": {"name": "..", "operation": "apply", "attempt": 1}},
     "a selector": {"activeJob": {"name": "x,y", "operation": "destroy", "attempt": 1}},
     "an unknown Job": {
-        "activeJob": {"name": "captf-tfm-m1-apply-a1-000000", "operation": "apply", "attempt": 1}
+        "activeJob": {"name": "captf-m-m1-apply-a1-000000", "operation": "apply", "attempt": 1}
     },
     "a serial": {"observedStateSerial": 2**62, "lastRestoredSerial": 2**62},
     "provisioned": {"initialization": {"provisioned": True}},
@@ -659,11 +660,17 @@ def test_credential_mirror_cannot_be_a_source_of_variables(harness: Harness, cas
 def test_existing_secrets_with_the_record_names_do_not_fail_the_reconcile(
     harness: Harness, case: Case, record: str
 ) -> None:
+    # The name of a Job has a hash of its inputs, so the test reads it from a trial run.
+    before = harness.checkpoint()
+    harness.add(KIND, "m1")
+    case.settle()
+    job = name_of(harness.running_job("m1"))
+    harness.rewind(before)
     name = {
         "durable": names.durable_inputs_secret(KIND, "m1"),
         "applied": names.applied_inputs_secret(KIND, "m1"),
         "plan key": names.plan_key_secret(KIND, "m1"),
-        "run secret": names.per_run_secret("captf-tfm-m1-apply-a1-000000"),
+        "run secret": names.per_run_secret(job),
     }[record]
     junk = {"main.tf.json": "[" * 5000, "x" * 200: "y"}
     made = secret(name, junk)
@@ -679,6 +686,10 @@ def test_existing_secrets_with_the_record_names_do_not_fail_the_reconcile(
     harness.create(SECRET, made, TEAM)
     harness.add(KIND, "m1")
     run(case)
+    if record == "run secret":
+        assert JOB_UID_FILE in harness.reader.get(SECRET, name, TEAM)["data"], (
+            "the Job mounts the planted Secret"
+        )
     case.delete()
     run(case)
 

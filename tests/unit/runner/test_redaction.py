@@ -95,8 +95,11 @@ def test_sensitive_variables_and_bootstrap_data_are_registered(tmp_path: Path) -
 @pytest.mark.parametrize("content", [b"", b"[]", b"\xff", b'{"variable": []}', b'{"variable": {"a": 1}}'])
 def test_invalid_input_files_register_no_secrets(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "main.tf.json").write_bytes(content)
-    add_inputs(Redactor(), tmp_path)
-    add_inputs(Redactor(), tmp_path / "missing")
+    (tmp_path / "terraform.tfvars.json").write_text('{"a": "visible-value"}')
+    known = Redactor()
+    add_inputs(known, tmp_path)
+    add_inputs(known, tmp_path / "missing")
+    assert vars(known) == vars(Redactor())
 
 
 def test_sensitive_plan_values_are_registered() -> None:
