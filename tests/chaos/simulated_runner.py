@@ -25,7 +25,8 @@ from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.inputs.rendering import TFVARS_FILE
 from captf_controllers.jobs.result import EMPTY_PLAN_HASH
 from captf_controllers.ledger.per_run import JOB_UID_FILE
-from captf_controllers.runner.plan.refresh_result import WITHOUT_ACCOUNT, RefreshResult
+from captf_controllers.runner.plan.provider_table import WITHOUT_ACCOUNT
+from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.plan.summary import NO_CHANGES
 from captf_controllers.runner.plan.verification import (
     REQUEST_FILE,
@@ -210,8 +211,11 @@ class SimulatedRunner:
             run.rejected_in = "plan"
             return
         if run.ref in cloud.failing_lookups:
-            if run.op == "destroy" and not run.verification.may_skip_refresh(providers):
-                run.report = run.verification.report_without_refresh(providers)
+            if run.op == "destroy" and run.state.readable:
+                planned = RefreshResult.of(run.state.document, run.state.document)
+                run.report = run.verification.report_without_refresh(
+                    run.verification.without_refresh(planned)
+                )
             if run.op != "destroy" or run.report.get("blocked"):
                 run.rejected_in = "plan"
                 return
@@ -340,7 +344,7 @@ class SimulatedRunner:
         if seen is None or not (seen.missing or seen.missed_before):
             return True
         state = {**seen.after, "serial": seen.after["serial"] + 1}
-        if seen.missing and not run.verification.node_down:
+        if seen.lost:
             state = seen.state_with_missing()
         return self._write_chunks(run.ref, json.dumps(state).encode(), chunks)
 

@@ -20,7 +20,7 @@ from captf_controllers.inputs.gate import Gate
 from captf_controllers.ipam.claims import ensure_addresses
 from captf_controllers.ipam.needs import needs_of
 from captf_controllers.observe.evidence import Evidence
-from captf_controllers.observe.node_health import unhealthy_node
+from captf_controllers.observe.node_health import is_node_down, is_node_ready, unhealthy_node
 from captf_controllers.reconcile.remediation import (
     UNHEALTHY_REASONS,
     annotate_machine,
@@ -72,14 +72,16 @@ class MachineAdapter(Adapter):
             result.spec = msgspec.structs.replace(evidence.spec, provider_id=machine.provider_id)
         return result
 
-    def health(self, outputs: OutputsResult, previous: str, *, refreshed: bool) -> Observation:
+    def health(
+        self, evidence: Evidence, outputs: OutputsResult, previous: str, *, refreshed: bool
+    ) -> Observation:
         """Return the machine's health condition from the module's outputs.
 
         If two consecutive readings of the outputs have no provider ID, the instance is reported as terminated.
         """
         machine = outputs.machine
         if machine is None or machine.provider_id != "":
-            return health_observation(outputs.health)
+            return _health_with_missing(evidence, health_observation(outputs.health), previous)
         type_ = types.INFRASTRUCTURE_HEALTHY
         if previous == reasons.INSTANCE_TERMINATED or (previous == reasons.PROVIDER_ID_MISSING and refreshed):
             message = "The module no longer reports a provider ID, so the instance is considered terminated"
@@ -138,3 +140,25 @@ class MachineAdapter(Adapter):
         except Conflict:
             # The Machine was modified concurrently. Read it from the API server and retry once.
             remediate(scope.client.get(MACHINE, name_of(machine), scope.namespace))
+
+
+def _health_with_missing(evidence: Evidence, reported: Observation, previous: str) -> Observation:
+    """Return the health of a machine whose outputs may not reflect its missing resources, as generated ones do not."""
+    missing = missing_in(evidence.state)
+    machine = evidence.owners.owner or {}
+    if not missing.addresses or is_node_ready(machine) or reported.reason == reasons.INSTANCE_TERMINATED:
+        return reported
+    text = f"The last check did not find {len(missing.addresses)} of the machine's resources, and its Node is"
+    unhealthy = partial(Observation, types.INFRASTRUCTURE_HEALTHY, types.FALSE)
+    node = unhealthy_node(machine) if is_node_down(machine) else None
+    checked = evidence.status.last_refresh
+    confirmed = node is not None and checked is not None and checked >= node.since
+    if missing.may_include_instance and (confirmed or previous == reasons.INSTANCE_TERMINATED):
+        return unhealthy(
+            reasons.INSTANCE_TERMINATED, f"{text} down, so the instance is considered terminated"
+        )
+    return (
+        reported
+        if reported.status == types.FALSE
+        else unhealthy(reasons.INSTANCE_DEGRADED, f"{text} not Ready")
+    )

@@ -80,7 +80,7 @@ def reconcile_outputs(scope: Scope) -> None:
     if scope.provisioned:
         apply, stored = scope.jobs.newest_success("apply"), scope.stored_status.last_refresh
         checked = scope.status.last_refresh not in (None, stored)
-        health = scope.adapter.health(outputs, scope.previous.health, refreshed=checked)
+        health = scope.adapter.health(scope, outputs, scope.previous.health, refreshed=checked)
         health = _keep_redactions(health, scope.previous, new_serial=scope.state_check.new_serial)
         scope.outputs.health = health
         refreshed = _last_sample(scope.status.last_refresh, apply, outputs, health)

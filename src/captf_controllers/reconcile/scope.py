@@ -156,7 +156,9 @@ class Adapter:
         """Return the status fields to set in the reconcile in which the object becomes provisioned."""
         return {}
 
-    def health(self, outputs: OutputsResult, previous: str, *, refreshed: bool) -> Observation:
+    def health(
+        self, evidence: Evidence, outputs: OutputsResult, previous: str, *, refreshed: bool
+    ) -> Observation:
         """Return the `InfrastructureHealthy` condition for the outputs of a provisioned object.
 
         Args:

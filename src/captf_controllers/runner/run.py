@@ -22,10 +22,7 @@ from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.operations.apply import apply, reject_unaccepted_access, submit_for_approval
 from captf_controllers.runner.operations.checks import check_drift, refresh
-from captf_controllers.runner.operations.commands import (
-    LIST_BYTES,
-    Run,
-)
+from captf_controllers.runner.operations.commands import LIST_BYTES, Run, StateEditedError
 from captf_controllers.runner.operations.destroy import destroy
 from captf_controllers.runner.operations.restore import restore
 from captf_controllers.runner.redaction import MountedSecrets, Redactor, add_environment, add_inputs
@@ -93,14 +90,24 @@ def _operate(run: Run) -> None:
     run.result.verification = run.verification.report()
     try:
         run.backend.initialise()
+        if run.settings.op == "destroy" and run.settings.store_edit:
+            restore(run)
+        _run_operation(run)
+    except Failure as failure:
+        run.backend.explain(failure)
+        raise
+    finally:
+        run.backend.close()
+
+
+def _run_operation(run: Run) -> None:
+    try:
         match run.settings.op:
             case "apply":
                 reject_unaccepted_access(run)
                 apply(run)
                 run.backend.verify_lineage()
             case "destroy":
-                if run.settings.store_edit:
-                    restore(run)
                 destroy(run)
                 run.backend.verify_lineage()
             case "refresh":
@@ -111,11 +118,8 @@ def _operate(run: Run) -> None:
                 submit_for_approval(run, run.plan())
             case "restore":
                 restore(run)
-    except Failure as failure:
-        run.backend.explain(failure)
-        raise
-    finally:
-        run.backend.close()
+    except StateEditedError:
+        _run_operation(run)
 
 
 def _reject_restored_job(run: Run) -> None:

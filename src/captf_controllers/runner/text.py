@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 # Go's JSON encoder escapes these five characters to make its output safe in HTML.
@@ -66,10 +66,12 @@ def quoted(text: str) -> str:
     return json.dumps(text, ensure_ascii=False).translate(_HTML)
 
 
-def json_object(text: str | bytes) -> dict[str, Any] | None:
-    """Parse a JSON object. Return None if the text is anything else."""
+def json_object(
+    text: str | bytes, parse_float: Callable[[str], object] | None = None
+) -> dict[str, Any] | None:
+    """Parse a JSON object. Return None if the text is anything else. `parse_float` is passed to `json.loads`."""
     try:
-        parsed = json.loads(text)
+        parsed = json.loads(text, parse_float=parse_float)
     except (ValueError, RecursionError):
         return None
     return parsed if isinstance(parsed, dict) else None

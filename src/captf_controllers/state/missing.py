@@ -10,11 +10,18 @@ from captf_controllers.runner.plan.summary import MISSING_OUTPUT
 from captf_controllers.state.parsing import MAX_RESOURCES, State
 
 
-class Missing(msgspec.Struct, frozen=True):
-    """The addresses that were not found, and `State.managed_resources` without them."""
+class Missing(msgspec.Struct, frozen=True, rename="camel"):
+    """The resources that the last check did not find.
+
+    Attributes:
+        addresses: their addresses. The state still has them, unless another resource got the same ID.
+        remaining: `State.managed_resources` without them.
+        may_include_instance: False if each of them is a dependency of a resource that was found, as a disk is of a VM.
+    """
 
     addresses: frozenset[str]
     remaining: int
+    may_include_instance: bool = False
 
 
 def missing_in(state: State | None) -> Missing:

@@ -15,7 +15,7 @@ from captf_controllers.controllers.setup import Caches, workload_controllers
 from captf_controllers.observe.node_health import is_node_down, is_node_ready, trim_machine, unhealthy_node
 from captf_runtime.cache import Cache
 from captf_runtime.manager import Group
-from captf_runtime.objects import Object, format_time, owner_references
+from captf_runtime.objects import Object, annotations_of, format_time, owner_references
 from captf_runtime.testing.running_manager import RunningManager
 from captf_runtime.testing.waiting import eventually
 
@@ -65,6 +65,60 @@ def test_dead_instance_is_reported_as_soon_as_its_node_is_unreachable(machine: H
     assert machine.settle(KIND, "m") == 0, "a terminated instance is not refreshed again"
     assert machine.status_and_reason(KIND, "m", "Ready") == "False/NotReady"
     assert machine.status_and_reason(KIND, "m", "InfrastructureHealthy") == "False/InstanceTerminated"
+
+
+def miss_a_resource(machine: Harness, *, may_be_instance: bool) -> None:
+    """Store the state of a check that has missed a resource, with outputs that do not depend on it."""
+    missing = {"addresses": ["module.role.vm.a"], "remaining": 1, "mayIncludeInstance": may_be_instance}
+    machine.write_state(KIND, "m", outputs=OUTPUTS[KIND] | {"captf_missing": missing})
+
+
+def health(machine: Harness) -> str:
+    machine.settle(KIND, "m")
+    return machine.status_and_reason(KIND, "m", "InfrastructureHealthy")
+
+
+@pytest.mark.parametrize(
+    ("status", "reason", "may_be_instance", "expected"),
+    [
+        ("Unknown", "NodeReadyUnknown", True, "False/InstanceTerminated"),
+        ("Unknown", "NodeReadyUnknown", False, "False/InstanceDegraded"),
+        ("Unknown", "ConnectionDown", True, "False/InstanceDegraded"),
+        ("False", "NodeNotReady", True, "False/InstanceDegraded"),
+    ],
+)
+def test_machine_that_misses_a_resource_is_healthy_only_while_its_node_is_ready(
+    machine: Harness, status: str, reason: str, may_be_instance: bool, expected: str
+) -> None:
+    miss_a_resource(machine, may_be_instance=may_be_instance)
+    assert health(machine) == "True/Healthy"
+    report_node(machine, status, reason)
+    assert health(machine) == "False/InstanceDegraded", "no check has run since the Node failed"
+    machine.advance(61)
+    machine.settle(KIND, "m")
+    for job in refreshes(machine):
+        machine.finish_job(job)
+    assert health(machine) == expected
+    report_node(machine, "True", "NodeReady")
+    assert health(machine) == "True/Healthy"
+
+
+def test_dead_worker_with_generated_outputs_is_replaced_after_one_refresh(harness: Harness) -> None:
+    harness.provisioned(KIND, "m", remediation={"annotateMachine": True, "unhealthyThreshold": 100})
+    harness.advance(130)
+    report_node(harness, "Unknown", "NodeReadyUnknown")
+    harness.settle(KIND, "m")
+    miss_a_resource(harness, may_be_instance=True)
+    harness.finish_job(*refreshes(harness))
+    assert health(harness) == "False/InstanceTerminated"
+    (owner,) = owner_references(harness.get(KIND, "m"))
+    assert "cluster.x-k8s.io/remediate-machine" in annotations_of(
+        harness.client.get(MACHINE, owner.name, TEAM)
+    )
+
+    harness.advance(10)
+    report_node(harness, "False", "NodeDeleted")
+    assert health(harness) == "False/InstanceTerminated"
 
 
 def test_manager_sees_an_unhealthy_node_through_its_watch_and_cache(machine: Harness) -> None:

@@ -37,6 +37,38 @@ def document(*resources: str, outputs: str = "{}") -> bytes:
     return text.encode()
 
 
+def planned(type_: str, actions: str, reason: str = "", **details: Any) -> str:
+    item = {"address": f"{type_}.a", "type": type_, "action_reason": reason}
+    return json.dumps(item | {"change": {"actions": actions.split(","), **details}})
+
+
+SEED_FILE = planned("libvirt_cloudinit_disk", "create", after={"name": "a"}, after_unknown={"path": True})
+SEED_VOLUME = planned("libvirt_cloudinit_disk", "create", after={"pool": "a"}, after_unknown={"id": True})
+NEW_URL: dict[str, Any] = {
+    "before": {"url": "a", "size": 1},
+    "after": {"size": 1},
+    "after_unknown": {"url": True},
+}
+UPLOAD = planned("upload", "update", **NEW_URL)
+
+
+@pytest.mark.parametrize(
+    ("resources", "drifted"),
+    [
+        ([SEED_FILE], ""),
+        ([SEED_VOLUME], "libvirt_cloudinit_disk.a"),
+        ([SEED_FILE, UPLOAD], ""),
+        ([SEED_FILE, planned("upload", "delete,create", **NEW_URL)], ""),
+        ([UPLOAD], "upload.a"),
+        ([SEED_FILE, planned("upload", "update", **NEW_URL | {"after": {"size": 2}})], "upload.a"),
+        ([SEED_FILE, planned("upload", "delete,create", "replace_because_tainted", **NEW_URL)], "upload.a"),
+        ([SEED_FILE, UPLOAD, planned("vm", "create", after_unknown={"id": True})], "upload.a vm.a"),
+    ],
+)
+def test_files_of_the_job_cause_no_drift(resources: list[str], drifted: str) -> None:
+    assert parse_plan(document(*resources)).drift()["resources"] == drifted.split()
+
+
 def effect_text(actions: str, **details: Any) -> str:
     plan = parse_plan(document(json.dumps(change("a", *actions.split(), **details))))
     return effect(plan.resources[0]).decode()

@@ -32,10 +32,16 @@ ACCEPTED = {
 }
 
 
-def state(addresses: str, missed: str = "") -> dict[str, Any]:
+def state(addresses: str, missed: str = "", **attributes: str) -> dict[str, Any]:
     provider = 'provider["example.com/example/cloud"]'
     resources = [
-        {"mode": "managed", "type": type_, "name": name, "provider": provider, "instances": [{}]}
+        {
+            "mode": "managed",
+            "type": type_,
+            "name": name,
+            "provider": provider,
+            "instances": [{"attributes": attributes}],
+        }
         for type_, name in (address.split(".") for address in addresses.split())
     ]
     return {
@@ -56,7 +62,8 @@ def state(addresses: str, missed: str = "") -> dict[str, Any]:
         ("old", {"changed": ["jobs"]}, "role.a", "", False),
         ("old", {"changed": ["jobs"]}, "vm.b", "", True),
         ("new", {}, "", "", False),
-        ("new", {}, "", "vm.a", False),
+        ("new", {}, "", "vm.a", True),
+        ("new", {"changed": ["identityRef", "source.image"]}, "", "vm.a", True),
         ("new", {}, "vm.b", "", True),
         ("new", {}, "role.a", "", False),
         ("new", {}, "role.a", "vm.a", True),
@@ -78,6 +85,80 @@ def test_missing_resource_counts_as_deleted_only_with_evidence(
         () if deleted else ("vm.a",)
     )
     assert verification.judge(RefreshResult.of(before, before)).addresses == ()
+
+
+@pytest.mark.parametrize(
+    ("found", "missed_before", "witnessed", "found_any"),
+    [
+        ("vm.a disk.a", "", True, True),
+        ("vm.a", "", False, True),
+        ("vm.a", "disk.a", True, True),
+        ("", "vm.a disk.a", False, False),
+    ],
+)
+def test_witness_finds_every_type_apart_from_known_losses(
+    found: str, missed_before: str, witnessed: bool, found_any: bool
+) -> None:
+    refreshed = RefreshResult.of(state("vm.a disk.a", missed_before), state(found))
+    report = pod("new", credentials=VERIFIED).report(refreshed)
+    assert report["witnessed"] == ["example/cloud"] * witnessed
+    assert report["found"] == ["example/cloud"] * found_any
+    assert report["unproven"] == ["example/cloud"] * (not witnessed)
+
+
+@pytest.mark.parametrize(
+    ("missed_before", "name", "reused"),
+    [("vm.a", "other", True), ("vm.a", "own", False), ("", "renamed", False)],
+)
+def test_only_a_missed_resource_with_another_name_belongs_to_someone_else(
+    missed_before: str, name: str, reused: bool
+) -> None:
+    refreshed = RefreshResult.of(state("vm.a", missed_before, name="own"), state("vm.a", name=name))
+    assert refreshed.reused == refreshed.missing.keys() == ({"vm.a"} if reused else set())
+    assert bool(refreshed.witnessed) is not reused
+
+
+def test_removed_resource_stays_missing_in_later_checks() -> None:
+    before = state("vm.a disk.a", "vm.a", name="own")
+    after = state("vm.a disk.a", name="other")
+    edited = RefreshResult.of(before, after).remove_reused_from(before | {"serial": 7, "lineage": "stored"})
+    assert (edited["serial"], edited["lineage"]) == (8, "stored")
+    assert edited["resources"] == state("disk.a", name="own")["resources"]
+    for _ in range(2):
+        edited = RefreshResult.of(edited, edited).state_with_missing()
+        missing = edited["outputs"]["captf_missing"]["value"]
+        assert (missing["addresses"], missing["remaining"], missing["mayIncludeInstance"]) == (
+            ["vm.a"],
+            1,
+            True,
+        )
+
+
+@pytest.mark.parametrize(
+    ("request_", "missed_before", "allowed", "removed"),
+    [
+        ({}, "", False, ""),
+        ({}, "vm.a", False, "vm.a"),
+        ({"accepted": [ACCEPTED]}, "vm.a", True, "vm.a"),
+        ({"changed": ["source.image"]}, "vm.a disk.a", True, "vm.a disk.a"),
+        ({"ready": ["m"]}, "vm.a disk.a", False, ""),
+    ],
+)
+def test_destroy_without_a_refresh_trusts_known_losses_unless_a_node_is_ready(
+    request_: dict[str, Any], missed_before: str, allowed: bool, removed: str
+) -> None:
+    verification = pod("new", credentials=VERIFIED, **request_)
+    stored = state("vm.a disk.a", missed_before)
+    assumed = verification.without_refresh(RefreshResult.of(stored, stored))
+    assert (verification.may_skip_refresh(assumed), assumed.reused) == (allowed, set(removed.split()))
+
+
+@pytest.mark.parametrize("type_", ["libvirt_cloudinit_disk", "libvirt_ignition", "libvirt_combustion"])
+def test_libvirt_seed_is_a_file_of_the_job_unless_it_is_in_a_storage_pool(type_: str) -> None:
+    file = state(f"{type_}.seed", path="/tmp/seed")
+    volume = state(f"{type_}.seed", pool="default")
+    assert not RefreshResult.of(file, state("")).missing
+    assert RefreshResult.of(volume, state("")).lost == [f"{type_}.seed"]
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ def check_drift(run: Run) -> None:
         if failure.kind == "step" and _STATE_LOCKED not in failure.tail:
             refresh(run)
         raise
-    outdated = any(one.effective and not one.is_local_file for one in (*plan.resources, *plan.outputs))
+    outdated = any(one.effective for one in (*plan.without_job_files().resources, *plan.outputs))
     if run.verification.wanted:
         refreshed = run.observe()
         if refreshed.missing or refreshed.missed_before:
@@ -37,10 +37,9 @@ def refresh(run: Run) -> None:
         refreshed, differs = run.plan_refresh()
         run.judge(refreshed)
         run.stop_if_missing()
-        keeps = refreshed.missing and not run.verification.node_down
         # If Terraform wrote this refresh first, a crash could leave a state without the resources. It also does
         # not count an outdated list of missing resources as a difference.
-        if keeps or (refreshed.missed_before and not differs):
+        if refreshed.lost or (refreshed.missed_before and not differs):
             state = refreshed.state_with_missing()
             if state["outputs"] != refreshed.before.get("outputs"):
                 run.backend.stage(state)

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
+from typing import Any
 
 from captf_controllers.runner import origin
 from captf_controllers.runner.plan.first_plan import read_first_plan
 from captf_controllers.runner.plan.module_imports import may_import, reject_module_imports
-from captf_controllers.runner.plan.refresh_result import RefreshResult, observe, resource_types
+from captf_controllers.runner.plan.refresh_result import RefreshResult, State, observe, resource_types
 from captf_controllers.runner.plan.resource_types import SideEffects
 from captf_controllers.runner.plan.summary import NO_CHANGES, Plan, PlanError, parse_plan
 from captf_controllers.runner.plan.verification import (
@@ -46,6 +47,10 @@ VARIABLES = f"-var-file={VARIABLES_FILE}"
 ALLOW_FORGET = "annotate the object with captf.io/allow-forget=true"
 
 
+class StateEditedError(Exception):
+    """The runner has edited the stored state, so the operation must start again with a new plan."""
+
+
 class Run:
     """Runs the Terraform commands of one Job, such as an apply or a destroy. A step that fails raises `Failure`."""
 
@@ -78,27 +83,54 @@ class Run:
         post(self.settings, reason, self.redact(note), self.environ, self.log)
 
     def observe(self) -> RefreshResult:
+        """Return the result of the refresh in the saved plan. Only a Job that must verify needs a readable plan."""
         try:
             return observe(self.saved_plan)
         except PlanError as error:
-            self.runtime.reject(str(error))
+            if self.verification.wanted:
+                self.runtime.reject(str(error))
+            return RefreshResult({}, {}, {}, {})
 
     def judge(self, refreshed: RefreshResult) -> None:
+        """Set the `verdict` and the report. Unless the Job must stop, call `remove_reused`."""
         self.result.verification = self.verification.report(refreshed)
         self.verdict = self.verification.judge(refreshed)
         self.refreshed = refreshed
         for address in refreshed.missing:
             self.log.warning("a resource of the state was not found", address=self.redact(address))
+        if not self.verdict.addresses:
+            self.remove_reused(refreshed)
+
+    def remove_reused(self, refreshed: RefreshResult) -> None:
+        """If the plan would act on IDs that may belong to others, remove them and raise `StateEditedError`."""
+        if refreshed.reused:
+            addresses = sorted(map(self.redact, refreshed.reused))
+            self.log.warning(
+                "removing deleted resources, because others may have their IDs", addresses=addresses
+            )
+            self.edit_state(refreshed.remove_reused_from)
+            raise StateEditedError
+
+    def edit_state(self, edit: Callable[[State], dict[str, Any] | None]) -> None:
+        """Read the stored state, and store the state that `edit` returns for it, if any."""
+        try:
+            state = edit(self.backend.read())
+        except (ApiError, PlanError) as error:
+            text = f"the missing resources could not be recorded in the state: {error}"
+            raise Failure("step", self.runtime.current, text) from None
+        if state is not None:
+            self.backend.stage(state)
+            self.save_state()
 
     def stop_if_missing(self) -> None:
         if self.verdict.addresses:
             raise Failure("blocked", None, self.verdict.message)
 
     def plan_refresh(self) -> tuple[RefreshResult, bool]:
-        """Save a refresh-only plan. Return its refreshed, and whether it changes the state."""
+        """Save a refresh-only plan. Return the result of its refresh, and whether it changes the state."""
         differs = self.save_plan("-refresh-only", "-json", ui=UiReader(self.redact))
         refreshed = self.observe()
-        return refreshed.with_outputs(self.read_plan()) if refreshed.missing else refreshed, differs
+        return refreshed.with_outputs(self.read_plan()) if refreshed.lost else refreshed, differs
 
     def save_plan(self, *extra: str, ui: UiReader | None = None, text: LineSplitter | None = None) -> bool:
         """Write a plan file, and return whether the plan has changes. Either `ui` or `text` consumes the output."""

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import replace
 
 from captf_controllers.runner.operations.commands import ALLOW_FORGET, LIST_BYTES, Run
-from captf_controllers.runner.plan.refresh_result import RefreshResult, observe
-from captf_controllers.runner.plan.summary import PlanError
+from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.report.document import Failure
-from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.terraform.arguments import drop_undeclared, rejects_arguments
 from captf_controllers.runner.terraform.diagnostics import UiReader
 from captf_controllers.runner.text import join_limited
@@ -60,18 +57,9 @@ def _keep_possible_instances(run: Run) -> None:
     if run.refreshed is None or run.result.unsaved_state:
         return
     run.verdict = run.verification.kept_by_destroy(run.refreshed)
-    if not run.verdict.addresses:
-        return
-    try:
-        state = run.refreshed.put_back_into(run.backend.read())
-    except (ApiError, PlanError) as error:
-        raise Failure(
-            "step", "destroy", f"the missing resources could not be kept in the state: {error}"
-        ) from None
-    if state is not None:
-        run.backend.stage(state)
-        run.save_state()
-    run.result.verification["blocked"] = True
+    if run.verdict.addresses:
+        run.edit_state(run.refreshed.put_back_into)
+        run.result.verification["blocked"] = True
 
 
 def _plan_destroy(run: Run) -> UiReader:
@@ -91,9 +79,7 @@ def _plan_destroy(run: Run) -> UiReader:
         run.log.warning("the module fails on refreshed values, so the destroy is planned without a refresh")
         ui = UiReader(run.redact)
         run.save_plan("-destroy", "-refresh=false", "-json", ui=ui)
-        providers = run.observe().providers if run.verification.wanted else set()
-        if not run.verification.may_skip_refresh(providers):
-            run.result.verification = run.verification.report_without_refresh(providers)
+        if not _verify_without_refresh(run):
             failure.tail = f"{_DESTROY_WITHOUT_REFRESH}\n{failure.tail}"
             raise
     else:
@@ -101,14 +87,19 @@ def _plan_destroy(run: Run) -> UiReader:
     return ui
 
 
+def _verify_without_refresh(run: Run) -> bool:
+    """Return whether the saved plan of a destroy without a refresh may be applied."""
+    assumed = run.verification.without_refresh(run.observe())
+    run.result.verification = run.verification.report_without_refresh(assumed)
+    if allowed := run.verification.may_skip_refresh(assumed):
+        run.remove_reused(assumed)
+    return allowed
+
+
 def _verify_destroy(run: Run) -> None:
     """Raise `Failure` if the saved plan of a destroy misses resources that may still exist."""
-    if not run.verification.wanted:
-        with suppress(PlanError):
-            run.judge(observe(run.saved_plan))
-        return
     refreshed = run.observe()
-    if refreshed.missing and run.verification.ready:
+    if run.verification.wanted and refreshed.missing and run.verification.ready:
         refreshed = replace(refreshed, outputs=_outputs_without(run, refreshed))
     run.judge(refreshed)
     run.stop_if_missing()

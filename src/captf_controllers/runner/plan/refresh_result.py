@@ -1,4 +1,7 @@
-"""Compares the state before and after the refresh of a saved plan, and builds the state that a check stores."""
+"""Compares the state before and after the refresh of a saved plan, and builds the states that the runner stores.
+
+Terraform compares numbers with far more digits than a float has, so each fraction in a state is a `Number`.
+"""
 
 from __future__ import annotations
 
@@ -10,28 +13,30 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from captf_controllers.runner.plan.summary import MISSING_OUTPUT, Plan, PlanError
+from captf_controllers.runner.plan.provider_table import WITHOUT_ACCOUNT, is_job_file
+from captf_controllers.runner.plan.resource_types import without_keys
+from captf_controllers.runner.plan.summary import MISSING_OUTPUT, Number, Plan, PlanError
 from captf_controllers.runner.text import at, json_object, list_at, quoted, text_at
-
-#: Providers that have no account. Their resources can be missing anywhere, such as a local file or an expired timer.
-WITHOUT_ACCOUNT = frozenset(
-    {"builtin/terraform"}
-    | {
-        f"{namespace}/{name}"
-        for namespace in ("hashicorp", "opentofu")
-        for name in ("archive", "cloudinit", "local", "null", "random", "time", "tls")
-    }
-)
 
 _MAX_STATE_BYTES = 128 << 20
 # Captures the namespace with the type, and the alias. The registry differs between Terraform and OpenTofu.
 _PROVIDER = re.compile(r'provider\["[^"/]*/([^"]+)"\](.*)')
-#: The outputs that follow the observation while resources are missing. All others keep their last complete values.
+#: The outputs that follow the refresh while resources are missing. All others keep their last complete values.
 _OBSERVED_OUTPUTS = ("health", "provider_id", "provider_id_list", "instances", "replicas", "desired_replicas")
 _DEGRADED = {
     "value": {"state": "degraded", "healthy": False, "message": "Resources of the module were not found"},
     "type": ["object", {"state": "string", "healthy": "bool", "message": "string"}],
 }
+#: The type of `MISSING_OUTPUT`. See `state.missing.Missing`.
+_MISSING_TYPE = [
+    "object",
+    {
+        "addresses": ["list", "string"],
+        "removed": ["list", "string"],
+        "remaining": "number",
+        "mayIncludeInstance": "bool",
+    },
+]
 _UNKNOWN_LAYOUT = "a state in the saved plan has an unknown layout, so the resources could not be verified"
 
 State = Mapping[str, Any]
@@ -47,10 +52,11 @@ class ResourceType(NamedTuple):
 
 @dataclass(frozen=True)
 class RefreshResult:
-    """The outcome of the refresh in a plan. It covers only the resources of providers that have an account.
+    """The outcome of the refresh in a plan. It covers only the resources that are in an account.
 
     Attributes:
         found, missing: the type of each resource instance that the refresh did or did not find, by address.
+        reused: the missing resources whose ID may belong to another resource now. No Job may act on them.
         outputs: the outputs after the refresh, without the unknown ones. None unless `with_outputs` has set them.
     """
 
@@ -58,16 +64,26 @@ class RefreshResult:
     after: State = field(repr=False)
     found: Mapping[str, ResourceType]
     missing: Mapping[str, ResourceType]
+    reused: frozenset[str] = frozenset()
     outputs: Mapping[str, Any] | None = field(default=None, repr=False)
 
     @classmethod
     def of(cls, before: State, after: State) -> RefreshResult:
-        """Compare two states. Raise `PlanError` if one has an unknown layout."""
+        """Compare two states. Raise `PlanError` if one has an unknown layout.
+
+        Some platforms reuse IDs. A resource that a check has missed, and that returns with another name, is not found.
+        """
         listed = resource_types(before)
         remaining = resource_types(after)
-        found = {address: type_ for address, type_ in listed.items() if address in remaining}
-        missing = {address: type_ for address, type_ in listed.items() if address not in remaining}
-        return cls(before, after, found, missing)
+        returned = _recorded(before, "addresses") & listed.keys() & remaining.keys()
+        reused = frozenset(address for address, _ in _names(before, returned) - _names(after, returned))
+        found = {
+            address: type_
+            for address, type_ in listed.items()
+            if address in remaining and address not in reused
+        }
+        missing = {address: type_ for address, type_ in listed.items() if address not in found}
+        return cls(before, after, found, missing, reused)
 
     def with_outputs(self, plan: Plan) -> RefreshResult:
         """Add the outputs of a refresh-only plan. Its state still has the old value of each unknown output."""
@@ -78,25 +94,34 @@ class RefreshResult:
 
     @cached_property
     def missed_before(self) -> frozenset[str]:
-        """The addresses that the previous check did not find either, and kept in the state."""
-        return frozenset(map(str, list_at(self.before, "outputs", MISSING_OUTPUT, "value", "addresses")))
+        """The known losses: the addresses that the previous check did not find."""
+        return _recorded(self.before, "addresses")
 
     @property
     def newly_missing(self) -> list[str]:
         return sorted(self.missing.keys() - self.missed_before)
 
     @property
-    def providers(self) -> set[str]:
-        return {type_.provider for type_ in (*self.found.values(), *self.missing.values())}
+    def lost(self) -> list[str]:
+        """The missing resources, and those that `remove_reused_from` has removed since the last apply."""
+        return sorted(self.missing.keys() | _recorded(self.before, "removed"))
 
-    def witnessed(self, ignoring: Collection[str] = ()) -> set[str]:
-        """Return the providers of which a resource of every type was found, apart from the addresses in `ignoring`.
+    @property
+    def providers(self) -> set[str]:
+        return self.found_providers | {type_.provider for type_ in self.missing.values()}
+
+    @property
+    def found_providers(self) -> set[str]:
+        return {type_.provider for type_ in self.found.values()}
+
+    @property
+    def witnessed(self) -> set[str]:
+        """The providers of which a resource of every type was found, apart from known losses.
 
         One resource is not enough, because some types, such as a role, are visible in every region.
         """
-        found = set(self.found.values())
-        unseen = {type_ for address, type_ in self.missing.items() if address not in ignoring} - found
-        return {type_.provider for type_ in found} - {type_.provider for type_ in unseen}
+        unseen = {self.missing[address] for address in self.newly_missing} - set(self.found.values())
+        return self.found_providers - {type_.provider for type_ in unseen}
 
     def lost_instances(self, names: Collection[str]) -> list[str]:
         """Return which of a pool's members, or whether the one machine, has lost its instance. This needs `outputs`."""
@@ -111,7 +136,7 @@ class RefreshResult:
     def state_with_missing(self) -> dict[str, Any]:
         """Return the next serial of the refreshed state, with the missing resources put back. This needs `outputs`."""
         state = {**self.after, "serial": self.after["serial"] + 1}
-        if not self.missing:
+        if not self.lost:
             return state | {
                 "outputs": {name: one for name, one in state["outputs"].items() if name != MISSING_OUTPUT}
             }
@@ -124,11 +149,33 @@ class RefreshResult:
         outputs = dict(self.before.get("outputs") or {}) | {"health": _DEGRADED}
         outputs.pop("provider_id", None)
         outputs |= {name: one for name in _OBSERVED_OUTPUTS if (one := at(self.outputs, name))}
-        outputs[MISSING_OUTPUT] = {
-            "value": {"addresses": sorted(self.missing), "remaining": remaining},
-            "type": ["object", {"addresses": ["list", "string"], "remaining": "number"}],
+        # An instance depends on its disks and networks, so a resource that a found one depends on is probably not one.
+        found = (instance for address, _, instance in _instances(self.before) if address in self.found)
+        needed = {block for instance in found for block in list_at(instance, "dependencies")}
+        value = {
+            "addresses": self.lost,
+            "removed": sorted(_recorded(self.before, "removed")),
+            "remaining": remaining,
+            "mayIncludeInstance": not needed.issuperset(map(without_keys, self.lost)),
         }
+        outputs[MISSING_OUTPUT] = {"value": value, "type": _MISSING_TYPE}
         return state | {"outputs": outputs, "resources": [*resources.values()]}
+
+    def remove_reused_from(self, stored: State) -> dict[str, Any]:
+        """Return the next serial of the stored state, without the `reused` resources. They stay listed as missing."""
+        resources = [
+            one | {"instances": kept}
+            for one in stored["resources"]
+            if (kept := [each for each in one["instances"] if _block(one) + _index(each) not in self.reused])
+        ]
+        removed = sorted(_recorded(stored, "removed") | self.reused)
+        value = {
+            "mayIncludeInstance": False,
+            **stored["outputs"][MISSING_OUTPUT]["value"],
+            "removed": removed,
+        }
+        outputs = stored["outputs"] | {MISSING_OUTPUT: {"value": value, "type": _MISSING_TYPE}}
+        return {**stored, "serial": stored["serial"] + 1, "outputs": outputs, "resources": resources}
 
     def put_back_into(self, state: State) -> dict[str, Any] | None:
         """Return the state that a destroy has left with the missing resources in it, or None if it still has them."""
@@ -138,7 +185,7 @@ class RefreshResult:
 
 
 def observe(saved_plan: str) -> RefreshResult:
-    """Read the observation from a plan file.
+    """Read the result of the refresh from a plan file.
 
     A plan file is a ZIP archive that contains both states, with `moved` blocks already applied. That format is not a
     documented interface, but `show -json` starts every provider again, and it omits the missing resources of a destroy
@@ -162,14 +209,16 @@ def resource_types(state: State) -> dict[str, ResourceType]:
         provider = _PROVIDER.search(text_at(instance, "provider") or text_at(resource, "provider"))
         if provider is None or address in types:
             raise PlanError(_UNKNOWN_LAYOUT)
-        if provider[1] not in WITHOUT_ACCOUNT:
-            types[address] = ResourceType(provider[1], provider[2], text_at(resource, "type"))
+        type_ = ResourceType(provider[1], provider[2], text_at(resource, "type"))
+        is_file = is_job_file(type_.provider, type_.name, at(instance, "attributes") or ())
+        if type_.provider not in WITHOUT_ACCOUNT and not is_file:
+            types[address] = type_
     return types
 
 
 def _read_state(archive: zipfile.ZipFile, name: str) -> State:
     with archive.open(name) as file:
-        state = json_object(file.read(_MAX_STATE_BYTES))
+        state = json_object(file.read(_MAX_STATE_BYTES), parse_float=Number)
     if state is None:
         raise PlanError("a state in the saved plan is too large or not JSON")
     return state
@@ -185,6 +234,19 @@ def _instances(state: State) -> Iterator[tuple[str, dict[str, Any], object]]:
         if resource["mode"] == "managed":
             for instance in resource["instances"]:
                 yield _block(resource) + _index(instance), resource, instance
+
+
+def _recorded(state: State, name: str) -> frozenset[str]:
+    """Return a list of addresses from `MISSING_OUTPUT`."""
+    return frozenset(map(str, list_at(state, "outputs", MISSING_OUTPUT, "value", name)))
+
+
+def _names(state: State, addresses: Collection[str]) -> set[tuple[str, str]]:
+    """Return the given addresses, each with its attribute `name`."""
+    instances = _instances(state) if addresses else ()
+    return {
+        (address, text_at(one, "attributes", "name")) for address, _, one in instances if address in addresses
+    }
 
 
 def _block(resource: object) -> str:

@@ -6,8 +6,7 @@ import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-#: Providers whose resources exist only in the state, unless they have a provisioner.
-STATE_ONLY_PROVIDERS = frozenset({"terraform", "null", "random", "time", "tls"})
+from captf_controllers.runner.plan.provider_table import STATE_ONLY_PROVIDERS
 
 _INDEX = re.compile(r'\[(?:"(?:[^"\\]|\\.)*"|\d+)\]')
 _MODULES = re.compile(r"^(?:module\.[^.]+\.)*")
@@ -16,9 +15,14 @@ _PROVISIONER = re.compile(r'\bprovisioner\s+"?[\w-]+"?\s*\{|"provisioner"\s*:')
 _ANY_RESOURCE = "*"
 
 
+def without_keys(address: str) -> str:
+    """Return the address of an instance's block in the configuration, such as `module.a.aws_instance.b`."""
+    return _INDEX.sub("", address)
+
+
 def block_of(address: str) -> list[str]:
     """Return the parts of an address without its modules and keys, such as `["data", "aws_ami", "base"]`."""
-    return _MODULES.sub("", _INDEX.sub("", address)).split(".")
+    return _MODULES.sub("", without_keys(address)).split(".")
 
 
 def is_data_source(address: str) -> bool:

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple, NoReturn
 
+from captf_controllers.runner.plan.provider_table import is_job_file
 from captf_controllers.runner.text import at, encoded, join_limited, quoted, text_at
 
 EMPTY_PLAN_HASH = "p2:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
@@ -64,11 +65,22 @@ class Change:
     deposed: str = ""
     provider: str = ""
     varying: tuple[AttributePath, ...] = ()
+    type: str = ""
+    tainted: bool = False
 
     @property
-    def is_local_file(self) -> bool:
+    def is_job_file(self) -> bool:
         """Whether the resource is a file on the Job's disk, which every Job finds missing."""
-        return self.provider.endswith("/hashicorp/local")
+        sides = (self.details.get(side) for side in ("before", "after", "after_unknown"))
+        attributes = {name for side in sides if isinstance(side, dict) for name in side}
+        return is_job_file(self.provider, self.type, attributes)
+
+    @property
+    def has_only_unknown_changes(self) -> bool:
+        """Whether the resource is updated or replaced only because some of its values are not known yet."""
+        if self.tainted or self.kinds not in (("update",), ("replace",)):
+            return False
+        return all(leaf.get("unknown") is True for leaf in _changed_attributes(self))
 
     @property
     def noop(self) -> bool:
@@ -164,12 +176,24 @@ class Plan:
         }
         return always | {name: value for name, value in if_any.items() if value}
 
+    def without_job_files(self) -> Plan:
+        """Return the plan without the files of the Job, which every plan creates again.
+
+        Their attributes are then unknown, so a resource that refers to one is changed too, such as a volume that is
+        uploaded from the file. If the plan changes no other resource, those changes are omitted as well.
+        """
+        others = tuple(change for change in self.resources if not change.is_job_file)
+        changed = (change for change in others if change.effective and change.actions != ("read",))
+        if len(others) < len(self.resources) and all(one.has_only_unknown_changes for one in changed):
+            others = ()
+        return replace(self, resources=others)
+
     def drift(self) -> dict[str, Any]:
         """Return the summary of drifted resources for the Job's JSON result.
 
-        Data source reads, imports, moves, removals from the state, output changes and local files are not drift.
+        Data source reads, imports, moves, removals from the state, output changes and files of the Job are not drift.
         """
-        plan = replace(self, resources=tuple(change for change in self.resources if not change.is_local_file))
+        plan = self.without_job_files()
         names = [change.name for change in plan.resources if set(change.kinds) & set(_DRIFT_KINDS)]
         return {
             "detected": bool(names),
@@ -383,6 +407,8 @@ def _change(item: object) -> Change:
         details,
         text_at(item, "deposed"),
         text_at(item, "provider_name"),
+        type=text_at(item, "type"),
+        tainted=at(item, "action_reason") == "replace_because_tainted",
     )
 
 

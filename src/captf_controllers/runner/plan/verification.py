@@ -13,11 +13,12 @@ import hmac
 import json
 import re
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from captf_controllers.runner.plan.refresh_result import WITHOUT_ACCOUNT, RefreshResult
+from captf_controllers.runner.plan.provider_table import WITHOUT_ACCOUNT
+from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.redaction import credentials_directory
 from captf_controllers.runner.terraform.workspace import PrepareError
 from captf_controllers.runner.text import at, join_limited, json_object, list_at, text_at
@@ -82,8 +83,6 @@ class Verification:
         accepted: the providers for which the cluster has accepted these credentials.
         rejected: the providers whose resources all witnesses missed with them. Only a first apply has any.
         ready: the name of the machine, or of each pool member, whose Node is Ready.
-        node_down: whether the machine's Node is down. A check then removes deleted resources from the state, because
-            some platforms reuse IDs, and the destroy could otherwise delete another instance.
         early_attempt: whether this is the first attempt of a destroy. It takes every newly missing resource for the
             instance, so that one false response changes nothing. See `kept_by_destroy` for later attempts.
     """
@@ -95,7 +94,6 @@ class Verification:
     accepted: frozenset[str] = frozenset()
     rejected: frozenset[str] = frozenset()
     ready: tuple[str, ...] = ()
-    node_down: bool = False
     early_attempt: bool = False
 
     @property
@@ -105,28 +103,20 @@ class Verification:
 
     def judge(self, refreshed: RefreshResult) -> Verdict:
         """Decide which missing resources may still exist. The Job must change nothing if there are any."""
-        if self.allow_missing or not refreshed.missing:
+        if self.allow_missing or not refreshed.lost:
             return Verdict()
-        # Other settings count only for what a check with the applied settings has missed too.
-        doubtful = set(refreshed.newly_missing if self._settings_changed else ())
-        unproven = self.unproven(refreshed)
-        doubtful.update(
-            address
-            for address, type_ in refreshed.missing.items()
-            if type_.provider in unproven
-            and not (self._source_changed and address in refreshed.missed_before)
-        )
+        # A known loss counts as deleted, whatever has changed since the check that reported it.
+        unproven = refreshed.providers if self._settings_changed else self.unproven(refreshed)
+        doubtful = [one for one in refreshed.newly_missing if refreshed.missing[one].provider in unproven]
         if doubtful:
             cause = f"after a change of {join_limited(self.changed, 80)}, which"
             if UNKNOWN in self.changed:
                 cause = "with values that were never verified and"
-            return Verdict(tuple(sorted(doubtful)), f"{cause} may select another cloud account or region")
+            return Verdict(tuple(doubtful), f"{cause} may select another cloud account or region")
         # Without outputs, only a later check can show whether these resources are instances.
         if refreshed.outputs is None or (self.early_attempt and refreshed.newly_missing):
-            addresses, running = refreshed.newly_missing, list(self.ready)
-        else:
-            addresses, running = sorted(refreshed.missing), refreshed.lost_instances(self.ready)
-        return _contradiction(addresses, running)
+            return _contradiction(refreshed.newly_missing, list(self.ready))
+        return _contradiction(refreshed.lost, refreshed.lost_instances(self.ready))
 
     def kept_by_destroy(self, refreshed: RefreshResult) -> Verdict:
         """Return the missing resources that stay in the state after a destroy that `judge` has allowed.
@@ -142,13 +132,24 @@ class Verification:
         if not (self._source_changed or CREDENTIALS in self.changed):
             return set()
         accepted = frozenset() if self._source_changed else self.accepted
-        return refreshed.providers - refreshed.witnessed(refreshed.missed_before) - accepted
+        return refreshed.providers - refreshed.witnessed - accepted
 
-    def may_skip_refresh(self, providers: Iterable[str]) -> bool:
-        """Return whether a destroy may run although it cannot observe the resources of these providers."""
-        if self.allow_missing or not self.changed:
+    def without_refresh(self, planned: RefreshResult) -> RefreshResult:
+        """Return what a destroy without a refresh assumes. Every resource exists, apart from the known losses.
+
+        It cannot compare their names, so it deletes them by their IDs only if a Ready Node contradicts the loss.
+        """
+        missing = {
+            one: planned.found[one] for one in planned.missed_before & planned.found.keys() if not self.ready
+        }
+        found = {address: type_ for address, type_ in planned.found.items() if address not in missing}
+        return replace(planned, found=found, missing=missing, reused=frozenset(missing))
+
+    def may_skip_refresh(self, assumed: RefreshResult) -> bool:
+        """Return whether a destroy may run although it cannot observe the resources."""
+        if self.allow_missing or not self.changed or (assumed.lost and not assumed.found):
             return True
-        return self.changed == (CREDENTIALS,) and self.accepted.issuperset(providers)
+        return self.changed == (CREDENTIALS,) and self.accepted.issuperset(assumed.found_providers)
 
     def report(self, refreshed: RefreshResult | None = None) -> dict[str, Any]:
         """Return the member `verification` of the Job's result. See `ledger.verified.VerificationReport`."""
@@ -159,16 +160,20 @@ class Verification:
             return report
         return report | {
             "providers": provider_list(refreshed.providers),
-            "witnessed": provider_list(refreshed.witnessed()),
+            "witnessed": provider_list(refreshed.witnessed),
+            "found": provider_list(refreshed.found_providers),
             "unproven": provider_list(self.unproven(refreshed)),
             "missing": len(refreshed.newly_missing),
-            "resources": sorted(refreshed.missing),
+            "resources": refreshed.lost,
             "blocked": bool(self.judge(refreshed).addresses),
         }
 
-    def report_without_refresh(self, providers: Collection[str]) -> dict[str, Any]:
-        """Return the report of a destroy that `may_skip_refresh` has stopped."""
-        return self.report() | {"unproven": provider_list({*providers} - self.accepted), "blocked": True}
+    def report_without_refresh(self, assumed: RefreshResult) -> dict[str, Any]:
+        """Return the report of a destroy without a refresh."""
+        if self.may_skip_refresh(assumed):
+            return self.report() | ({"resources": assumed.lost} if assumed.lost else {})
+        unproven = provider_list(assumed.found_providers - self.accepted)
+        return self.report() | {"unproven": unproven, "blocked": True}
 
     @property
     def _source_changed(self) -> bool:
@@ -244,7 +249,6 @@ def parse_verification(request: Mapping[str, Any], credentials: PodCredentials) 
         accepted=accepted,
         rejected=providers(filter(matches, list_at(request, "rejected"))) - accepted,
         ready=_texts(request, "ready"),
-        node_down=request.get("nodeDown") is True,
         early_attempt=request.get("earlyAttempt") is True,
     )
 

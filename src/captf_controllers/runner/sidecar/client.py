@@ -72,7 +72,15 @@ class Sidecar:
         )
         return {"http": {**addresses, "username": _USER, "password": self.password}}
 
-    def call(self, method: str, path: str, body: object = b"", *, timeout: float = 10.0) -> dict[str, Any]:
+    def call(
+        self,
+        method: str,
+        path: str,
+        body: object = b"",
+        *,
+        timeout: float = 10.0,
+        parse_float: Callable[[str], object] | None = None,
+    ) -> dict[str, Any]:
         """Send one request and return the JSON response. A `body` that is not bytes is sent as JSON.
 
         The sidecar may use half of the `timeout` for retries.
@@ -86,7 +94,8 @@ class Sidecar:
             headers = {"Authorization": self.authorization, RETRY_HEADER: str(int(timeout / 2))}
             connection.request(method, path, content, headers)
             with connection.getresponse() as response:
-                status, document = response.status, json_object(response.read()) or {}
+                status = response.status
+                document = json_object(response.read(), parse_float) or {}
         except (OSError, http.client.HTTPException) as error:
             raise ApiError(f"the request to the sidecar failed: {type(error).__name__}") from None
         finally:

@@ -15,12 +15,14 @@ from pathlib import Path
 from typing import Any
 
 from captf_controllers.runner.backoff import retry
+from captf_controllers.runner.plan.summary import Number, canonical
 from captf_controllers.runner.report.document import Failure, Step
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.runner.state.state_upload import STATE_TIMEOUT, StateUploader
 from captf_controllers.runner.terraform.runtime import Runtime
 from captf_controllers.runner.terraform.workspace import PrepareError, drop_checksums, write_private
+from captf_controllers.runner.text import encoded
 
 _EXPLAIN_TIMEOUT = 2.0
 _SIDECAR_START_SECONDS = 120.0
@@ -68,12 +70,12 @@ class Backend:
         drop_checksums(self._root)
 
     def read(self) -> dict[str, Any]:
-        """Return the stored state. Raise `ApiError` if it cannot be read."""
-        return self._sidecar.call("GET", "/state", timeout=STATE_TIMEOUT)
+        """Return the stored state, with each fraction as a `Number`. Raise `ApiError` if it cannot be read."""
+        return self._sidecar.call("GET", "/state", timeout=STATE_TIMEOUT, parse_float=Number)
 
-    def stage(self, state: Mapping[str, Any]) -> None:
-        """Make a state that the runner has built the `unsaved_file`."""
-        write_private(self._errored, json.dumps(state, separators=(",", ":")).encode())
+    def stage(self, state: dict[str, Any]) -> None:
+        """Make a state that the runner has built the `unsaved_file`. Each `Number` keeps all its digits."""
+        write_private(self._errored, encoded(canonical(state)))
 
     def unsaved_file(self) -> Path | None:
         """Return the state file in the pod that is newer than the stored state, or None if there is none."""
@@ -84,6 +86,7 @@ class Backend:
         self.log.info("uploading a Terraform state that exists only in this pod", file=path.name)
         self._may_hold_lock = True
         StateUploader(self.runtime, self._sidecar).upload(path, on_delay)
+        path.unlink()
 
     def explain(self, failure: Failure) -> None:
         """Add to a failure why the sidecar could not serve the state. Terraform reports only a status code."""

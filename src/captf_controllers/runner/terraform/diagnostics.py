@@ -11,7 +11,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
-from captf_controllers.runner.plan.resource_types import STATE_ONLY_PROVIDERS, is_data_source
+from captf_controllers.runner.plan.provider_table import STATE_ONLY_PROVIDERS
+from captf_controllers.runner.plan.resource_types import is_data_source
 from captf_controllers.runner.text import (
     at,
     elide_middle,
