@@ -29,20 +29,21 @@ RETIRED_IMAGE = (
     'data "terraform_remote_state" "image" {\n  backend = "local"\n  config = { path = "retired" }\n}'
 )
 
-# The cloud's provider has no attribute `name`. This runtime adds one to a server in the refreshed state of each plan.
+# The cloud's provider has no attribute `name`. This runtime adds one to a server in the refreshed state of the plan
+# file that the runner reads. Terraform reads the original file.
 RENAMING_RUNTIME = """#!{python}
 import json, subprocess, sys, zipfile
-status = subprocess.call([{runtime!r}, *sys.argv[1:]])
+status = subprocess.call([{runtime!r}, *(one.replace(".tfplan", ".original") for one in sys.argv[1:])])
 for path in (one.removeprefix("-out=") for one in sys.argv if one.startswith("-out=")):
-    with zipfile.ZipFile(path) as plan:
+    with zipfile.ZipFile(path.replace(".tfplan", ".original")) as plan:
         files = {{name: plan.read(name) for name in plan.namelist()}}
     state = json.loads(files["tfstate"])
     found = [one["attributes"] for resource in state["resources"] for one in resource["instances"]]
     for attributes in (one for one in found if one.get("filename") == {filename!r}):
         attributes["name"] = "another-server"
-        with zipfile.ZipFile(path, "w") as plan:
-            for name, content in (files | {{"tfstate": json.dumps(state)}}).items():
-                plan.writestr(name, content)
+    with zipfile.ZipFile(path, "w") as plan:
+        for name, content in (files | {{"tfstate": json.dumps(state)}}).items():
+            plan.writestr(name, content)
 sys.exit(status)
 """
 
