@@ -212,14 +212,18 @@ class SimulatedRunner:
             return
         if run.ref in cloud.failing_lookups:
             if run.op == "destroy" and run.state.readable:
-                planned = RefreshResult.of(run.state.document, run.state.document)
-                run.report = run.verification.report_without_refresh(
-                    run.verification.without_refresh(planned)
+                assumed = run.verification.without_refresh(
+                    RefreshResult.of(run.state.document, run.state.document)
                 )
+                run.report = run.verification.report_without_refresh(assumed)
+                if run.verification.may_skip_refresh(assumed):
+                    self._remove_reused(run, assumed)
             if run.op != "destroy" or run.report.get("blocked"):
                 run.rejected_in = "plan"
                 return
         missing = [] if run.ref in cloud.failing_lookups else self._find_missing(run)
+        if run.rejected_in:
+            return
         if run.op == "apply":
             guarded = self._check_approval(run, job, missing)
             if run.blocked:
@@ -247,7 +251,7 @@ class SimulatedRunner:
         if can_notice and run.ref in cloud.false_responses:
             cloud.false_responses.remove(run.ref)
             run.false_response = True
-        if not run.verification.wanted:
+        if not run.verification.wanted and not (run.op == "destroy" and run.state.ids):
             return []
         found = [self._refreshed(one) for one in run.state.document["resources"] if cloud.finds(run, one)]
         outputs = self._outputs(run)
@@ -260,7 +264,19 @@ class SimulatedRunner:
         observation = RefreshResult.of(run.state.document, run.state.document | refreshed)
         run.observation = observation if run.op == "apply" else observation.with_outputs(NO_CHANGES)
         run.report = run.verification.report(run.observation)
-        return list(run.verification.judge(run.observation).addresses)
+        missing = list(run.verification.judge(run.observation).addresses)
+        return self._find_missing(run) if not missing and self._remove_reused(run, observation) else missing
+
+    def _remove_reused(self, run: Run, refreshed: RefreshResult) -> bool:
+        """Store the state without the IDs that may belong to others. Return whether the run must plan again."""
+        if not refreshed.reused:
+            return False
+        edited = refreshed.remove_reused_from(run.state.document)
+        if not self._write_chunks(run.ref, json.dumps(edited).encode(), 1):
+            run.rejected_in = "plan"
+            return False
+        run.state = self.env.state_of(run.ref)
+        return True
 
     def _refreshed(self, resource: Object) -> Object:
         """Return a resource as the provider reads it. The server behind a reused ID has another name."""
