@@ -9,6 +9,10 @@ OUTDATED: Final = "Outdated"
 #: An annotation is the only evidence that the object has applied.
 ANNOTATION_ONLY: Final = "AnnotationOnly"
 
+# WaitingForClusterOperation
+#: Other objects are testing new credentials before a first apply.
+AWAITING_WITNESS: Final = "AwaitingWitness"
+
 # A failed destroy
 RESOURCES_MISSING: Final = "ResourcesMissing"
 WOULD_FORGET: Final = "WouldForget"

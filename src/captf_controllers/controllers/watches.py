@@ -121,6 +121,8 @@ class DependencyIndex:
             yield from self._lookup(f"exports {new.namespace}/{found.get(labels.CLUSTER_NAME)}")
         if found.get(labels.OWNER_KIND) == TERRAFORM_CLUSTER.kind != self._kind.kind:
             yield from self._by_accepted_change(event)
+        if any(new.name == names.accepted_access_secret(owner.name) for owner in new.owner_references):
+            yield from self.failing(new.namespace)  # An accepted key ends their backoff.
 
     def _by_accepted_change(self, event: Event) -> Iterator[Request]:
         """Yield the machines and pools of a cluster whose apply changed the identity or Job environment to inherit."""

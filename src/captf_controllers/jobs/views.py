@@ -52,6 +52,7 @@ class JobFingerprints(msgspec.Struct, frozen=True, omit_defaults=True):
     module: str = ""  # The image and the variables in the object's own spec.
     inputs: str = ""  # The inputs that were read from other objects.
     key: str = ""  # The versions of the credentials, and of the other Secrets and ConfigMaps of the pod.
+    accepted: str = ""  # The access that the cluster had accepted, if the Job can depend on it.
     corrected: bool = (
         False  # The Job is a destroy that uses values from the spec instead of the applied ones.
     )

@@ -111,7 +111,8 @@ class VerifiedValues(msgspec.Struct, frozen=True, omit_defaults=True, rename="ca
         credentials: the fingerprint of the credentials data, or "" if it is unknown.
         providers: the providers with an account that have resources in the state, or None if they are unknown.
         apply_job: the latest apply that these values account for.
-        rejected: the latest new credentials with which a check missed the resources.
+        rejected: the latest new credentials with which a check missed resources. It names the providers of which
+            the check found no resource at all.
         seen: the providers for which the runner of v0.4.0 confirms these credentials. Only that runner relies on them.
     """
 

@@ -70,6 +70,10 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
         for reason in reasons.WAITS
         for cause in ("", reasons.DESTROY_FAILED, DRAIN_BLOCKED)
     },
+    (reasons.WAITING_FOR_CLUSTER_OPERATION, causes.AWAITING_WITNESS): Advice(
+        title="the first apply is waiting for other objects to test the new credentials",
+        ends="a refresh that the message names finds its resources, or after at most two minutes",
+    ),
     (reasons.APPLY_FAILED, ""): Advice(*do.LOGS, do.RETRY),
     (reasons.JOB_DEADLINE_EXCEEDED, ""): Advice(*do.LOGS, do.RETRY, *_GIVE_UP),
     (reasons.IMAGE_PULL_FAILED, ""): Advice(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),

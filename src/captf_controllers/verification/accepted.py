@@ -24,9 +24,9 @@ _ATTEMPTS: Final = 3
 _MAX_ENTRIES: Final = 32
 
 
-def read_accepted_access(reader: Reader, cluster: Owner, source: str) -> tuple[TestedAccess, ...]:
-    """Return the cluster's entries for one identity and Job environment, newest first."""
-    return tuple(entry for entry in _entries(_read(reader, cluster), cluster) if entry.source == source)
+def read_accepted_access(reader: Reader, cluster: Owner, source: str = "") -> tuple[TestedAccess, ...]:
+    """Return the cluster's entries, newest first. `source` selects those of one identity and Job environment."""
+    return tuple(entry for entry in _entries(_read(reader, cluster), cluster) if source in ("", entry.source))
 
 
 def accept_access(client: Verbs, cluster: Owner, entry: TestedAccess) -> None:

@@ -2,12 +2,13 @@
 
 Accepted access counts only within its group. Normally all objects are in the group None. An apply that creates
 resources with access that its group has not accepted starts a new group, whose ID is the time of that apply. An object
-joins an older group when it finds its resources with access that this group has accepted.
+joins an older group when it finds its resources with access that this group has accepted. A machine with a Ready Node
+joins the group of its cluster, unless the cluster has moved to a newer group.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 from captf_controllers.ledger.stored_inputs import AccountGroup, TestedAccess
 
@@ -19,3 +20,17 @@ def providers_in(group: AccountGroup, entries: Iterable[TestedAccess]) -> set[st
 
 def oldest_group(groups: Iterable[AccountGroup]) -> AccountGroup:
     return min(groups, key=lambda group: group.timestamp() if group else 0.0, default=None)
+
+
+def first_group(of_cluster: AccountGroup, accepted: Sequence[TestedAccess]) -> AccountGroup:
+    """Return the group in which a new machine or pool is expected to be."""
+    groups = {entry.group for entry in accepted}
+    return of_cluster if of_cluster in groups else oldest_group(groups)
+
+
+def untested_providers(
+    group: AccountGroup, accepted: Sequence[TestedAccess], fingerprint: Callable[[str], str]
+) -> set[str]:
+    """Return the providers of a group that have not accepted the credentials with this `fingerprint` of a salt."""
+    current = (entry for entry in accepted if fingerprint(entry.salt) == entry.credentials)
+    return providers_in(group, accepted) - providers_in(group, current)

@@ -44,10 +44,10 @@ class VerificationRequest(msgspec.Struct, frozen=True, omit_defaults=True, renam
         source: see `TestedAccess`.
         variables: the environment variables whose values come from Secrets and ConfigMaps.
         accepted: the cluster's accepted access for this source.
-        rejected: for a first apply, the credentials with which the witnesses missed their resources.
-        ready, node_down, early_attempt: see `runner.plan.verification.Verification`.
-        observe, peers: for a `--runner-image` of v0.4.0. It reports what it finds only on request, and reads `peers`
-            instead of `accepted`.
+        rejected: for a first apply, the credentials with which the witnesses found none of their resources.
+        ready, early_attempt: see `runner.plan.verification.Verification`.
+        node_down: whether the machine's Node is down. Only older runners read it, which cannot detect a reused ID.
+        observe, peers: see `older_runners`.
     """
 
     salt: str
@@ -74,7 +74,8 @@ class VerificationReport(msgspec.Struct, frozen=True, rename="camel"):
         credentials: a salted fingerprint of the credentials.
         matches: the indexes of the request's `accepted` entries that have these credentials.
         providers: the providers with an account that have resources in the state, or None if the Job did not check.
-        witnessed: the providers of which the Job found a resource of every type.
+        found: the providers of which the Job found any resource, or None if its runner does not report them.
+        witnessed: the providers of which the Job found a resource of every type, apart from known losses.
         unproven: the providers for which the Job had new access that nothing has confirmed.
         missing: the number of resources that the Job did not find, apart from those that the previous check missed.
         not_found: all resources that the Job did not find, as text for users.
@@ -85,6 +86,7 @@ class VerificationReport(msgspec.Struct, frozen=True, rename="camel"):
     credentials: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]*$", max_length=64)] = ""
     matches: tuple[int, ...] = ()
     providers: _Providers | None = None
+    found: _Providers | None = None
     witnessed: _Providers = ()
     unproven: _Providers = ()
     missing: Annotated[int, msgspec.Meta(ge=0, le=2**31 - 1)] = 0

@@ -9,6 +9,7 @@ import msgspec
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import TestedAccess, VerifiedValues
 from captf_controllers.ledger.transitions import with_durable
+from captf_controllers.verification import older_runners
 from captf_controllers.verification.account_groups import oldest_group, providers_in
 from captf_controllers.verification.protocol import VerificationReport, VerificationRequest
 
@@ -23,23 +24,20 @@ def values_verified(
 ) -> Ledger:
     """Record the values of a Job that has acted on the resources. `apply_job` is its name if it is an apply."""
     before = ledger.verified or VerifiedValues(request.salt, request.settings)
-    if apply_job and apply_job == before.apply_job:
+    # A Job that misses only known losses proceeds with any key, which proves nothing about that key.
+    if apply_job == before.apply_job if apply_job else report.unproven:
         return ledger
     group, matching, providers = request.group, _matching(request, report), set(report.providers or ())
     if apply_job:
         # The apply may have created resources in another account than the one that it or the cluster had used.
         unchanged = set(before.providers or ()) - {*report.unproven} if not request.allow_missing else set()
         first_use = (providers - unchanged - {*report.witnessed}) & providers_in(group, request.accepted)
-        moved = (
-            report.blocked and report.providers is None and report.credentials != before.credentials
-        )  # v0.4.0
-        if moved or {*first_use, *report.unproven} - providers_in(group, matching):
+        unconfirmed = first_use.union(report.unproven) - providers_in(group, matching)
+        if unconfirmed or older_runners.changed_account(before, report):
             group = now
     if providers and (apply_job or providers == {*report.witnessed}):
         same = (one.group for one in matching if providers <= providers_in(one.group, matching))
         group = oldest_group([group, *same])
-    # A machine or pool may have been created with a wrong key, so it confirms only a key that replaced another one.
-    confirms = report.credentials != before.credentials or (report.seen and ledger.owner.role == "cluster")
     is_withdrawn = before.rejected is not None and before.rejected.credentials == report.credentials
     verified = VerifiedValues(
         salt=request.salt,
@@ -49,18 +47,25 @@ def values_verified(
         apply_job=apply_job or before.apply_job,
         group=group,
         rejected=None if is_withdrawn else before.rejected,
-        seen=(report.seen or ()) if confirms else before.seen,
+        seen=older_runners.seen_after(before, report, ledger.owner.role),
     )
     return with_durable(ledger, verified=verified)
 
 
 def access_rejected(ledger: Ledger, request: VerificationRequest, report: VerificationReport) -> Ledger:
-    """Record that a Job with the verified settings and new credentials has missed the resources."""
+    """Record that a Job with the verified settings and new credentials has missed resources.
+
+    The record names the providers of which it found no resource at all. Older runners do not report that, so their
+    record names all providers that are unproven.
+    """
     if request.changed or not report.unproven or report.providers is None:
         return ledger
     before = ledger.verified or VerifiedValues(request.salt, request.settings)
-    rejected = TestedAccess(request.source, request.salt, report.credentials, report.unproven, request.group)
-    return with_durable(ledger, verified=msgspec.structs.replace(before, rejected=rejected))
+    none_found = tuple(name for name in report.unproven if name not in (report.found or ()))
+    rejected = TestedAccess(request.source, request.salt, report.credentials, none_found, request.group)
+    return with_durable(
+        ledger, verified=msgspec.structs.replace(before, rejected=rejected, providers=report.providers)
+    )
 
 
 def newly_accepted(

@@ -1,161 +1,142 @@
-"""Asks other objects of a cluster to test new access.
-
-A machine whose instance was terminated finds nothing, exactly like a machine with a key of the wrong account. A
-*witness* settles that: a Job of another object that finds its own resources with the same access.
-"""
+"""Decides which objects are asked to test new access, and whether a first apply waits. All functions are pure."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import islice
+from collections.abc import Callable, Collection, Sequence
+from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
-from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
-from captf_controllers.api.kinds import (
-    TERRAFORM_CLUSTER,
-    TERRAFORM_MACHINE,
-    TERRAFORM_MACHINE_POOL,
-    workload_kind,
-)
-from captf_controllers.api.owner import Owner
-from captf_controllers.cache.reads import CacheReader
-from captf_controllers.inputs.contract import at
-from captf_controllers.jobs.operations import BACKGROUND
-from captf_controllers.ledger.storage import applied_settings, verified_values
-from captf_controllers.ledger.stored_inputs import AccountGroup, RunInputs, TestedAccess, VerifiedValues
-from captf_controllers.observe.evidence import Evidence
-from captf_controllers.verification.fingerprints import source_of, with_environment
-from captf_controllers.verification.protocol import read_request
-from captf_runtime.client.errors import ApiError
-from captf_runtime.client.verbs import Verbs
-from captf_runtime.log import Logger
-from captf_runtime.objects import (
-    Object,
-    annotations_of,
-    format_time,
-    is_deleting,
-    kind_name_of,
-    name_of,
-    namespace_of,
-    uid_of,
-)
+from msgspec.structs import replace
 
-#: The number of objects that are asked for one provider. With a wrong key, all others would fail too.
+from captf_controllers.api.owner import Owner
+from captf_controllers.ledger.stored_inputs import AccountGroup, TestedAccess, VerifiedValues
+
+#: The number of objects that are asked at once for one provider. With a wrong key, all others would fail too.
 MAX_WITNESSES: Final = 3
+#: How long a requested refresh is awaited. The Job of an unreachable host can run until its deadline.
+TIMEOUT: Final = timedelta(minutes=2)
+#: Stands for the providers of an object whose record does not name them.
+ANY_PROVIDER: Final = "*"
+
+#: Returns the fingerprint of the current credentials for a salt.
+Fingerprint = Callable[[str], str]
+
+
+class Request(NamedTuple):
+    """A refresh that CAPTF has requested. `key` is a fingerprint of the credentials that caused the request."""
+
+    time: datetime
+    key: str
+    is_open: bool = True
 
 
 class Candidate(NamedTuple):
-    """An object whose check can be a witness. The fields of `verified` are empty if they were never recorded."""
+    """An object that may be a witness. The fields of `verified` are empty if they were never recorded.
 
-    obj: Object
+    Attributes:
+        can_check: whether the object is provisioned, and is not paused, terminating or externally managed.
+        is_in_use: whether it is the cluster or a machine with a Ready Node.
+        check_error: the kind of the error if its last Job was a check that failed, or "".
+    """
+
     owner: Owner
     verified: VerifiedValues
+    group: AccountGroup = None
+    can_check: bool = True
+    is_in_use: bool = False
+    check_error: str = ""
+    request: Request | None = None
 
-    @property
-    def can_check(self) -> bool:
-        stopped = is_deleting(self.obj) or annotations_of(self.obj).keys() & {keys.PAUSED, keys.MANAGED_BY}
-        return not stopped and at(self.obj, "status", "initialization", "provisioned") is True
+    def may_have(self, provider: str) -> bool:
+        known = self.verified.providers
+        return known is None or provider in known or (provider == ANY_PROVIDER and bool(known))
 
-    @property
-    def retries_by_itself(self) -> bool:
-        """Whether the object's own check has missed its resources. A request would only end its backoff."""
-        last_run = at(self.obj, "status", "lastRun") or {}
-        return last_run.get("operation") in BACKGROUND and at(last_run, "error", "kind") == "blocked"
+    def open_since(self) -> datetime | None:
+        return self.request.time if self.request and self.request.is_open else None
 
-    def tested(self, inputs: RunInputs, providers: tuple[str, ...]) -> TestedAccess:
-        """Return the credentials that last saw the object's resources of these providers."""
-        verified = self.verified
-        return TestedAccess(source_of(inputs), verified.salt, verified.credentials, providers, verified.group)
-
-    def request_refresh(self, client: Verbs, value: str) -> None:
-        if annotations_of(self.obj).get(keys.REFRESH_REQUESTED_AT) != value:
-            patch = {"metadata": {"annotations": {keys.REFRESH_REQUESTED_AT: value}}}
-            client.patch(workload_kind(self.owner.kind), self.owner.name, patch, self.owner.namespace)
+    def is_awaited(self, now: datetime) -> bool:
+        return (since := self.open_since()) is not None and now < since + TIMEOUT
 
 
-def cluster_of(evidence: Evidence) -> Owner | None:
-    """Return the object's TerraformCluster, which may be the object itself."""
-    if evidence.kind == TERRAFORM_CLUSTER:
-        return evidence.owner
-    return _owner_of(evidence.owners.terraform_cluster) if evidence.owners.terraform_cluster else None
+class Decision(NamedTuple):
+    """The next step of a first apply.
 
-
-def candidates(
-    cache: CacheReader, evidence: Evidence, inputs: RunInputs, group: AccountGroup, provider: str
-) -> Iterator[Candidate]:
-    """Yield the objects of `sharing_access` in one group that may have resources of the provider."""
-    for one in sharing_access(cache, evidence, inputs):
-        if one.verified.group == group and (
-            one.verified.providers is None or provider in one.verified.providers
-        ):
-            yield one
-
-
-def sharing_access(cache: CacheReader, evidence: Evidence, inputs: RunInputs) -> Iterator[Candidate]:
-    """Yield the other objects that were applied with the identity and Job environment in `inputs`, oldest first.
-
-    The machines and pools are listed only if the caller needs more than the TerraformCluster.
+    Attributes:
+        ask: the refreshes to request.
+        awaited: the objects to wait for. The apply starts if there are none.
+        rejected: the providers of which a witness found no resource, and no other witness found any.
     """
-    source = source_of(inputs)
-    for obj in _other_objects(cache, evidence):
-        owner = _owner_of(obj)
-        applied = applied_settings(cache, owner)
-        if applied is None or source_of(with_environment(applied, inputs)) != source:
-            continue
-        yield Candidate(obj, owner, verified_values(cache, owner) or VerifiedValues("", {}))
+
+    ask: dict[Owner, Request]
+    awaited: list[Owner]
+    rejected: list[TestedAccess]
 
 
-def confirmed_by_v0_4_0(cache: CacheReader, evidence: Evidence, inputs: RunInputs) -> Iterator[TestedAccess]:
-    """Yield what the runner of v0.4.0 has seen in other objects, unless they moved after this object was created."""
-    for one in islice(sharing_access(cache, evidence, inputs), MAX_WITNESSES):
-        group = one.verified.group
-        if one.verified.seen and (group is None or group < evidence.created):
-            yield one.tested(inputs, one.verified.seen)
+def before_first_apply(
+    candidates: Sequence[Candidate],
+    providers: Collection[str],
+    fingerprint: Fingerprint,
+    created: datetime,
+    now: datetime,
+) -> Decision:
+    """Decide how to test a new object's credentials for these providers. `created` is the time of its creation.
 
-
-def ask_after_blocked_job(client: Verbs, cache: CacheReader, logger: Logger, evidence: Evidence) -> None:
-    """Ask for a witness if a Job has just stopped because its access is not accepted. After a retry, ask several.
-
-    All requests of one minute have the same value, so many blocked machines cause only one refresh of their cluster.
+    All new objects share the requests for one key. A key that changes during the wait does not extend it.
     """
-    job = evidence.jobs.finished[0] if evidence.jobs.finished else None
-    if job is None or job.succeeded or (report := job.verification) is None:
-        return
-    if not (report.unproven or (report.blocked and report.seen is not None)):
-        return
-    found = read_request(client, job.job.reference)
-    if found is None or found[1].changed:
-        return
-    inputs, request = found
-    count = MAX_WITNESSES if evidence.jobs.failures(job.op).n > 1 else 1
-    value = format_time(evidence.now.replace(second=0, microsecond=0))
-    groups = [candidates(cache, evidence, inputs, request.group, provider) for provider in report.unproven]
-    # The runner of v0.4.0 names no provider.
-    for group in groups or [sharing_access(cache, evidence, inputs)]:
-        able = (one for one in group if one.can_check)
-        idle = (one for one in islice(able, MAX_WITNESSES) if not one.retries_by_itself)
-        for candidate in islice(idle, count):
-            try:
-                candidate.request_refresh(client, value)
-            except ApiError as error:  # The next blocked Job repeats the request.
-                logger.warning("failed to request a refresh", target=candidate.owner.name, err=error)
+    able = [one for one in candidates if one.can_check]
+    missed = {
+        one.owner: rejection
+        for one in able
+        if (rejection := one.verified.rejected) and rejection.credentials == fingerprint(rejection.salt)
+    }
+    asked = [one for one in able if one.request and one.request.key == fingerprint(one.verified.salt)]
+    waits = (one.request.time for one in able if one.request and one.is_awaited(now))
+    began = min((time for time in waits if time >= created), default=now)
+    ask = {
+        one.owner: Request(one.open_since() or began, fingerprint(one.verified.salt))
+        for one in _choose([one for one in able if one.owner not in missed], asked, providers)
+    }
+    awaited = [one.owner for one in asked if one.is_awaited(now) and one.owner not in missed]
+    awaited += (owner for owner, request in ask.items() if now < request.time + TIMEOUT)
+    found = {
+        provider
+        for one in able
+        if one.owner in missed
+        for provider in set(one.verified.providers or ()).difference(missed[one.owner].providers)
+    }
+    rejected = [replace(one, providers=tuple(sorted({*one.providers} - found))) for one in missed.values()]
+    return Decision(ask, awaited, [*{one.providers: one for one in rejected if one.providers}.values()])
 
 
-def _other_objects(cache: CacheReader, evidence: Evidence) -> Iterator[Object]:
-    if evidence.kind != TERRAFORM_CLUSTER and evidence.owners.terraform_cluster is not None:
-        yield evidence.owners.terraform_cluster
-    if not evidence.cluster_name:
-        return
-    selector = f"{labels.CLUSTER_NAME}={names.label_value(evidence.cluster_name)}"
-    members = (
-        obj
-        for kind in (TERRAFORM_MACHINE_POOL, TERRAFORM_MACHINE)
-        for obj in cache.list(kind, evidence.namespace, label_selector=selector)
-        if uid_of(obj) != evidence.uid
-    )
-    yield from sorted(members, key=lambda obj: obj["metadata"]["creationTimestamp"])
+def after_blocked_job(
+    candidates: Sequence[Candidate], providers: Collection[str], created: datetime, now: datetime
+) -> list[Owner]:
+    """Return the objects to ask after a Job has stopped for lack of accepted access. `created` is its start.
+
+    Jobs that stop at about the same time share the requests. An object whose own check is blocked is not asked, because
+    it retries by itself, and two such objects would keep ending each other's backoff.
+    """
+    able = [one for one in candidates if one.can_check]
+    asked = [one for one in able if one.is_awaited(now) or (one.request and one.request.time > created)]
+    idle = [one for one in able if one.check_error != "blocked" and not one.open_since()]
+    return [one.owner for one in _choose(idle, asked, providers)]
 
 
-def _owner_of(obj: Object) -> Owner:
-    return Owner(kind_name_of(obj), namespace_of(obj), name_of(obj), uid_of(obj))
+def _choose(free: list[Candidate], asked: list[Candidate], providers: Collection[str]) -> list[Candidate]:
+    """Return the best of `free` that bring the number of `asked` objects to `MAX_WITNESSES` for each provider."""
+    chosen: list[Candidate] = []
+    for one in sorted(free, key=_priority):
+        others = asked + chosen
+        is_needed = (
+            one.may_have(name) and sum(other.may_have(name) for other in others) < MAX_WITNESSES
+            for name in providers
+        )
+        if one not in asked and any(is_needed):
+            chosen.append(one)
+    return chosen
+
+
+def _priority(one: Candidate) -> tuple[bool, bool, float]:
+    """Order by the chance of a useful result. Equal objects take turns, because a check may prove nothing."""
+    is_failing = bool(one.check_error or one.open_since())
+    return is_failing, not one.is_in_use, one.request.time.timestamp() if one.request else 0.0

@@ -44,6 +44,7 @@ from captf_controllers.observe.config import EffectiveConfig, job_access, situat
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.scope import Scope
+from captf_controllers.verification.requests import access_was_accepted
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import CONFIG_MAP, SECRET, Object, annotations_of, name_of
@@ -121,6 +122,7 @@ def uses(
     inputs: Inputs | None,
     *,
     upgrade_image: bool = False,
+    accepted: str = "",
     waiting: bool = False,
 ) -> JobFingerprints:
     """Return fingerprints of the settings that a user can change to end a backoff or replace a pending Job.
@@ -128,6 +130,7 @@ def uses(
     Args:
         inputs: the current inputs of a non-terminating object.
         upgrade_image: see `JobValues.upgrade_image`.
+        accepted: see `JobFingerprints.accepted`.
         waiting: whether the operation is in backoff.
     """
     spec = evidence.spec
@@ -161,6 +164,7 @@ def uses(
         module=fingerprint(*module),
         inputs=read and fingerprint(evidence.uid, read),
         key=key and fingerprint(evidence.uid, key, *versions),
+        accepted=accepted,
         corrected=upgrade_image,
     )
 
@@ -173,12 +177,14 @@ def backoff(
     op: str,
     inputs: Inputs | None,
 ) -> float:
-    """Return the seconds until the operation may start, which is 0 if a user has requested it.
+    """Return the seconds until the operation may start, or 0 after a user's request or a witness's result.
 
     No API request is made unless the operation is in backoff.
     """
     failures, limit = evidence.jobs.failures(op), config.jobs.failed_limit
     if failures.n and (run_requests.served_by(evidence, op) or evidence.edit_ends_backoff(op)):
+        return 0.0
+    if failures.n and access_was_accepted(env.cache, evidence, op):
         return 0.0
     left = backoff_for(
         failures, limit, evidence.now, lambda: uses(client, env, evidence, config, inputs, waiting=True)

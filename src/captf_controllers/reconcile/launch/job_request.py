@@ -30,7 +30,9 @@ from captf_runtime.objects import (
 )
 
 
-def prepare_job_request(scope: Scope, start_request: StartRequest, values: JobValues) -> JobRequest:
+def prepare_job_request(
+    scope: Scope, start_request: StartRequest, values: JobValues, accepted: str
+) -> JobRequest:
     """Describe the Job to create. The plan key Secret is created if the Job needs it."""
     op, credentials = start_request.operation, scope.start.credentials
     assert credentials is not None
@@ -84,6 +86,7 @@ def prepare_job_request(scope: Scope, start_request: StartRequest, values: JobVa
             scope.config,
             scope.normal.inputs if op != "restore" else None,
             upgrade_image=values.upgrade_image,
+            accepted=accepted,
         ),
         state_lineage=scope.state.lineage if scope.state is not None else "",
         serves_requests=run_requests.job_annotation(scope, op),

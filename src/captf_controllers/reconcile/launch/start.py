@@ -31,7 +31,7 @@ from captf_controllers.reconcile.next_job import PERIODIC
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.verification.protocol import VerificationRequest
-from captf_controllers.verification.requests import prepare_verification
+from captf_controllers.verification.requests import accepted_version, prepare_verification
 from captf_runtime.client.errors import ApiError, Forbidden, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (
@@ -45,12 +45,13 @@ from captf_runtime.objects import (
 
 @dataclass(slots=True)
 class _Attempt:
-    """One attempt to start a Job. The gate `_witnesses` sets `verification`."""
+    """One attempt to start a Job. The gate `_witnesses` sets `verification` and `accepted_version`."""
 
     scope: Scope
     request: StartRequest
     found_values: JobValues | None
     verification: VerificationRequest | None = None
+    accepted_version: str = ""
 
     @property
     def values(self) -> JobValues:
@@ -138,12 +139,15 @@ def _witnesses(attempt: _Attempt) -> Blocker | None:
     scope = attempt.scope
     assert scope.start.credentials is not None
     secret = scope.start.credentials.secret_name
+    version = accepted_version(scope.env.cache, scope)  # Read first, so that no later change is missed.
     prepared = prepare_verification(
         scope.client, scope.env.cache, scope, attempt.request.operation, attempt.values, secret
     )
     if isinstance(prepared, Blocker):
         return prepared
     attempt.verification = prepared
+    if prepared is not None and (prepared.rejected or attempt.request.operation not in ("apply", "plan")):
+        attempt.accepted_version = version
     return None
 
 
@@ -151,7 +155,7 @@ def _acquire_leases_and_create(attempt: _Attempt) -> Outcome | Blocker:
     """Acquire the leases, block a move, and create the Job unless a user has changed the object meanwhile."""
     scope = attempt.scope
     op = attempt.request.operation
-    job_request = prepare_job_request(scope, attempt.request, attempt.values)
+    job_request = prepare_job_request(scope, attempt.request, attempt.values, attempt.accepted_version)
     gate = scope.env.options.cluster_operation_gate
     claim = Claim(scope.leases, op, job_request.name, scope.config.jobs.deadline_seconds, gate=gate)
     try:

@@ -353,7 +353,9 @@ def _blocked_start(start: JobStart, type_: str, *, deleting: bool) -> MaybeCondi
         text = f"The {operation} Job cannot start: its durable inputs are missing ({start.blocker.detail})"
         return _condition(UNKNOWN, NO_INPUTS, text)
     if start.blocker and start.blocker.reason in reasons.WAITS:
-        return _condition(UNKNOWN, start.blocker.reason, start.blocker.detail)
+        return _condition(UNKNOWN, start.blocker.reason, start.blocker.detail)._replace(
+            cause=start.blocker.cause
+        )
     return None
 
 
