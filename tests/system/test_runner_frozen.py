@@ -183,6 +183,7 @@ def test_runtime_environment_has_no_bootstrap_variables(tmp_path: Path, runner: 
         "TF_LOG_SDK",
         "TF_LOG_SDK_FRAMEWORK",
         "HOME",
+        "USER",
         "TF_DATA_DIR",
         "TMPDIR",
     }

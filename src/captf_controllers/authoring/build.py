@@ -36,6 +36,7 @@ from captf_controllers.authoring.source import Module, module_tree, read_module
 from captf_controllers.authoring.vendoring import vendor_modules
 from captf_controllers.authoring.verification import VerificationError, verify, verify_foreign
 
+_USERS = "nonroot:x:65532:65532::/captf/work:\n"
 _CERTIFICATES = "/etc/ssl/certs/ca-certificates.crt"
 # Go programs read the first of these bundles that exists.
 _CERTIFICATE_BUNDLES = (_CERTIFICATES, "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem")
@@ -176,6 +177,8 @@ class _Build:
             target = self._scratch / architecture / "runtime" / name
             target.parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(source, target).chmod(mode)
+        if not base:
+            (self._scratch / architecture / "runtime/etc/passwd").write_text(_USERS)
 
     def _pack_module(self, *, shell: bool) -> Module:
         """Copy the module, vendor the modules that it calls, and apply the rules that depend on the image."""

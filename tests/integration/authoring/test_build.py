@@ -75,6 +75,7 @@ def test_image_has_the_files_of_a_job_and_no_local_secrets() -> None:
     assert "validate was skipped" in result.stderr
     assert {name: mode for name, (mode, _) in image_files().items()} == {
         "captf/runtime": 0o755,
+        "etc/passwd": 0o644,
         "etc/ssl/certs/ca-certificates.crt": 0o644,
         f"captf/providers/{TOY}/1.0.0/linux_arm64/terraform-provider-toy": 0o755,
         **{f"captf/module/{name}.tf": 0o644 for name in ("main", "shared", "toy")},

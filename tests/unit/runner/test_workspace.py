@@ -75,9 +75,13 @@ def test_environment_is_forced_and_filtered(tmp_path: Path) -> None:
     kept = ["TMPDIR", "TF_IN_AUTOMATION", "TF_INPUT", "KUBE_NAMESPACE", "KUBERNETES_PORT", "AWS_REGION"]
     others = ["HOME", "TF_VAR_x", "TF_CLI_CONFIG_FILE", "TF_DATA_DIR", "KUBE_CONFIG_PATH"]
     forced = {"HOME": f"{tmp_path}/work", "TF_DATA_DIR": f"{tmp_path}/work/.terraform"}
-    forced |= {"TF_LOG_SDK": "off", "TF_LOG_SDK_FRAMEWORK": "off"}
+    forced |= {"TF_LOG_SDK": "off", "TF_LOG_SDK_FRAMEWORK": "off", "USER": "nonroot"}
     found = prepared(tmp_path, **dict.fromkeys(kept + others, "x")).environment
     assert found == dict.fromkeys(kept, "x") | forced
+
+
+def test_user_name_from_the_image_or_the_credentials_is_kept(tmp_path: Path) -> None:
+    assert prepared(tmp_path, USER="admin").environment["USER"] == "admin"
 
 
 def test_temporary_directory_and_the_configuration_of_a_mirror_are_private(tmp_path: Path) -> None:

@@ -71,6 +71,8 @@ def prepare(settings: Settings, environ: Mapping[str, str], log: Log) -> Workspa
         log.info("not passing these reserved environment variables to Terraform or OpenTofu", names=dropped)
     environment = {name: value for name, value in environ.items() if name not in dropped}
     environment |= {"HOME": str(directory), "TF_DATA_DIR": str(directory / ".terraform")}
+    # Go's os/user needs this variable if the image's /etc/passwd does not have the user. Providers call it for SSH.
+    environment.setdefault("USER", "nonroot")
     if level := environ.get(LOG_LEVEL_VARIABLE):
         # With a path, the log is kept out of the standard error, and so out of the pod's log.
         environment |= {"TF_LOG": level.upper(), "TF_LOG_PATH": str(directory / DEBUG_LOG_FILE)}
