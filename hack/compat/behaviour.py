@@ -68,6 +68,13 @@ SUITES = {
             "It expects an error for something that version 0.2.0 accepted.",
         ),
     ),
+    "v0.4.1": Suite(
+        excluded={
+            "test_only_the_condition_that_the_handler_returned_is_removed_after_a_restart": (
+                "It expects the record of conditions in a place that version 0.4.0 cannot decode for a strict type."
+            ),
+        },
+    ),
 }
 
 

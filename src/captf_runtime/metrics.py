@@ -292,6 +292,10 @@ class Metrics:
             raise ValueError(f"name: a queue named {name!r} is already exposed")
         self._queues.readers[name] = read
 
+    def has_queue(self, name: str) -> bool:
+        """Return whether a queue with this name is exposed."""
+        return name in self._queues.readers
+
     def remove_queue(self, name: str) -> None:
         """Stop exposing a queue's metrics. An unknown name is ignored."""
         self._queues.readers.pop(name, None)

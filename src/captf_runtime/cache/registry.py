@@ -33,6 +33,8 @@ _logger = get_logger(__name__)
 JOIN_TIMEOUT = 2.0
 STOP_PERIOD = 0.2
 _LONGEST_STOP_PERIOD = 1.5
+_READ_POLL = 0.02
+_FAILED_LISTS_TO_WAIT_FOR = 3
 _WRITES = frozenset({"create", "create_subresource", "update", "patch", "delete", "delete_collection"})
 
 ListOf = list  # Inside `Cache`, the method `list` shadows the built-in.
@@ -85,6 +87,7 @@ class Cache:
         self._stopped = False
         self._supervisor: ManagedThread | None = None
         self._synced = threading.Condition()
+        self._end_of_read_waits: threading.Event | None = None
 
     if not TYPE_CHECKING:  # Hidden from type checkers, so that they still report unknown attributes.
 
@@ -226,6 +229,14 @@ class Cache:
                 return
             period = min(period * 1.01, _LONGEST_STOP_PERIOD)  # A long-running cache should idle cheaply.
         self.shutdown()
+
+    def wait_in_reads(self, stop: threading.Event) -> None:
+        """Make each read wait for the initial list of its kind.
+
+        A manager calls this for a cache that it does not wait for. The read still raises `NotSynced` when `stop` is
+        set, or once that list has failed three times, for example because a CRD is not installed.
+        """
+        self._end_of_read_waits = stop
 
     def has_synced(self) -> bool:
         """Return whether every informer has stored its initial list and passed it to its event handlers."""
@@ -407,12 +418,20 @@ class Cache:
 
     def _store(self, kind: Kind, namespace: str = "") -> Store:
         informer = self._informer_covering(kind, namespace)
-        if not informer.has_listed:
+        if not informer.has_listed and not self._wait_for_list(informer):
             reason = "the cache was not started: start it or pass it to a manager, then wait for it to sync"
             if self._started:
                 reason = str(informer.last_error or "call wait_for_sync before reading")
             raise NotSynced(f"{informer.scope} is not synced yet: {reason}")
         return informer.store
+
+    def _wait_for_list(self, informer: Informer) -> bool:
+        """Wait as `wait_in_reads` describes. Return whether the informer has stored its initial list."""
+        while (stop := self._end_of_read_waits) and not (informer.has_listed or self._stopped):
+            error = informer.last_error
+            if (error and error.count >= _FAILED_LISTS_TO_WAIT_FOR) or stop.wait(_READ_POLL):
+                break
+        return informer.has_listed
 
 
 def _index_of(kind: Kind, store: Store, field_selector: str) -> tuple[str, str]:

@@ -2,9 +2,10 @@
 
 Invariants:
 
-- A group starts only when all earlier groups are ready and, from `Group.CACHES` on, the caches have synced.
+- A group starts only when all earlier groups are ready and, after `Group.CACHES`, when the caches of that group
+  and of the constructor have synced.
 - `Group.LEADERS` runs only while this process is the leader, and stops before the Lease is released.
-- The caches keep running until `Group.LEADERS` has stopped.
+- These caches keep running until `Group.LEADERS` has stopped.
 - One grace period covers the whole shutdown. If it expires, the manager returns without releasing the Lease, because
   some of the leader's work may still be running.
 """
@@ -182,8 +183,9 @@ class Manager:
 
         Args:
             runnable: A controller or another object that implements `Runnable`.
-            group: The startup group. Defaults to `LEADERS` if the runnable needs leadership, to `CACHES` for a `Cache`,
-                and otherwise to `OTHERS`. Later groups wait until each `Cache` in `CACHES` has synced.
+            group: The startup group. Defaults to `LEADERS` if the runnable needs leadership, and otherwise to `OTHERS`.
+                Later groups wait until each `Cache` in `CACHES` has synced. For a cache in another group, only its
+                readers wait. See `Cache.wait_in_reads`.
             needs_leader: Overrides the runnable's own `needs_leader` attribute, which defaults to False.
             name: The name in logs and in `failures`. Defaults to the runnable's `name` attribute or its class name.
 
@@ -197,8 +199,7 @@ class Manager:
         if needs_leader is None:
             needs_leader = bool(getattr(runnable, "needs_leader", False))
         if group is None:
-            on_every_replica = Group.CACHES if isinstance(runnable, Cache) else Group.OTHERS
-            group = Group.LEADERS if needs_leader else on_every_replica
+            group = Group.LEADERS if needs_leader else Group.OTHERS
         with self._lock:
             if self._stopping:
                 raise RuntimeError("cannot add a runnable: the manager is stopping")
@@ -338,8 +339,10 @@ class Manager:
                 return False
             self._started.add(group)
             waiting, self._waiting[group] = self._waiting[group], []
+            caches = {name: runnable for name, runnable in waiting if isinstance(runnable, Cache)}
+            for cache in caches.values() if group is not Group.CACHES else ():
+                cache.wait_in_reads(self._wake)
             started = [self._start_one(name, runnable, group) for name, runnable in waiting]
-        caches = {name: runnable for name, runnable in waiting if isinstance(runnable, Cache)}
         if group is Group.CACHES and caches and not self._await_caches(caches):
             return False
         return self._await(lambda: all(running.is_ready for running in started))

@@ -22,6 +22,7 @@ from captf_runtime.objects import Object, generation_of, uid_of
 from captf_runtime.operator.dependencies import Dependencies
 from captf_runtime.operator.event_loop import Cancellation
 from captf_runtime.operator.invocation import Invocation, Target
+from captf_runtime.operator.object_state import UnsavedStatus
 from captf_runtime.operator.registration import Daemon
 from captf_runtime.operator.run import Run
 from captf_runtime.queue import WorkQueue
@@ -76,11 +77,10 @@ class _Instance:
     def _begin(self) -> None:
         invocation, restart_at = None, None
         try:
-            if self.target.state.unsaved:
-                restart_at = self._clock.monotonic() + _FIRST_RESTART_DELAY
-            elif self.target.wait_for_cache(self._daemon.name):
+            unsaved = self.target.state.unsaved
+            if self.target.wait_for_cache(self._daemon.name):
                 with suppress(NotFound):
-                    invocation = self._prepare()
+                    invocation = self._prepare(unsaved)
             else:
                 restart_at = self._clock.monotonic()
         finally:
@@ -102,7 +102,7 @@ class _Instance:
                 outcome.set_result(returned)
         self._end(invocation, outcome)
 
-    def _prepare(self) -> Invocation | None:
+    def _prepare(self, unsaved: UnsavedStatus | None) -> Invocation | None:
         """Return the invocation of the next run, or None if the object is gone or the daemon must stop."""
         target, name, stop = self.target, self._daemon.name, self.cancellation.event
         obj = target.read()
@@ -116,7 +116,7 @@ class _Instance:
         context = Context(
             stop=stop, fence=target.dependencies.fence, clock=self._clock, logger=get_logger(name)
         )
-        return Invocation(target, context, obj, name, is_daemon=True)
+        return Invocation(target, context, obj, name, unsaved, is_daemon=True)
 
     def _end(self, invocation: Invocation, outcome: Future[object]) -> None:
         ended, delay = self._clock.monotonic(), None

@@ -1,12 +1,20 @@
-"""Turn the exception of a handler into the message of a condition and an event. No I/O."""
+"""Classify an exception, and turn it into the message of a condition and an event. No I/O."""
 
 from __future__ import annotations
 
 import re
 from typing import Final
 
-from captf_runtime.client import ApiError, Forbidden, NotFound
-from captf_runtime.controller import ReconcileError, ReconcileTimeout, TerminalError
+from captf_runtime.client import (
+    ApiError,
+    Conflict,
+    Forbidden,
+    NotFound,
+    TooManyRequests,
+    TransportError,
+    Unauthorized,
+)
+from captf_runtime.controller import NotLeader, ReconcileError, ReconcileTimeout, Stopping, TerminalError
 from captf_runtime.operator.registration import Registration
 from captf_runtime.resources import AlreadyOwned, ObjectShapeError
 
@@ -20,6 +28,8 @@ _USER_FACING: Final = (
     ApiError,
 )
 _RBAC_DENIAL: Final = re.compile(r'cannot (\w+) resource "([^"]+)" in API group "([^"]*)"')
+#: The API server passes on these errors of etcd with status 500, although a retry cannot succeed.
+_TOO_LARGE: Final = ("request is too large", "larger than max")
 _SECRET_PATH: Final = re.compile(r"/api/v1(/namespaces/[^/]+)?/secrets(/.*)?")
 #: Server-side apply reports a schema violation only in its message. The rejected value follows the match.
 _SCHEMA_VIOLATION: Final = re.compile(
@@ -53,6 +63,17 @@ def _may_quote_secret(error: ApiError) -> bool:
 def is_rbac_denial(error: Exception) -> bool:
     """Return whether a request failed for lack of a permission, and not because of its content."""
     return isinstance(error, Forbidden) and _RBAC_DENIAL.search(error.message) is not None
+
+
+def is_temporary(error: Exception) -> bool:
+    """Return whether a write that failed with this error can succeed later with the same content."""
+    if isinstance(error, (Conflict, TooManyRequests, TransportError, Unauthorized, Stopping, NotLeader)):
+        return True
+    return is_rbac_denial(error) or (
+        isinstance(error, ApiError)
+        and error.code >= 500
+        and not any(text in error.message for text in _TOO_LARGE)
+    )
 
 
 def rbac_hint(error: Forbidden, registration: Registration) -> str:

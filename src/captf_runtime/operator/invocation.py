@@ -22,15 +22,16 @@ from captf_runtime.controller import (
 from captf_runtime.controller.outcome import outcome_of
 from captf_runtime.objects import Object, generation_of, uid_of
 from captf_runtime.operator.children import Children
+from captf_runtime.operator.condition_record import READY
 from captf_runtime.operator.dependencies import Dependencies
 from captf_runtime.operator.exclusion import Exclusion
-from captf_runtime.operator.failures import failure_message, rbac_hint
+from captf_runtime.operator.failures import failure_message, is_temporary, rbac_hint
 from captf_runtime.operator.in_flight import InFlight
-from captf_runtime.operator.object_state import RECONCILE, Failure, ObjectState, UnsavedResult
+from captf_runtime.operator.object_state import RECONCILE, Failure, ObjectState, UnsavedStatus
 from captf_runtime.operator.read_tracker import Query
 from captf_runtime.operator.registration import HandlerFunction, Registration, handler_argument
-from captf_runtime.operator.status import FAILED, READY, ConditionValue, StatusWriter
-from captf_runtime.operator.unsaved import is_temporary
+from captf_runtime.operator.status import FAILED, ConditionValue, StatusWriter
+from captf_runtime.resources.encoding import FieldPath
 from captf_runtime.threads import stack_of
 
 
@@ -41,6 +42,7 @@ class Target:
     Attributes:
         exclusion: Held while the reconcile handler, the finalize handler or a timer runs.
         enqueue: Requests a reconcile of the object after a delay in seconds.
+        repeat_write: Repeats a write that failed with a temporary error.
     """
 
     dependencies: Dependencies
@@ -50,6 +52,7 @@ class Target:
     state: ObjectState
     exclusion: Exclusion
     enqueue: Callable[[float], None]
+    repeat_write: Callable[[Callable[[], None]], None]
 
     def wait_for_cache(self, handler: str) -> bool:
         """Wait until the cache reflects the operator's last writes for this object.
@@ -70,6 +73,7 @@ class Invocation:
 
     Args:
         handler: The name of the handler, under which its failures and children are recorded.
+        unsaved: The value of `ObjectState.unsaved` before `obj` was read.
         track: Called with each cache query of the handler.
 
     Attributes:
@@ -87,6 +91,7 @@ class Invocation:
         context: Context,
         obj: Object,
         handler: str,
+        unsaved: UnsavedStatus | None,
         track: Callable[[Query], None] = lambda _: None,
         *,
         is_daemon: bool = False,
@@ -105,7 +110,16 @@ class Invocation:
         kind = self.registration.kind
         own_fields = self._state.daemon_fields.setdefault(handler, set()) if is_daemon else set()
         self.status = StatusWriter(
-            self.client, self.dependencies.name, self.dependencies.clock, kind, obj, self._state, own_fields
+            self.client,
+            self.dependencies.name,
+            self.dependencies.clock,
+            kind,
+            obj,
+            self._state,
+            unsaved=unsaved,
+            own_fields=own_fields,
+            on_unsaved=target.repeat_write,
+            on_overwritten=self._report_overwritten,
         )
         previous = self._state.applied.get(handler, {})
         self.children = Children(
@@ -187,9 +201,8 @@ class Invocation:
         )
         self.event("HandlerStuck", note, warning=True)
 
-    def store(self, write: Callable[[], None]) -> None:
-        """Write the result of the finished handler. After a temporary error, the next reconcile repeats the write."""
-        self.status.attempt = None
+    def store(self, write: Callable[[], None]) -> bool:
+        """Write the result of the finished handler. Report a temporary error and return False, or raise another."""
         try:
             write()
         except Exception as error:
@@ -201,17 +214,19 @@ class Invocation:
             if not (isinstance(error, Conflict) or self.context.stopping):
                 note = f"Cannot store the result of the {self._handler} handler. Retrying: {failure_message(error)}"
                 self.event(FAILED.reason, note, warning=True)
-            self._state.unsaved.append(UnsavedResult(write, self.status.preview))
-            if (
-                len(self._state.unsaved) == 1 or self._handler != RECONCILE
-            ):  # Otherwise a retry has just failed.
-                self._target.enqueue(0)
+            return False
+        return True
+
+    def _report_overwritten(self, paths: set[FieldPath]) -> None:
+        fields = ", ".join(sorted(".".join(("status", *path)) for path in paths))
+        note = f"Another writer changed {fields} at the same time. The operator stored the value of its own handler."
+        self.event("StatusOverwritten", note, warning=True)
 
     def begin(self, function: HandlerFunction, run: object) -> Any:
         """Call the user's function. Return its result, which the caller must await if it is awaitable."""
         self._state.applied[self._handler] = self.children.applied
         self.handler_failed = True
-        returned = function(handler_argument(self.registration.kind, self.status.obj), run)
+        returned = function(handler_argument(self.registration.kind, self.status.given), run)
         if inspect.isawaitable(returned):
             self.in_flight = InFlight()
         return returned
@@ -242,9 +257,17 @@ class Invocation:
             return
         self._catch_up()
         with self._state.lock:
-            self.status.merge(status, self.conditions.copy())
-            if self._state.failures.pop(self._handler, None):
-                self._target.enqueue(0)  # The reconcile handler decides on Ready.
+            try:
+                self.status.merge(status, self.conditions.copy())
+            except Exception as error:
+                if is_temporary(error):  # The write is repeated.
+                    self._clear_failure()
+                raise
+            self._clear_failure()
+
+    def _clear_failure(self) -> None:
+        if self._state.failures.pop(self._handler, None):
+            self._target.enqueue(0)  # The reconcile handler decides on Ready.
 
     def event(self, reason: str, note: str, *, warning: bool) -> None:
         """Record a Kubernetes event for the object."""
@@ -293,9 +316,7 @@ class Invocation:
         log("handler failed", handler=self._handler, err=error, requeue_after=self.delay or None)
 
     def _catch_up(self) -> None:
-        """Switch to the latest version of the object, because other handlers may have written its status."""
+        """Switch to the cached version of the object, because other handlers may have written its status."""
         if self._target.wait_for_cache(handler=""):
             with self._state.lock:
                 self.status.advance(self._target.read())
-        else:
-            self.status.refresh()

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
+from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any, Final
 
 from captf_runtime import objects
 from captf_runtime.objects import Kind, Object, Selector
+from captf_runtime.operator import condition_record
 from captf_runtime.operator.admission import Hook
 from captf_runtime.operator.registration import Registration
 from captf_runtime.operator.versions import Versions
 from captf_runtime.resources import Resource
-from captf_runtime.resources.conditions import RETURNED_CONDITIONS
+from captf_runtime.resources.conversion import RETURNED_CONDITIONS
 from captf_runtime.webhook.certificate import CONFIGURATIONS
 
 _PORTS: Final = {"metrics": 8080, "health": 9440, "webhook": 9443}
@@ -75,14 +77,12 @@ def crds(installation: Installation) -> Iterator[Object]:
 
 
 def _with_condition_record(crd: Object, reconciled: Resource[Any, Any]) -> Object:
-    """Add the status field `RETURNED_CONDITIONS` to each version of a CRD, if the handler can return conditions."""
+    """Add the field `RETURNED_CONDITIONS` to each version of a CRD, if the handler can return conditions."""
     for version in crd["spec"]["versions"] if reconciled.declares_conditions else ():
         if status := version["schema"]["openAPIV3Schema"]["properties"].get("status"):
-            status["properties"][RETURNED_CONDITIONS] = {
-                "description": "For each operator, the condition types that it removes when they no longer apply.",
-                "type": "object",
-                "additionalProperties": {"type": "array", "items": {"type": "string"}},
-            }
+            status["properties"][RETURNED_CONDITIONS] = deepcopy(condition_record.SCHEMA)
+            if fields := status["properties"].get("conditions", {}).get("items", {}).get("properties"):
+                fields[RETURNED_CONDITIONS] = deepcopy(condition_record.SCHEMA)
     return crd
 
 

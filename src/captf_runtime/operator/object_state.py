@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from captf_runtime.cache import StoredObject
-from captf_runtime.objects import Kind, Object, ObjectKey
+from captf_runtime.objects import Kind, Object, ObjectKey, uid_of
 from captf_runtime.operator.caches import Caches
+from captf_runtime.operator.status_merge import Merge
 from captf_runtime.resources.encoding import FieldPath
 
 Address = tuple[Kind, str, str]
@@ -45,16 +45,23 @@ class Failure:
     expires: float = math.inf
 
 
-class UnsavedResult(NamedTuple):
-    """The result of a handler whose write failed with a temporary error.
+class UnsavedStatus(NamedTuple):
+    """The changes of an object's status whose writes failed with a temporary error.
 
     Attributes:
-        write: Repeats the write.
-        preview: Returns an object as it would be after the write, or None if that is unknown.
+        before: The stored status at the last attempt.
+        after: That status with all the changes.
     """
 
-    write: Callable[[], None]
-    preview: Callable[[Object], Object | None]
+    uid: str
+    before: Object
+    after: Object
+
+    def applied_to(self, obj: Object, merge: Merge | None = None) -> Object:
+        """Return a version of the object as it would be with the changes stored."""
+        if uid_of(obj) != self.uid:
+            return obj
+        return obj | {"status": (merge or Merge()).of(self.before, self.after, obj.get("status") or {})}
 
 
 @dataclass(slots=True)
@@ -62,7 +69,7 @@ class ObjectState:
     """The in-memory data that an operator keeps about one object.
 
     Attributes:
-        lock: Serializes the status writes, and protects `failures`. It is never held while a handler runs.
+        lock: Serializes the status writes, and protects `failures` and `unsaved`. It is not held while a handler runs.
         uid: The UID of the object that the state belongs to.
         written: The resourceVersion that the cache must reach before the next handler runs.
         finalized: Whether the operator has tried to remove its finalizer. If that write deletes the object, the
@@ -73,7 +80,8 @@ class ObjectState:
         timers_due: The next run of each timer, on the monotonic clock. Empty while timers are stopped.
         returned_conditions: The types of the conditions that the reconcile handler put into its last returned status.
         record_is_pruned: Whether the installed CRD lacks the status field that stores `returned_conditions`.
-        unsaved: The writes of handler results that failed with a temporary error, oldest first.
+        unsaved: The status changes that are not stored yet. Read it before `wait_for_cache`: a change is then either in
+            this value or in the cache, even if another thread stores it meanwhile.
         daemon_fields: The status fields that each daemon has changed.
     """
 
@@ -87,7 +95,7 @@ class ObjectState:
     timers_due: dict[str, float] = field(default_factory=dict)
     returned_conditions: tuple[str, ...] = ()
     record_is_pruned: bool = False
-    unsaved: list[UnsavedResult] = field(default_factory=list)
+    unsaved: UnsavedStatus | None = None
     daemon_fields: dict[str, set[FieldPath]] = field(default_factory=dict)
 
     def reset(self, uid: str) -> None:
@@ -95,6 +103,7 @@ class ObjectState:
         with self.lock:
             self.uid, self.finalized, self.conflicts, self.returned_conditions = uid, False, 0, ()
             self.applied, self.failures, self.timers_due, self.daemon_fields = {}, {}, {}, {}
+            self.unsaved = None
 
     def has_applied(self, child: StoredObject) -> bool:
         """Return whether the last reconcile produced this version of an owned object."""

@@ -524,7 +524,7 @@ class Operator:
         self._add_handlers(manager, installation, caches, recorder, handler_clock, event_loop)
         manager.add(recorder, name=f"{self.name}-event-recorder")
         for cache in caches.all:
-            manager.add(cache, name=f"{self.name}-{cache.name}")
+            manager.add(cache, group=Group.CACHES, name=f"{self.name}-{cache.name}")
 
     def _caches(self, installation: Installation, client: Client, metrics: Metrics) -> Caches:
         indexes = {
@@ -559,7 +559,10 @@ class Operator:
             grace_period=manager.grace_period,
         )
         for registration in installation.registrations:
-            for runnable in KindReconciler(dependencies, registration).runnables:
+            name = registration.kind.resource
+            if manager.metrics.has_queue(name):  # Another controller of the manager reconciles the same kind.
+                name = f"{self.name}/{name}"
+            for runnable in KindReconciler(dependencies, registration, name).runnables:
                 manager.add(runnable)
         manager.add(dependencies.watchdog)
 

@@ -2,7 +2,7 @@
 
 - The finalizer is stored before any handler runs. It is removed only after the finalize handler has succeeded.
 - A reconcile writes the status once, at its end. If the object has changed meanwhile, the handler's changes are
-  stored on top of it, with the generation that the handler saw.
+  stored on top of it, with the generation that the handler saw. If both changed the same field, the handler runs again.
 - A reconcile does not start until the cache has the status and the children that the previous one wrote.
 - Ready is never True while the last run of any handler has failed.
 
@@ -13,12 +13,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Hashable, Iterator
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from captf_runtime.cache import Deleted, Event, Updated
-from captf_runtime.client import ApiError, Conflict, NotFound, add_finalizer, remove_finalizer
+from captf_runtime.client import Conflict, NotFound, add_finalizer, remove_finalizer
 from captf_runtime.controller import (
     Context,
     Controller,
@@ -42,19 +41,19 @@ from captf_runtime.objects import (
     resource_version_of,
     uid_of,
 )
+from captf_runtime.operator.condition_record import READY
 from captf_runtime.operator.daemons import Daemons
 from captf_runtime.operator.dependencies import Dependencies
 from captf_runtime.operator.exclusion import Exclusion, keep_backoff
-from captf_runtime.operator.failures import is_rbac_denial
 from captf_runtime.operator.invocation import Invocation, Target
 from captf_runtime.operator.live_reads import read_live
-from captf_runtime.operator.object_state import RECONCILE, ObjectState, UnsavedResult
+from captf_runtime.operator.object_state import RECONCILE, ObjectState
 from captf_runtime.operator.read_tracker import ReadTracker
 from captf_runtime.operator.registration import HandlerFunction, Registration, handler_argument
 from captf_runtime.operator.run import Run
-from captf_runtime.operator.status import DELETING, READY, RECONCILED
+from captf_runtime.operator.status import DELETING, RECONCILED
 from captf_runtime.operator.timers import TimerReconciler
-from captf_runtime.operator.unsaved import FinalWrites, store_unsaved, with_unsaved
+from captf_runtime.operator.unsaved import FailedWrites
 from captf_runtime.queue import LOW
 
 _IMMEDIATE_RETRIES: Final = 3
@@ -67,32 +66,34 @@ _FINAL_WRITES_SHARE: Final = 0.1
 class KindReconciler:
     """Runs the reconcile, finalize, timer and daemon functions that an operator has registered for one kind.
 
+    Args:
+        name: The name of the controller, and the prefix of the names of the timers' controllers.
+
     Attributes:
         runnables: The controllers and other runnables to add to the manager.
     """
 
-    def __init__(self, dependencies: Dependencies, registration: Registration) -> None:
+    def __init__(self, dependencies: Dependencies, registration: Registration, name: str) -> None:
         self._dependencies, self._registration, self._kind = dependencies, registration, registration.kind
         self._targets: dict[Request, Target] = {}
         self._reads = ReadTracker(dependencies.caches.indexes)
         self._owners_of = enqueue_owner(self._kind)
         self._daemons = Daemons(dependencies)
-        self._controller = self._build_controller()
+        self._controller = self._build_controller(name)
         self._timers = {
-            timer.name: TimerReconciler(dependencies, registration, timer, self._targets)
+            timer.name: TimerReconciler(dependencies, registration, timer, name, self._targets)
             for timer in registration.timers
         }
         controllers = [self._controller, *(timer.controller for timer in self._timers.values())]
         dependencies.watchdog.controllers += controllers
-        final_writes = FinalWrites(
-            lambda: {request: target.state for request, target in self._targets.copy().items()},
-            _FINAL_WRITES_SHARE * dependencies.grace_period,
+        self._failed_writes = FailedWrites(
+            dependencies, self._controller, _FINAL_WRITES_SHARE * dependencies.grace_period
         )
-        self.runnables: list[Runnable] = [*controllers, final_writes]
+        self.runnables: list[Runnable] = [*controllers, self._failed_writes]
         if registration.daemons:
             self.runnables.append(self._daemons)
 
-    def _build_controller(self) -> Controller:
+    def _build_controller(self, name: str) -> Controller:
         registration, covering = self._registration, self._dependencies.caches.covering
         # Without this predicate, a status that contains a timestamp would trigger its own reconcile forever.
         ignore_status = any_of(generation_changed(resyncs=True), labels_changed(), annotations_changed())
@@ -105,7 +106,7 @@ class KindReconciler:
             handler = self._on_owned_event if kind in registration.owns else self._reads.affected
             watches += [Watch(kind, handler, cache=cache) for cache in covering(kind)]
         return Controller(
-            self._kind.resource,
+            name,
             for_=self._kind,
             predicates=predicates,
             watches=watches,
@@ -151,9 +152,14 @@ class KindReconciler:
         """Reconcile or finalize one object, and start or stop its timers and daemons."""
         target = self._targets.get(request)
         if target is None:
-            enqueue, exclusion = partial(self._enqueue, request), Exclusion(self._dependencies.clock)
             target = Target(
-                self._dependencies, self._registration, *request, ObjectState(), exclusion, enqueue
+                self._dependencies,
+                self._registration,
+                *request,
+                ObjectState(),
+                Exclusion(self._dependencies.clock),
+                enqueue=partial(self._enqueue, request),
+                repeat_write=partial(self._failed_writes.add, request),
             )
             self._targets[request] = target
         if not target.exclusion.try_acquire(RECONCILE, target.enqueue):
@@ -164,7 +170,7 @@ class KindReconciler:
             target.exclusion.release()
 
     def _reconcile_exclusively(self, ctx: Context, request: Request, target: Target) -> Result | None:
-        unsaved = self._store_results(target)
+        unsaved = target.state.unsaved
         if not target.wait_for_cache(RECONCILE):
             ctx.logger.info("waiting for the cache to catch up with the previous reconcile")
             target.enqueue(0)
@@ -177,14 +183,13 @@ class KindReconciler:
         self._daemons.stop_outdated(request, obj)
         if uid_of(obj) != target.state.uid:
             target.state.reset(uid_of(obj))
-        obj = with_unsaved(obj, unsaved) or obj
-        invocation = Invocation(target, ctx, obj, RECONCILE, partial(self._reads.record, request))
+        invocation = Invocation(target, ctx, obj, RECONCILE, unsaved, partial(self._reads.record, request))
         handled = False
         try:
             if not self._dependencies.selector.matches(labels_of(obj)):
                 result = self._release(request, target)
             elif is_deleting(obj):
-                result = self._reconcile_delete(request, target, invocation, unsaved)
+                result = self._reconcile_delete(request, target, invocation)
             elif not self._is_selected(ctx, obj):
                 result = self._release(request, target)
             else:
@@ -204,19 +209,6 @@ class KindReconciler:
                 self._daemons.start(request, target, obj)
         target.state.conflicts = 0
         return result
-
-    def _store_results(self, target: Target) -> list[UnsavedResult]:
-        """Repeat the failed writes. If one fails again, return the results for the finalize handler, or raise."""
-        try:
-            store_unsaved(target.state)
-        except ApiError as error:
-            unsaved = target.state.unsaved.copy()
-            may_last = error.code >= 500 or is_rbac_denial(error)
-            with suppress(NotFound):
-                if may_last and is_deleting(obj := target.read()) and with_unsaved(obj, unsaved):
-                    return unsaved
-            raise
-        return []
 
     def _is_selected(self, ctx: Context, obj: Object) -> bool:
         when = self._registration.when
@@ -242,15 +234,17 @@ class KindReconciler:
         if target.state.failures:
             self._review_failures(request, target, generation_of(invocation.obj))
         invocation.store(partial(invocation.status.replace, status, invocation.conditions, RECONCILED))
+        if invocation.status.contested:
+            return Result(requeue=True)  # With backoff, in case the other writer never stops.
         return invocation.result
 
-    def _reconcile_delete(
-        self, request: Request, target: Target, invocation: Invocation, unsaved: list[UnsavedResult]
-    ) -> Result | None:
+    def _reconcile_delete(self, request: Request, target: Target, invocation: Invocation) -> Result | None:
         # The filters of the handler do not apply here: an object that stopped matching still needs its cleanup.
         finalizer, state = self._registration.finalizer, target.state
         if not (finalizer and has_finalizer(invocation.obj, finalizer.name)):
             return self._release(request, target)
+        if state.finalized and request in self._failed_writes:
+            return None  # Only the removal of the finalizer is repeated.
         if state.finalized and not self._awaits_finalizer(target, invocation, finalizer.name):
             return None  # The cache is behind, and the watch delivers the change.
         state.timers_due.clear()
@@ -258,14 +252,15 @@ class KindReconciler:
             waiting = DELETING._replace(message=f"Waiting for {', '.join(running)} to stop.")
             invocation.status.merge(None, {READY: waiting})
             return None
-        if state.unsaved != unsaved or invocation.status.is_behind():
+        if invocation.status.lacks_results():
             target.enqueue(0)  # A daemon has just ended, and the cleanup needs its result.
             return None
         status = self._call(target, invocation, finalizer.function, finalizer.timeout)
         if invocation.result is None:
             state.finalized = True
-            state.unsaved.clear()
-            invocation.store(partial(self._remove_finalizer, target, invocation, finalizer.name))
+            remove = partial(self._remove_finalizer, target, invocation, finalizer.name)
+            if not invocation.store(remove):
+                target.repeat_write(remove)
         else:
             invocation.store(partial(invocation.status.replace, status, invocation.conditions, DELETING))
         return invocation.result
@@ -331,7 +326,7 @@ class KindReconciler:
     def _release(self, request: Request, target: Target) -> Result | None:
         """Stop the timers and daemons of an object that was deleted or no longer matches the operator's filters."""
         target.state.timers_due.clear()
-        if not (self._daemons.stop(request) or target.state.unsaved):
+        if not (self._daemons.stop(request) or request in self._failed_writes):
             del self._targets[request]
         return None
 

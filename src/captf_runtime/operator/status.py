@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
+
+import msgspec
 
 from captf_runtime.client import ContextClient, NotFound, patch_object, retry_on_conflict
 from captf_runtime.clock import Clock
@@ -19,15 +22,17 @@ from captf_runtime.objects import (
     resource_version_of,
     uid_of,
 )
+from captf_runtime.operator.condition_record import READY, record_of, with_record
+from captf_runtime.operator.failures import is_temporary
 from captf_runtime.operator.live_reads import read_live
-from captf_runtime.operator.object_state import ObjectState
-from captf_runtime.resources import Resource
-from captf_runtime.resources.conditions import RETURNED_CONDITIONS, legible
+from captf_runtime.operator.object_state import ObjectState, UnsavedStatus
+from captf_runtime.operator.status_merge import Merge
+from captf_runtime.resources import ObjectShapeError, Resource
+from captf_runtime.resources.conditions import legible
 from captf_runtime.resources.encoding import (
     FieldPath,
     all_fields,
     changed_paths,
-    merge_typed,
     unstructured,
     value_at,
     with_paths,
@@ -43,7 +48,6 @@ class ConditionValue(NamedTuple):
     message: str = ""
 
 
-READY: Final = "Ready"
 RECONCILED: Final = ConditionValue("True", "Reconciled")
 DELETING: Final = ConditionValue("False", "Deleting")
 FAILED: Final = ConditionValue("False", "ReconcileFailed")
@@ -67,15 +71,19 @@ def check_conditions_field(kind: Resource[Any, Any]) -> None:
 class StatusWriter:
     """Writes the status of one object for one call of an operator's function.
 
-    It does nothing for a kind without a status.
+    It does nothing for a kind without a status. A change whose write fails with a temporary error is kept in
+    `ObjectState.unsaved`, and each later write of the object includes it.
 
     Args:
         operator: The name of the operator.
+        unsaved: The changes that `obj` may lack.
         own_fields: The fields that the function has changed so far. Each write restores and extends them.
+        on_unsaved: Called after a temporary error with the function that repeats the write.
+        on_overwritten: Called with the fields in which a write replaced the concurrent change of another writer.
 
     Attributes:
         obj: The newest version of the object that the run knows.
-        attempt: The status before and after the last write, even if that write failed.
+        contested: Whether another writer changed a field that the function changed too.
     """
 
     def __init__(
@@ -86,14 +94,27 @@ class StatusWriter:
         kind: Kind,
         obj: Object,
         state: ObjectState,
+        *,
+        unsaved: UnsavedStatus | None,
         own_fields: set[FieldPath],
+        on_unsaved: Callable[[Callable[[], None]], None],
+        on_overwritten: Callable[[set[FieldPath]], None],
     ) -> None:
         self.obj, self._own_fields = obj, own_fields
         self._client, self._clock, self._kind, self._state = client, clock, kind, state
         self._operator = operator
-        self.attempt: tuple[Object, Object] | None = None
+        self._given_unsaved = unsaved
+        self._on_unsaved = on_unsaved
+        self._on_overwritten = on_overwritten
+        self.contested = False
         self._resource = kind if isinstance(kind, Resource) and kind.status else None
-        self._seen = obj  # The object as the handler knows it. A new status is a change relative to this.
+        # The object as the handler knows it. A new status is a change relative to this.
+        self._seen = unsaved.applied_to(obj) if unsaved else obj
+
+    @property
+    def given(self) -> Object:
+        """The object to pass to the function."""
+        return self.obj | {"status": self._seen["status"]} if "status" in self._seen else self.obj
 
     def check(self, status: object) -> None:
         """Raise TerminalError unless `status` is None or an instance of the status type."""
@@ -120,17 +141,25 @@ class StatusWriter:
         if not (returned and READY in returned and returned[READY].get("reason") not in _OWN_REASONS):
             conditions = {**conditions, READY: conditions.get(READY, ready)}
 
-        def write() -> None:
-            entries = _by_type(self.obj)
-            own = {*self._state.returned_conditions, *_record(self.obj).get(self._operator, ())}
-            if returned is not None:
-                entries, own = self._replace_conditions(returned, own, ready_is_set=READY in conditions)
-            types = sorted(own.difference(conditions, [READY]))
-            self._write(status, entries, conditions, None if self._state.record_is_pruned else types)
-            self._state.returned_conditions = tuple(types)
-            self._state.record_is_pruned = bool(types) and self._operator not in _record(self.obj)
+        types: list[str] = []
 
-        self.write_to_latest(write)
+        def change(current: Object, merge: Merge) -> Object:
+            entries = _by_type(current)
+            own = {*self._state.returned_conditions, *_record(current).get(self._operator, ())}
+            if returned is not None:
+                entries, own = self._replace_conditions(
+                    current, returned, own, ready_is_set=READY in conditions
+                )
+            types[:] = sorted(own.difference(conditions, [READY]))
+            recorded = None if self._state.record_is_pruned else types
+            return self._changed_status(current, merge, status, entries, conditions, recorded)
+
+        with self._state.lock:
+            error = self._write(change, status)
+            self._state.returned_conditions = tuple(types)
+            if error:
+                raise error
+            self._state.record_is_pruned = bool(types) and self._operator not in _record(self.obj)
 
     def merge(self, status: object, conditions: Mapping[str, ConditionValue]) -> None:
         """Write only the fields and conditions that the handler changed, on top of the current status."""
@@ -145,7 +174,11 @@ class StatusWriter:
                 if entry != given.get(type_) or ("conditions", type_) in self._own_fields
             }
             seen = self._seen
-            self.write_to_latest(lambda: self._write(status, _by_type(self.obj) | own, conditions))
+
+            def change(current: Object, merge: Merge) -> Object:
+                return self._changed_status(current, merge, status, _by_type(current) | own, conditions)
+
+            error = self._write(change, status)
             if status is not None:
                 new = all_fields(status)
                 paths = {*self._own_fields, *changed_paths(self._fields(seen), new)}
@@ -155,6 +188,70 @@ class StatusWriter:
                     path for path in paths if path[0] != "conditions" and value_at(new, path) is not None
                 )
                 self._own_fields.update(("conditions", type_) for type_ in own)
+            if error:
+                raise error
+
+    def _store_unsaved(self) -> None:
+        """Write the unsaved changes of the object. They are dropped if the API server rejects them."""
+        with self._state.lock:
+            if self._unsaved() is None:
+                return
+            try:
+                self.merge(None, {})
+            except Exception as error:
+                if not is_temporary(error):
+                    self._state.unsaved = None
+                raise
+
+    def _unsaved(self) -> UnsavedStatus | None:
+        unsaved = self._state.unsaved
+        return unsaved if unsaved and unsaved.uid == uid_of(self.obj) else None
+
+    def _write(self, change: Callable[[Object, Merge], Object], status: object) -> Exception | None:
+        """Patch the status if it changes. After a temporary error, keep the change and return the error.
+
+        The caller must hold the lock of the object.
+
+        Args:
+            change: Returns the new status for a version of the object that includes the unsaved changes.
+            status: The status from the function, which later changes of the function are relative to.
+        """
+        assert self._resource is not None
+        unsaved = self._unsaved()
+        merge = Merge()
+
+        def changed_status() -> Object:
+            nonlocal merge
+            merge = Merge()
+            return change(unsaved.applied_to(self.obj, merge) if unsaved else self.obj, merge)
+
+        def write() -> None:
+            after = self.obj | {"status": changed_status()}
+            stored = patch_object(self._client, self._kind, self.obj, after, optimistic_lock=True)
+            if stored is not self.obj:
+                self.obj = stored
+                self._state.written = resource_version_of(stored)
+
+        failure = None
+        try:
+            self.write_to_latest(write)
+        except Exception as error:
+            if not is_temporary(error) or uid_of(self.obj) != self._state.uid:
+                raise
+            failure = error
+            self._state.unsaved = UnsavedStatus(
+                uid_of(self.obj), self.obj.get("status") or {}, changed_status()
+            )
+            self._on_unsaved(self._store_unsaved)
+        else:
+            if unsaved:
+                self._state.unsaved = None
+        if status is not None:
+            self._seen = self._resource.changed(self._seen, status=status)
+        self.contested |= merge.contested
+        if merge.overwritten:
+            self._on_overwritten(merge.overwritten)
+        return failure
 
     def write_to_latest(self, write: Callable[[], None]) -> None:
         """Call a function that makes a write conditional on `obj`. After a conflict, update `obj` and call it again.
@@ -164,7 +261,8 @@ class StatusWriter:
             Conflict: Five attempts conflicted.
         """
         with self._state.lock:
-            is_stale = self.is_behind()
+            # The API server may have stored a write that seemed to fail.
+            is_stale = self.is_behind() or self._unsaved() is not None
 
             def attempt() -> None:
                 nonlocal is_stale
@@ -174,12 +272,6 @@ class StatusWriter:
                 write()
 
             retry_on_conflict(attempt)
-
-    def preview(self, obj: Object) -> Object | None:
-        """Return a version of the object with the changes of `attempt`, or None if there was no attempt for it."""
-        if self.attempt is None or uid_of(obj) != uid_of(self.obj):
-            return None
-        return obj | {"status": merge_typed(obj.get("status") or {}, *self.attempt)}
 
     def refresh(self) -> None:
         """Read the object from the API server. Raises NotFound if it was deleted or replaced by a new one."""
@@ -199,13 +291,18 @@ class StatusWriter:
     def _read(self) -> Object:
         return read_live(self._client, self._kind, name_of(self.obj), namespace_of(self.obj))
 
+    def lacks_results(self) -> bool:
+        """Return whether another handler has changed the status since the object was read for this one."""
+        with self._state.lock:
+            return self._unsaved() not in (None, self._given_unsaved) or self.is_behind()
+
     def is_behind(self) -> bool:
         """Return whether another handler has written a newer version than `obj`."""
         written = self._state.written
         return bool(written) and compare_resource_versions(written, resource_version_of(self.obj)) == 1
 
     def _replace_conditions(
-        self, returned: dict[str, Object], earlier: set[str], *, ready_is_set: bool
+        self, current: Object, returned: dict[str, Object], earlier: set[str], *, ready_is_set: bool
     ) -> tuple[dict[str, Object], set[str]]:
         """Return the conditions to store, and the types among them that belong to the handler's returned status.
 
@@ -217,7 +314,7 @@ class StatusWriter:
         is_copy = ready_is_set and READY in given and returned.get(READY) == given[READY]
         changed = {type_: entry for type_, entry in returned.items() if entry != given.get(type_)}
         removed = {*(given if is_copy else earlier)} - returned.keys()
-        kept = {type_: entry for type_, entry in _by_type(self.obj).items() if type_ not in removed}
+        kept = {type_: entry for type_, entry in _by_type(current).items() if type_ not in removed}
         own = {type_ for type_ in returned if not is_copy or type_ in changed or type_ in earlier}
         if not ready_is_set and kept.get(READY, {}).get("reason") == FAILED.reason:
             changed[READY] = returned[READY]  # A timeout was reported while the handler ran.
@@ -237,54 +334,64 @@ class StatusWriter:
             raise TerminalError("the returned status has several conditions of the same type")
         return by_type
 
-    def _write(
+    def _changed_status(
         self,
+        current: Object,
+        merge: Merge,
         status: object,
         entries: dict[str, Object],
         conditions: Mapping[str, ConditionValue],
         returned_types: list[str] | None = None,
-    ) -> None:
-        """Patch the status if it changes.
+    ) -> Object:
+        """Return the status of `current` with the changes of the function.
 
         Args:
             entries: The conditions to keep.
             conditions: The conditions to set.
-            returned_types: The operator's new entry in `RETURNED_CONDITIONS`, or None to keep the entry.
+            returned_types: The operator's new entry in the record of conditions, or None to keep the entry.
         """
         assert self._resource is not None
-        entries = entries | {type_: self._entry(type_, value) for type_, value in conditions.items()}
+        assert self._resource.status is not None
+        stored = _by_type(current)
+        entries = entries | {type_: self._entry(stored, type_, value) for type_, value in conditions.items()}
         failure = next(iter(self._state.failures.values()), None)
         if failure and entries.get(READY, {}).get("status", "True") == "True":
-            entries[READY] = self._entry(READY, FAILED._replace(message=failure.message))
-        seen = self._seen if status is None else self._resource.changed(self._seen, status=status)
-        fields = self._merged_fields(status, seen.get("status") or {})
-        if returned_types is not None and returned_types != _record(self.obj).get(self._operator, []):
-            record = _record(self.obj) | {self._operator: returned_types or None}
-            fields = fields | {RETURNED_CONDITIONS: record if any(record.values()) else None}
-        after = self.obj | {"status": fields | ({"conditions": [*entries.values()]} if entries else {})}
-        self.attempt = (self.obj.get("status") or {}, after["status"])
-        stored = patch_object(self._client, self._kind, self.obj, after, optimistic_lock=True)
-        if stored is not self.obj:
-            self.obj, self._state.written = stored, resource_version_of(stored)
-        self._seen = seen
+            entries[READY] = self._entry(stored, READY, FAILED._replace(message=failure.message))
+        fields = self._merged_fields(current, merge, status)
+        changed = fields | ({"conditions": [*entries.values()]} if entries else {})
+        record = _record(current) | ({} if returned_types is None else {self._operator: returned_types})
+        return with_record(changed, record, self._resource.status)
 
-    def _merged_fields(self, status: object, wanted: Object) -> Object:
-        """Return the stored status with the handler's own fields set to their values in `status`.
+    def _merged_fields(self, current: Object, merge: Merge, status: object) -> Object:
+        """Return the status of `current` with the function's own fields set to their values in `status`.
 
-        `wanted` is the status that the handler saw, with the changes of `status`.
+        A list keeps the entries that another writer has added or removed since the function read it.
         """
         assert self._resource is not None
-        stored = self.obj.get("status") or {}
+        stored = current.get("status") or {}
         if status is None:
             return stored
         saw = self._seen.get("status") or {}
+        wanted = self._resource.changed(self._seen, status=status).get("status") or {}
         if stored is saw or stored | {"conditions": None} == saw | {"conditions": None}:
             return wanted
-        new, before, current = all_fields(status), self._fields(self._seen), self._fields(self.obj)
-        own = {path for path in (*self._own_fields, *changed_paths(before, new)) if path[0] != "conditions"}
-        return with_paths(
-            stored, wanted, (path for path in own if value_at(current, path) != value_at(new, path))
-        )
+        before, ours, theirs = self._fields(self._seen), all_fields(status), self._fields(current)
+        own = {path for path in (*self._own_fields, *changed_paths(before, ours)) if path[0] != "conditions"}
+        paths = [path for path in own if value_at(theirs, path) != value_at(ours, path)]
+        result = with_paths(stored, wanted, paths)
+        for path in paths:
+            old, other = value_at(before, path), value_at(theirs, path)
+            if other == old or (path in self._own_fields and not _only_adds(old, other)):
+                continue  # No other writer changed the field, or the function restores its earlier value.
+            if isinstance(other, list) and isinstance(value_at(ours, path), list):
+                entries = merge.of(value_at(saw, path), value_at(wanted, path), value_at(stored, path), path)
+                combined = with_paths(result, _nested(path, entries), [path])
+                with suppress(ObjectShapeError):  # The type may limit the length of the list.
+                    self._fields(current | {"status": combined})
+                    result = combined
+                    continue
+            merge.overwrite(path)
+        return result
 
     def _fields(self, obj: Object) -> Object:
         """Return the status of an object as its type reads it, with the defaults and without undeclared fields."""
@@ -292,8 +399,8 @@ class StatusWriter:
         fields: Object = all_fields(self._resource.typed(obj).status)
         return fields
 
-    def _entry(self, type_: str, value: ConditionValue) -> Object:
-        stored = _by_type(self.obj).get(type_, {})
+    def _entry(self, conditions: Mapping[str, Object], type_: str, value: ConditionValue) -> Object:
+        stored = conditions.get(type_, {})
         since = stored.get("lastTransitionTime") if stored.get("status") == value.status else None
         entry = {
             "type": type_,
@@ -307,7 +414,19 @@ class StatusWriter:
 
 
 def _record(obj: Object) -> Object:
-    return (obj.get("status") or {}).get(RETURNED_CONDITIONS) or {}
+    return record_of(obj.get("status") or {})
+
+
+def _only_adds(old: object, new: object) -> bool:
+    """Return whether both values are lists, and the new one has every entry of the old one."""
+    if not (isinstance(old, list) and isinstance(new, list)):
+        return False
+    return {*map(msgspec.json.encode, old)} <= {*map(msgspec.json.encode, new)}
+
+
+def _nested(path: FieldPath, value: Any) -> Any:
+    """Return nested dicts that have only this value at this path."""
+    return {path[0]: _nested(path[1:], value)} if path else value
 
 
 def _by_type(obj: Object) -> dict[str, Object]:

@@ -13,7 +13,6 @@ from captf_runtime.operator.exclusion import keep_backoff
 from captf_runtime.operator.invocation import Invocation, Target
 from captf_runtime.operator.registration import Registration, Timer
 from captf_runtime.operator.run import Run
-from captf_runtime.operator.unsaved import store_unsaved
 
 
 class TimerReconciler:
@@ -22,6 +21,7 @@ class TimerReconciler:
     The kind's reconciler starts the timer of an object with `start`, and stops it by clearing its due time.
 
     Args:
+        kind_controller: The name of the kind's controller.
         targets: The objects that the main reconciler currently handles.
     """
 
@@ -30,11 +30,12 @@ class TimerReconciler:
         dependencies: Dependencies,
         registration: Registration,
         timer: Timer,
+        kind_controller: str,
         targets: Mapping[Request, Target],
     ) -> None:
         self._timer, self._targets, self._clock = timer, targets, dependencies.clock
         self.controller = Controller(
-            f"{registration.kind.resource}/{timer.name.replace(' ', '/')}",
+            f"{kind_controller}/{timer.name.replace(' ', '/')}",
             for_=registration.kind,
             predicates=[lambda _: False],
             reconciler=self,
@@ -65,7 +66,7 @@ class TimerReconciler:
         due = target.state.timers_due.get(self._timer.name)
         if due is None:
             return
-        store_unsaved(target.state)
+        unsaved = target.state.unsaved
         remaining = due - self._clock.monotonic()
         if remaining > 0 or not target.wait_for_cache(self._timer.name):
             self._enqueue(request, remaining)
@@ -75,7 +76,7 @@ class TimerReconciler:
         except NotFound:
             return
         if not is_deleting(obj) and uid_of(obj) == target.state.uid:
-            self._run(request, target, Invocation(target, ctx, obj, self._timer.name))
+            self._run(request, target, Invocation(target, ctx, obj, self._timer.name, unsaved))
 
     def _run(self, request: Request, target: Target, invocation: Invocation) -> None:
         try:

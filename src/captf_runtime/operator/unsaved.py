@@ -1,96 +1,108 @@
-"""Keep the result of a finished handler until the API server has stored it.
+"""Repeat the write of a finished handler's result until the API server has stored it.
 
 A handler may have ordered something whose ID is only in its result. After a temporary error, the operator therefore
-repeats the write instead of the handler, and starts no handler for the object until the write has succeeded.
-The exception is the finalize handler: it gets the result from memory, so that a deletion does not depend on the write.
+repeats the write instead of the handler. Handlers that start meanwhile get the result from `ObjectState.unsaved`, so
+neither the children nor a deletion depend on the write.
 """
 
 from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from captf_runtime.client import ApiError, Conflict, NotFound, TooManyRequests, TransportError, Unauthorized
-from captf_runtime.controller import NotLeader, Request, Stopping
+from captf_runtime.client import NotFound
+from captf_runtime.controller import Controller, Request
 from captf_runtime.log import get_logger
-from captf_runtime.objects import Object
-from captf_runtime.operator.failures import is_rbac_denial
-from captf_runtime.operator.object_state import ObjectState, UnsavedResult
+from captf_runtime.operator.dependencies import Dependencies
+from captf_runtime.operator.failures import is_temporary
+from captf_runtime.queue import WorkQueue
+from captf_runtime.threads import start_thread
 
-#: The API server passes on these errors of etcd with status 500, although a retry cannot succeed.
-_TOO_LARGE: Final = ("request is too large", "larger than max")
-_RETRY_DELAY: Final = 0.2
+_SHUTDOWN_RETRY_DELAY: Final = 0.2
 _logger = get_logger(__name__)
 
 
-def is_temporary(error: Exception) -> bool:
-    """Return whether a write that failed with this error can succeed later with the same content."""
-    if isinstance(error, (Conflict, TooManyRequests, TransportError, Unauthorized, Stopping, NotLeader)):
-        return True
-    return is_rbac_denial(error) or (
-        isinstance(error, ApiError)
-        and error.code >= 500
-        and not any(text in error.message for text in _TOO_LARGE)
-    )
+class FailedWrites:
+    """Repeats the last failed write of each object of one kind, with exponential backoff.
 
-
-def store_unsaved(state: ObjectState) -> None:
-    """Repeat the failed writes of an object in order, and raise the first error. A rejected write is dropped.
-
-    The caller must hold the exclusion of the object.
-    """
-    while state.unsaved:
-        try:
-            with suppress(NotFound):
-                state.unsaved[0].write()
-        except Exception as error:
-            if not is_temporary(error):
-                del state.unsaved[0]
-            raise
-        del state.unsaved[0]
-
-
-def with_unsaved(obj: Object, results: Iterable[UnsavedResult]) -> Object | None:
-    """Return the object as it would be with the results stored, or None if that is unknown."""
-    for result in results:
-        if (changed := result.preview(obj)) is None:
-            return None
-        obj = changed
-    return obj
-
-
-class FinalWrites:
-    """Stores the remaining results during a shutdown, after the handlers have ended and before the Lease is released.
+    During a shutdown, it runs after the handlers have ended and before the Lease is released.
 
     Args:
-        states: Returns the state of each object of one kind.
-        timeout: The seconds after which no further write starts.
+        controller: The controller of the kind. It reconciles an object after its write is stored or rejected.
+        shutdown_timeout: The seconds of a shutdown after which no further write starts.
     """
 
-    name = "final-writes"
+    name = "failed-writes"
 
-    def __init__(self, states: Callable[[], Mapping[Request, ObjectState]], timeout: float) -> None:
-        self._states = states
-        self._timeout = timeout
+    def __init__(self, dependencies: Dependencies, controller: Controller, shutdown_timeout: float) -> None:
+        self._dependencies = dependencies
+        self._controller = controller
+        self._shutdown_timeout = shutdown_timeout
+        self._lock = threading.Lock()
+        self._writes: dict[Request, Callable[[], None]] = {}
+        self._queue: WorkQueue[Request] = WorkQueue(clock=dependencies.clock)
+
+    def add(self, request: Request, write: Callable[[], None]) -> None:
+        """Repeat a write. It replaces the earlier write for the object, and keeps its backoff."""
+        with self._lock:
+            if request not in self._writes:
+                self._queue.add(request)
+            self._writes[request] = write
+
+    def __contains__(self, request: Request) -> bool:
+        return request in self._writes
 
     def run(self, stop: threading.Event) -> None:
-        """Wait for `stop`, and then write the results."""
+        """Repeat the writes until shortly after `stop` is set."""
+        metrics = self._dependencies.metrics
+        worker = start_thread(self.name, self._repeat_when_due, metrics=metrics, stop=stop, restart=True)
         stop.wait()
-        deadline = time.monotonic() + self._timeout
-        with suppress(NotLeader):
-            while (unsaved := self._unsaved()) and time.monotonic() < deadline:
-                for state in unsaved.values():
-                    if time.monotonic() < deadline:
-                        with suppress(ApiError, Stopping):
-                            store_unsaved(state)
-                time.sleep(_RETRY_DELAY)
-        for request in self._unsaved():
+        self._queue.shutdown()
+        worker.join()
+        deadline = time.monotonic() + self._shutdown_timeout
+
+        def has_time() -> bool:
+            return time.monotonic() < deadline and self._dependencies.fence.is_open
+
+        while self._writes and has_time():
+            for request in [*self._writes]:
+                if has_time():
+                    self._repeat(request)
+            if self._writes:
+                time.sleep(_SHUTDOWN_RETRY_DELAY)
+        for request in [*self._writes]:
             _logger.error(
                 "the result of a handler was not stored: the next leader repeats it", **request._asdict()
             )
 
-    def _unsaved(self) -> dict[Request, ObjectState]:
-        return {request: state for request, state in self._states().items() if state.unsaved}
+    def _repeat_when_due(self) -> None:
+        while item := self._queue.get():
+            if self._repeat(item.key):
+                self._queue.forget(item.key)
+            else:
+                self._queue.add_rate_limited(item.key)
+            self._queue.done(item.key)
+
+    def _repeat(self, request: Request) -> bool:
+        """Attempt the write for an object. Return whether no write remains for it."""
+        write = self._writes[request]
+        try:
+            with suppress(NotFound):
+                write()
+        except Exception as error:  # noqa: BLE001 - logged, and the reconcile below reports a lasting error
+            name = self._controller.name
+            self._dependencies.metrics.reconcile_errors.labels(name).inc()
+            _logger.error(
+                "cannot store the result of a handler", controller=name, err=error, **request._asdict()
+            )
+            if is_temporary(error):
+                return False
+        with self._lock:
+            if self._writes[request] is not write:
+                return False
+            del self._writes[request]
+        self._controller.enqueue(request)
+        return True

@@ -18,7 +18,7 @@ from captf_runtime.operator.partial_objects import (
 )
 from captf_runtime.operator.registration import handler_argument
 from captf_runtime.resources import ObjectShapeError, Resource, spec_of
-from captf_runtime.resources.conditions import RETURNED_CONDITIONS
+from captf_runtime.resources.conversion import RETURNED_CONDITIONS
 from captf_runtime.resources.encoding import unstructured
 from captf_runtime.resources.schema import schema_of
 from captf_runtime.webhook import ConversionError

@@ -24,12 +24,6 @@ TYPE: Final = (
     r"^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?"
     r"(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$"
 )
-RETURNED_CONDITIONS: Final = "returnedConditions"
-"""The status field in which each `Operator` lists the condition types that its reconcile handler has returned.
-
-`managedFields` cannot supply them: a declared list of conditions is atomic by default, so its last writer owns every
-entry. An annotation would need the `patch` permission on the object, which an operator without a finalizer lacks.
-"""
 _ELLIPSIS: Final = "…"
 
 # Line feeds and tabs format a message. Other control characters could manipulate the reader's terminal.

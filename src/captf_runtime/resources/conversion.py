@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 import msgspec
 
@@ -18,6 +18,13 @@ from captf_runtime.resources.formats import normalize
 from captf_runtime.resources.schema import schema_of
 
 T = TypeVar("T")
+
+RETURNED_CONDITIONS: Final = "returnedConditions"
+"""The status field in which each `Operator` lists the condition types that its reconcile handler has returned.
+
+`managedFields` cannot supply them: a declared list of conditions is atomic by default, so its last writer owns every
+entry. An annotation would need the `patch` permission on the object, which an operator without a finalizer lacks.
+"""
 
 _PATH = re.compile(r"`\$([^`]*)`$")
 _MISSING = re.compile(r"Object missing required field `(\w+)`")
@@ -45,7 +52,10 @@ def status_of(obj: Mapping[str, Any], status_type: type[T]) -> T:
     Raises:
         ObjectShapeError: The status does not match the type.
     """
-    return _convert(obj, "status", obj.get("status") or {}, status_type)
+    status = obj.get("status") or {}
+    if isinstance(status, dict) and RETURNED_CONDITIONS in status:  # The type may forbid unknown fields.
+        status = {key: value for key, value in status.items() if key != RETURNED_CONDITIONS}
+    return _convert(obj, "status", status, status_type)
 
 
 def model_of(obj: Mapping[str, Any], model: type[T]) -> T:

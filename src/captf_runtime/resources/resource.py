@@ -15,7 +15,7 @@ from msgspec import Meta, to_builtins
 from captf_runtime.client.patches import patch_object
 from captf_runtime.client.protocols import Reader, Writer
 from captf_runtime.objects import Kind, Object, name_of, namespace_of
-from captf_runtime.resources.conditions import RETURNED_CONDITIONS, Condition, Conditions
+from captf_runtime.resources.conditions import Condition, Conditions
 from captf_runtime.resources.conversion import ObjectShapeError, narrow, spec_of, status_of
 from captf_runtime.resources.encoding import merge_typed, unstructured
 from captf_runtime.resources.fields import items
@@ -193,9 +193,8 @@ class Resource(Kind, Generic[Spec, Status]):
         if self.status is None:
             return None
         status = to_builtins(obj.get("status") or {})
-        status.pop(RETURNED_CONDITIONS, None)  # The type may forbid unknown fields.
         if not self.declares_conditions:
-            status.pop("conditions", None)
+            status.pop("conditions", None)  # The type may forbid unknown fields.
         return status_of({**obj, "status": status}, self.status)
 
     def changed(self, obj: Object, *, spec: Spec | None = None, status: Status | None = None) -> Object:

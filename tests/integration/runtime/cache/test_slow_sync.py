@@ -6,11 +6,13 @@ import threading
 from types import SimpleNamespace
 
 import pytest
+from tests.support.runnables import Running
 
-from captf_runtime.cache import Cache
+from captf_runtime.cache import Cache, NotSynced
 from captf_runtime.client import Client
+from captf_runtime.controller import Controller
 from captf_runtime.manager import Group, Manager
-from captf_runtime.objects import CONFIG_MAP
+from captf_runtime.objects import CONFIG_MAP, Kind
 from captf_runtime.testing.fake import FakeApiServer
 from captf_runtime.testing.faults import Match, internal_error
 from captf_runtime.testing.waiting import eventually
@@ -57,3 +59,29 @@ def test_added_cache_syncs_before_its_readers_start(group: Group | None) -> None
         manager.add(SimpleNamespace(run=lambda _: (cache.list(CONFIG_MAP), stop.set())))
         manager.add(cache, group=group)
         assert (manager.run(stop), manager.failures) == (0, [])
+
+
+def test_added_cache_that_cannot_sync_delays_only_its_readers() -> None:
+    monitor = Kind("example.com", "v1", "Monitor", "monitors")
+    reconciled, errors = [], []
+
+    def read(stop: threading.Event) -> None:
+        with pytest.raises(NotSynced) as raised:
+            optional.list(monitor)
+        errors.append(raised.value)
+
+    with FakeApiServer() as server, Client.from_config(kubeconfig=server.kubeconfig()) as client:
+        client.create(CONFIG_MAP, {"metadata": {"name": "a"}}, "default")
+        own, optional = Cache(client), Cache(client)
+        optional.informer(monitor)
+        manager = Manager(caches=[own])
+        manager.add(optional)
+        manager.add(SimpleNamespace(run=read))
+        manager.add(
+            Controller("maps", for_=CONFIG_MAP, reconciler=lambda _, one: reconciled.append(one), cache=own)
+        )
+        running = Running(manager)
+        try:
+            eventually(lambda: reconciled and errors)
+        finally:
+            assert running.end() == 0

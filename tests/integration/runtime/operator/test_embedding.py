@@ -47,6 +47,25 @@ def test_operator_joins_a_manager_and_uses_the_loop_of_its_host(
     assert [lease["metadata"]["name"] for lease in client.list(LEASE, "default")] == ["host"]
 
 
+def test_two_operators_of_one_manager_reconcile_the_same_kind(api_server: ApiServer, client: Client) -> None:
+    manager, calls = Manager(client=client), set()
+    for name in ("dns", "certificates"):
+        operator = Operator(name)
+        operator.reconcile(NOTE)(lambda note, run, name=name: calls.add(name))
+        operator.timer(NOTE, interval=0.01)(lambda note, run, name=name: calls.add(f"{name} timer"))
+        operator.add_to(manager)
+    api_server.apply_definition(NOTE.crd())
+    create_note(client, "a")
+    running = Running(manager)
+    try:
+        eventually(lambda: calls == {"dns", "dns timer", "certificates", "certificates timer"})
+    finally:
+        assert running.end() == 0
+    metrics = manager.metrics.exposition().decode()
+    assert 'controller="notes.example.com"' in metrics
+    assert 'controller="certificates/notes.example.com"' in metrics
+
+
 def test_closed_host_loop_stops_the_manager(client: Client) -> None:
     loop = asyncio.new_event_loop()
     manager = Operator("notes").manager(client, event_loop=loop)

@@ -4,13 +4,15 @@ import asyncio
 import threading
 from datetime import UTC, datetime
 
+import msgspec
 import pytest
 from tests.support.notes import NOTE, Note, NoteSpec, NoteStatus, StartOperator, create_note, wait_for_ready
 from tests.support.runnables import Running
 
 from captf_runtime import Client, Manager, Operator, Run
-from captf_runtime.objects import EVENTS_V1, finalizers_of, resource_version_of
-from captf_runtime.resources import Condition, Resource, Typed, Wire
+from captf_runtime.objects import CONFIG_MAP, EVENTS_V1, finalizers_of, resource_version_of
+from captf_runtime.operator.condition_record import record_of
+from captf_runtime.resources import Condition, Resource, Typed, Wire, status_of
 from captf_runtime.testing.apiserver import ApiServer
 from captf_runtime.testing.faults import Match, conflict, error, forbidden, internal_error, reset
 from captf_runtime.testing.running_operator import running_operator
@@ -137,6 +139,35 @@ def test_finalize_handler_gets_the_results_that_cannot_be_stored(
     assert calls == ["order", ("one", True, ""), ("one", True, "stopped")]
 
 
+def test_handlers_and_timers_run_with_the_unsaved_results_while_status_writes_fail(
+    api_server: ApiServer, client: Client, start_operator: StartOperator
+) -> None:
+    operator, ticks = Operator("notes"), []
+
+    @operator.reconcile(NOTE, owns=[CONFIG_MAP])
+    def publish(note: Note, run: Run) -> NoteStatus:
+        run.apply(CONFIG_MAP, "a", {"data": {"text": note.spec.text, "server": note.status.server}})
+        return msgspec.structs.replace(note.status, server=note.status.server or f"for {note.spec.text}")
+
+    @operator.timer(NOTE, interval=0.01)
+    def count(note: Note, run: Run) -> NoteStatus:
+        if note.status.ticks < 3:
+            ticks.append(note.status.ticks)
+        return msgspec.structs.replace(note.status, ticks=len(ticks))
+
+    start_operator(operator)
+    fault = api_server.faults.add(Match(resource="notes", subresource="status"), internal_error())
+    create_note(client, "a", "first")
+    eventually(lambda: len(ticks) >= 3)
+    client.patch(NOTE, "a", {"spec": {"text": "second"}}, "default")
+    eventually(
+        lambda: client.get(CONFIG_MAP, "a", "default")["data"] == {"text": "second", "server": "for first"}
+    )
+    fault.remove()
+    eventually(lambda: NOTE.get(client, "a", "default").status == NoteStatus(ticks=3, server="for first"))
+    assert ticks == [0, 1, 2]
+
+
 @pytest.mark.parametrize(
     "fault",
     [error(500, message="etcdserver: request is too large"), forbidden("a webhook denied the request")],
@@ -232,7 +263,43 @@ def test_only_the_condition_that_the_handler_returned_is_removed_after_a_restart
         wait_for_conditions(client, "Initialized", "Degraded", "BackedUp")
     with running_operator(api_server, new):
         wait_for_conditions(client, "Initialized", "BackedUp")
-    assert client.get(REPORT, "a", "default")["status"]["returnedConditions"] == {"backups": ["BackedUp"]}
+    status = client.get(REPORT, "a", "default")["status"]
+    assert record_of(status) == {"backups": ["BackedUp"]}
+    # A replica that runs version 0.4.0 decodes the status as it is stored.
+    assert len(msgspec.convert(status, OwnStatus).conditions) == 3
+
+
+class LenientStatus(Wire, frozen=True):
+    conditions: tuple[Condition, ...] = ()
+
+
+def test_record_of_conditions_is_a_field_of_a_status_that_allows_unknown_fields(
+    client: Client, start_operator: StartOperator
+) -> None:
+    kind = Resource("example.com", "v1", "Note", "notes", spec=NoteSpec, status=LenientStatus)
+    operator = Operator("notes")
+    operator.reconcile(kind)(lambda note, run: LenientStatus(status_with("Degraded").conditions))
+    start_operator(operator)
+    kind.create(client, "a", "default", spec=NoteSpec())
+    wait_for_conditions(client, "Degraded")
+    stored = client.get(kind, "a", "default")
+    assert stored["status"]["returnedConditions"] == {"notes": ["Degraded"]}
+    assert len(status_of(stored, OwnStatus).conditions) == 2
+
+
+def test_record_that_an_earlier_release_stored_in_a_strict_status_is_used(
+    api_server: ApiServer, client: Client
+) -> None:
+    operator = Operator("notes")
+    operator.reconcile(REPORT)(lambda note, run: status_with())
+    [crd] = [obj for obj in operator.manifests(image="none") if obj["kind"] == "CustomResourceDefinition"]
+    api_server.apply_definition(crd)
+    REPORT.create(client, "a", "default", spec=NoteSpec())
+    status = msgspec.to_builtins(status_with("Degraded")) | {"returnedConditions": {"notes": ["Degraded"]}}
+    client.patch(REPORT, "a", {"status": status}, "default", subresource="status")
+    with running_operator(api_server, operator):
+        wait_for_conditions(client)
+    assert "returnedConditions" not in client.get(REPORT, "a", "default")["status"]
 
 
 def test_crd_without_the_record_of_conditions_causes_no_further_writes(
