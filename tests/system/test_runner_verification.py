@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shutil
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -28,24 +27,6 @@ NEEDS_EXISTING_SERVER = (
 RETIRED_IMAGE = (
     'data "terraform_remote_state" "image" {\n  backend = "local"\n  config = { path = "retired" }\n}'
 )
-
-# The cloud's provider has no attribute `name`. This runtime adds one to a server in the refreshed state of the plan
-# file that the runner reads. Terraform reads the original file.
-RENAMING_RUNTIME = """#!{python}
-import json, subprocess, sys, zipfile
-status = subprocess.call([{runtime!r}, *(one.replace(".tfplan", ".original") for one in sys.argv[1:])])
-for path in (one.removeprefix("-out=") for one in sys.argv if one.startswith("-out=")):
-    with zipfile.ZipFile(path.replace(".tfplan", ".original")) as plan:
-        files = {{name: plan.read(name) for name in plan.namelist()}}
-    state = json.loads(files["tfstate"])
-    found = [one["attributes"] for resource in state["resources"] for one in resource["instances"]]
-    for attributes in (one for one in found if one.get("filename") == {filename!r}):
-        attributes["name"] = "another-server"
-    with zipfile.ZipFile(path, "w") as plan:
-        for name, content in (files | {{"tfstate": json.dumps(state)}}).items():
-            plan.writestr(name, content)
-sys.exit(status)
-"""
 
 
 class AppliedModule(ModuleImage):
@@ -86,15 +67,6 @@ class AppliedModule(ModuleImage):
         credentials_directory(self.config).mkdir(parents=True, exist_ok=True)
         (credentials_directory(self.config) / "DEMO_TOKEN").write_text(key)
         self.environ["DEMO_TOKEN"] = key
-
-    def reuse_id(self, server: str, content: str) -> None:
-        """Create a server that has the ID of a deleted one, and another name."""
-        (self.cloud.folder / "prod.east" / server).write_text(content)
-        inner = self.runtime.rename(self.directory / "runtime-without-names")
-        self.runtime.write_text(
-            RENAMING_RUNTIME.format(python=sys.executable, runtime=str(inner), filename=f"here/{server}")
-        )
-        self.runtime.chmod(0o755)
 
     def resources(self) -> dict[tuple[str, str, str | None], Any]:
         """Return the attributes of each instance in the state, by type, name and key. Numbers keep their text."""
@@ -207,6 +179,7 @@ def test_node_decides_what_a_missing_instance_means(tmp_path: Path, runtime: str
     assert "here/vm" in module.state_file.read_text()
 
 
+# The servers `a` and `b` are the disks of this VM. No output depends on any of them.
 VM_WITH_DISK = """
 resource "local_file" "vm" {
   provider   = cloud
@@ -218,15 +191,10 @@ resource "terraform_data" "sizing" { triggers_replace = 100 / 3 }
 """
 
 
-def machine_with_disk(folder: Path, runtime: str) -> AppliedModule:
-    """The servers `a` and `b` are the disks of a VM, and no output depends on any of them."""
-    binary = require("tofu") if runtime == "tofu" else find_runtime()
-    return AppliedModule(folder, binary, role="machine", extra=VM_WITH_DISK)
-
-
 @pytest.mark.parametrize("runtime", ["default", pytest.param("tofu", marks=pytest.mark.long)])
 def test_disk_that_returns_after_an_outage_is_destroyed(tmp_path: Path, runtime: str) -> None:
-    module = machine_with_disk(tmp_path, runtime)
+    binary = require("tofu") if runtime == "tofu" else find_runtime()
+    module = AppliedModule(tmp_path, binary, role="machine", extra=VM_WITH_DISK)
     applied = module.resources()
     assert "33.3333333333333333333333" in module.state_file.read_text()
     module.cloud.delete("prod.east/a")
@@ -238,43 +206,6 @@ def test_disk_that_returns_after_an_outage_is_destroyed(tmp_path: Path, runtime:
 
     (module.cloud.folder / "prod.east/a").write_text("server")
     assert (module.verify("destroy").exit, module.cloud.servers()) == (0, [])
-
-
-@pytest.mark.parametrize("runtime", ["default", pytest.param("tofu", marks=pytest.mark.long)])
-def test_vm_that_got_the_id_of_a_deleted_one_is_not_destroyed(tmp_path: Path, runtime: str) -> None:
-    module = machine_with_disk(tmp_path, runtime)
-    module.cloud.delete("prod.east/vm")
-    assert module.verify("refresh").exit == 0
-    assert module.outputs()["captf_missing"]["mayIncludeInstance"]
-    module.reuse_id("vm", "x")
-    destroyed = module.verify("destroy", module.existing_state())
-    assert [name for name, _ in destroyed.steps] == ["init", "plan", "state-push", "plan", "destroy"]
-    assert (destroyed.exit, module.cloud.servers()) == (0, ["prod.east/vm"])
-    assert destroyed.result["verification"]["notFound"] == "module.role.local_file.vm"
-
-
-@pytest.mark.parametrize("op", ["drift", "apply"])
-@pytest.mark.long
-def test_every_job_removes_a_reused_id_before_it_acts(module: AppliedModule, op: str) -> None:
-    module.cloud.delete("prod.east/a")
-    assert module.verify("refresh").exit == 0
-    module.reuse_id("a", "server")
-    module.configure(servers=["a", "b"] if op == "drift" else ["b"])
-    ran = module.verify(op, module.existing_state())
-    assert (ran.exit, module.cloud.servers()) == (0, ["prod.east/a", "prod.east/b"])
-    assert ("local_file", "server", "a") not in module.resources()
-    if op == "drift":
-        assert ran.result["drift"]["resources"] == module.outputs()["captf_missing"]["addresses"] == [A]
-
-
-def test_destroy_without_a_refresh_does_not_delete_a_known_loss_by_its_id(module: AppliedModule) -> None:
-    module.cloud.delete("prod.east/a")
-    assert module.verify("refresh").exit == 0
-    (module.cloud.folder / "prod.east/a").write_text("server")
-    (module.module / "lookup.tf").write_text(RETIRED_IMAGE)
-    destroyed = module.verify("destroy", module.existing_state())
-    assert (destroyed.exit, module.cloud.servers()) == (0, ["prod.east/a"])
-    assert destroyed.result["verification"]["notFound"] == A
 
 
 def test_known_losses_need_no_confirmation_after_a_rotation(module: AppliedModule) -> None:

@@ -29,7 +29,7 @@ from captf_controllers.reconcile.remediation import (
 from captf_controllers.reconcile.results import Children
 from captf_controllers.reconcile.scope import Adapter, Publication, Scope
 from captf_controllers.state.missing import missing_in
-from captf_controllers.state.outputs import OutputFacts, OutputsResult, health_observation
+from captf_controllers.state.outputs import Health, OutputFacts, OutputsResult, health_observation
 from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import Conflict
 from captf_runtime.objects import Object, name_of
@@ -149,16 +149,10 @@ def _health_with_missing(evidence: Evidence, reported: Observation, previous: st
     if not missing.addresses or is_node_ready(machine) or reported.reason == reasons.INSTANCE_TERMINATED:
         return reported
     text = f"The last check did not find {len(missing.addresses)} of the machine's resources, and its Node is"
-    unhealthy = partial(Observation, types.INFRASTRUCTURE_HEALTHY, types.FALSE)
     node = unhealthy_node(machine) if is_node_down(machine) else None
     checked = evidence.status.last_refresh
     confirmed = node is not None and checked is not None and checked >= node.since
     if missing.may_include_instance and (confirmed or previous == reasons.INSTANCE_TERMINATED):
-        return unhealthy(
-            reasons.INSTANCE_TERMINATED, f"{text} down, so the instance is considered terminated"
-        )
-    return (
-        reported
-        if reported.status == types.FALSE
-        else unhealthy(reasons.INSTANCE_DEGRADED, f"{text} not Ready")
-    )
+        return health_observation(Health("terminated", False, f"{text} down"))
+    degraded = health_observation(Health("degraded", False, f"{text} not Ready"))
+    return reported if reported.status == types.FALSE else degraded

@@ -27,16 +27,9 @@ _DEGRADED = {
     "value": {"state": "degraded", "healthy": False, "message": "Resources of the module were not found"},
     "type": ["object", {"state": "string", "healthy": "bool", "message": "string"}],
 }
-#: The type of `MISSING_OUTPUT`. See `state.missing.Missing`.
-_MISSING_TYPE = [
-    "object",
-    {
-        "addresses": ["list", "string"],
-        "removed": ["list", "string"],
-        "remaining": "number",
-        "mayIncludeInstance": "bool",
-    },
-]
+_LIST = ["list", "string"]
+#: The attributes of `MISSING_OUTPUT`. See `state.missing.Missing`.
+_MISSING_TYPES = {"addresses": _LIST, "removed": _LIST, "remaining": "number", "mayIncludeInstance": "bool"}
 _UNKNOWN_LAYOUT = "a state in the saved plan has an unknown layout, so the resources could not be verified"
 
 State = Mapping[str, Any]
@@ -75,15 +68,17 @@ class RefreshResult:
         """
         listed = resource_types(before)
         remaining = resource_types(after)
-        returned = _recorded(before, "addresses") & listed.keys() & remaining.keys()
-        reused = frozenset(address for address, _ in _names(before, returned) - _names(after, returned))
-        found = {
-            address: type_
-            for address, type_ in listed.items()
-            if address in remaining and address not in reused
-        }
-        missing = {address: type_ for address, type_ in listed.items() if address not in found}
-        return cls(before, after, found, missing, reused)
+        found = {address: type_ for address, type_ in listed.items() if address in remaining}
+        missing = {address: type_ for address, type_ in listed.items() if address not in remaining}
+        returned = _recorded(before, "addresses").intersection(found)
+        renamed = {address for address, _ in _names(before, returned) - _names(after, returned)}
+        return cls(before, after, found, missing).with_reused(renamed)
+
+    def with_reused(self, addresses: Collection[str]) -> RefreshResult:
+        """Count those of the addresses that were found as missing, because their IDs may belong to other resources."""
+        reused = {address: type_ for address, type_ in self.found.items() if address in addresses}
+        found = {address: type_ for address, type_ in self.found.items() if address not in reused}
+        return replace(self, found=found, missing={**self.missing, **reused}, reused=frozenset(reused))
 
     def with_outputs(self, plan: Plan) -> RefreshResult:
         """Add the outputs of a refresh-only plan. Its state still has the old value of each unknown output."""
@@ -158,7 +153,7 @@ class RefreshResult:
             "remaining": remaining,
             "mayIncludeInstance": not needed.issuperset(map(without_keys, self.lost)),
         }
-        outputs[MISSING_OUTPUT] = {"value": value, "type": _MISSING_TYPE}
+        outputs[MISSING_OUTPUT] = {"value": value, "type": ["object", _MISSING_TYPES]}
         return state | {"outputs": outputs, "resources": [*resources.values()]}
 
     def remove_reused_from(self, stored: State) -> dict[str, Any]:
@@ -168,13 +163,10 @@ class RefreshResult:
             for one in stored["resources"]
             if (kept := [each for each in one["instances"] if _block(one) + _index(each) not in self.reused])
         ]
-        removed = sorted(_recorded(stored, "removed") | self.reused)
-        value = {
-            "mayIncludeInstance": False,
-            **stored["outputs"][MISSING_OUTPUT]["value"],
-            "removed": removed,
-        }
-        outputs = stored["outputs"] | {MISSING_OUTPUT: {"value": value, "type": _MISSING_TYPE}}
+        # The checks of v0.4.1 did not record `mayIncludeInstance`.
+        value = {"mayIncludeInstance": False} | stored["outputs"][MISSING_OUTPUT]["value"]
+        value["removed"] = sorted(_recorded(stored, "removed") | self.reused)
+        outputs = stored["outputs"] | {MISSING_OUTPUT: {"value": value, "type": ["object", _MISSING_TYPES]}}
         return {**stored, "serial": stored["serial"] + 1, "outputs": outputs, "resources": resources}
 
     def put_back_into(self, state: State) -> dict[str, Any] | None:

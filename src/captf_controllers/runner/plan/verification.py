@@ -13,7 +13,7 @@ import hmac
 import json
 import re
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -139,11 +139,7 @@ class Verification:
 
         It cannot compare their names, so it deletes them by their IDs only if a Ready Node contradicts the loss.
         """
-        missing = {
-            one: planned.found[one] for one in planned.missed_before & planned.found.keys() if not self.ready
-        }
-        found = {address: type_ for address, type_ in planned.found.items() if address not in missing}
-        return replace(planned, found=found, missing=missing, reused=frozenset(missing))
+        return planned if self.ready else planned.with_reused(planned.missed_before)
 
     def may_skip_refresh(self, assumed: RefreshResult) -> bool:
         """Return whether a destroy may run although it cannot observe the resources."""

@@ -1,0 +1,84 @@
+"""No Job acts on a VM that got the ID of a deleted one."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+from tests.system.test_runner_provider_faults import VmImage, address
+
+from captf_controllers.localenv.environment import find_runtime
+from captf_controllers.runner.plan.verification import REQUEST_FILE
+from captf_runtime.testing.programs import require
+
+WEB = address("web")
+# Terraform replaces this resource if its number loses a digit.
+SIZING = 'resource "terraform_data" "sizing" { triggers_replace = 100 / 3 }'
+
+
+def verifying_image(folder: Path, runtime: str) -> VmImage:
+    image = VmImage(folder, require("tofu") if runtime == "tofu" else find_runtime())
+    (image.module / "sizing.tf").write_text(SIZING)
+    (image.config / REQUEST_FILE).write_text(json.dumps({"salt": "s"}))
+    return image
+
+
+@pytest.fixture(scope="module", params=["default", pytest.param("tofu", marks=pytest.mark.long)])
+def runtime(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory: pytest.TempPathFactory, runtime: str) -> VmImage:
+    """A check has missed the VM `web`, and another VM got its ID afterwards."""
+    image = verifying_image(tmp_path_factory.mktemp("original"), runtime)
+    (image.config / REQUEST_FILE).write_text(json.dumps({"salt": "s", "allowMissing": True}))
+    credentials = image.run("apply").result["verification"]["credentials"]
+    (image.config / REQUEST_FILE).write_text(json.dumps({"salt": "s", "credentials": credentials}))
+    vm = image.hypervisor.folder / "100.vm"
+    vm.rename(image.directory / "deleted")
+    assert image.run("refresh").exit == 0
+    assert image.outputs()["captf_missing"]["mayIncludeInstance"]
+    (image.directory / "deleted").rename(vm)
+    image.hypervisor.edit(100, name="other")
+    return image
+
+
+@pytest.fixture
+def image(tmp_path: Path, runtime: str, original: VmImage) -> VmImage:
+    image = verifying_image(tmp_path, runtime)
+    shutil.copy(original.state_file, image.state_file)
+    shutil.copy(original.config / REQUEST_FILE, image.config)
+    shutil.copy(original.hypervisor.folder / "100.vm", image.hypervisor.folder)
+    return image
+
+
+def test_destroy_spares_the_other_vm(image: VmImage) -> None:
+    destroyed = image.run("destroy", image.existing_state())
+    assert (destroyed.exit, image.hypervisor.vms()) == (0, {100: "other"})
+    assert destroyed.result["verification"]["notFound"] == WEB
+
+
+def test_destroy_without_a_refresh_spares_the_other_vm(image: VmImage) -> None:
+    (image.module / "ip.tf").write_text('output "ip" { value = hv_vm.this["web"].ips[0] }')
+    image.hypervisor.edit(100, ips=[])
+    destroyed = image.run("destroy", image.existing_state())
+    assert destroyed.steps[1] == ("plan", 1)
+    assert (destroyed.exit, image.hypervisor.vms()) == (0, {100: "other"})
+    assert destroyed.result["verification"]["notFound"] == WEB
+
+
+def test_apply_creates_a_new_vm_and_changes_nothing_else(image: VmImage) -> None:
+    applied = image.run("apply", image.existing_state())
+    assert (applied.exit, image.hypervisor.vms()) == (0, {100: "other", 101: "web"})
+    assert applied.result["changes"] == {"add": 1, "change": 0, "destroy": 0}
+    assert "captf_missing" not in image.outputs()
+
+
+@pytest.mark.long
+def test_check_removes_the_vm_from_the_state_and_still_reports_it(image: VmImage) -> None:
+    checked = image.run("drift", image.existing_state())
+    assert checked.result["drift"]["resources"] == image.outputs()["captf_missing"]["addresses"] == [WEB]
+    assert "hv_vm" not in [one["type"] for one in json.loads(image.state_file.read_bytes())["resources"]]
