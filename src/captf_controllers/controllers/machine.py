@@ -119,8 +119,13 @@ class MachineAdapter(Adapter):
         return {}
 
     def node_unhealthy_since(self, evidence: Evidence, health: str) -> datetime | None:
-        node = unhealthy_node(evidence.owners.owner or {}) if evidence.provisioned else None
-        if node is None or health == reasons.INSTANCE_TERMINATED:
+        machine = evidence.owners.owner or {}
+        if health == reasons.INSTANCE_TERMINATED:
+            # A Ready Node contradicts the last check, for example after an outage of the host.
+            has_returned = is_node_ready(machine) and missing_in(evidence.state).addresses
+            return evidence.status.last_refresh if has_returned else None
+        node = unhealthy_node(machine) if evidence.provisioned else None
+        if node is None:
             return None
         return node.since + _NOT_READY_GRACE if node.kubelet_reports else node.since
 

@@ -191,7 +191,7 @@ class Adapter:
         """Update other objects after the status has been written. Not called for a paused or terminating object."""
 
     def node_unhealthy_since(self, evidence: Evidence, health: str) -> datetime | None:
-        """Return the time from which an unhealthy Node is a reason to refresh, or None if it is no reason."""
+        """Return the time from which the state of the Node is a reason to refresh, or None if it is no reason."""
         return None
 
     def is_converging(self, evidence: Evidence) -> bool:
