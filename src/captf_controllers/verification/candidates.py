@@ -24,7 +24,7 @@ from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.ledger.storage import applied_settings, verified_values
 from captf_controllers.ledger.stored_inputs import AccountGroup, RunInputs, VerifiedValues
 from captf_controllers.observe.evidence import Evidence
-from captf_controllers.observe.node_health import is_node_ready
+from captf_controllers.observe.node_health import is_node_down, is_node_ready
 from captf_controllers.observe.run_requests import refresh_is_awaited
 from captf_controllers.verification.account_groups import oldest_group
 from captf_controllers.verification.fingerprints import source_of, with_environment
@@ -71,7 +71,8 @@ def read_candidates(cache: CacheReader, evidence: Evidence, inputs: RunInputs) -
         if applied is None or source_of(with_environment(applied, inputs)) != source:
             continue
         verified = verified_values(cache, owner) or VerifiedValues("", {})
-        is_in_use = owner.role == "cluster" or _has_ready_node(cache, obj)
+        machine = _machine_of(cache, obj)
+        is_in_use = owner.role == "cluster" or is_node_ready(machine)
         joins = verified.group and is_in_use
         stopped = is_deleting(obj) or annotations_of(obj).keys() & {keys.PAUSED, keys.MANAGED_BY}
         last_run = at(obj, "status", "lastRun") or {}
@@ -81,6 +82,7 @@ def read_candidates(cache: CacheReader, evidence: Evidence, inputs: RunInputs) -
             group=oldest_group([verified.group, cluster_group(cache, evidence)]) if joins else verified.group,
             can_check=not stopped and at(obj, "status", "initialization", "provisioned") is True,
             is_in_use=is_in_use,
+            is_down=is_node_down(machine),
             check_error=(last_run.get("operation") in BACKGROUND and at(last_run, "error", "kind")) or "",
             request=_request_of(obj),
         )
@@ -102,11 +104,12 @@ def _request_of(obj: Object) -> Request | None:
     return None
 
 
-def _has_ready_node(cache: CacheReader, obj: Object) -> bool:
+def _machine_of(cache: CacheReader, obj: Object) -> Object:
+    """Return the Machine that owns an object, or an empty mapping."""
     machines = (one.name for one in owner_references(obj) if one.kind == MACHINE.kind)
     with suppress(NotFound):
-        return any(is_node_ready(cache.get(MACHINE, name, namespace_of(obj))) for name in machines)
-    return False
+        return next((cache.get(MACHINE, name, namespace_of(obj)) for name in machines), {})
+    return {}
 
 
 def _other_objects(cache: CacheReader, evidence: Evidence) -> Iterator[Object]:

@@ -36,6 +36,7 @@ class Candidate(NamedTuple):
     Attributes:
         can_check: whether the object is provisioned, and is not paused, terminating or externally managed.
         is_in_use: whether it is the cluster or a machine with a Ready Node.
+        is_down: whether it is a machine whose Node is down. It may find nothing with any key, so it rejects none.
         check_error: the kind of the error if its last Job was a check that failed, or "".
     """
 
@@ -44,6 +45,7 @@ class Candidate(NamedTuple):
     group: AccountGroup = None
     can_check: bool = True
     is_in_use: bool = False
+    is_down: bool = False
     check_error: str = ""
     request: Request | None = None
 
@@ -104,7 +106,8 @@ def before_first_apply(
         if one.owner in missed
         for provider in set(one.verified.providers or ()).difference(missed[one.owner].providers)
     }
-    rejected = [replace(one, providers=tuple(sorted({*one.providers} - found))) for one in missed.values()]
+    rejections = (missed[one.owner] for one in able if one.owner in missed and not one.is_down)
+    rejected = [replace(one, providers=tuple(sorted({*one.providers} - found))) for one in rejections]
     return Decision(ask, awaited, [*{one.providers: one for one in rejected if one.providers}.values()])
 
 
