@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from captf_controllers.runner.operations.commands import (
-    Run,
-)
+from pathlib import Path
+
+from captf_controllers.runner.operations.commands import Run
 from captf_controllers.runner.state import restoration
+from captf_controllers.runner.state.registries import with_image_registries
 from captf_controllers.runner.terraform.lines import Capture
 
 
 def restore(run: Run) -> None:
+    if run.settings.op == "restore":
+        backup = run.backup_file.read_bytes()
+        run.backup_file.write_bytes(with_image_registries(backup, Path(run.settings.providers)))
     captured, expected = Capture(), run.settings.restore_resources
     timeout = run.settings.lock_timeout_argument
     run.runtime.step("state-push", "state", "push", "-force", timeout, str(run.backup_file))

@@ -3,6 +3,7 @@
 Guarantees:
 
 - Terraform never gets a missing, unreadable or foreign state as an empty one. It would create everything again.
+  Only the `init` of a restore Job, which creates nothing, gets an empty state.
 - Each write holds the lock.
 - Only a restore Job can change the lineage (the state's unique ID) of a state with resources, or lower its serial.
 """
@@ -53,7 +54,7 @@ class StateStore:
     secrets: StateSecrets
     lock: StateLock
     settings: Settings
-    #: The chunks that `open` found. `terraform init` reads the state right afterwards, without the lock.
+    #: The chunks for `terraform init`, which reads the state right after `open`, without the lock.
     _opened: Sequence[bytes] = ()
 
     def open(self) -> dict[str, Any]:
@@ -68,14 +69,23 @@ class StateStore:
             return found
         if self.settings.force_unlock:
             self.lock.release(self.settings.force_unlock)
-        if not self._needs_first_write(present):
+        # `init` fails if the state names a provider that the image lacks. A Job that replaces the state must not
+        # depend on it, or such a state could never be corrected.
+        if self.settings.op == "restore":
+            self._opened = _empty_state()
+        elif self.settings.store_edit:
+            self._opened = self._backup()
+        elif present:
             self._opened = self.secrets.chunks(present)
+        if not self._needs_first_write(present):
             return found
         self.lock.acquire()
         try:
             # The previous holder of the lock may have written the state.
             if self._needs_first_write(present := self._present()):
-                self.secrets.replace(present, self._first_chunks())
+                self.secrets.replace(
+                    present, self._backup() if self.settings.op == "restore" else _empty_state()
+                )
         finally:
             self.lock.release(self.lock.id)
         return found
@@ -122,14 +132,16 @@ class StateStore:
             return self.secrets.lineage(self.secrets.present()) is None
         return not present
 
-    def _first_chunks(self) -> list[bytes]:
-        if self.settings.op != "restore":
-            empty = {"version": 4, "serial": 1, "lineage": str(uuid.uuid4()), "outputs": {}, "resources": []}
-            return pack(json.dumps(empty).encode())
+    def _backup(self) -> list[bytes]:
         try:
             return read_chunks(Path(self.settings.config), self.settings.restore_chunks)
         except PrepareError as error:
             raise _conflict(str(error)) from None
+
+
+def _empty_state() -> list[bytes]:
+    empty = {"version": 4, "serial": 1, "lineage": str(uuid.uuid4()), "outputs": {}, "resources": []}
+    return pack(json.dumps(empty).encode())
 
 
 def _conflict(text: str) -> ApiError:
