@@ -43,6 +43,9 @@ $(VENV)/.aws: $(STAMP) hack/aws-requirements.txt
 	@$(call INSTALL,--require-hashes -r hack/aws-requirements.txt)
 	@touch $@
 
+vsphere: $(STAMP) ## Test the vSphere module with the real provider against a simulator (needs Go; CAPTF_PROVIDER_MIRROR=FOLDER avoids the registry)
+	@$(BIN)/python -m pytest tests/vsphere $(ARGS)
+
 docs: $(VENV)/.docs ## Build the documentation site in site/ (open site/index.html)
 	@NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
 

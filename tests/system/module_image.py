@@ -13,7 +13,7 @@ from tests.support.fake_runtime import FakeImage
 from tests.support.paths import REPOSITORY
 
 from captf_controllers.inputs import rendering
-from captf_controllers.inputs.contract import CONTRACT_INPUTS
+from captf_controllers.inputs.contract import ADDRESSES_INPUT, CONTRACT_INPUTS
 from captf_controllers.localenv.environment import find_runtime, write_runtime
 
 EXAMPLES = REPOSITORY / "examples" / "modules"
@@ -60,7 +60,9 @@ def contract_inputs(role: str) -> dict[str, Any]:
 
 def render(role: str, values: Mapping[str, Any], backend: Mapping[str, Any]) -> dict[str, Any]:
     """Render the root module as the manager does, but with a different backend."""
-    inputs = {name: values[name] for name in CONTRACT_INPUTS[role]}
+    inputs = {
+        name: value for name, value in values.items() if name in (*CONTRACT_INPUTS[role], ADDRESSES_INPUT)
+    }
     files = rendering.render(role, inputs, {name: values[name] for name in values.keys() - inputs.keys()})
     return json.loads(files.main) | {"terraform": {"backend": backend}}
 
