@@ -17,14 +17,14 @@ run() {
   local stage
   for stage; do
     section "$stage"
-    ".ci/stages/$stage"
+    .ci/stage "$stage"
   done
 }
 
 # Runs stages one after another in a new process group, with the priority in NICENESS.
 start_in_background() {
   local commands
-  commands=$(printf '.ci/stages/%s;' "$@")
+  commands=$(printf '.ci/stage %s background;' "$@")
   background_log=dist/$1.log
   section "in the background: $*"
   if [ -n "${NICENESS:-}" ]; then
@@ -58,5 +58,7 @@ clean_up() {
     tail --lines=50 "$background_log" || true
   fi
   remove_clusters
+  section durations
+  cat dist/durations || true
   [ "$status" = 0 ] || section "failed with status $status" >&2
 }

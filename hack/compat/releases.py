@@ -7,7 +7,7 @@ from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 
-#: The commit of each release, oldest first. Every compatibility and upgrade test covers all of them.
+#: The commit of each release, oldest first. The compatibility tests cover all of them.
 RELEASES = {
     "v0.1.0": "378c57f567e5ac62f0ee3d00f2151dc7348f5286",
     "v0.2.0": "6a8d55282f47da25c96c329078961b07d4d5f8a0",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import tempfile
 from pathlib import Path
@@ -9,6 +10,10 @@ from pathlib import Path
 from hack.compat.releases import RELEASES, check_out
 from tests.e2e.cluster import run
 from tests.e2e.images import build, build_all
+
+_OLDEST, *_, _NEWEST = RELEASES
+#: The releases from which the scenarios upgrade. Each costs minutes, and faster tests open the stored data of all.
+UPGRADED_RELEASES = [*RELEASES] if os.environ.get("ON_REQUEST") else [_OLDEST, _NEWEST]
 
 
 def rebuild(version: str, folder: Path) -> Path:
@@ -32,5 +37,5 @@ if __name__ == "__main__":
     # CI runs this ahead of time, so that the scenarios do not have to wait for the builds.
     build_all()
     with tempfile.TemporaryDirectory() as scratch:
-        for release in RELEASES:
+        for release in UPGRADED_RELEASES:
             rebuild(release, Path(scratch))

@@ -30,7 +30,7 @@ from tests.e2e.conftest import (
     until_webhooks_respond,
 )
 from tests.e2e.images import Images
-from tests.e2e.releases import rebuild
+from tests.e2e.releases import UPGRADED_RELEASES, rebuild
 from tests.e2e.repository import Repository
 from tests.e2e.slow_apply import kill_module, until_creating
 from tests.e2e.test_logs import problems_in_logs
@@ -387,7 +387,13 @@ def management(
     assert problems_in_logs(artifacts) == []
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize(
+    "release",
+    [
+        pytest.param(release, marks=() if release in UPGRADED_RELEASES else pytest.mark.on_request)
+        for release in RELEASES
+    ],
+)
 def test_upgrade_preserves_every_stored_situation(
     release: str,
     management: Cluster,
