@@ -46,7 +46,7 @@ class VerificationRequest(msgspec.Struct, frozen=True, omit_defaults=True, renam
         accepted: the cluster's accepted access for this source.
         rejected: for a first apply, the credentials with which the witnesses found none of their resources.
         ready, early_attempt: see `runner.plan.verification.Verification`.
-        node_down: whether the machine's Node is down. Only older runners read it, which cannot detect a reused ID.
+        node_down: whether the machine's Node is down. Only the runner of v0.4.1 reads it.
         observe, peers: see `older_runners`.
     """
 

@@ -55,8 +55,8 @@ def values_verified(
 def access_rejected(ledger: Ledger, request: VerificationRequest, report: VerificationReport) -> Ledger:
     """Record that a Job with the verified settings and new credentials has missed resources.
 
-    The record names the providers of which it found no resource at all. Older runners do not report that, so their
-    record names all providers that are unproven.
+    The record names the providers of which it found no resource at all. The runner of v0.4.1 does not report that,
+    so its record names all providers that are unproven.
     """
     if request.changed or not report.unproven or report.providers is None:
         return ledger

@@ -637,6 +637,28 @@ def test_machine_without_an_owner_is_to_be_deleted_directly(captf: CommandLine, 
     assert f"kubectl delete terraformmachine -n {TEAM} m9 --wait=false" in captf.commands(case)
 
 
+def test_first_apply_that_waits_for_a_witness_names_that_machine(
+    captf: CommandLine, machine_case: Case
+) -> None:
+    harness = machine_case.harness
+    harness.add("TerraformCluster", "prod")
+    harness.settle("TerraformCluster", "prod")
+    without_resources = {"credentials": "aa", "providers": []}
+    harness.finish_job(harness.running_job("prod", op="apply"), verification=without_resources)
+    harness.settle("TerraformCluster", "prod")
+    harness.add("TerraformMachine", "older")
+    harness.settle("TerraformMachine", "older")
+    with_older_key = {"credentials": "aa", "providers": ["example/cloud"]}
+    harness.finish_job(harness.running_job("older", op="apply"), verification=with_older_key)
+    harness.settle("TerraformMachine", "older")
+    harness.add(machine_case.kind, machine_case.name)
+    machine_case.settle()
+    finding = first(captf, machine_case)
+    assert "captf why terraformmachine older -n " in finding["message"]
+    assert "at most two minutes" in str(finding)
+    assert "terraformcluster" not in str(finding).lower()
+
+
 def test_destroy_that_cannot_find_its_resources_gets_only_the_matching_confirmation(
     captf: CommandLine, case: Case
 ) -> None:

@@ -61,6 +61,9 @@ def test_event_enqueues_the_objects_that_depend_on_it(harness: Harness) -> None:
         metadata |= {"annotations": {"captf.io/identity": identity}, **owned(TERRAFORM_CLUSTER, "prod")}
         return stored(SECRET, names.applied_inputs_secret("TerraformCluster", "prod"), metadata)
 
+    of_cluster = {"namespace": TEAM, **owned(TERRAFORM_CLUSTER, "dev")}
+    accepted = stored(SECRET, names.accepted_access_secret("dev"), of_cluster)
+
     def named(name: str) -> Object:
         return {"metadata": {"name": name, "namespace": TEAM}}
 
@@ -88,6 +91,7 @@ def test_event_enqueues_the_objects_that_depend_on_it(harness: Harness) -> None:
             (machines.by_secret(Added(state)), "new own"),
             (machines.by_secret(Updated(applied("aws"), applied("gcp"))), "done new own"),
             (machines.by_secret(Updated(applied("aws"), applied("aws"))), ""),
+            (machines.by_secret(Added(accepted)), "far"),
             (clusters.by_secret(Added(state)), "prod"),
             (clusters.by_sibling(cache.get(TERRAFORM_MACHINE, "new", TEAM)), "prod"),
             (clusters.by_sibling(named("stray")), ""),

@@ -17,7 +17,7 @@ from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import RunInputs, VerifiedValues
 from captf_controllers.verification.fingerprints import request_verification
 from captf_controllers.verification.protocol import VerificationReport
-from captf_controllers.verification.results import newly_accepted, values_verified
+from captf_controllers.verification.results import access_rejected, newly_accepted, values_verified
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -102,3 +102,23 @@ def test_record_and_result_of_v0_4_0_are_read_but_accept_nothing() -> None:
     report = msgspec.json.decode('{"credentials":"ab","seen":["aws"],"missing":0}', type=VerificationReport)
     ledger = verified(applied(inputs()), "ab")
     assert newly_accepted(ledger, request_verification(ledger, inputs(), "salt"), report, "check") is None
+
+
+def test_check_that_misses_only_known_losses_does_not_verify_a_new_key() -> None:
+    ledger = verified(applied(inputs()), "key")
+    report = VerificationReport("other", providers=("aws",), found=(), unproven=("aws",))
+    assert values_verified(ledger, request_verification(ledger, inputs(), "salt"), report, NOW) == ledger
+
+
+@pytest.mark.parametrize(
+    ("found", "rejected"),
+    [((), ("aws",)), (("aws",), ()), (None, ("aws",))],
+    ids=["none", "some", "old runner"],
+)
+def test_rejection_names_the_providers_of_which_nothing_was_found(
+    found: tuple[str, ...] | None, rejected: tuple[str, ...]
+) -> None:
+    ledger = verified(applied(inputs()), "key")
+    report = VerificationReport("other", providers=("aws",), found=found, unproven=("aws",), blocked=True)
+    record = access_rejected(ledger, request_verification(ledger, inputs(), "salt"), report).verified
+    assert (record.credentials, record.rejected.providers) == ("key", rejected)
