@@ -106,7 +106,7 @@ def event_page() -> str:
         "`--runner-events=false`:\n\n"
         "- `RunStarted`: the module image has started to run.\n"
         "- `EncryptionIgnored` (Warning): an apply ignores the `encryption` block of its module.\n"
-        "- `ReservedEnvDropped` (Warning): keys of the credentials Secret start with `TF_` or `KUBE_`.\n"
+        "- `ReservedEnvDropped` (Warning): keys `TF_*` or `KUBE_*` of the credentials Secret have no effect.\n"
         "- `RunWaiting`: a resource has taken 2, 4, 8, … minutes, or the upload of the state is delayed. The\n"
         "  message has Terraform's progress line or the cause of the delay. `captf why` shows it too.\n"
     )

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from difflib import get_close_matches
 from typing import Any
 
 from captf_controllers.inputs.variables import shown_name
+from captf_controllers.runner.redaction import VARIABLE_PREFIX
 
 _MAX_SHOWN = 5
 # The quantifiers are possessive, because backtracking over a long value would block the manager.
@@ -26,10 +27,15 @@ _TYPE_NAMES = {
 }
 
 
-def variable_problems(label: str, variables: Mapping[str, Any]) -> list[str] | None:
+def variable_problems(
+    label: str, variables: Mapping[str, Any], credential_keys: Callable[[], Collection[str]] = tuple
+) -> list[str] | None:
     """Check a user's variables against the JSON Schema in a label of the module image.
 
     Return the problems that would fail an apply, or None if the label is not a usable schema.
+
+    Args:
+        credential_keys: returns the keys of the credentials Secret. It is called only for an unset required variable.
     """
     try:
         schema = json.loads(label)
@@ -43,7 +49,7 @@ def variable_problems(label: str, variables: Mapping[str, Any]) -> list[str] | N
                 hint = f" (did you mean {shown_name(similar[0])}?)" if similar else ""
                 problems.append(f"the module has no variable {shown_name(name)}{hint}")
         for name in schema.get("required", ()):
-            if name not in variables:
+            if name not in variables and VARIABLE_PREFIX + name not in credential_keys():
                 problems.append(f"the required variable {shown_name(name)} is not set")
         for name in sorted(variables.keys() & declared.keys()):
             problems += dict.fromkeys(_type_problems(declared[name], variables[name], name))
@@ -57,7 +63,8 @@ def rejection_message(image: str, problems: Sequence[str]) -> str:
     more = f"; and {len(problems) - _MAX_SHOWN} more" if problems[_MAX_SHOWN:] else ""
     return (
         f"The variables do not match the module in {image}: {'; '.join(problems[:_MAX_SHOWN])}{more}. "
-        "No Job was started. Correct spec.variables or the sources in spec.variablesFrom."
+        "No Job was started. Correct spec.variables, the sources in spec.variablesFrom, or the keys TF_VAR_<name> of "
+        "the credentials."
     )
 
 

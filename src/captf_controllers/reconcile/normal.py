@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
@@ -45,6 +45,8 @@ from captf_controllers.reconcile.next_job import (
 )
 from captf_controllers.reconcile.results import Results, StartRequest
 from captf_controllers.reconcile.scope import Adapter, Outcome, Scope
+from captf_runtime.client import NotFound
+from captf_runtime.objects import SECRET
 
 _OPERATIONS_WITH_BACKOFF: tuple[Operation, ...] = ("apply", "plan", "refresh", "drift")
 _IMMEDIATE_ATTEMPTS = 3
@@ -103,7 +105,11 @@ def _check_and_start_job(scope: Scope, request: StartRequest) -> Outcome:
     result = _check_settings(request.operation, scope.normal.inputs, scope.config.jobs)
     if result is None and request.operation in _USE_SPEC:
         result, scope.normal.variables_match_schema = _check_image(
-            scope.env.registries, scope, scope.config.jobs, scope.rendered
+            scope.env.registries,
+            scope,
+            scope.config.jobs,
+            scope.rendered,
+            cache(partial(_credential_keys, scope)),
         )
     result = result or start.start_job(scope, request)
     if scope.start.error is not None:
@@ -113,6 +119,17 @@ def _check_and_start_job(scope: Scope, request: StartRequest) -> Outcome:
     if (request.operation, request.reason) == ("apply", "InputsChanged") and scope.status.active_job:
         scope.env.metrics.inputs_changed(scope.kind.kind)
     return Outcome(result.requeue_after)
+
+
+def _credential_keys(scope: Scope) -> Collection[str]:
+    """Return the keys of the credentials Secret that a Job would get."""
+    if scope.start.credentials is None:
+        return ()
+    try:
+        secret = scope.client.get(SECRET, scope.start.credentials.secret_name, scope.namespace)
+    except NotFound:
+        return ()
+    return tuple(secret.get("data") or ())
 
 
 def _choose_job(scope: Scope) -> Decision:
@@ -263,6 +280,7 @@ def _check_image(
     evidence: Evidence,
     policy: EffectivePolicy,
     rendered: InputsResult | None,
+    credential_keys: Callable[[], Collection[str]],
 ) -> tuple[Blocker | Outcome | None, bool]:
     """Block the apply if the image's labels name another contract or role, or its schema rejects the variables.
 
@@ -284,6 +302,6 @@ def _check_image(
     values = json.loads(rendered.files.tfvars)
     contract = contract_inputs(role, values)
     variables = {name: value for name, value in values.items() if name not in contract}
-    if problems := variable_problems(labels[SCHEMA_LABEL], variables):
+    if problems := variable_problems(labels[SCHEMA_LABEL], variables, credential_keys):
         return Blocker(reasons.VARIABLES_REJECTED, rejection_message(image, problems)), False
     return None, problems == []

@@ -21,6 +21,8 @@ from captf_controllers.runner.search import Needles, Phrases
 from captf_controllers.runner.text import at, json_object, list_at, quoted
 
 REPLACEMENT = "(sensitive)"
+#: The prefix of the keys of the credentials that set variables.
+VARIABLE_PREFIX = "TF_VAR_"
 
 MIN_SECRET_BYTES = 4
 MIN_BULK_LINE_BYTES = 16
@@ -33,6 +35,7 @@ _PLAIN_NAMES = {
 }  # fmt: skip
 _SECRET_NAME_WORDS = ("KEY", "SECRET", "TOKEN", "PASS", "CREDENTIAL", "PRIVATE", "AUTH", "CERT", "SESSION")
 _LONG_VALUE = 16
+_QUOTED = re.compile(r'"((?:[^"\\]|\\.)*+)(?:"|\Z)(\s*+[:=])?', re.DOTALL)
 # The runtimes wrap at 78 columns. A line is longer only if one of its words is.
 _MAX_WRAPPED_LINE = 512
 # Smaller numbers, such as ports and sizes, would match unrelated text.
@@ -125,12 +128,16 @@ def add_environment(redactor: Redactor, environ: Mapping[str, str]) -> None:
 def add_credential(redactor: Redactor, name: str, value: str) -> None:
     """Register a value for redaction if its name suggests a secret or it is long enough to be one.
 
-    A region name, for example, is not registered.
+    A region name, for example, is not registered. The value of a variable always is, with the strings in it.
 
     If the value is a JSON document, such as a service account key, its secret members are also registered.
     """
-    if _has_secret_name(name) or _size(value) >= _LONG_VALUE:
+    is_variable = name.startswith(VARIABLE_PREFIX)
+    if is_variable or _has_secret_name(name) or _size(value) >= _LONG_VALUE:
         redactor.add(value)
+    if is_variable and value.lstrip().startswith(("[", "{")):
+        for text, is_key in _QUOTED.findall(value):
+            redactor.add("" if is_key else text)
     members = list((json_object(value) or {}).items())
     while members:
         key, member = members.pop()

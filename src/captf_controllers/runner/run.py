@@ -30,6 +30,7 @@ from captf_controllers.runner.report.attachments import save_debug_log, save_rep
 from captf_controllers.runner.report.document import Failure, Result, Step, round_seconds, write_result
 from captf_controllers.runner.report.events import post
 from captf_controllers.runner.service_account import ApiError, service_account_directory
+from captf_controllers.runner.terraform.credential_variables import set_variables
 from captf_controllers.runner.terraform.encryption import encryption_warning
 from captf_controllers.runner.terraform.layout import LayoutError, check_module, check_runtime
 from captf_controllers.runner.terraform.process import Interruption
@@ -87,6 +88,7 @@ def _operate(run: Run) -> None:
     """Run all steps of the Job's operation: apply, plan, destroy, refresh, drift or restore."""
     _reject_restored_job(run)
     _announce(run)
+    _use_credential_keys(run)
     run.result.verification = run.verification.report()
     try:
         run.backend.initialise()
@@ -156,9 +158,20 @@ def _announce(run: Run) -> None:
     if op == "apply" and (note := encryption_warning(run.settings.module)):
         run.log.warning(note)
         post(run.settings, "EncryptionIgnored", note, run.environ, run.log, warning=True)
-    if (keys := run.runtime.workspace.dropped_credentials) and op not in ("refresh", "drift"):
-        note = (
-            f"The Job ignores the keys {join_limited(keys, LIST_BYTES)} of the credentials Secret, because "
-            "TF_ and KUBE_ are reserved prefixes. Remove them, and pass variables with spec.variablesFrom"
-        )
-        post(run.settings, "ReservedEnvDropped", note, run.environ, run.log, warning=True)
+
+
+def _use_credential_keys(run: Run) -> None:
+    """Set variables from the keys of the credentials Secret, and warn about the keys that have no effect."""
+    workspace = run.runtime.workspace
+    unused = set_variables(workspace, Path(run.settings.module), run.environ, run.runtime.is_opentofu)
+    ignored = {
+        "TF_ and KUBE_ are reserved prefixes. Remove them": workspace.dropped_credentials,
+        "their variables have a default, or a value that is not from a Secret. Remove the keys or those values": unused,
+    }
+    notes = [
+        f"The Job ignores the keys {join_limited(keys, LIST_BYTES)} of the credentials Secret, because {cause}"
+        for cause, keys in ignored.items()
+        if keys
+    ]
+    if notes and run.settings.op not in ("refresh", "drift"):
+        post(run.settings, "ReservedEnvDropped", ". ".join(notes), run.environ, run.log, warning=True)

@@ -9,7 +9,7 @@ import pytest
 from tests.support import situations
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import KINDS, Case, arguments_of
-from tests.support.environment import IDENTITY, TEAM
+from tests.support.environment import IDENTITY, TEAM, secret
 from tests.support.situations import DELETIONS, LIVE, LOCK_HOLDER, dependents, disallow_namespace
 from tests.support.steps import Scenario, delays, do, given, inject, reconcile, run_steps
 
@@ -680,3 +680,18 @@ def test_retry_that_is_blocked_is_not_reported_as_a_backoff(captf: CommandLine, 
     case.settle()
     assert case.status_and_reason("ApplyJobSucceeded") == "Unknown/WaitingForJobSlot"
     assert first(captf, case)["code"] == "WaitingForJobSlot"
+
+
+def test_failed_job_of_a_machine_with_secret_variables_names_the_keys_of_the_credentials(
+    captf: CommandLine, case: Case
+) -> None:
+    values = secret("values", {"password": "hunter2"})
+    values["metadata"]["labels"] = {"captf.io/variables": "true"}
+    case.add(variables={"size": 1}, variablesFrom=[{"secretRef": {"name": "values"}}])
+    case.harness.create(SECRET, values, TEAM)
+    case.harness.provision(case.kind, case.name)
+    assert captf.why(case)["notes"] == []
+    run_steps(case, do.delete, do.settle)
+    case.fail()
+    keys = re.findall(r"TF_VAR_\w+|hunter2", str(captf.why(case)["notes"]))
+    assert keys == (["TF_VAR_password"] if case.kind == "TerraformMachine" else [])

@@ -9,7 +9,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, cast
 
 import pytest
-from tests.support.environment import TEAM, Harness, secret
+from tests.support.environment import IDENTITY, OPERATOR, TEAM, Harness, secret
 
 from captf_controllers.api.images import SCHEMA_LABEL, split_reference
 from captf_controllers.images.registry import CACHE_SECONDS, MAX_WAIT, Registry
@@ -172,6 +172,19 @@ def test_wrong_variable_is_reported_without_a_job_until_it_is_corrected(
         1,
     )
     assert harness.status_and_reason(KIND, NAME, "ApplyJobSucceeded") == "Unknown/NoApplyYet"
+
+
+def test_key_of_the_credentials_sets_a_required_variable(
+    harness: Harness, registry_server: StubRegistry
+) -> None:
+    registry_server.labels = {**GOOD, SCHEMA_LABEL: json.dumps(SCHEMA | {"required": ["size"]})}
+    reconcile_with_lookup(harness, registry_server)
+    assert 'variable "size" is not set' in harness.condition(KIND, NAME, "VariablesValid")["message"]
+    keys = secret("", {"TF_VAR_size": "3", "TF_VAR_of_another_module": "a"})
+    harness.client.patch(SECRET, f"{IDENTITY}-credentials", {"data": keys["data"]}, OPERATOR)
+    harness.settle(KIND, NAME)
+    assert harness.status_and_reason(KIND, NAME, "VariablesValid") == "True/VariablesValid"
+    assert len(harness.jobs()) == 1
 
 
 def test_cached_schema_does_not_block_while_the_registry_is_down(

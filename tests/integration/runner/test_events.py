@@ -54,16 +54,18 @@ def test_waiting_events_are_posted_at_doubling_intervals(pod: Pod) -> None:
 
 
 def test_reserved_keys_of_the_credentials_cause_a_warning(pod: Pod) -> None:
-    write_files(credentials_directory(pod.image.config), {"TF_VAR_token": "t0p-s3cret", "AWS_REGION": "a"})
-    pod.image.environ |= {
-        "TF_VAR_token": "t0p-s3cret",
-        "AWS_REGION": "a",
-        "KUBE_DNS_SERVICE_HOST": "10.0.0.1",
-    }
+    keys = {"TF_LOG": "trace", "TF_VAR_size": "3", "TF_VAR_of_another_module": "b", "AWS_REGION": "a"}
+    write_files(credentials_directory(pod.image.config), keys)
+    write_files(pod.image.directory / "module", {"size.tf": 'variable "size" { default = 1 }'})
+    pod.image.write_root({"variable": {}, "module": {"role": {}}}, {})
+    pod.image.environ |= keys | {"KUBE_DNS_SERVICE_HOST": "10.0.0.1"}
     run(pod, "apply")
     (event,) = (event for event in events(pod) if event["type"] == "Warning")
     assert event["reason"] == "ReservedEnvDropped"
-    assert event["note"].startswith("The Job ignores the keys TF_VAR_token of the credentials Secret")
+    assert re.findall(r"ignores the keys (.+?) of the credentials", event["note"]) == [
+        "TF_LOG",
+        "TF_VAR_size",
+    ]
 
 
 @pytest.mark.real_apiserver

@@ -23,10 +23,13 @@ from captf_controllers.cli.problems import problem_conditions
 from captf_controllers.cli.why import activity, health
 from captf_controllers.cli.why.explanation import HELD_CAUSES, explain, observed
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step, decide, decide_blocked
+from captf_controllers.inputs.rendering import user_variables
 from captf_controllers.jobs.operations import BACKGROUND, condition_type
 from captf_controllers.observe import messages, waits
 from captf_controllers.observe.evidence import DRAIN_BLOCKED, NO_CREDENTIALS, TERMINATING, Facts
 from captf_controllers.observe.waits import Wait
+from captf_controllers.runner.redaction import VARIABLE_PREFIX
+from captf_controllers.runner.text import join_limited
 from captf_controllers.status.conditions import CONSEQUENCES
 from captf_controllers.status.observation import Observation
 from captf_runtime.objects import deletion_timestamp_of, finalizers_of
@@ -246,6 +249,20 @@ def _notes(inspection: Inspection) -> Iterator[str]:
     if inspection.active is not None and inspection.active.op not in _AWAITED:
         since = when(inspection.active.started or inspection.active.created, inspection.now)
         yield f"{inspection.active.op} Job {inspection.active.name} has been running since {since}"
+    yield from _kept_secret_variables(inspection)
+
+
+def _kept_secret_variables(inspection: Inspection) -> Iterator[str]:
+    """After a failed Job, name the variables that a machine took from Secrets, which may have been rotated since."""
+    last_run, applied = inspection.status.last_run, inspection.ledger.to_reapply
+    if inspection.owner.role != "machine" or not (last_run and last_run.error and applied):
+        return
+    if (variables := user_variables("machine", applied.files)) and variables.sensitive:
+        names = join_limited([f"{VARIABLE_PREFIX}{name}" for name in sorted(variables.sensitive)], 200)
+        yield (
+            "a machine keeps the values that it took from Secrets in spec.variablesFrom. If one is a rotated "
+            f"credential, set its new value with the matching key of the credentials Secret: {names}"
+        )
 
 
 def _healthy_summary(inspection: Inspection) -> str:

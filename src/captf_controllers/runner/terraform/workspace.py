@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from captf_controllers.runner.flags import LOG_LEVEL_VARIABLE, PARALLELISM_VARIABLE, Settings
 from captf_controllers.runner.log import Log
-from captf_controllers.runner.redaction import credentials_directory
+from captf_controllers.runner.redaction import VARIABLE_PREFIX, credentials_directory
 from captf_controllers.runner.terraform.working_files import copy_working_files
 
 # `TF_*` and `KUBE_*` variables configure the runtime and its backend. Only those that CAPTF sets are passed on.
@@ -40,11 +40,13 @@ class Workspace(NamedTuple):
     """The root module, which is the working directory of every command, and the environment of the commands.
 
     `dropped_credentials` has the reserved keys of the credentials Secret, which the commands do not get.
+    `variable_keys` has its keys `TF_VAR_<name>`, which they get only from `credential_variables`.
     """
 
     root: Path
     environment: dict[str, str]
     dropped_credentials: tuple[str, ...] = ()
+    variable_keys: tuple[str, ...] = ()
 
 
 def original_environment(environ: Mapping[str, str]) -> dict[str, str]:
@@ -67,9 +69,13 @@ def prepare(settings: Settings, environ: Mapping[str, str], log: Log) -> Workspa
     """
     directory = Path(os.path.abspath(settings.workdir))
     root = directory / "root"
-    if dropped := sorted(name for name in environ.keys() - _KEPT if name.startswith(("TF_", "KUBE_"))):
+    credentials = credentials_directory(Path(settings.config))
+    reserved = sorted(name for name in environ.keys() - _KEPT if name.startswith(("TF_", "KUBE_")))
+    keys = [name for name in reserved if os.path.exists(credentials / name)]
+    variable_keys = tuple(name for name in keys if name.startswith(VARIABLE_PREFIX))
+    if dropped := [name for name in reserved if name not in variable_keys]:
         log.info("not passing these reserved environment variables to Terraform or OpenTofu", names=dropped)
-    environment = {name: value for name, value in environ.items() if name not in dropped}
+    environment = {name: value for name, value in environ.items() if name not in reserved}
     environment |= {"HOME": str(directory), "TF_DATA_DIR": str(directory / ".terraform")}
     # Go's os/user needs this variable if the image's /etc/passwd does not have the user. Providers call it for SSH.
     environment.setdefault("USER", "nonroot")
@@ -103,8 +109,7 @@ def prepare(settings: Settings, environ: Mapping[str, str], log: Log) -> Workspa
         raise PrepareError(
             f"the working directory cannot be prepared: {error.filename or directory}: {error.strerror}"
         ) from None
-    credentials = credentials_directory(Path(settings.config))
-    return Workspace(root, environment, tuple(name for name in dropped if os.path.exists(credentials / name)))
+    return Workspace(root, environment, tuple(name for name in keys if name in dropped), variable_keys)
 
 
 def _drop_imports(path: Path) -> None:
