@@ -25,7 +25,7 @@ TESTS = {
     "structlog": ("tests/unit/runtime/test_log.py",),
     "cheroot, cryptography, trustme": ("tests/integration/runtime/webhook",),
     "py-rattler, rich": ("tests/integration/runtime/testing/test_programs.py",),
-    "tree-sitter, tree-sitter-hcl, lark, pyyaml": ("tests/unit/authoring",),
+    "tree-sitter, tree-sitter-hcl, lark, pathspec, pyyaml": ("tests/unit/authoring",),
     "requests, pyelftools, certifi": ("tests/integration/authoring/test_build.py",),
 }
 

@@ -44,9 +44,17 @@ def test_ctrl_c_destroys_and_a_failed_destroy_keeps_its_state(tmp_path: Path) ->
         ("machine", "touch server && until test -e interrupted; do sleep 0.2; done", "rm server"),
     ):
         module = shutil.copytree(MODULES / role, tmp_path / role)
-        (module / "real.tf").write_text(RESOURCE % (tmp_path, create, tmp_path, destroy))
-    command = ["module", "try", "machine", "cluster", "--env=TOY_*", "--var=health_message=all well"]
-    environment = {"TOY_KEY": "key", "UNASKED": "!"}
+        (module / "real.tf").write_text(RESOURCE % (tmp_path, create, tmp_path, destroy) + 'variable "pw" {}')
+    command = [
+        "module",
+        "try",
+        "machine",
+        "cluster",
+        "--env=TOY_*",
+        "--env=TF_VAR_pw",
+        "--var=health_message=all well",
+    ]
+    environment = {"TOY_KEY": "key", "UNASKED": "!", "TF_VAR_pw": "hunter2"}
     options = {"cwd": tmp_path, "env": os.environ | environment, "text": True}
     with subprocess.Popen(
         [Path(sys.executable).with_name("captf"), *command, f"--runtime={find_runtime()}"],
@@ -113,6 +121,16 @@ def test_machine_that_needs_an_address_suggests_the_option(tmp_path: Path) -> No
     module = shutil.copytree(MODULES / "machine", tmp_path / "machine")
     write_files(module, {"z.tf": 'resource "terraform_data" "nic" { input = var.captf_addresses[0] }'})
     assert "specify --address" in captf_module(f"try {module} --no-check").stderr
+
+
+def test_secret_of_a_provider_is_taken_from_the_environment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    module = shutil.copytree(MODULES / "machine", tmp_path / "machine")
+    write_files(module, {"z.tf": 'variable "pw" {}\nvariable "size" {}\nprovider "hv" { password = var.pw }'})
+    assert "need a value: --env TF_VAR_pw --var size=VALUE" in captf_module(f"try {module}").stderr
+    monkeypatch.setenv("TF_VAR_pw", "hunter2")
+    assert "need a value: --var size=VALUE" in captf_module(f"try {module} --env TF_VAR_pw").stderr
 
 
 def test_no_check_skips_the_check(tmp_path: Path) -> None:

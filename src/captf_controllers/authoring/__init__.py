@@ -1,6 +1,7 @@
 """The implementation of `captf module`: scaffold, check, try and build Terraform modules.
 
-- `syntax` and `source` parse a module. `check` and `portability` report `findings` about it.
+- `syntax` and `source` parse a module. `check`, `portability` and `advice` report `findings` about it.
+  `provider_table` has the facts about particular providers.
 - `build` packs a module into an image: `contents`, `vendoring` and `providers` collect the files, `verification` runs
   the runtime on them, and `image` and `registry` write and push the result.
 - `scaffold` writes a new module, or a wrapper from `wrapping`. `trial` applies modules in a local environment.

@@ -23,6 +23,7 @@ from captf_controllers.authoring.contents import copy_module
 from captf_controllers.authoring.findings import Rule, unsuppressed
 from captf_controllers.authoring.image import Layout
 from captf_controllers.authoring.lock_file import mirror_versions
+from captf_controllers.authoring.packed_secrets import downloaded_secret_findings, packed_secret_findings
 from captf_controllers.authoring.portability import portability_findings
 from captf_controllers.authoring.providers import (
     copy_providers,
@@ -33,7 +34,7 @@ from captf_controllers.authoring.providers import (
 from captf_controllers.authoring.repository import Reporter, Repository
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import Module, module_tree, read_module
-from captf_controllers.authoring.vendoring import vendor_modules
+from captf_controllers.authoring.vendoring import VENDOR_DIRECTORY, vendor_modules
 from captf_controllers.authoring.verification import VerificationError, verify, verify_foreign
 
 _USERS = "nonroot:x:65532:65532::/captf/work:\n"
@@ -183,17 +184,19 @@ class _Build:
     def _pack_module(self, *, shell: bool) -> Module:
         """Copy the module, vendor the modules that it calls, and apply the rules that depend on the image."""
         options, tofu = self._options, self._runtime.is_tofu
-        self._excluded = copy_module(
-            options.directory, self._module, include=options.include, skip=options.output
-        )
+        selection = copy_module(options.directory, self._module, include=options.include, skip=options.output)
+        self._excluded = selection.excluded
         for path in self._excluded:
             self._reporter.note(f"Excluded {path}")
         for name in vendor_modules(self._module, self._runtime, options.include):
             self._reporter.note(f"Vendored {name}")
         modules = module_tree(read_module(self._module, tofu=tofu), tofu=tofu)
-        findings = unsuppressed(
-            portability_findings(modules, tofu=tofu, shell=shell), modules, options.ignored
-        )
+        found = [
+            *portability_findings(modules, tofu=tofu, shell=shell),
+            *packed_secret_findings(selection.packed),
+            *downloaded_secret_findings((self._module / VENDOR_DIRECTORY).rglob("*")),
+        ]
+        findings = unsuppressed(found, modules, options.ignored)
         for finding in findings:
             self._reporter.note(str(finding).replace(str(self._module), str(options.directory)))
         if any(finding.fails(strict=options.strict) for finding in findings):

@@ -313,7 +313,8 @@ def _literal_credentials(module: Module) -> Iterator[Finding]:
         if is_literal and (_CREDENTIAL_NAME.search(name.lower()) or _CREDENTIAL_VALUE.search(node.text)):
             message = (
                 "This value looks like a credential, and anyone who can pull the image can read it. "
-                "Pass it from a Secret with spec.identityRef or spec.variablesFrom."
+                "Use a variable without a default, and set it with a key TF_VAR_<name> of the credentials if a "
+                "provider needs it, or else with a Secret in spec.variablesFrom."
             )
             yield Finding(node.place, Rule.LITERAL_CREDENTIAL, message, "warning")
 

@@ -2,17 +2,32 @@
 
 from __future__ import annotations
 
+import os
+import re
 import shutil
 from collections.abc import Sequence
 from fnmatch import fnmatch
+from functools import cache
 from pathlib import Path
+from typing import NamedTuple
 
 from captf_controllers.authoring import AuthoringError
+from captf_controllers.authoring.ignore_files import IgnoreFiles
 from captf_controllers.authoring.lock_file import LOCK_FILE
-from captf_controllers.authoring.source import CONFIGURATION_FILE, read_utf8
+from captf_controllers.authoring.paths import file_reads
+from captf_controllers.authoring.source import (
+    CONFIGURATION_FILE,
+    configuration_files,
+    is_inside,
+    module_tree,
+    read_module,
+    read_utf8,
+)
+from captf_controllers.runner.terraform.working_files import MARKER_FILE, working_directory
 
 #: The file in a wrapper that has the variable values of the wrapped configuration.
 MANIFEST_FILE = ".variables.yaml"
+IGNORE_FILE = ".terraformignore"
 # A working directory accumulates these files, and they often contain secrets.
 _WORKING_FILES = (
     ".env*",
@@ -24,58 +39,120 @@ _WORKING_FILES = (
     "*tfplan*",
     "crash.log",
 )
+# The copies of variable files and states that people and editors make. Templates, such as `x.tfvars.tpl`, are kept.
+_COPY = re.compile(
+    r".*\.(tfvars|tfstate)(\.json)?([._ -](bak|backup|old|orig|save|copy|tmp|[0-9])[^/]*|#)"
+    r"|.*\.tfstate[ _-].*",
+    re.IGNORECASE,
+)
 
 
 def is_excluded_by_name(path: Path, include: Sequence[str], *, hidden: bool) -> bool:
     """Return whether a relative path is a working file or, with `hidden`, a hidden file, and is not in `include`."""
-    if any(
-        fnmatch(name, pattern) for name in (path.name, path.as_posix()) for pattern in (LOCK_FILE, *include)
-    ):
+    if _is_included(path, include):
         return False
     if hidden and path.name.startswith("."):
         return True
-    is_configuration = CONFIGURATION_FILE.fullmatch(path.name)  # for example tfplan.tf
-    return not is_configuration and any(fnmatch(path.name, pattern) for pattern in _WORKING_FILES)
+    if CONFIGURATION_FILE.fullmatch(path.name):  # for example tfplan.tf
+        return False
+    return any(fnmatch(path.name, pattern) for pattern in _WORKING_FILES) or bool(_COPY.fullmatch(path.name))
 
 
-def copy_module(
-    source: Path, target: Path, *, include: Sequence[str] = (), skip: Path | None = None
-) -> list[Path]:
-    """Copy a module. Symbolic links are followed, and configuration files are converted to UTF-8.
+def _is_included(path: Path, include: Sequence[str]) -> bool:
+    patterns = (LOCK_FILE, *include)
+    return any(fnmatch(name, pattern) for name in (path.name, path.as_posix()) for pattern in patterns)
+
+
+class Selection(NamedTuple):
+    """The files and directories of a module, each after its parent. `broken` has broken and circular symbolic links."""
+
+    packed: list[Path]
+    excluded: list[Path]
+    broken: list[Path]
+
+
+def select_files(source: Path, *, include: Sequence[str] = (), skip: Path | None = None) -> Selection:
+    """Choose the files of a module for its image. Symbolic links are followed.
+
+    A `.terraformignore` file applies to its directory. It cannot exclude a file that the module loads or evidently
+    reads, because the module would then have another meaning than on the author's computer.
 
     Args:
-        include: Patterns for files to copy although they are excluded by default. A pattern matches the name, or
+        include: Patterns for files to pack although they are excluded by default. A pattern matches the name, or
             the path relative to `source`.
-        skip: A file or directory that is never copied, such as the output of the build.
-
-    Returns:
-        The files and directories that were excluded.
-
-    Raises:
-        AuthoringError: A symbolic link is broken or circular.
+        skip: A file or directory that is never packed, such as the output of the build.
     """
-    excluded: list[Path] = []
+    selection, ignore_files = Selection([], [], []), IgnoreFiles(IGNORE_FILE)
+    used = cache(lambda: _used_paths(source))
+
+    def is_ignored(path: Path, relative: Path) -> bool:
+        parents = [source / parent for parent in relative.parents]
+        if not ignore_files.ignores(path, parents):
+            return False
+        if any(_is_included(each, include) for each in (relative, *relative.parents[:-1])):
+            return False
+        if path.is_dir() and (include or ignore_files.has_exceptions(parents)):
+            return False  # Its files are decided one by one.
+        absolute = Path(os.path.abspath(path))
+        return not any(each.is_relative_to(absolute) or absolute.is_relative_to(each) for each in used())
 
     def is_excluded(path: Path) -> bool:
         if skip and path.exists() and path.resolve() == skip.resolve():
             return True
         if path == source / MANIFEST_FILE and MANIFEST_FILE not in include:  # not by a pattern such as *.yaml
             return True
-        return is_excluded_by_name(path.relative_to(source), include, hidden=True)
+        relative = path.relative_to(source)
+        return is_excluded_by_name(relative, include, hidden=True) or is_ignored(path, relative)
 
-    def copy(directory: Path, destination: Path, ancestors: tuple[Path, ...]) -> None:
-        destination.mkdir(parents=True)
+    def visit(directory: Path, ancestors: tuple[Path, ...]) -> None:
         for path in sorted(directory.iterdir()):
             if is_excluded(path):
-                excluded.append(path)
+                selection.excluded.append(path)
             elif not path.exists() or any(each.is_relative_to(path.resolve()) for each in ancestors):
-                raise AuthoringError(f"{path} is a broken or circular symbolic link. Fix or remove it.")
-            elif path.is_dir():
-                copy(path, destination / path.name, (*ancestors, path.resolve()))
-            elif CONFIGURATION_FILE.fullmatch(path.name):
-                (destination / path.name).write_bytes(read_utf8(path))
+                selection.broken.append(path)
             else:
-                shutil.copy(path, destination / path.name)
+                selection.packed.append(path)
+                if path.is_dir():
+                    visit(path, (*ancestors, path.resolve()))
 
-    copy(source, target, (source.resolve(),))
-    return excluded
+    visit(source, (source.resolve(),))
+    return selection
+
+
+def _used_paths(source: Path) -> set[Path]:
+    """Return the absolute paths of the files that a module loads, and of the files and directories that it reads."""
+    if not configuration_files(source):
+        return set()
+    modules, working = module_tree(read_module(source)), working_directory(source) or source
+    paths = {
+        source / MARKER_FILE,
+        *(read.target(working) for module in modules for read in file_reads(module)),
+    }
+    # The directory of a module is the target of every read whose file name is unknown.
+    paths = {path for path in paths if not any(is_inside(module.directory, path) for module in modules)}
+    for module in modules:
+        paths.update(configuration_files(module.directory), configuration_files(module.directory, tofu=False))
+    return {Path(os.path.abspath(path)) for path in paths}
+
+
+def copy_module(
+    source: Path, target: Path, *, include: Sequence[str] = (), skip: Path | None = None
+) -> Selection:
+    """Copy the files that `select_files` chooses, and convert the configuration files to UTF-8.
+
+    Raises:
+        AuthoringError: A symbolic link is broken or circular.
+    """
+    selection = select_files(source, include=include, skip=skip)
+    for path in selection.broken:
+        raise AuthoringError(f"{path} is a broken or circular symbolic link. Fix or remove it.")
+    target.mkdir(parents=True)
+    for path in selection.packed:
+        destination = target / path.relative_to(source)
+        if path.is_dir():
+            destination.mkdir()
+        elif CONFIGURATION_FILE.fullmatch(path.name):
+            destination.write_bytes(read_utf8(path))
+        else:
+            shutil.copy(path, destination)
+    return selection

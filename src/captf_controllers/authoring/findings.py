@@ -79,6 +79,20 @@ class Rule(StrEnum):
     NEEDS_SHELL = ("needs-shell", "Warning: `local-exec` or the `external` data source. Build with `--base`.")
     FILE_PATH = ("file-path", "Note: the module reads a file that a Job would not find.")
     LOCK_FILE = ("lock-file", "Note: the lock file is malformed, or was written by the other runtime.")
+    PACKED_SECRET = ("packed-secret", "Note: a packed file looks like credentials, or git ignores it.")
+    PROVIDER_SECRET = ("provider-secret", "Note: a secret variable that belongs in the credentials.")
+    SEVERAL_VMS = ("several-vms", "Note: a machine module creates more than one VM.")
+    SHARED_RESOURCE = ("shared-resource", "Note: a machine module creates a network, a folder or the like.")
+    FIXED_NAME = ("fixed-name", "Note: a VM, disk or snippet has the same name or address for all machines.")
+    PREVENT_DESTROY = ("prevent-destroy", "Note: a resource of a machine is protected from deletion.")
+    USER_DATA = ("user-data", "Note: the argument that must get `bootstrap_data`.")
+    LOCAL_ACCESS = ("local-access", "Note: a local socket, an SSH agent or an SSH provisioner.")
+    NEEDS_PROGRAM = ("needs-program", "Note: a provider runs a program that the image must have.")
+    POSTCONDITION = (
+        "postcondition",
+        "Note: a postcondition hides a deleted resource from Terraform's checks.",
+    )
+    DESIRED_REPLICAS = ("desired-replicas", "Note: a pool that autoscales has no output `desired_replicas`.")
     RUNTIME = ("runtime", "Warning: the binary of `--runtime` is not a statically linked Linux binary.")
 
     description: str

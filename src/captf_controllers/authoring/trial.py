@@ -40,6 +40,8 @@ from captf_controllers.ledger.model import Ledger
 from captf_controllers.localenv import manifests
 from captf_controllers.localenv.environment import MODULES, LocalEnvironment, ManagerExitedError
 from captf_controllers.localenv.status import condition
+from captf_controllers.runner.terraform.credential_variables import declare_in_root
+from captf_controllers.runner.terraform.declarations import declared_variables
 from captf_controllers.runner.terraform.working_files import copy_working_files
 from captf_controllers.state.parsing import StateUnreadable, assemble, decompress
 from captf_controllers.state.reader import fetch_state
@@ -87,7 +89,7 @@ def trial(
         for role, (_, image) in _ROLES.items():
             copies[image], mirrors[image] = folder / role / "module", folder / role / "providers"
             source = modules.get(role, MODULES / role)
-            for path in copy_module(source, copies[image], include=include, skip=folder):
+            for path in copy_module(source, copies[image], include=include, skip=folder).excluded:
                 _print(f"Excluded {path}")
             vendor_modules(copies[image], Runtime(runtime), include)
             if providers and not mirror_versions(source):
@@ -102,7 +104,7 @@ def trial(
             local_env = stack.enter_context(
                 LocalEnvironment(runtime=runtime, modules=copies, providers=mirrors)
             )
-            running = Trial(local_env, folder, environment)
+            running = Trial(local_env, folder, environment, is_tofu=Runtime(runtime).is_tofu)
             try:
                 yield running
             finally:
@@ -135,9 +137,13 @@ class Trial:
     The objects and their namespace share a name.
     """
 
-    def __init__(self, local_env: LocalEnvironment, folder: Path, environment: Mapping[str, str]) -> None:
+    def __init__(
+        self, local_env: LocalEnvironment, folder: Path, environment: Mapping[str, str], *, is_tofu: bool
+    ) -> None:
         self.local_env, self.folder, self.name = local_env, folder, folder.name
         self._client = local_env.client
+        self._credential_keys = set(environment)
+        self._is_tofu = is_tofu
         self._objects: dict[Role, Object] = {}
         self._shown: dict[Path, int] = {}
         self._copied: object = None
@@ -327,6 +333,9 @@ class Trial:
         main = json.loads(record.files.main)
         del main["terraform"]
         main["module"]["role"]["source"] = "./module"
+        # The user exports the variables from `--env` again for a manual destroy.
+        module = self.folder / owner.role / "module"
+        declare_in_root(main, declared_variables(module, lambda: self._is_tofu), self._credential_keys)
         files = {MAIN_FILE: json.dumps(main).encode(), TFVARS_FILE: record.files.tfvars}
         if chunks := fetch_state(self._client, owner.namespace, owner.suffix):
             with suppress(StateUnreadable):  # The state is being written. Keep the previous copy.

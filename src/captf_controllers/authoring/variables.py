@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
@@ -15,9 +15,12 @@ import yaml
 from captf_controllers.api.canonical import without_nulls
 from captf_controllers.api.kinds import Role
 from captf_controllers.authoring import AuthoringError
+from captf_controllers.authoring.call_tree import call_tree
 from captf_controllers.authoring.constraints import parse_type, user_variables
+from captf_controllers.authoring.provider_secrets import provider_secrets
 from captf_controllers.authoring.runtime import Runtime, first_problem
-from captf_controllers.authoring.source import Module, read_utf8
+from captf_controllers.authoring.source import Module, module_tree, read_utf8
+from captf_controllers.runner.redaction import VARIABLE_PREFIX
 from captf_runtime.objects import Object
 
 #: The most bytes in a variable file, and the most characters after the aliases of a YAML file are expanded.
@@ -186,13 +189,17 @@ def evaluate_tfvars(file: Path | str, text: str, runtime: Runtime) -> Any:
 
 
 def assign_variables(
-    modules: Mapping[Role, Module], values: Object, options: Mapping[str, str]
+    modules: Mapping[Role, Module],
+    values: Object,
+    options: Mapping[str, str],
+    environment: Collection[str] = (),
 ) -> dict[Role, Object]:
     """Return `spec.variables` for each module. A value goes to every module that declares the variable.
 
     Args:
         values: The values from `--var-file`.
         options: The values from `--var`, which take precedence. They are JSON if the variable's type is not string.
+        environment: The names from `--env`. A name `TF_VAR_x` sets a required variable, as a key of the credentials.
 
     Raises:
         AuthoringError: A variable is missing or unknown, or its value is not JSON. The message has no value.
@@ -200,6 +207,7 @@ def assign_variables(
     assigned: dict[Role, Object] = {role: {} for role in modules}
     missing = set()
     for role, module in modules.items():
+        secrets = provider_secrets(call_tree(module_tree(module)))
         for name, block in user_variables(module, role).items():
             if name in options:
                 is_string = not (declared := block.get("type")) or parse_type(declared).kind == "string"
@@ -211,8 +219,8 @@ def assign_variables(
                     ) from None
             elif name in values:
                 assigned[role][name] = values[name]
-            elif not block.get("default"):
-                missing.add(f"--var {name}=VALUE")
+            elif not block.get("default") and VARIABLE_PREFIX + name not in environment:
+                missing.add(f"--env {VARIABLE_PREFIX}{name}" if name in secrets else f"--var {name}=VALUE")
     for name in sorted({*values, *options}.difference(*assigned.values())):
         # The variable may be declared in a block that could not be parsed. The runtime then decides.
         candidates = [

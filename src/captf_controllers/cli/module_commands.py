@@ -11,7 +11,7 @@ import os
 import sys
 import time
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -101,6 +101,8 @@ def _find_problems(
     shell: bool | None,
 ) -> tuple[Role | None, list[Finding]]:
     """Return the role and the findings. The role is None if syntax errors prevent its detection."""
+    from captf_controllers.authoring.advice import advice_findings
+    from captf_controllers.authoring.call_tree import call_tree
     from captf_controllers.authoring.check import contract_findings, detect_role, syntax_findings
     from captf_controllers.authoring.findings import unsuppressed
     from captf_controllers.authoring.lock_file import lock_findings
@@ -111,7 +113,9 @@ def _find_problems(
     if not _fails(unsuppressed(found, modules, ignored), strict=False):
         role = role or detect_role(modules[0])
         found += contract_findings(modules, role)
-        found += portability_findings(modules, tofu=runtime.is_tofu if runtime else None, shell=shell)
+        tofu = runtime.is_tofu if runtime else None
+        found += portability_findings(modules, tofu=tofu, shell=shell)
+        found += advice_findings(call_tree(modules), role, tofu=tofu)
         if runtime:
             found += lock_findings(modules[0].directory, runtime.command)
     return role, unsuppressed(found, modules, ignored)
@@ -249,7 +253,9 @@ def check(
     Each finding has a file, a line and a rule ID. The exit status is 1 if there is an error.
     """
     from captf_controllers.authoring.binaries import Binary
-    from captf_controllers.authoring.findings import Finding, Rule, parse_rules
+    from captf_controllers.authoring.contents import select_files
+    from captf_controllers.authoring.findings import Finding, Rule, parse_rules, unsuppressed
+    from captf_controllers.authoring.packed_secrets import packed_secret_findings
     from captf_controllers.authoring.runtime import Runtime
     from captf_controllers.authoring.source import SourceError
     from captf_controllers.authoring.syntax import Place
@@ -257,6 +263,8 @@ def check(
     ignored, chosen = parse_rules(ignore), Runtime.find(runtime) if runtime else None
     try:
         role, findings = _find_problems(_read(directory, chosen), role, chosen, ignored, shell=None)
+        with suppress(PermissionError):  # The build reports a directory that it cannot read.
+            findings += unsuppressed(packed_secret_findings(select_files(directory).packed), (), ignored)
     except SourceError as error:
         findings = [Finding(error.place, Rule.SYNTAX, error.cause)]
     if chosen and Rule.RUNTIME not in ignored:
@@ -430,7 +438,10 @@ def _machine_labels(capacity: tuple[str, ...], node_platform: str | None) -> dic
     help="Read variables from a YAML, JSON or .tfvars file of up to 1 MiB, or a wrapper's .variables.yaml.",
 )
 @click.option(
-    "--env", multiple=True, metavar="NAME", help="Pass environment variables to the modules, such as 'AWS_*'."
+    "--env",
+    multiple=True,
+    metavar="NAME",
+    help="Pass environment variables to the modules, such as 'AWS_*' or TF_VAR_password.",
 )
 @click.option("--bootstrap-data", type=FILE, help="Use this cloud-config instead of an empty one.")
 @click.option("--control-plane", is_flag=True, help="Make the machine a control plane machine.")
@@ -494,7 +505,7 @@ def try_(
             raise click.UsageError("Two modules have the same role. Specify at most one module per role.")
         addresses = parse_addresses(address, modules.get("machine"))
         values = read_values(var_file, chosen) if var_file else {}
-        variables = assign_variables(modules, values, dict(each.split("=", 1) for each in var))
+        variables = assign_variables(modules, values, dict(each.split("=", 1) for each in var), environment)
         for warning in null_warnings(variables):
             click.echo(warning, err=True)
         variables.setdefault("cluster", {})

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from tests.support.modules import build, captf_module, image_config, image_files, write_files
+from tests.support.modules import build, captf_module, git_source, image_config, image_files, write_files
 
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.variables import read_values
@@ -114,6 +114,42 @@ def test_secrets_stay_out_of_the_image_or_are_reported() -> None:
     assert "must not be secrets: size\n" in output
     assert build("--no-verify --include *.yaml", "new").exit_code == 0
     assert [name for name, (_, content) in image_files().items() if b"hunter2" in content] == []
+
+
+def test_packed_credentials_are_named_by_each_command_until_they_are_ignored() -> None:
+    secrets = {"clouds.yaml": "hunter2", "credentials.env": "hunter2"}
+    files = {
+        "main.tf": "",
+        "generated.txt": "",
+        "terraform.tfvars.bak": "hunter2",
+        ".gitignore": "*.txt\n*.env",
+    }
+    for output in (wrap(files | secrets), passed_strict_check(), build("--no-verify", "new").stderr):
+        assert re.findall(r"([\w.]+):1: \w+: The image would", output) == [*secrets, "generated.txt"]
+    write_files("old", {".terraformignore": "\n".join(secrets)})
+    assert build("--no-verify", "new").exit_code == 0
+    assert [name for name, (_, content) in image_files().items() if b"hunter2" in content] == []
+    assert "captf/module/wrapped/generated.txt" in image_files()
+
+
+def test_remote_configuration_gets_the_notes_of_the_check() -> None:
+    text = 'resource "hcloud_server" "vm" { count = 3 }'
+    source = git_source(write_files("remote", {"main.tf": text, "credentials.env": ""}))
+    output = wrap({}, source=source)
+    assert re.findall(r"(?m)^main.tf:1: note: .*\[(.*)\]", output) == ["several-vms", "user-data"]
+    assert "credentials.env:1: warning" in output
+    assert "this/credentials.env:1: note" in build("--no-verify", "new").stderr
+
+
+def test_values_of_variable_files_lead_to_notes_that_do_not_show_them() -> None:
+    text = 'variable "uri" {}\nvariable "pw" {}\nprovider "libvirt" {\nuri = var.uri\npassword = var.pw\n}'
+    values = {"uri": "qemu+ssh://alice@kvm/system", "pw": "hunter2"}
+    output = wrap({"main.tf": text, "terraform.tfvars.json": json.dumps(values)})
+    assert "main.tf:4: note: This URI relies on your SSH agent" in output
+    assert not any(value in output for value in values.values())
+    manifest = Path("new/.variables.yaml").read_text()
+    assert "without the JSON quotes: TF_VAR_pw\n" in manifest
+    assert yaml.safe_load(manifest)["items"][-1]["stringData"]["pw"] == '"hunter2"'
 
 
 def test_provider_blocks_of_the_wrapper_configure_the_wrapped_provider(runtime: Runtime) -> None:

@@ -6,5 +6,5 @@ Terraform takes more from a root directory than from a called module. Each of th
 - `values` reads the variable files and `TF_VAR_*`, and turns them into a ConfigMap and a Secret.
 - `connections` decides which variables receive CAPTF's inputs.
 - `wrapper` writes the call, the variables, the provider sources, the lock file and the working directory.
-- `differences` reports the rest.
+- `differences` reports the rest, and `edits` reports the changes that the role needs.
 """

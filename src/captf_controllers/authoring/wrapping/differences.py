@@ -12,9 +12,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from captf_controllers.authoring.contents import is_excluded_by_name
+from captf_controllers.authoring.contents import is_excluded_by_name, select_files
 from captf_controllers.authoring.data_flow import carriers_of, uses
 from captf_controllers.authoring.lock_file import LOCK_FILE
+from captf_controllers.authoring.packed_secrets import downloaded_secret_findings, packed_secret_findings
 from captf_controllers.authoring.paths import FILE_FUNCTIONS, file_reads
 from captf_controllers.authoring.source import Module, is_inside, referenced
 from captf_controllers.authoring.syntax import Place
@@ -25,9 +26,6 @@ from captf_runtime.objects import Object
 _Warnings = Iterator[tuple[Place, str]]
 _PASS_CONTENT = "Pass the content instead, or put the file into the configuration's directory."
 _OUTSIDE = ("~/", "../")
-# A key in the PEM format, or the base64 encoding of one in a kubeconfig.
-_PRIVATE_KEY = re.compile(rb"PRIVATE KEY-----|client-key-data: LS0t")
-_SEARCHED_BYTES = 16 << 10
 
 
 def differences(configuration: Configuration, values: Object, variable_files: Sequence[Path]) -> list[str]:
@@ -106,29 +104,14 @@ def _packed_secrets(configuration: Configuration, variable_files: Sequence[Path]
     """Report the secret files that the build would pack, whether or not the configuration reads them."""
     with_values = {file.resolve() for file in variable_files}
     for top in configuration.links.values() or [configuration.modules[0].directory]:
-        for file in _packed_files(top):
+        packed = select_files(top).packed if top.is_dir() else [top]
+        for file in packed:
             if file.resolve() in with_values:
                 fix = "Move it, or end its name with .tfvars.json if it is JSON."
                 yield Place(file, 1), f"The image would contain this variable file. {fix}"
-            elif _has_private_key(file):
-                fix = "Move the file. If the configuration needs the key, pass it in a variable."
-                yield Place(file, 1), f"The image would contain this private key. {fix}"
-
-
-def _packed_files(path: Path) -> Iterator[Path]:
-    """Yield a file, or the files below a directory that are not excluded. Links to directories are not followed."""
-    if os.path.isfile(path):
-        yield path
-    elif not path.is_symlink():
-        for entry in path.glob("*"):
-            if not is_excluded_by_name(entry, (), hidden=True):
-                yield from _packed_files(entry)
-
-
-def _has_private_key(path: Path) -> bool:
-    with suppress(PermissionError), path.open("rb") as file:
-        return bool(_PRIVATE_KEY.search(file.read(_SEARCHED_BYTES)))
-    return False
+        others = [file for file in packed if file.resolve() not in with_values]
+        findings = packed_secret_findings if configuration.links else downloaded_secret_findings
+        yield from ((finding.place, finding.message) for finding in findings(others))
 
 
 def _paths_in_arguments(module: Module) -> _Warnings:

@@ -59,8 +59,12 @@ def secret_names(module: Module, values: Object) -> set[str]:
     }
 
 
-def manifest(directory: Path, values: Object, secrets: Collection[str]) -> str:
-    """Return the YAML of a ConfigMap and a Secret for `spec.variablesFrom`, which are named after the directory."""
+def manifest(directory: Path, values: Object, secrets: Collection[str], of_providers: Sequence[str]) -> str:
+    """Return the YAML of a ConfigMap and a Secret for `spec.variablesFrom`, which are named after the directory.
+
+    Args:
+        of_providers: The secrets that only provider blocks use. The comment recommends the credentials for them.
+    """
     stem = re.sub("[^a-z0-9]+", "-", directory.resolve().name.lower())[:50]
     name = f"{stem}-variables".lstrip("-")
     comment = [
@@ -78,6 +82,11 @@ def manifest(directory: Path, values: Object, secrets: Collection[str]) -> str:
             metadata = {"name": name, "labels": {labels.VARIABLES: "true"}}
             items.append({"apiVersion": "v1", "kind": kind, "metadata": metadata, field: data})
             comment.append(f"  - {{{reference}: {{name: {name}}}, format: JSON}}")
+    if keys := ", ".join(f"TF_VAR_{name}" for name in of_providers):
+        comment += [
+            "A machine keeps these values for good. To be able to rotate the secrets of providers, move them to these",
+            f"keys of the credentials Secret, without the JSON quotes: {keys}",
+        ]
     document = {"apiVersion": "v1", "kind": "List", "items": items}
     return "".join(f"# {line}\n" for line in comment) + yaml.dump(document, Dumper=_Dumper, sort_keys=False)
 

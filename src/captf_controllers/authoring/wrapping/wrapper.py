@@ -11,15 +11,18 @@ from textwrap import indent
 
 from captf_controllers.api.kinds import Role
 from captf_controllers.authoring import AuthoringError
+from captf_controllers.authoring.call_tree import call_tree
 from captf_controllers.authoring.contents import MANIFEST_FILE
 from captf_controllers.authoring.formatting import format_block, format_file, quoted, source_text
 from captf_controllers.authoring.lock_file import LOCK_FILE, locked_versions
+from captf_controllers.authoring.provider_secrets import provider_secrets
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import Module, read_utf8
 from captf_controllers.authoring.syntax import Node
 from captf_controllers.authoring.wrapping.configuration import Configuration, open_configuration
 from captf_controllers.authoring.wrapping.connections import Choices, connect
 from captf_controllers.authoring.wrapping.differences import differences
+from captf_controllers.authoring.wrapping.edits import needed_edits, wrapper_scopes
 from captf_controllers.authoring.wrapping.values import automatic_files, load_values, manifest, secret_names
 from captf_controllers.inputs.contract import InputVariable
 from captf_controllers.runner.terraform.working_files import MARKER_FILE
@@ -72,7 +75,8 @@ def draft_wrapper(
         module = configuration.modules[0]
         _require_wrappable(configuration, directory)
         values, notes = _values(configuration, options, runtime)
-        secret = secret_names(module, values)
+        of_providers = [name for name in provider_secrets(call_tree(configuration.modules)) if name in values]
+        secret = secret_names(module, values) | set(of_providers)
         choices = Choices(
             connected=options.connected, declined=options.declined, assigned=values, secret=secret
         )
@@ -86,9 +90,14 @@ def draft_wrapper(
         draft = Draft(files, dict(configuration.links), module.outputs, connections.notes + notes)
         if providers := _providers(configuration.modules):
             files["providers.tf"] = providers
+        renamed = {names[name]: value for name, value in values.items()}
+        # The wrapper passes the wrapped module's outputs on.
+        outputs = "".join(f'output "{name}" {{}}\n' for name in module.outputs)
+        scopes = wrapper_scopes(directory, {**files, "outputs.tf": outputs}, renamed, configuration)
         if values:
-            renamed = {names[name]: value for name, value in values.items()}
-            files[MANIFEST_FILE] = manifest(directory, renamed, {names[name] for name in secret})
+            files[MANIFEST_FILE] = manifest(
+                directory, renamed, {names[name] for name in secret}, [names[name] for name in of_providers]
+            )
             draft.notes.append(
                 f"Saved the values of these variables, which each object must now set: {', '.join(renamed)}\n"
                 f"  They are not in the image. Follow the comment in {directory / MANIFEST_FILE}."
@@ -105,6 +114,7 @@ def draft_wrapper(
                     draft.links[Path(LOCK_FILE)] = module.directory / LOCK_FILE
                 else:
                     files[LOCK_FILE] = read_utf8(module.directory / LOCK_FILE).decode(errors="replace")
+        draft.notes += needed_edits(scopes, configuration, role, tofu=chosen.is_tofu if chosen else None)
         return draft
 
 

@@ -1,0 +1,221 @@
+"""Checks that a machine module creates one VM, gives it the bootstrap data, and shares nothing with other machines."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from functools import cache, partial
+from typing import NamedTuple
+
+from captf_controllers.authoring.call_tree import Scope
+from captf_controllers.authoring.findings import Finding, Rule
+from captf_controllers.authoring.provider_table import RESOURCE_TYPES, ResourceType, UserData
+from captf_controllers.authoring.provider_versions import provider_version
+from captf_controllers.authoring.syntax import Node
+
+# A value that depends on one of these differs between the machines of a template.
+_PER_MACHINE = frozenset(
+    {"var.machine_name", "var.captf_object", "var.captf_tags", "var.captf_addresses", "var.bootstrap_data"}
+    | {"uuid", "timestamp", "plantimestamp"}
+)
+_RANDOM_PREFIXES = ("random_", "terraform_data.", "null_resource.", "time_")
+_BOOTSTRAP_DATA = "var.bootstrap_data"
+
+
+class _Resource(NamedTuple):
+    """A resource whose type is in the table of providers."""
+
+    scope: Scope
+    address: str
+    block: Node
+    facts: ResourceType
+
+    def arguments(self, path: str) -> list[Node]:
+        return list(self.block.find(*path.split(".")))
+
+    def origins(self, node: Node) -> set[str]:
+        return self.scope.origins(node, self.block)
+
+
+def machine_findings(scopes: Sequence[Scope]) -> Iterator[Finding]:
+    """Report resources that work in a root configuration, but not in a module that is applied for each Machine."""
+    resources = [
+        _Resource(scope, address, block, RESOURCE_TYPES[resource_type])
+        for scope in scopes
+        for address, resource_type, block in scope.resources()
+        if resource_type in RESOURCE_TYPES and not _is_disabled(scope, block)
+    ]
+    version = cache(partial(provider_version, [scope.module for scope in scopes]))
+    yield from _several_vms([each for each in resources if each.facts.is_vm])
+    yield from _user_data(resources)
+    for resource in resources:
+        yield from _shared_resource(resource)
+        yield from _fixed_addresses(resource)
+        if not (versions := resource.facts.unique_in) or re.match(
+            versions, version(resource.address.partition("_")[0])
+        ):
+            yield from _fixed_names(resource)
+    for scope in scopes:
+        yield from _protections(scope)
+
+
+def _several_vms(vms: Sequence[_Resource]) -> Iterator[Finding]:
+    rule, reason = (
+        Rule.SEVERAL_VMS,
+        "A machine module must create one VM, because it is applied for each Machine.",
+    )
+    for vm in vms:
+        for scope, block in _enclosing_blocks(vm.scope, vm.block):
+            for name in ("count", "for_each"):
+                if (value := block.get(name)) and not _is_at_most_one(scope, value):
+                    message = f"This {name} repeats {vm.address}. {reason} Limit it to one, and scale with replicas."
+                    yield Finding(value.place, rule, message, "note")
+        for _, call in vm.scope.calls[1:]:
+            message = f"This call creates {vm.address} again. {reason} Keep one call."
+            yield Finding(call.place, rule, message, "note")
+    # VMs with a condition may be alternatives.
+    certain = [
+        vm for vm in vms if not any(_is_conditional(*each) for each in _enclosing_blocks(vm.scope, vm.block))
+    ]
+    for vm in certain[1:]:
+        message = f"{vm.address} is a second VM next to {certain[0].address}. {reason} Keep one of them."
+        yield Finding(vm.block.place, rule, message, "note")
+
+
+def _enclosing_blocks(scope: Scope, block: Node) -> Iterator[tuple[Scope, Node]]:
+    """Yield a block, and the module calls that lead to it."""
+    yield scope, block
+    while scope.calls:
+        scope, block = scope.calls[0]
+        yield scope, block
+
+
+def _branches(node: Node) -> tuple[Node, ...]:
+    """Return the two results of a conditional expression, or nothing for another expression."""
+    return node.parts[1:] if node.kind == "any" and len(node.parts) == 3 else ()
+
+
+def _is_conditional(scope: Scope, block: Node) -> bool:
+    values = (value for name in ("count", "for_each") if (value := block.get(name)))
+    return any(_branches(scope.resolve(value)[1]) for value in values)
+
+
+def _is_disabled(scope: Scope, block: Node) -> bool:
+    counts = ((each, outer.get("count")) for each, outer in _enclosing_blocks(scope, block))
+    return any(count and each.resolve(count)[1].text == "0" for each, count in counts)
+
+
+def _is_at_most_one(scope: Scope, value: Node) -> bool:
+    """Return whether a `count` or `for_each` gives at most one instance, with the defaults of the variables."""
+    pending, seen = [(scope, value)], set()
+    while pending:
+        scope, written = pending.pop()
+        scope, node = scope.resolve(written)
+        if id(node) in seen:
+            continue
+        seen.add(id(node))
+        if (
+            parts := node.parts
+            if node.kind == "call" and node.text in ("toset", "tomap")
+            else _branches(node)
+        ):
+            pending += ((scope, part) for part in parts)
+        elif node.kind in ("list", "object"):
+            # A variable whose default is empty is meant to be filled.
+            if len(node.parts) > 1 or (not node.parts and node is not written):
+                return False
+        elif node.text not in ("0", "1"):
+            return False
+    return True
+
+
+def _shared_resource(resource: _Resource) -> Iterator[Finding]:
+    """Report a resource that all machines would create and destroy."""
+    if resource.facts.is_shared and not _differs_per_machine(resource, resource.block):
+        message = (
+            f"Each Machine would create {resource.address}, and destroy it when the Machine is deleted. "
+            "Move it to the cluster module or create it beforehand, and pass its name or ID."
+        )
+        yield Finding(resource.block.place, Rule.SHARED_RESOURCE, message, "note")
+
+
+def _fixed_names(resource: _Resource) -> Iterator[Finding]:
+    for path in resource.facts.unique:
+        for value in resource.arguments(path):
+            _, resolved = resource.scope.resolve(value)
+            if resolved.kind == "null" or resolved.text == "0" or _differs_per_machine(resource, value):
+                continue
+            fix = "Remove the argument" if path.endswith("id") else "Derive it from var.machine_name"
+            message = (
+                f"The {path} of {resource.address} is the same for all Machines, so they would conflict or overwrite "
+                f"each other. {fix}."
+            )
+            yield Finding(value.place, Rule.FIXED_NAME, message, "note")
+
+
+def _fixed_addresses(resource: _Resource) -> Iterator[Finding]:
+    for path in resource.facts.addresses:
+        for value in resource.arguments(path):
+            _, resolved = resource.scope.resolve(value)
+            may_be_dynamic = any("dhcp" in node.text or node.kind == "null" for node in resolved.walk())
+            if not (may_be_dynamic or _differs_per_machine(resource, value)):
+                message = (
+                    f"The {path} of {resource.address} is the same for all Machines. Use DHCP, or take the address "
+                    "from var.captf_addresses and set spec.addressesFromPools."
+                )
+                yield Finding(value.place, Rule.FIXED_NAME, message, "note")
+
+
+def _protections(scope: Scope) -> Iterator[Finding]:
+    for address, resource_type, block in scope.resources():
+        known = RESOURCE_TYPES.get(resource_type, ResourceType()).protections
+        for path in ("lifecycle.prevent_destroy", *known):
+            for value in block.find(*path.split(".")):
+                if scope.resolve(value)[1].text == "true":
+                    message = (
+                        f"{value.name} makes the destroy of {address} fail, so Cluster API could not replace or delete "
+                        "the Machine. Remove the argument."
+                    )
+                    yield Finding(value.place, Rule.PREVENT_DESTROY, message, "note")
+
+
+def _differs_per_machine(resource: _Resource, node: Node) -> bool:
+    return any(name in _PER_MACHINE or name.startswith(_RANDOM_PREFIXES) for name in resource.origins(node))
+
+
+def _user_data(resources: Sequence[_Resource]) -> Iterator[Finding]:
+    """If no resource gets the bootstrap data, report the arguments that take it, or else the VMs."""
+    if any(_BOOTSTRAP_DATA in each.origins(each.block) for each in resources):
+        return
+    start = "No Node can join the cluster, because the VM does not get var.bootstrap_data."
+    existing = [
+        (resource, argument, value)
+        for resource in resources
+        for argument in resource.facts.user_data
+        for value in resource.arguments(argument.path)
+    ]
+    for resource, argument, value in existing:
+        yield Finding(value.place, Rule.USER_DATA, f"{start} {_edit(resource, argument, value)}", "note")
+    for vm in () if existing else (each for each in resources if each.facts.is_vm):
+        if other := vm.facts.user_data_resource:
+            edit = _edit(
+                vm._replace(address=f"a new {other} for {vm.address}"), RESOURCE_TYPES[other].user_data[0]
+            )
+        else:
+            edit = _edit(vm, vm.facts.user_data[0])
+        yield Finding(vm.block.place, Rule.USER_DATA, f"{start} {edit}", "note")
+
+
+def _edit(resource: _Resource, argument: UserData, value: Node | None = None) -> str:
+    """Return the instruction that passes the bootstrap data to an argument, which may already have a `value`."""
+    data = _BOOTSTRAP_DATA if argument.base64 else f"base64decode({_BOOTSTRAP_DATA})"
+    if value and resource.scope.calls and value.kind == "reference" and value.text.startswith("var."):
+        expression = f'{{ "{argument.key}" = {data} }}' if argument.key else data
+        return f"Pass {expression} to the variable {value.text[4:]}, in the module call or with --connect."
+    target = f'{argument.path}["{argument.key}"]' if argument.key else argument.path
+    if resource.scope.calls:
+        return (
+            f"Set {target} of {resource.address} to a new variable, and pass {data} to it, in the module call or "
+            "with --connect."
+        )
+    return f"Set {target} of {resource.address} to {data}."

@@ -1,0 +1,232 @@
+"""What `captf module init` and `check` know about particular providers. This module has only data.
+
+CAPTF works with any provider. A provider that is not listed gets fewer notes. In a path, a dot separates nested blocks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
+
+
+class UserData(NamedTuple):
+    """An argument that takes cloud-init's user data, whether in base64, and under which key if it is a map."""
+
+    path: str
+    base64: bool = False
+    key: str = ""
+
+
+@dataclass(frozen=True)
+class ResourceType:
+    """The facts about one resource type.
+
+    Attributes:
+        is_vm: Whether it is a virtual machine.
+        is_shared: Whether it belongs to a cluster instead of one machine, as a network does.
+        unique: The paths of the arguments that must differ between machines.
+        unique_in: A regular expression for the versions of the provider to which `unique` applies, if not to all.
+        addresses: The paths of the arguments that may have a static IP address.
+        protections: The arguments that make a destroy fail if they are true.
+        user_data: The arguments that take user data, the most common one first.
+        user_data_resource: For a VM that takes no user data itself, the resource type that does.
+    """
+
+    is_vm: bool = False
+    is_shared: bool = False
+    unique: tuple[str, ...] = ()
+    unique_in: str = ""
+    addresses: tuple[str, ...] = ()
+    protections: tuple[str, ...] = ()
+    user_data: tuple[UserData, ...] = ()
+    user_data_resource: str = ""
+
+
+class LocalSetting(NamedTuple):
+    """A provider argument that relies on the author's computer if its value matches a regular expression."""
+
+    path: str
+    pattern: str
+    message: str
+
+
+class Program(NamedTuple):
+    """A program that the provider runs for a resource type, in the versions that match a regular expression."""
+
+    name: str
+    resource_type: str
+    versions: str
+    fix: str
+
+
+@dataclass(frozen=True)
+class Provider:
+    """The facts about one provider. `source` names the repository and the files that document them."""
+
+    name: str
+    source: str
+    resources: Mapping[str, ResourceType]
+    local_settings: tuple[LocalSetting, ...] = ()
+    programs: tuple[Program, ...] = ()
+
+
+_SHARED = ResourceType(is_shared=True)
+_NAMED = ResourceType(unique=("name",))
+_USER_DATA = (UserData("user_data"),)
+_OLD_LIBVIRT = r"0\.[0-8]\."
+_SNIPPET = "proxmox_virtual_environment_file"
+
+PROVIDERS = (
+    Provider(
+        "libvirt",
+        "github.com/dmacvicar/terraform-provider-libvirt: docs/resources and docs/transports.md of v0.9.7, "
+        "website/docs/r and libvirt/cloudinit_def.go of v0.8.3",
+        {
+            "libvirt_domain": ResourceType(
+                is_vm=True, unique=("name",), user_data_resource="libvirt_cloudinit_disk"
+            ),
+            "libvirt_cloudinit_disk": ResourceType(
+                unique=("name",), unique_in=_OLD_LIBVIRT, user_data=_USER_DATA
+            ),
+            "libvirt_ignition": ResourceType(
+                unique=("name",), unique_in=_OLD_LIBVIRT, user_data=(UserData("content"),)
+            ),
+            "libvirt_volume": _NAMED,
+            "libvirt_network": _SHARED,
+            "libvirt_pool": _SHARED,
+        },
+        local_settings=(
+            LocalSetting(
+                "uri",
+                r"^\w+(\+unix)?:///",
+                "This URI is a local socket, which a Job does not have. Use qemu+tls://HOST/system or "
+                "qemu+ssh://USER@HOST/system, with keys from /var/run/captf/credentials.",
+            ),
+            LocalSetting(
+                "uri",
+                r"^\w+\+ssh://(?!.*(keyfile=|sshauth=[^&]*password))",
+                "This URI relies on your SSH agent or on keys in ~/.ssh, which a Job does not have. "
+                "Add keyfile=/var/run/captf/credentials/KEY and knownhosts=/var/run/captf/credentials/KEY.",
+            ),
+            LocalSetting(
+                "uri",
+                r"^\w+\+sshcmd://",
+                "This URI runs the ssh program with your configuration, which a Job does not have. "
+                "Use qemu+ssh:// with keyfile=/var/run/captf/credentials/KEY.",
+            ),
+        ),
+        programs=(
+            Program(
+                "mkisofs",
+                "libvirt_cloudinit_disk",
+                _OLD_LIBVIRT,
+                "Build with a --base image that has it, or use version 0.9 of the provider.",
+            ),
+        ),
+    ),
+    Provider(
+        "proxmox",
+        "github.com/bpg/terraform-provider-proxmox: docs/index.md and docs/resources",
+        {
+            "proxmox_virtual_environment_vm": ResourceType(
+                is_vm=True,
+                unique=("name", "vm_id"),
+                addresses=("initialization.ip_config.ipv4.address",),
+                protections=("protection",),
+                user_data_resource=_SNIPPET,
+            ),
+            _SNIPPET: ResourceType(
+                unique=("source_raw.file_name", "source_file.file_name"),
+                user_data=(UserData("source_raw.data"),),
+            ),
+            "proxmox_download_file": _SHARED,
+            "proxmox_virtual_environment_download_file": _SHARED,
+            "proxmox_virtual_environment_network_linux_bridge": _SHARED,
+            "proxmox_virtual_environment_pool": _SHARED,
+        },
+        local_settings=(
+            LocalSetting(
+                "ssh.agent",
+                "^true$",
+                "A Job has no SSH agent. Remove this argument, and add the key PROXMOX_VE_SSH_PRIVATE_KEY to the "
+                "credentials.",
+            ),
+        ),
+    ),
+    Provider(
+        "proxmox",
+        "github.com/Telmate/terraform-provider-proxmox: docs/resources",
+        {
+            "proxmox_vm_qemu": ResourceType(
+                is_vm=True,
+                unique=("name", "vmid"),
+                addresses=("ipconfig0",),
+                protections=("protection",),
+                user_data_resource="proxmox_cloud_init_disk",
+            ),
+            "proxmox_cloud_init_disk": ResourceType(unique=("name",), user_data=_USER_DATA),
+            "proxmox_pool": _SHARED,
+        },
+    ),
+    Provider(
+        "vsphere",
+        "github.com/vmware/terraform-provider-vsphere: docs/resources, and cloud-init's VMware data source",
+        {
+            "vsphere_virtual_machine": ResourceType(
+                is_vm=True,
+                unique=("name",),
+                addresses=("clone.customize.network_interface.ipv4_address",),
+                user_data=(
+                    UserData("extra_config", key="guestinfo.userdata"),
+                    UserData("vapp.properties", base64=True, key="user-data"),
+                ),
+            ),
+            "vsphere_file": ResourceType(unique=("destination_file",)),
+            "vsphere_virtual_disk": ResourceType(unique=("vmdk_path",)),
+            "vsphere_distributed_port_group": _SHARED,
+            "vsphere_folder": _SHARED,
+            "vsphere_host_port_group": _SHARED,
+            "vsphere_resource_pool": _SHARED,
+            "vsphere_tag_category": _SHARED,
+        },
+    ),
+    Provider(
+        "openstack",
+        "github.com/terraform-provider-openstack/terraform-provider-openstack: docs/resources",
+        {
+            "openstack_compute_instance_v2": ResourceType(is_vm=True, unique=("name",), user_data=_USER_DATA),
+            "openstack_compute_keypair_v2": _NAMED,
+            "openstack_networking_network_v2": _SHARED,
+            "openstack_networking_router_v2": _SHARED,
+            "openstack_networking_subnet_v2": _SHARED,
+        },
+    ),
+    Provider(
+        "hcloud",
+        "github.com/hetznercloud/terraform-provider-hcloud: docs/resources",
+        {
+            "hcloud_server": ResourceType(is_vm=True, unique=("name",), user_data=_USER_DATA),
+            "hcloud_firewall": _NAMED,
+            "hcloud_volume": _NAMED,
+            "hcloud_network": _SHARED,
+            "hcloud_network_subnet": _SHARED,
+            "hcloud_ssh_key": _SHARED,
+        },
+    ),
+    Provider(
+        "nutanix",
+        "github.com/nutanix/terraform-provider-nutanix: the page of nutanix_virtual_machine",
+        {
+            "nutanix_virtual_machine": ResourceType(
+                is_vm=True,
+                unique=("name",),
+                user_data=(UserData("guest_customization_cloud_init_user_data", base64=True),),
+            ),
+        },
+    ),
+)
+
+RESOURCE_TYPES: Mapping[str, ResourceType] = {
+    name: facts for provider in PROVIDERS for name, facts in provider.resources.items()
+}

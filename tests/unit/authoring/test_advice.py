@@ -1,0 +1,204 @@
+"""The notes about the edits that an existing configuration needs. `init --wrap` and `check` both report them."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from pathlib import Path
+
+import pytest
+from tests.support.modules import captf_module, write_files
+
+from captf_controllers.authoring.provider_table import PROVIDERS, RESOURCE_TYPES
+from captf_controllers.authoring.runtime import Runtime
+
+CONNECTED = "--connect name=var.machine_name --connect " + shlex.quote(
+    "data=base64decode(var.bootstrap_data)"
+)
+VARIABLES = 'variable "name" {}\nvariable "data" {}\n'
+POSTCONDITION = "lifecycle {\npostcondition {\ncondition = %s\n}\n}"
+
+
+@pytest.fixture(autouse=True)
+def workdir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(Runtime, "installed", lambda: None)
+
+
+def block(header: str, *lines: str) -> str:
+    kind, *names = header.split()
+    return "\n".join([" ".join([kind, *(f'"{name}"' for name in names), "{"]), *lines, "}\n"])
+
+
+def server(*lines: str, label: str = "vm") -> str:
+    """Return a VM that needs no edit, with more lines, which start at line 2."""
+    return block(f"resource hcloud_server {label}", *lines, "name = var.name", "user_data = var.data")
+
+
+def libvirt(uri: str) -> str:
+    return block("provider libvirt", f"uri = {uri}")
+
+
+def seed(version: str) -> str:
+    disk = block("resource libvirt_cloudinit_disk seed", 'name = "seed"', "user_data = var.data")
+    return disk + block("terraform", block("required_providers", f'libvirt = {{ version = "{version}" }}'))
+
+
+def notes(files: dict[str, str], options: str = CONNECTED, role: str = "machine") -> dict[str, str]:
+    """Wrap and check the files. Return the message of each note by `line rule`, after comparing both commands."""
+    write_files("old", {"variables.tf": VARIABLES, **files})
+    outputs = [captf_module(f"init --role {role} --wrap old new {options}"), captf_module("check new")]
+    assert [each.exit_code for each in outputs] == [0, 0], outputs[-1].output
+    by_init, by_check = (
+        sorted(re.findall(r"(?m)\.tf:(\d+): note: (.*) \[(?!placeholder)(.*)\]$", each.stdout))
+        for each in outputs
+    )
+    assert by_init == by_check
+    return {f"{line} {rule}": message for line, message, rule in by_check}
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        (server(), []),
+        (server("count = 1"), []),
+        (server("count = var.name != null ? 1 : 0"), []),
+        (server("for_each = toset([var.name])"), []),
+        (server("for_each = var.name != null ? { a = 1 } : {}"), []),
+        (server("count = var.n") + block("variable n", "default = 1"), []),
+        (server("count = var.n") + block("variable n", "default = 3"), ["2 several-vms"]),
+        (server("count = var.name != null ? 2 : 0"), ["2 several-vms"]),
+        (server("for_each = var.vms") + block("variable vms", "default = {}"), ["2 several-vms"]),
+        (server("count = local.a") + block("locals", "a = local.b", "b = local.a"), ["2 several-vms"]),
+        (server() + server(label="other"), ["5 several-vms"]),
+        (server() + server("count = 0", label="other"), []),
+        (server("count = var.name ? 1 : 0") + server("count = var.name ? 0 : 1", label="other"), []),
+        (server("# captf:ignore=several-vms", "count = 2"), []),
+        (block("resource vsphere_folder f", 'path = "vms"'), ["1 shared-resource"]),
+        (block("resource libvirt_network n", "name = var.name"), []),
+        (block("data vsphere_folder f", 'path = "vms"'), []),
+        (block("resource libvirt_volume v", 'name = "disk"'), ["2 fixed-name"]),
+        (block("resource libvirt_volume v", "name = var.disk") + block("variable disk"), ["2 fixed-name"]),
+        (block("resource libvirt_volume v", "name = local.a") + block("locals", 'a = "${var.name}.img"'), []),
+        (block("resource libvirt_volume v", "for_each = toset([var.name])", "name = each.key"), []),
+        (block("resource libvirt_volume v", "name = random_id.a.hex"), []),
+        (block("resource libvirt_volume v", "name = hcloud_server.vm.name") + server(), []),
+        (block("resource proxmox_vm_qemu v", "vmid = 100", "cicustom = var.data"), ["2 fixed-name"]),
+        (
+            block("resource proxmox_vm_qemu v", 'ipconfig0 = "ip=10.0.0.5/24"', "a = var.data"),
+            ["2 fixed-name"],
+        ),
+        (block("resource proxmox_vm_qemu v", 'ipconfig0 = "ip=dhcp"', "vmid = 0", "a = var.data"), []),
+        (server("lifecycle { prevent_destroy = true }"), ["2 prevent-destroy"]),
+        (server("lifecycle { prevent_destroy = false }"), []),
+        (libvirt('"qemu:///system"'), ["2 local-access"]),
+        (libvirt("var.uri") + block("variable uri", 'default = "qemu+unix:///system"'), ["2 local-access"]),
+        (libvirt('"qemu+ssh://root@${var.name}/system"'), ["2 local-access"]),
+        (libvirt('"qemu+ssh://kvm/system?keyfile=/home/me/.ssh/id"'), ["2 local-access"]),
+        (libvirt('"qemu+ssh://kvm/system?keyfile=/var/run/captf/credentials/id"'), []),
+        (libvirt('"qemu+tls://kvm/system"'), []),
+        (block("provider proxmox", "ssh { agent = true }"), ["2 local-access"]),
+        (block("provider proxmox", "ssh { agent = false }"), []),
+        (server('provisioner "file" {}', 'provisioner "remote-exec" {}'), ["2 local-access"]),
+        (seed("~> 0.8.1"), ["1 needs-program", "2 fixed-name"]),
+        (seed("~> 0.8"), []),
+        (seed("0.9.7"), []),
+        (server("count = 1", POSTCONDITION % 'self.status == "running"'), ["4 postcondition"]),
+        (server("for_each = { a = 1 }", POSTCONDITION % "self.ips[0] != null"), ["4 postcondition"]),
+        (server("count = 1", POSTCONDITION % "var.name != null"), []),
+        (server(POSTCONDITION % 'self.status == "running"'), []),
+    ],
+)
+def test_machine_module_gets_a_note_at_the_line_to_edit(text: str, expected: list[str]) -> None:
+    assert list(notes({"main.tf": text})) == expected
+
+
+def test_notes_do_not_fail_the_strict_check() -> None:
+    text = server("count = 3", POSTCONDITION % "self.id") + libvirt('"qemu:///system"') + seed("0.8.3")
+    assert len(notes({"main.tf": text, "credentials.env": ""})) == 5
+    assert captf_module("check new --strict --ignore unused-input,stored-bootstrap-data").exit_code == 0
+
+
+def test_cluster_module_may_have_networks_and_several_vms() -> None:
+    assert notes({"main.tf": server("count = 3") + block("resource hcloud_network n")}, "", "cluster") == {}
+
+
+@pytest.mark.parametrize(
+    ("calls", "expected"),
+    [
+        ([("name = var.name", "data = var.data")], []),
+        ([("count = 2", "name = var.name", "data = var.data")], ["2 several-vms"]),
+        ([('name = "vm"', 'data = ""')], ["2 fixed-name", "3 user-data"]),
+        ([("name = var.name", "data = var.data")] * 2, ["6 several-vms"]),
+    ],
+)
+def test_values_are_followed_into_called_modules(calls: list[tuple[str, ...]], expected: list[str]) -> None:
+    main = "".join(block(f"module m{index}", *lines, 'source = "./vm"') for index, lines in enumerate(calls))
+    assert list(notes({"main.tf": main, "vm/main.tf": server() + VARIABLES})) == expected
+
+
+def test_locked_version_decides_whether_a_program_is_needed() -> None:
+    lock = block("provider registry.terraform.io/dmacvicar/libvirt", 'version = "0.8.3"')
+    assert "mkisofs" in notes({"main.tf": seed(">= 0.7"), ".terraform.lock.hcl": lock})["1 needs-program"]
+
+
+@pytest.mark.parametrize(
+    ("text", "line", "edit"),
+    [
+        (server(), 3, "Pass base64decode(var.bootstrap_data) to the variable data"),
+        (block("resource hcloud_server vm"), 1, "Set user_data of hcloud_server.vm to a new variable"),
+        (block("resource nutanix_virtual_machine vm"), 1, "and pass var.bootstrap_data to it"),
+        (
+            block("resource libvirt_domain vm"),
+            1,
+            "user_data of a new libvirt_cloudinit_disk for libvirt_domain.vm",
+        ),
+        (block("resource vsphere_virtual_machine vm"), 1, 'extra_config["guestinfo.userdata"]'),
+        (
+            block("resource proxmox_virtual_environment_vm vm")
+            + block("resource proxmox_virtual_environment_file seed", 'source_raw { data = "a" }'),
+            4,
+            "Set source_raw.data of proxmox_virtual_environment_file.seed",
+        ),
+    ],
+)
+def test_note_names_the_argument_that_takes_the_user_data(text: str, line: int, edit: str) -> None:
+    ((place, message),) = notes({"main.tf": text}, "--connect name=var.machine_name").items()
+    assert (place, edit in message) == (f"{line} user-data", True), message
+
+
+@pytest.mark.parametrize(
+    ("text", "advice"),
+    [
+        (block("variable pw") + block("provider hv", "password = var.pw"), "Set it with the key TF_VAR_pw"),
+        (block("variable pw", "sensitive = true") + block("provider hv", "a = var.pw"), "TF_VAR_pw"),
+        (
+            block("variable pw", "default = null") + block("provider hv", "token = var.pw"),
+            "Remove its default",
+        ),
+        (
+            block("variable pw") + block("locals", "a = var.pw") + block("provider hv", "token = local.a"),
+            "TF_VAR_pw",
+        ),
+        (block("variable pw") + block("provider hv", "endpoint = var.pw"), ""),
+        (block("variable pw") + block("provider hv", "token = var.pw") + server("a = var.pw"), ""),
+        (block("variable pw", "sensitive = true"), ""),
+    ],
+)
+def test_secret_that_only_providers_use_belongs_in_the_credentials(text: str, advice: str) -> None:
+    found = notes({"main.tf": text})
+    assert [advice in message for message in found.values()] == ([True] if advice else [])
+
+
+@pytest.mark.parametrize(("output", "count"), [("", 1), (block("output desired_replicas", "value = 1"), 0)])
+def test_pool_that_autoscales_needs_the_output_desired_replicas(output: str, count: int) -> None:
+    found = notes({"main.tf": block("variable autoscaling") + output}, "", "machinepool")
+    assert [place.split()[1] for place in found] == ["desired-replicas"] * count
+
+
+def test_table_is_consistent() -> None:
+    assert len(RESOURCE_TYPES) == sum(len(provider.resources) for provider in PROVIDERS)
+    for provider in PROVIDERS:
+        for name, facts in provider.resources.items():
+            assert name.startswith(f"{provider.name}_")
+            assert not facts.is_vm or provider.resources[facts.user_data_resource or name].user_data

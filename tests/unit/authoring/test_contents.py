@@ -1,0 +1,90 @@
+"""Which files an image gets, and which of them are reported as possible secrets."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from tests.support.modules import write_files
+
+from captf_controllers.authoring import AuthoringError
+from captf_controllers.authoring.contents import select_files
+from captf_controllers.authoring.ignore_files import MAX_IGNORE_FILE_BYTES
+from captf_controllers.authoring.packed_secrets import packed_secret_findings
+
+
+def packed(directory: Path, files: dict[str, str | bytes], *include: str) -> list[str]:
+    selection = select_files(write_files(directory, files), include=include)
+    return [str(path.relative_to(directory)) for path in selection.packed if path.is_file()]
+
+
+def reported(directory: Path) -> list[str]:
+    findings = packed_secret_findings(select_files(directory).packed)
+    return [str(finding.place.file.relative_to(directory)) for finding in findings]
+
+
+def test_copies_of_variable_files_and_states_are_excluded(tmp_path: Path) -> None:
+    copies = ["terraform.tfvars.bak", "a.tfvars.json.orig", "a.tfvars-old", "a.tfvars.2026", "#a.tfvars#"]
+    copies += ["terraform.tfstate-before", "terraform.tfstate_1", "a.TFVARS copy"]
+    kept = ["a.tfvars.tftpl", "tfvars.tf"]
+    assert packed(tmp_path, dict.fromkeys(copies + kept, "")) == kept
+
+
+@pytest.mark.parametrize(
+    ("rules", "include", "expected"),
+    [
+        ("a.env", (), ["docs/b.md"]),
+        ("/a.env", (), ["docs/a.env", "docs/b.md"]),
+        ("docs/", (), ["a.env"]),
+        ("docs/\n!docs/b.md", (), ["a.env", "docs/b.md"]),
+        ("docs/", ("b.md",), ["a.env", "docs/b.md"]),
+        ("*", ("docs",), ["docs/a.env", "docs/b.md"]),
+        ("\ufeff*.env\r\n# b.md\r\n!\r\n[z-a]\r\ndocs\\", (), ["docs/b.md"]),
+    ],
+)
+def test_terraformignore_excludes_files(
+    tmp_path: Path, rules: str, include: tuple[str, ...], expected: list[str]
+) -> None:
+    files = dict.fromkeys(["a.env", "docs/a.env", "docs/b.md"], "") | {".terraformignore": rules}
+    assert packed(tmp_path, files, *include) == expected
+
+
+def test_terraformignore_keeps_the_files_that_the_module_uses(tmp_path: Path) -> None:
+    reads = (
+        '[file("${path.module}/a.txt"), file("${path.module}/t/${var.a}"), file("${path.module}/${var.b}")]'
+    )
+    used = {"a.txt": "", "main.tf": f'module "m" {{ source = "./m" }}\nlocals {{ a = {reads} }}'}
+    used |= {"m/main.tf": "", "t/b.txt": ""}
+    unused = {".terraformignore": "*", "a.env": "", "m/a.env": "", "examples/main.tf": ""}
+    assert packed(tmp_path, used | unused) == sorted(used)
+
+
+def test_large_ignore_file_is_rejected(tmp_path: Path) -> None:
+    with pytest.raises(AuthoringError, match="larger than 1 MiB"):
+        packed(tmp_path, {"a": "", ".terraformignore": "#" * (MAX_IGNORE_FILE_BYTES + 1)})
+
+
+def test_files_that_look_like_credentials_are_reported(tmp_path: Path) -> None:
+    secrets = {
+        "clouds.yaml": "",
+        "credentials.env": "",
+        "login.sh": "#!/bin/sh\r\nexport PM_PASS='hunter2'\r\n",
+        "old.json": '{"serial": 1, "lineage": "6f3c1c1e-0d7b-4a57-9d3e-1f2a3b4c5d6e"}',
+        "project-openrc.sh": "",
+    }
+    others = {"credentials.tf": "", "credentials.env.example": "", "run.sh": "TOKEN=$(login)\nPASSWORD=\n"}
+    assert reported(write_files(tmp_path, secrets | others)) == list(secrets)
+
+
+def test_files_that_git_ignores_are_reported_once(tmp_path: Path) -> None:
+    files = ["a.log", "kept.log", "cache/a", "cache/b", "main.tf", ".terraform.lock.hcl"]
+    write_files(tmp_path / "repository/prod", dict.fromkeys(files, "") | {".gitignore": "!kept.log"})
+    rules = "*.log\nprod/cache/\n.terraform*"
+    write_files(tmp_path, {".gitignore": "*.tf", "repository/.git/HEAD": "", "repository/.gitignore": rules})
+    (tmp_path / "wrapper").mkdir()
+    (tmp_path / "wrapper/wrapped").symlink_to("../repository/prod")
+    assert reported(tmp_path / "wrapper") == ["wrapped/a.log", "wrapped/cache"]
+
+
+def test_damaged_gitignore_is_skipped(tmp_path: Path) -> None:
+    assert reported(write_files(tmp_path, {"a.env": "", "b": "", ".gitignore": b"\xff\xfeb"})) == ["a.env"]
