@@ -8,7 +8,8 @@ from typing import NamedTuple
 
 from captf_controllers.api.workspace import DriftAction
 from captf_controllers.jobs.history import History
-from captf_controllers.observe.messages import NAMES_SHOWN
+
+_RESOURCES_SHOWN = 3
 
 
 class Drift(NamedTuple):
@@ -51,6 +52,6 @@ def find_drift(
 
 def _first_resources(addresses: Sequence[str], total: int) -> str:
     """Name the first drifted resources. A Job reports only some addresses, so the rest is counted from `total`."""
-    shown = addresses[:NAMES_SHOWN]
+    shown = addresses[:_RESOURCES_SHOWN]
     more = max(total, len(addresses)) - len(shown)
     return ", ".join(shown) + (f" and {more} more" if more else "")
