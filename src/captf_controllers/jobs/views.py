@@ -53,9 +53,7 @@ class JobFingerprints(msgspec.Struct, frozen=True, omit_defaults=True):
     inputs: str = ""  # The inputs that were read from other objects.
     key: str = ""  # The versions of the credentials, and of the other Secrets and ConfigMaps of the pod.
     accepted: str = ""  # The access that the cluster had accepted, if the Job can depend on it.
-    corrected: bool = (
-        False  # The Job is a destroy that uses values from the spec instead of the applied ones.
-    )
+    corrected: bool = False  # The Job is a destroy that runs the image of a partly applied upgrade.
 
     def module_changed(self, other: JobFingerprints) -> bool:
         """Return whether the module image or an input differs."""

@@ -59,13 +59,13 @@ class Situation:
         obj: the object, whose annotations and corrections give values for the Job.
         state_hash: the inputs hash of the state, or "" if it has none or was not read.
         state_is_empty: whether the state was read and lists no resources.
-        applied_image_failed: whether the image of the last successful apply rejected the inputs or state of a destroy.
+        tries_upgrade_image: whether it is the turn of a partly applied upgrade's image to run the destroy.
     """
 
     obj: Object = field(repr=False)
     state_hash: str = ""
     state_is_empty: bool = False
-    applied_image_failed: bool = False
+    tries_upgrade_image: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -245,8 +245,7 @@ def _as_applied(
 def _with_corrections(ledger: Ledger, spec: SpecValues, situation: Situation, values: JobValues) -> JobValues:
     """Overlay the applied files and image of a destroy with those that a user gave.
 
-    After a partly applied upgrade, the destroy runs the image of the last successful apply until that image rejects
-    the inputs, or cannot read the state because it lacks a provider.
+    After a partly applied upgrade, the first destroy runs the image of the last successful apply.
     """
     stored = values.stored
     assert stored is not None
@@ -274,8 +273,8 @@ def _with_corrections(ledger: Ledger, spec: SpecValues, situation: Situation, va
 
 
 def needs_upgrade_image(ledger: Ledger, situation: Situation) -> bool:
-    """Return whether a destroy must switch to the image of an upgrade that was only partly applied."""
-    return situation.applied_image_failed and bool(_upgrade_image(ledger, situation))
+    """Return whether a destroy runs the image of an upgrade that was only partly applied."""
+    return situation.tries_upgrade_image and bool(_upgrade_image(ledger, situation))
 
 
 def _upgrade_image(ledger: Ledger, situation: Situation) -> str:

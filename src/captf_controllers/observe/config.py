@@ -34,11 +34,13 @@ from captf_controllers.api.workspace import (
     DriftAction,
     IdentityRef,
     JobPolicy,
+    LastRun,
     RemediationPolicy,
     WorkspaceSpec,
     WorkspaceStatus,
 )
 from captf_controllers.identity.reference import effective_reference
+from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.policy import EffectivePolicy, environment_of, is_reserved_env, merge_policies
 from captf_controllers.ledger.access import Access, JobEnvironment, identity_of, with_accepted_defaults
 from captf_controllers.ledger.storage import applied_settings
@@ -214,17 +216,31 @@ def inherited_policy(cluster: TerraformClusterSpec) -> DeletionPolicy:
 
 def situation_of(evidence: Evidence) -> Situation:
     """Return the facts about the object, its state and its last destroy on which the values of a Job depend."""
-    last, last_run = evidence.jobs.newest("destroy"), evidence.status.last_run
-    error = (
-        last_run.error if last is not None and last_run is not None and last_run.job == last.name else None
-    )
-    rejected = error is not None and (error.kind == "image-layout" or error.step in ("init", "validate"))
     return Situation(
         obj=evidence.obj,
         state_hash=evidence.state_hash,
         state_is_empty=evidence.state is not None and not evidence.state.managed_resources,
-        applied_image_failed=rejected or (last is not None and last.job.uses.corrected),
+        tries_upgrade_image=_tries_upgrade_image(evidence.jobs.newest("destroy"), evidence.status.last_run),
     )
+
+
+def _tries_upgrade_image(last: FinishedJob | None, run: LastRun | None) -> bool:
+    """Return whether the destroy after `last` runs the image of a partly applied upgrade, if there is one.
+
+    Only one of the two images may fit the state. A destroy that fails before it changes anything is therefore followed
+    by one with the other image. A destroy that waits for a user's confirmation keeps its image, because the
+    confirmation is meant for the plan of that image.
+    """
+    if last is None:
+        return False
+    failed_early = (
+        last.counts_as_failure
+        and run is not None
+        and run.job == last.name
+        and not (run.error and run.error.kind == "blocked")
+        and all(step.name != "destroy" for step in run.steps or ())
+    )
+    return last.job.uses.corrected != failed_early
 
 
 def job_access(evidence: Evidence, config: EffectiveConfig) -> Access:

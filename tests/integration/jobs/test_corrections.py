@@ -199,8 +199,7 @@ def test_corrected_image_is_kept_and_unapplied_variables_are_not_used(cluster_ca
         case.advance(600)
 
 
-def test_destroy_falls_back_to_the_image_of_a_partly_applied_upgrade(cluster_case: Case) -> None:
-    case = cluster_case
+def destroy_after_a_partly_applied_upgrade(case: Case) -> None:
     case.provision()
     case.spec(source={"image": OTHER})
     case.settle()
@@ -209,10 +208,43 @@ def test_destroy_falls_back_to_the_image_of_a_partly_applied_upgrade(cluster_cas
     case.delete()
     case.settle()
     assert image_of(case.job("destroy")).endswith(DIGEST)
+
+
+def fail_destroy(case: Case, *steps: str, outcome: Outcome = "failed") -> None:
     case.advance(1)
-    case.end("failed", steps=("init", "validate"))
+    case.end(outcome, steps=steps)
     case.settle()
+
+
+@pytest.mark.parametrize("step", ["init", "validate", "plan"])
+def test_destroy_that_fails_before_a_change_tries_the_other_image_next(cluster_case: Case, step: str) -> None:
+    case = cluster_case
+    destroy_after_a_partly_applied_upgrade(case)
+    fail_destroy(case, step)
     assert image_of(case.job("destroy")) == OTHER
+    for expected in (DIGEST, OTHER):
+        fail_destroy(case, step)
+        assert case.unfinished_jobs() == [], "only the first switch skips the backoff"
+        case.advance(700)
+        case.settle()
+        assert image_of(case.job("destroy")).endswith(expected)
+
+
+@pytest.mark.parametrize(
+    ("outcome", "step"), [("failed", "apply"), ("blocked", "plan"), ("interrupted", "plan")]
+)
+@pytest.mark.parametrize("image", [DIGEST, OTHER], ids=["applied", "upgrade"])
+def test_destroy_keeps_an_image_that_has_not_failed_early(
+    cluster_case: Case, outcome: Outcome, step: str, image: str
+) -> None:
+    case = cluster_case
+    destroy_after_a_partly_applied_upgrade(case)
+    if image == OTHER:
+        fail_destroy(case, "plan")
+    fail_destroy(case, "init", step, outcome=outcome)
+    case.advance(700)
+    case.settle()
+    assert image_of(case.job("destroy")).endswith(image)
 
 
 @pytest.mark.parametrize(

@@ -193,14 +193,10 @@ def backoff(
 
 
 def destroy_backoff(client: Verbs, env: Environment, evidence: Evidence, config: EffectiveConfig) -> float:
-    """Return the seconds until a destroy may start. The switch to the image of an upgrade does not wait."""
+    """Return the seconds until a destroy may start. The first attempt with the image of an upgrade does not wait."""
     remaining = backoff(client, env, evidence, config, "destroy", None)
-    last = evidence.jobs.newest("destroy")
-    switches = (
-        last is not None
-        and not last.job.uses.corrected
-        and needs_upgrade_image(evidence.ledger, situation_of(evidence))
-    )
+    tried = any(used.corrected for used in evidence.jobs.failures("destroy").used)
+    switches = not tried and needs_upgrade_image(evidence.ledger, situation_of(evidence))
     return 0.0 if switches else remaining
 
 
