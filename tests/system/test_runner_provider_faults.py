@@ -69,7 +69,7 @@ def test_each_creation_without_a_result_is_recognized(image: VmImage) -> None:
     inner = image.runtime.rename(image.directory / "inner")
     image.runtime.write_text(f'#!/bin/bash\nset -o pipefail\n{inner} "$@" | tee -a {output}\n')
     image.runtime.chmod(0o755)
-    assert image.run("apply").error["step"] == "apply"
+    assert image.run("apply").result["failedCreations"] == [address("untracked")]
     ui = UiReader(str)
     for line in output.read_text().splitlines():
         ui.read(line)

@@ -13,6 +13,10 @@ ANNOTATION_ONLY: Final = "AnnotationOnly"
 #: Other objects are testing new credentials before a first apply.
 AWAITING_WITNESS: Final = "AwaitingWitness"
 
+# OutputsValid
+#: Another healthy machine of the cluster has the same provider ID.
+SHARED_INSTANCE: Final = "SharedInstance"
+
 # A failed destroy
 RESOURCES_MISSING: Final = "ResourcesMissing"
 WOULD_FORGET: Final = "WouldForget"

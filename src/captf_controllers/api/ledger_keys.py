@@ -33,6 +33,10 @@ DESTROY_BASELINE: Final = _key(
     "captf.io/destroy-baseline",
     "Fingerprints of the spec when a destroy first failed or was blocked. Later edits count as corrections.",
 )
+FAILED_CREATIONS: Final = _key(
+    "captf.io/failed-creations",
+    "The resources whose creation began and failed, and that may exist outside the state. Remove it after a check.",
+)
 
 _key = LEDGER_KEYS.section("The ledger on the durable and applied inputs Secrets")
 IMAGE: Final = _key("captf.io/image", "The module image that the Job ran.")

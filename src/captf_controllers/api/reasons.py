@@ -730,7 +730,9 @@ EVENT_IMAGE_PULL_FALLBACK: Final = _event(
     type="Warning",
 )
 EVENT_RESOURCES_FORGOTTEN: Final = _event(
-    "ResourcesForgotten", "A run removed resources from the state without destroying them.", type="Warning"
+    "ResourcesForgotten",
+    "A run removed resources from the state without destroying them, or a failed creation may have left some.",
+    type="Warning",
 )
 EVENT_RESOURCES_NOT_FOUND: Final = _event(
     "ResourcesNotFound",

@@ -17,6 +17,7 @@ from captf_controllers.api.references import infrastructure_reference, reference
 from captf_controllers.jobs.stuck import FIRST_CHECK_AGE
 from captf_controllers.jobs.views import mapping_at, view_job
 from captf_controllers.ledger.encoding import decode_inputs
+from captf_controllers.observe.shared_instance import provider_id_of
 from captf_runtime.cache import Added, Cache, Deleted, Event, Header, Updated
 from captf_runtime.client import NotFound
 from captf_runtime.controller import Predicate, Request
@@ -56,6 +57,8 @@ class DependencyIndex:
             yield f"inherits {cluster}"
         if default := _identity(obj, "spec", "defaults"):
             yield f"default {default}"
+        if self._kind == TERRAFORM_MACHINE and (provider_id := provider_id_of(obj)):
+            yield f"instance {cluster} {provider_id}"
         if self._kind == TERRAFORM_MACHINE and mapping_at(obj, "status", "initialization").get("provisioned"):
             return  # A provisioned machine no longer reads its inputs.
         yield f"exports {cluster}"
@@ -75,6 +78,12 @@ class DependencyIndex:
     def by_sibling(self, obj: Object) -> list[Request]:
         """Return the objects that belong to the same Cluster as another Terraform object."""
         return [] if (cluster := _cluster_of(obj)).endswith("/") else self._lookup(f"cluster {cluster}")
+
+    def by_provider_id(self, machine: Object) -> list[str]:
+        """Return the names of the machines of the same Cluster with this machine's provider ID."""
+        return [
+            one.name for one in self._lookup(f"instance {_cluster_of(machine)} {provider_id_of(machine)}")
+        ]
 
     def by_source(self, field: str, source: Object) -> list[Request]:
         return self._lookup(f"{field} {namespace_of(source)}/{name_of(source)}")

@@ -23,6 +23,7 @@ from captf_controllers.deletion.decision import Cleanup, CleanupMode
 from captf_controllers.ipam.claims import release_claims
 from captf_controllers.ipam.needs import Need
 from captf_controllers.jobs.leases import Leases, LiveLease
+from captf_controllers.jobs.summaries import failed_creations_clause
 from captf_controllers.observe import messages
 from captf_controllers.observe.evidence import Facts, record_names, retained_by
 from captf_controllers.observe.kept import KeptSecrets, find_kept, state_chunks
@@ -150,12 +151,16 @@ def _patch_metadata(client: Verbs, secret: Object, **fields: object) -> None:
 def release_events(facts: Facts, step: Cleanup, kept: KeptSecrets, *, by_policy: bool) -> Iterator[EventSpec]:
     """Yield the events of a finished cleanup. `by_policy` is True if the deletion policy is Retain. Pure."""
     removed, normal = f"Removed finalizer {facts.subject.finalizer}", partial(EventSpec, "Normal")
+    if facts.failed_creations:
+        note = f"Check the provider: {failed_creations_clause(facts.failed_creations)}"
+        yield EventSpec("Warning", reasons.EVENT_RESOURCES_FORGOTTEN, note)
     match step.mode:
         case "destroyed":
             yield normal(reasons.EVENT_DESTROYED, "Infrastructure destroyed; state and inputs removed")
             yield normal(reasons.EVENT_FINALIZER_REMOVED, f"{removed} after the destroy")
         case "no-state":
-            yield normal(reasons.EVENT_FINALIZER_REMOVED, f"{removed}: there was nothing to destroy")
+            why = "the state lists no resources" if facts.failed_creations else "there was nothing to destroy"
+            yield normal(reasons.EVENT_FINALIZER_REMOVED, f"{removed}: {why}")
         case "abandoned":
             note = messages.abandoned_note(facts.subject, step.cause)
             yield EventSpec("Warning", reasons.EVENT_INFRASTRUCTURE_ABANDONED, note)

@@ -65,12 +65,19 @@ def apply_observation(job: FinishedJob) -> Observation | None:
     else:
         reason = reasons.DESTROY_FAILED if job.op == "destroy" else reasons.APPLY_FAILED
         detail = _failure_detail(job)
+    if job.result is not None and job.result.failed_creations:
+        detail = f"{detail.rstrip('.:; ')}; {failed_creations_clause(job.result.failed_creations)}"
     if job.result is not None and job.result.unsaved_state:
         detail += f"; the state of this run could not be saved: {job.result.unsaved_state}"
     observation = _job_observation(job, FALSE, reason, detail)
     return (
         observation._replace(cause=_destroy_cause(job)) if reason == reasons.DESTROY_FAILED else observation
     )
+
+
+def failed_creations_clause(failed_creations: Sequence[str]) -> str:
+    """Return the clause that names the resources whose creation failed after it began."""
+    return f"untracked resources may exist, because their creation began and failed: {', '.join(failed_creations)}"
 
 
 def _destroy_cause(job: FinishedJob) -> str:
@@ -83,7 +90,7 @@ def _destroy_cause(job: FinishedJob) -> str:
         return causes.WOULD_FORGET
     if error.step == "init":
         return causes.INIT_FAILED
-    if PREVENT_DESTROY in error.tail.lower():
+    if any(PREVENT_DESTROY in text.lower() for text in (error.tail, *error.resources)):
         return causes.PREVENT_DESTROY
     return causes.PROTECTED if _PROTECTION.search(error.tail) else ""
 

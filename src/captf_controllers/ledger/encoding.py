@@ -43,6 +43,7 @@ _MARK_KEYS: Final = {
     "consumed_restore": ledger_keys.CONSUMED_RESTORE,
     "inherited_deletion_policy": ledger_keys.INHERITED_DELETION_POLICY,
     "destroy_baseline": ledger_keys.DESTROY_BASELINE,
+    "failed_creations": ledger_keys.FAILED_CREATIONS,
 }
 
 

@@ -23,6 +23,11 @@ START_FRESH: Final = ledger_keys.APPLIED_AS
 ACCEPT_STATE: Final = ledger_keys.OBSERVED_STATE
 
 #: A module can write any lineage, so the annotation holds a bounded prefix. Terraform's own is a UUID.
+#: The annotation that a user removes after checking that the resources in it do not exist.
+FAILED_CREATIONS: Final = ledger_keys.FAILED_CREATIONS
+
+_MAX_FAILED_CREATIONS: Final = 20
+_MAX_FAILED_CREATIONS_LENGTH: Final = 4096
 _MAX_LINEAGE: Final = 64
 _OBSERVED_STATE: Final = re.compile(r"([0-9]{1,19})/([0-9]{1,19})/(.*)", re.DOTALL)
 
@@ -42,6 +47,7 @@ class Marks:
     consumed_restore: str | None = None
     inherited_deletion_policy: str | None = None
     destroy_baseline: str | None = None
+    failed_creations: str | None = None
 
 
 class StateVersion(NamedTuple):
@@ -89,6 +95,23 @@ class StartedApply(NamedTuple):
 
     def __str__(self) -> str:
         return "/".join(self)
+
+
+class FailedCreations(NamedTuple):
+    """The resources whose creation failed in any apply. Its string form is the value of `captf.io/failed-creations`."""
+
+    suffix: str
+    addresses: tuple[str, ...]
+
+    @classmethod
+    def parse(cls, text: str | None) -> FailedCreations:
+        """Parse the annotation, which has the state suffix and then one address on each line."""
+        suffix, *addresses = (text or "")[:_MAX_FAILED_CREATIONS_LENGTH].split("\n")
+        return cls(suffix, tuple(addresses))
+
+    def __str__(self) -> str:
+        lines = (self.suffix, *self.addresses)
+        return "\n".join(lines[: 1 + _MAX_FAILED_CREATIONS])
 
 
 def generated_spec_fields(obj: Mapping[str, Any]) -> list[str]:

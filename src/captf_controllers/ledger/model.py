@@ -8,7 +8,7 @@ from enum import IntEnum
 from captf_controllers.api import names
 from captf_controllers.api.kinds import MUTABLE_KINDS
 from captf_controllers.api.owner import Owner
-from captf_controllers.ledger.marks import Marks, StartedApply, StateVersion
+from captf_controllers.ledger.marks import FailedCreations, Marks, StartedApply, StateVersion
 from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs, StoredInputs, VerifiedValues
 from captf_controllers.ledger.unfinished import Progress, Unfinished, parse_progress
 from captf_runtime.objects import Object
@@ -108,6 +108,16 @@ class Ledger:
             restored_job_ended=bool(restored) and (succeeded or (progress is not None and progress.ended)),
             progress=durable.progress if durable is not None and not self.job_running else None,
         )
+
+    @property
+    def failed_creations(self) -> tuple[str, ...]:
+        """The resources that may exist outside the state because their creation failed, newest first.
+
+        Some providers record nothing if a creation fails halfway. A later successful apply creates a second resource,
+        so only a user removes this record.
+        """
+        found = FailedCreations.parse(self.marks.failed_creations)
+        return found.addresses if found.suffix == self.owner.suffix else ()
 
     def _restored_job(self) -> str:
         started = StartedApply.parse(self.marks.started_apply)

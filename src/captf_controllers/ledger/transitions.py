@@ -6,12 +6,13 @@ reconcile that crashed halfway can repeat it.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
 from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES, Files
 from captf_controllers.ledger.encoding import encode_earlier
-from captf_controllers.ledger.marks import StartedApply, StateVersion
+from captf_controllers.ledger.marks import FailedCreations, StartedApply, StateVersion
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs, StoredInputs
 from captf_controllers.ledger.unfinished import Progress
@@ -155,6 +156,12 @@ def _without_older_verified(ledger: Ledger, job: str) -> Ledger:
         if ledger.verified and ledger.verified.apply_job == job
         else with_durable(ledger, verified=None)
     )
+
+
+def creations_failed(ledger: Ledger, addresses: Sequence[str]) -> Ledger:
+    """Record on the object, which outlives its Secrets, that an apply failed to create these resources."""
+    known = tuple(dict.fromkeys((*addresses, *ledger.failed_creations)))
+    return with_marks(ledger, failed_creations=str(FailedCreations(ledger.owner.suffix, known)))
 
 
 def state_unsaved(ledger: Ledger, job: str, cause: str) -> Ledger:

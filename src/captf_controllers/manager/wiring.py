@@ -30,6 +30,7 @@ from captf_controllers.controllers.setup import (
     source_watches,
     workload_controllers,
 )
+from captf_controllers.controllers.watches import DependencyIndex
 from captf_controllers.images.registry import Registry
 from captf_controllers.ipam.watches import AddressWatches
 from captf_controllers.jobs.podspec import CP_PATH, RUNNER_PATH
@@ -189,6 +190,7 @@ def build_manager(options: ManagerOptions, *, clock: Clock = SYSTEM_CLOCK) -> Ma
         slots=slots,
         states=StateCache(),
         version_lookup=versions.lookup,
+        same_provider_id=DependencyIndex(caches.main, TERRAFORM_MACHINE).by_provider_id,
         registries={
             host: Registry(host, client, clock)
             for host in map(str.lower, options.image_inspect_allowed_registries)

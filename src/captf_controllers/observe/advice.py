@@ -161,6 +161,11 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     ),
     # Situations that `captf why` observes itself
     (reasons.PAUSED, ""): Advice(*do.UNPAUSE, title="the object is paused", ends="the object is unpaused"),
+    (causes.SHARED_INSTANCE, ""): Advice(
+        do.GIVE_UP_SHARED_INSTANCE,
+        title="another machine has the same instance",
+        ends="only one healthy machine has this provider ID",
+    ),
     ("JobRunning", ""): Advice(do.FOLLOW_LOGS, do.DESCRIBE_POD, do.STOP_JOB, do.UNLOCK),
     ("RunLeaseLive", ""): Advice(do.SHOW_LEASE, ends="that Job and its pods have finished"),
     ("NotReconciled", ""): Advice(do.FIND_MANAGER, ends="a manager reconciles the object"),
@@ -178,7 +183,7 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
         "the object is externally managed", f"{_REMOVED} without a destroy"
     ),
     ("Destroyed", ""): _finishing("the destroy succeeded", "the state and inputs will be deleted"),
-    ("NoState", ""): _finishing("there is nothing to destroy", _REMOVED),
+    ("NoState", ""): _finishing("the state lists nothing to destroy", _REMOVED),
     ("Abandoned", ""): _finishing("the infrastructure is abandoned", f"{_REMOVED} without a destroy"),
     ("Retained", ""): _finishing("the infrastructure is retained", f"{_REMOVED} and the state kept"),
     ("Released", ""): _finishing("the state belongs to an earlier object", f"{_REMOVED} and the state kept"),

@@ -153,6 +153,8 @@ class Facts:
     retain_loses_state: bool = False
     #: Describes the drain of the Machine's Node, if the destroy must wait for it.
     drain: str = ""
+    #: See `Ledger.failed_creations`.
+    failed_creations: Sequence[str] = ()
     failed_destroy: FailedJob | None = None
     #: The last destroy could not find resources, which may exist in another cloud account or region.
     resources_missing: bool = False
@@ -356,6 +358,7 @@ def gather_facts(evidence: Evidence, policy: DeletionPolicy, failed_limit: int) 
         side_effect=evidence.side_effect,
         namespace_terminating=evidence.namespace_terminating,
         retain_loses_state=evidence.namespace_terminating and worth_keeping,
+        failed_creations=evidence.ledger.failed_creations,
         failed_destroy=_failed_destroy(
             evidence.jobs, evidence.previous.failed_destroy, evidence.ineffective_destroy
         ),

@@ -24,7 +24,7 @@ PLACEHOLDERS: Final = frozenset(
     {
         # The object and its owners
         "kind", "namespace", "name", "uid", "cluster_label", "terraform_cluster", "owner_kind", "owner_resource",
-        "paused_cluster", "paused_itself",
+        "owner_name", "paused_cluster", "paused_itself",
         # Jobs
         "job", "operation", "logged_job", "saved_job", "pod_started", "pod_pending", "in_backoff", "lease",
         "lease_holder", "plan", "can_check", "can_remediate", "failed_addresses",
@@ -293,6 +293,12 @@ RETAIN = (
         setting=f"{_RETAIN} with captf rescue --retain",
         when="retain_loses_state",
     ),
+)
+GIVE_UP_SHARED_INSTANCE = Option(
+    "leave the instance to the other machine, and let Cluster API replace this one (its other resources, such as "
+    "disks, keep running and are listed in its retained state)",
+    _SET_RETAIN,
+    "kubectl delete $owner_resource -n $namespace $owner_name --wait=false",
 )
 #: Retain waits for the machines of a cluster. An externally managed object is retained without that wait.
 RELEASE = Option(

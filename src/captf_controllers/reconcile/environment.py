@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from captf_controllers.cache.contents import ContentCache
@@ -53,6 +53,8 @@ class Environment:
     slots: JobSlots
     states: StateCache
     version_lookup: VersionLookup = lambda read: None
+    #: Returns the names of the cached machines with the Cluster and the provider ID of a machine.
+    same_provider_id: Callable[[Object], Sequence[str]] = lambda machine: ()
     contents: ContentCache = field(default_factory=ContentCache)
     retry_jitter: RetryJitter = field(default_factory=RetryJitter)
     lease_memory: LeaseMemory = field(default_factory=LeaseMemory)

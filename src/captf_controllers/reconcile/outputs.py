@@ -9,7 +9,9 @@ from dataclasses import replace
 from datetime import datetime
 from functools import partial
 
-from captf_controllers.api import names, reasons
+from captf_controllers.api import causes, names, reasons
+from captf_controllers.api.conditions import TRUE
+from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import IdentityRef, Initialization
 from captf_controllers.cache.revalidation import RevalidatingClient
@@ -18,7 +20,10 @@ from captf_controllers.inputs.published import MAX_PUBLISHED_BYTES, published_da
 from captf_controllers.inputs.redaction import build_redactor
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.ledger.model import Ledger
+from captf_controllers.observe.evidence import Subject
 from captf_controllers.observe.previous import Previous
+from captf_controllers.observe.shared_instance import machines_sharing_instance, shared_instance_message
+from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.results import Published
 from captf_controllers.reconcile.scope import Scope
 from captf_controllers.runner.redaction import REPLACEMENT
@@ -28,7 +33,7 @@ from captf_controllers.status.observation import Observation
 from captf_controllers.status.rejections import is_rejection, safe_message
 from captf_runtime.client.errors import ApiError, NotFound
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.objects import CONFIG_MAP, SECRET, Kind, owner_references, uid_of
+from captf_runtime.objects import CONFIG_MAP, SECRET, Kind, Object, owner_references, uid_of
 
 #: Health reasons that are conclusive. An apply that reports one of them counts as a health sample.
 _CONCLUSIVE_HEALTH = frozenset(
@@ -83,6 +88,8 @@ def reconcile_outputs(scope: Scope) -> None:
         health = scope.adapter.health(scope, outputs, scope.previous.health, refreshed=checked)
         health = _keep_redactions(health, scope.previous, new_serial=scope.state_check.new_serial)
         scope.outputs.health = health
+        if scope.kind == TERRAFORM_MACHINE and health.status == outputs.condition.status == TRUE:
+            scope.outputs.mapped = _with_shared_instance(scope.env, scope.obj, scope.owner, outputs)
         refreshed = _last_sample(scope.status.last_refresh, apply, outputs, health)
         sample = refreshed is not None and _later(refreshed, stored)
         pending = _count_pending(scope.status.pending_refreshes, apply, stored, health if sample else None)
@@ -93,6 +100,23 @@ def reconcile_outputs(scope: Scope) -> None:
         scope.outputs.published = _write_published(
             scope.client, scope.owner, state.outputs, was_published=scope.previous.outputs_published
         )
+
+
+def _with_shared_instance(
+    env: Environment, machine: Object, owner: Subject, outputs: OutputsResult
+) -> OutputsResult:
+    """Add a warning to `OutputsValid` if another healthy machine has the same provider ID."""
+    candidates = []
+    for name in set(env.same_provider_id(machine)) - {owner.name}:
+        with suppress(NotFound):
+            candidates.append(env.cache.get(TERRAFORM_MACHINE, name, owner.namespace))
+    if not (others := machines_sharing_instance(machine, candidates)):
+        return outputs
+    problem = shared_instance_message(machine, others)
+    warning = outputs.condition._replace(
+        message=f"{problem}. {owner.details}", cause=causes.SHARED_INSTANCE, detail=problem
+    )
+    return replace(outputs, condition=warning)
 
 
 def _redacted(

@@ -53,7 +53,7 @@ def run_preflight_checks(scope: Scope) -> Outcome | None:
     scope.owners = owners = _find_owners(scope.client, scope.env.cache, scope)
     scope.preflight.paused = scope.paused
     if scope.deleting:
-        if not owners.has_reference and _check_nothing_to_destroy(scope):
+        if not (owners.has_reference or scope.ledger.failed_creations) and _check_nothing_to_destroy(scope):
             release_claims(scope.client, scope.owner, needs_of(scope))
             why = ": the object has no owner and nothing to destroy"
             return _remove_finalizer(scope, reasons.EVENT_FINALIZER_REMOVED, why)

@@ -11,8 +11,8 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import Final
 
+from captf_controllers.api import causes, reasons
 from captf_controllers.api import conditions as types
-from captf_controllers.api import reasons
 from captf_controllers.api.catalog import Is
 from captf_controllers.api.workspace import Condition
 from captf_controllers.status.conditions import MESSAGE_LENGTH, changed
@@ -95,6 +95,8 @@ def _event(before: Observation | None, now: Observation, finished: Collection[st
         return _drift(before, now)
     if now.type == types.INFRASTRUCTURE_HEALTHY:
         return _health(before, now)
+    if now.cause == causes.SHARED_INSTANCE and _changed_or_reworded(before, now):
+        return EventSpec("Warning", reasons.EVENT_CONDITION_CHANGED, now.message)
     if now.type in _FALSE_EVENTS and now.status == types.FALSE:
         own = _OWN_EVENTS.get(now.reason) if now.type == types.STATE_READABLE else None
         reason = own or _FALSE_EVENTS[now.type]

@@ -228,3 +228,8 @@ def test_last_success_is_tracked_for_each_operation():
     assert last_successes(jobs) == {"apply": at(20), "drift": at(15)}
     assert last_successes(jobs, at(50))["drift"] == at(50)
     assert last_successes(jobs, at(5))["drift"] == at(15)
+
+
+def test_prevent_destroy_is_recognized_although_the_summary_was_shortened() -> None:
+    message = failure(step="plan", resources=["a.b: Instance cannot be destroyed"], tail="a.b: Error: Inst…")
+    assert condition_of(ended("destroy", "Failed", message=message)).cause == "PreventDestroy"

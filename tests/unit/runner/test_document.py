@@ -39,6 +39,19 @@ def test_result_contains_all_fields() -> None:
     }
 
 
+def test_failed_creations_are_counted_and_leave_room_for_the_errors_of_members() -> None:
+    addresses = [f'vm.member["{number}{"m" * 110}"]' for number in range(10)]
+    result = Result("apply", failed_creations=addresses)
+    assert rendered(result)["failedCreations"] == [*addresses[:5], "5 more"]
+    result.image = "i" * 700
+    result.error = Failure("step", "apply", TAIL, [f"{address}: {'e' * 300}" for address in addresses])
+    document = rendered(result)
+    assert (document["failedCreations"], len(document["error"]["resources"])) == (
+        [addresses[0], "others"],
+        10,
+    )
+
+
 def big(plan: dict[str, Any], image: str = "") -> Result:
     error = Failure("blocked", None, TAIL, ["r" * 500] * 4)
     return Result("apply", image, changes={"add": 1}, error=error, plan=plan)

@@ -95,6 +95,7 @@ def read_context(found: Inspection, condition: Observation) -> Context:
         cluster_label=names.label_value(found.cluster_name),
         terraform_cluster=cluster and found.kind != TERRAFORM_CLUSTER and name_of(cluster),
         owner_kind=owner_kind.kind,
+        owner_name=found.owners.owner and name_of(found.owners.owner),
         owner_resource=owner_kind.resource,
         paused_cluster=found.owners.pausing_cluster and name_of(found.owners.pausing_cluster),
         paused_itself=found.annotation(keys.PAUSED) is not None,

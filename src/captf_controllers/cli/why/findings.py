@@ -25,6 +25,8 @@ from captf_controllers.cli.why.explanation import HELD_CAUSES, explain, observed
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step, decide, decide_blocked
 from captf_controllers.inputs.rendering import user_variables
 from captf_controllers.jobs.operations import BACKGROUND, condition_type
+from captf_controllers.jobs.summaries import failed_creations_clause
+from captf_controllers.ledger.marks import FAILED_CREATIONS
 from captf_controllers.observe import messages, waits
 from captf_controllers.observe.evidence import DRAIN_BLOCKED, NO_CREDENTIALS, TERMINATING, Facts
 from captf_controllers.observe.waits import Wait
@@ -200,6 +202,7 @@ def _live(inspection: Inspection) -> Iterator[Finding]:
         yield activity.paused(inspection)
     if inspection.active is not None and inspection.active.op in _AWAITED:
         yield activity.job_running(inspection, inspection.active)
+    yield from health.shared_instance(inspection)
     problems = list(
         problem_conditions(
             inspection.conditions, inspection.active.op if inspection.active else "", deleting=False
@@ -222,6 +225,11 @@ def _live(inspection: Inspection) -> Iterator[Finding]:
 
 
 def _notes(inspection: Inspection) -> Iterator[str]:
+    if failed := inspection.ledger.failed_creations:
+        yield (
+            f"{failed_creations_clause(failed)}. Delete any at the provider that captf state show does not list, "
+            f"and then run: {inspection.owner.command('annotate', f'{FAILED_CREATIONS}-')}"
+        )
     abandon = inspection.annotation(keys.ABANDON_INFRASTRUCTURE)
     if abandon == inspection.uid and not inspection.deleting:
         yield (

@@ -1,8 +1,4 @@
-"""The findings of ``captf why`` about an object whose health no recent check has verified.
-
-A failed check does not change `InfrastructureHealthy`, because that would replace healthy machines during an outage of
-the cloud's API. The condition can therefore be much older than it looks.
-"""
+"""The findings of ``captf why`` about an object that looks healthier than it is."""
 
 from __future__ import annotations
 
@@ -10,14 +6,22 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from captf_controllers.api import causes, labels, names, reasons
 from captf_controllers.api import conditions as types
-from captf_controllers.api import reasons
+from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.cli.diagnosis import Finding, when
 from captf_controllers.cli.inspection import Inspection
-from captf_controllers.cli.why.explanation import explain
+from captf_controllers.cli.why.explanation import explain, observed
 from captf_controllers.jobs.operations import BACKGROUND
+from captf_controllers.observe.shared_instance import machines_sharing_instance, shared_instance_message
 from captf_controllers.status.conditions import job_message
 from captf_controllers.status.observation import Observation
+from captf_runtime.client.errors import Forbidden
+
+_WHICH_MACHINE = (
+    "Take the step below only for the machine whose name the instance does not have. If both Machines refer to one "
+    "Node, Cluster API drains and deletes that Node, and the other Machine must then be replaced too."
+)
 
 
 def earlier_failed_check(inspection: Inspection) -> Iterator[Finding]:
@@ -31,7 +35,11 @@ def earlier_failed_check(inspection: Inspection) -> Iterator[Finding]:
 
 
 def with_unverified_health(inspection: Inspection, finding: Finding) -> Finding:
-    """Add to the finding of a check that failed or cannot start since when the health is unverified."""
+    """Add to the finding of a check that failed or cannot start since when the health is unverified.
+
+    A failed check does not change `InfrastructureHealthy`, because that would replace healthy machines during an outage
+    of the cloud's API.
+    """
     health = inspection.conditions.get(types.INFRASTRUCTURE_HEALTHY)
     if health is None or not inspection.provisioned:
         return finding
@@ -42,3 +50,25 @@ def with_unverified_health(inspection: Inspection, finding: Finding) -> Finding:
         f"{health.type}={health.status} may be outdated."
     )
     return replace(finding, message=f"{finding.message}\n{note}")
+
+
+def shared_instance(inspection: Inspection) -> Iterator[Finding]:
+    """Yield a finding if another healthy machine has the provider ID of this one.
+
+    The machines are listed, because the controller reports the conflict on the older machine only at its next check.
+    """
+    if inspection.kind != TERRAFORM_MACHINE or not inspection.conditions.is_true(
+        types.INFRASTRUCTURE_HEALTHY
+    ):
+        return
+    selector = f"{labels.CLUSTER_NAME}={names.label_value(inspection.cluster_name)}"
+    try:
+        machines = inspection.client.list(TERRAFORM_MACHINE, inspection.namespace, label_selector=selector)
+    except Forbidden:
+        recorded = inspection.recorded_conditions.get(types.OUTPUTS_VALID)
+        problem = recorded.finding if recorded and recorded.cause == causes.SHARED_INSTANCE else ""
+    else:
+        others = machines_sharing_instance(inspection.obj, machines)
+        problem = shared_instance_message(inspection.obj, others) if others else ""
+    if problem:
+        yield observed(inspection, causes.SHARED_INSTANCE, f"{problem}.\n{_WHICH_MACHINE}")

@@ -12,7 +12,13 @@ from typing import Any
 from captf_controllers.runner import origin
 from captf_controllers.runner.plan.first_plan import read_first_plan
 from captf_controllers.runner.plan.module_imports import may_import, reject_module_imports
-from captf_controllers.runner.plan.refresh_result import RefreshResult, State, observe, resource_types
+from captf_controllers.runner.plan.refresh_result import (
+    RefreshResult,
+    State,
+    observe,
+    resource_types,
+    tainted_addresses,
+)
 from captf_controllers.runner.plan.resource_types import SideEffects
 from captf_controllers.runner.plan.summary import NO_CHANGES, Plan, PlanError, parse_plan
 from captf_controllers.runner.plan.verification import (
@@ -210,9 +216,19 @@ class Run:
         if self.settings.op == "apply" and self.result.verification:
             self.result.verification["providers"] = provider_list(self._providers_in_state())
         if failure:
+            if saved and not crashed:  # Otherwise the progress record names the resources.
+                self.result.failed_creations = self._untracked(ui.failed_creations)
             if ui.diagnostics and not (crashed or uploads or plan):
                 self._attribute_early_failure(failure, ui)
             raise failure
+
+    def _untracked(self, failed: list[str]) -> list[str]:
+        """Return the failed creations of which the provider recorded nothing. Terraform taints the others."""
+        tracked: set[str] = set()
+        if failed:
+            with suppress(ApiError, PlanError):
+                tracked = set(map(self.redact, tainted_addresses(self.backend.read())))
+        return [address for address in failed if address not in tracked]
 
     def _providers_in_state(self) -> set[str]:
         """Return the providers with an account that have resources, or else all that may have some."""

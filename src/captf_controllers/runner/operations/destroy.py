@@ -13,7 +13,7 @@ from captf_controllers.runner.terraform.diagnostics import UiReader
 from captf_controllers.runner.text import join_limited
 
 _DESTROY_WITHOUT_REFRESH = (
-    "if the error below is expected and the cloud account and region are unchanged, "
+    "if the following error is expected and the cloud account and region are unchanged, "
     "annotate the object with captf.io/destroy-infrastructure=<UID>/allow-missing to destroy without a refresh"
 )
 

@@ -208,6 +208,11 @@ def resource_types(state: State) -> dict[str, ResourceType]:
     return types
 
 
+def tainted_addresses(state: State) -> list[str]:
+    """Return the addresses of the tainted resource instances. Raise `PlanError` for an unknown layout."""
+    return [address for address, _, instance in _instances(state) if at(instance, "status") == "tainted"]
+
+
 def _read_state(archive: zipfile.ZipFile, name: str) -> State:
     with archive.open(name) as file:
         state = json_object(file.read(_MAX_STATE_BYTES), parse_float=Number)

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.terraform.diagnostics import TAIL_LIMIT, Diagnostic
-from captf_controllers.runner.text import encoded, join_limited, truncate
+from captf_controllers.runner.text import elide_middle, encoded, join_limited, truncate
 
 VERSION = 1
 MAX_BYTES = 4096
@@ -20,6 +20,8 @@ _MIN_TAIL_BYTES = 16
 _SHORT_ERROR_BYTES = 200
 _UNSAVED_STATE_BYTES = 320
 _NOT_FOUND_BYTES = 512
+_ADDRESS_BYTES = 128
+_MAX_FAILED_CREATIONS = 5
 
 
 class Step(NamedTuple):
@@ -66,6 +68,8 @@ class Result:
     #: The credentials that the Job ran with, and what they could see. See `Verification.report`.
     verification: dict[str, Any] = field(default_factory=dict)
     forgotten: str = ""
+    #: The addresses of resources whose creation began and failed, and that the state does not track.
+    failed_creations: Sequence[str] = ()
     #: Why the state of the run could not be uploaded; "" if the stored state is current.
     unsaved_state: str = ""
 
@@ -128,6 +132,10 @@ def _document(result: Result, redact: Callable[[str], str]) -> dict[str, Any]:
             verification["notFound"] = join_limited(list(map(redact, missing)), _NOT_FOUND_BYTES)
     if result.forgotten:
         document["forgotten"] = result.forgotten
+    if failed := result.failed_creations:
+        shown = [elide_middle(address, _ADDRESS_BYTES) for address in failed[:_MAX_FAILED_CREATIONS]]
+        more = len(failed) - len(shown)
+        document["failedCreations"] = [*shown, f"{more} more"] if more else shown
     if result.unsaved_state:
         document["unsavedState"] = truncate(result.unsaved_state, _UNSAVED_STATE_BYTES)
     return document
@@ -142,6 +150,9 @@ def _shrink(document: dict[str, Any]) -> Iterator[dict[str, Any]]:
     # A pool finds its failed members in the instance keys of these addresses.
     if keyed := [line for line in error.get("resources", ()) if '["' in line]:
         error["resources"] = [truncate(line, _SHORT_ERROR_BYTES) for line in keyed]
+        yield document
+    if len(failed := document.get("failedCreations", ())) > 1:
+        document["failedCreations"] = [failed[0], "others"]
         yield document
     error.pop("resources", None)
     yield document

@@ -185,6 +185,13 @@ class UiReader:
     _next_wait_seconds: int = 120
     _replaced: set[str] = field(default_factory=set)
     _in_state_only: set[str] = field(default_factory=set)
+    _creating: set[str] = field(default_factory=set)
+
+    @property
+    def failed_creations(self) -> list[str]:
+        """The addresses of resources whose creation began and ended with an error of their provider, in order."""
+        reported = self._creating - self.unknown_outcome
+        return [address for address in self.errored if address in reported]
 
     @property
     def unknown_outcome(self) -> frozenset[str]:
@@ -255,6 +262,7 @@ class UiReader:
                 self._in_state_only.add(address)
         elif action == "create" or address in self._in_state_only:
             self._in_state_only.discard(address)
+            self._creating.add(address)
             self.on_create(address, address in self._replaced)
 
     def _summarise(self, counts: object) -> None:

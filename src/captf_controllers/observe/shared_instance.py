@@ -1,0 +1,46 @@
+"""Detects machines of one cluster that report the same instance. All functions are pure.
+
+Two parallel applies can get the same ID from a hypervisor, and both succeed. Both states then list one VM. The machines
+stay Ready, because a remediation of either one would destroy the VM of the other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from captf_controllers.api import conditions as types
+from captf_controllers.jobs.views import mapping_at
+from captf_controllers.observe.messages import NAMES_SHOWN
+from captf_controllers.observe.node_health import owner_condition
+from captf_controllers.runner.text import join_first
+from captf_runtime.objects import Object, is_deleting, name_of
+
+
+def provider_id_of(machine: Object) -> str:
+    """Return `spec.providerID`, or "" if it is not set yet."""
+    return str(mapping_at(machine, "spec").get("providerID") or "")
+
+
+def machines_sharing_instance(machine: Object, candidates: Iterable[Object]) -> list[str]:
+    """Return the sorted names of the other healthy TerraformMachines with this machine's provider ID.
+
+    Some platforms reuse the ID of a deleted instance, so an unhealthy or terminating machine does not count.
+    """
+    provider_id = provider_id_of(machine)
+    return sorted(
+        name_of(other)
+        for other in candidates
+        if provider_id
+        and provider_id_of(other) == provider_id
+        and name_of(other) != name_of(machine)
+        and not is_deleting(other)
+        and owner_condition(other, types.INFRASTRUCTURE_HEALTHY).get("status") == types.TRUE
+    )
+
+
+def shared_instance_message(machine: Object, others: Sequence[str]) -> str:
+    """Describe the conflict with the result of `machines_sharing_instance`."""
+    return (
+        f"The provider ID {provider_id_of(machine)} also belongs to TerraformMachine "
+        f"{join_first(others, NAMES_SHOWN)}. Deleting either machine destroys the instance that they share"
+    )

@@ -1,0 +1,63 @@
+"""Resources whose creation began and failed are named until the object is deleted, although retries continue."""
+
+from __future__ import annotations
+
+from tests.support.command_line import CommandLine
+from tests.support.deletion_case import Case
+
+VM = "module.role.hv_vm.this"
+DISK = "module.role.hv_disk.this"
+
+
+def fail_to_create(case: Case, *addresses: str) -> None:
+    case.settle()
+    case.advance(1)
+    case.end("failed", failedCreations=addresses)
+    case.settle()
+
+
+def test_deletion_without_a_state_names_the_failed_creations_of_all_applies(case: Case) -> None:
+    case.add()
+    fail_to_create(case, VM)
+    assert f"may exist, because their creation began and failed: {VM}" in case.message("ApplyJobSucceeded")
+    case.advance(600)
+    fail_to_create(case, DISK)
+    case.delete()
+    case.settle()
+    assert case.released
+    (warning,) = case.event_messages("ResourcesForgotten")
+    assert warning.endswith(f"{DISK}, {VM}")
+    assert "nothing to destroy" not in str(case.event_messages("FinalizerRemoved"))
+
+
+def test_failed_creation_outlives_a_successful_retry(captf: CommandLine, case: Case) -> None:
+    case.add()
+    fail_to_create(case, VM)
+    case.advance(600)
+    case.settle()
+    case.end()
+    case.settle()
+    assert VM in str(captf.why(case)["notes"])
+    case.delete()
+    case.settle()
+    case.advance(1)
+    case.end()
+    case.settle()
+    assert case.released
+    assert VM in str(case.event_messages("ResourcesForgotten"))
+
+
+def test_object_without_an_owner_names_its_failed_creations(machine_case: Case) -> None:
+    case = machine_case
+    case.add()
+    fail_to_create(case, VM)
+    case.patch({"metadata": {"ownerReferences": None}})
+    case.delete()
+    case.settle()
+    assert VM in str(case.event_messages("ResourcesForgotten"))
+
+
+def test_failed_creations_of_a_copied_manifest_are_ignored(captf: CommandLine, machine_case: Case) -> None:
+    machine_case.provision()
+    machine_case.annotate(failed_creations=f"another-suffix\n{VM}")
+    assert captf.why(machine_case)["notes"] == []
