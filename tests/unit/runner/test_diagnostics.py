@@ -101,6 +101,7 @@ IN_MODULE = {"range": {"filename": "../../module/outputs.tf", "start": {"line": 
         (failure("Outage", address="module.role.a.b", **IN_MODULE), "module.role.a.b", False),
         (failure("Invalid key", address='provider["a"]', **IN_MODULE), 'provider["a"]', False),
         (failure("Plugin did not respond"), "", False),
+        (failure("module.role.data.terraform_remote_state.a: Unable to read remote state"), "", True),
         (failure("Invalid value for variable", range={"filename": "main.tf.json"}), "", False),
         (failure("Instance cannot be destroyed", **IN_MODULE), "outputs.tf:7", False),
     ],

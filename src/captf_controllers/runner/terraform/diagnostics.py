@@ -107,8 +107,9 @@ class Diagnostic:
         An error of a provider names the resource or the provider block. If the module does not declare that block, or
         the provider has crashed, the error has no location either.
         """
-        if self.address:
-            return is_data_source(self.address)
+        if self.address or not self.file:
+            # OpenTofu adds an error for `terraform_remote_state` that has the address only in its summary.
+            return is_data_source(self.address or self.summary.partition(": ")[0])
         return bool(self.location) and PREVENT_DESTROY not in self.summary.lower()
 
 
