@@ -145,10 +145,15 @@ def _fixed_names(resource: _Resource) -> Iterator[Finding]:
             _, resolved = resource.scope.resolve(value)
             if resolved.kind == "null" or resolved.text == "0" or _differs_per_machine(resource, value):
                 continue
-            fix = "Remove the argument" if path.endswith("id") else "Derive it from var.machine_name"
+            if path.endswith("id"):
+                fix = "Remove the argument."
+            elif variable := _variable_of_call(resource, value):
+                fix = _pass("a value with var.machine_name", variable)
+            else:
+                fix = "Derive it from var.machine_name."
             message = (
                 f"The {path} of {resource.address} is the same for all Machines, so they would conflict or overwrite "
-                f"each other. {fix}."
+                f"each other. {fix}"
             )
             yield Finding(value.place, Rule.FIXED_NAME, message, "note")
 
@@ -209,9 +214,8 @@ def _user_data(resources: Sequence[_Resource]) -> Iterator[Finding]:
 def _edit(resource: _Resource, argument: UserData, value: Node | None = None) -> str:
     """Return the instruction that passes the bootstrap data to an argument, which may already have a `value`."""
     data = _BOOTSTRAP_DATA if argument.base64 else f"base64decode({_BOOTSTRAP_DATA})"
-    if value and resource.scope.calls and value.kind == "reference" and value.text.startswith("var."):
-        expression = f'{{ "{argument.key}" = {data} }}' if argument.key else data
-        return f"Pass {expression} to the variable {value.text[4:]}, in the module call or with --connect."
+    if value and (variable := _variable_of_call(resource, value)):
+        return _pass(f'{{ "{argument.key}" = {data} }}' if argument.key else data, variable)
     target = f'{argument.path}["{argument.key}"]' if argument.key else argument.path
     if resource.scope.calls:
         return (
@@ -219,3 +223,13 @@ def _edit(resource: _Resource, argument: UserData, value: Node | None = None) ->
             "with --connect."
         )
     return f"Set {target} of {resource.address} to {data}."
+
+
+def _variable_of_call(resource: _Resource, value: Node) -> str:
+    """Return the name of the variable if a value is a variable of a called module. Otherwise it is empty."""
+    is_variable = value.kind == "reference" and value.text.startswith("var.")
+    return value.text.removeprefix("var.") if resource.scope.calls and is_variable else ""
+
+
+def _pass(expression: str, variable: str) -> str:
+    return f"Pass {expression} to the variable {variable}, in the module call or with --connect."

@@ -137,6 +137,11 @@ def test_values_are_followed_into_called_modules(calls: list[tuple[str, ...]], e
     assert list(notes({"main.tf": main, "vm/main.tf": server() + VARIABLES})) == expected
 
 
+def test_note_names_the_variable_that_must_get_the_machine_name() -> None:
+    found = notes({"main.tf": server()}, "--connect data=var.bootstrap_data")
+    assert "with var.machine_name to the variable name" in found["2 fixed-name"]
+
+
 def test_locked_version_decides_whether_a_program_is_needed() -> None:
     lock = block("provider registry.terraform.io/dmacvicar/libvirt", 'version = "0.8.3"')
     assert "mkisofs" in notes({"main.tf": seed(">= 0.7"), ".terraform.lock.hcl": lock})["1 needs-program"]
