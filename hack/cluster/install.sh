@@ -3,6 +3,8 @@
 
 capi_version=v1.13.5
 capi_module=sigs.k8s.io/cluster-api
+ipam_version=v1.0.3
+ipam_module=sigs.k8s.io/cluster-api-ipam-provider-in-cluster
 pause_image=captf.invalid/pause:1
 
 require_kubernetes() {
@@ -13,6 +15,8 @@ require_kubernetes() {
 require_cluster_api() {
   require_kubernetes
   once "cluster-api-$capi_version" install_cluster_api
+  once "ipam-in-cluster-$ipam_version" install_ipam_provider
+  once "clusterctl-$capi_version-$ipam_version" write_clusterctl_config
 }
 
 install_kubernetes() {
@@ -64,11 +68,15 @@ install_cluster_api() {
   install_provider cluster-api "" core-components.yaml cluster-api-controller
   install_provider bootstrap-kubeadm /bootstrap/kubeadm bootstrap-components.yaml kubeadm-bootstrap-controller
   install_provider control-plane-kubeadm /controlplane/kubeadm control-plane-components.yaml kubeadm-control-plane-controller
+}
+
+write_clusterctl_config() {
   cat >"$home/clusterctl.yaml" <<EOF
 providers:
 - {name: cluster-api, type: CoreProvider, url: "$home/repository/cluster-api/$capi_version/core-components.yaml"}
 - {name: kubeadm, type: BootstrapProvider, url: "$home/repository/bootstrap-kubeadm/$capi_version/bootstrap-components.yaml"}
 - {name: kubeadm, type: ControlPlaneProvider, url: "$home/repository/control-plane-kubeadm/$capi_version/control-plane-components.yaml"}
+- {name: in-cluster, type: IPAMProvider, url: "$home/repository/ipam-in-cluster/$ipam_version/ipam-components.yaml"}
 EOF
 }
 
@@ -83,16 +91,59 @@ compile_cluster_api() {
 
 # install_provider NAME PACKAGE COMPONENTS_FILE IMAGE_NAME: builds a manager's image, and its release for clusterctl.
 install_provider() {
-  local root=$home/roots/$1
   local release=$home/repository/$1/$capi_version
   local image=captf.invalid/cluster-api/$4:$capi_version
   local source
   source=$(download_cluster_api)
   compile_cluster_api "$2" "$home/go/$1"
-  install --directory --mode 1777 "$root/tmp"
-  mv "$home/go/$1"/* "$root/manager"
-  python3 "$here/archive.py" "$root" "$image" "$home/images/$1.tar" --entrypoint /manager --user 65532
+  archive_manager "$1" "$image"
   install -D --mode 644 "$source/metadata.yaml" "$release/metadata.yaml"
   kustomize build --load-restrictor LoadRestrictionsNone "$source$2/config/default" |
     sed -e "s#image: .*/$4:.*#image: $image#" -e 's/imagePullPolicy: Always/imagePullPolicy: IfNotPresent/' >"$release/$3"
 }
+
+# archive_manager NAME IMAGE: turns the binary in $home/go/NAME into an image archive.
+archive_manager() {
+  local root=$home/roots/$1
+  install --directory --mode 1777 "$root/tmp"
+  mv "$home/go/$1"/* "$root/manager"
+  python3 "$here/archive.py" "$root" "$2" "$home/images/$1.tar" --entrypoint /manager --user 65532
+}
+
+# Builds the image of the in-cluster IPAM provider, and its release for clusterctl.
+install_ipam_provider() {
+  local release=$home/repository/ipam-in-cluster/$ipam_version
+  local image=captf.invalid/cluster-api/ipam-in-cluster-controller:$ipam_version
+  local container=/spec/template/spec/containers/0
+  local overlay=$home/roots/ipam-in-cluster-release
+  local source
+  source=$(go mod download -json "$ipam_module@$ipam_version" | jq --raw-output .Dir)
+  compile_ipam_provider
+  archive_manager ipam-in-cluster "$image"
+  install -D --mode 644 "$source/metadata.yaml" "$release/metadata.yaml"
+  mkdir -p "$overlay"
+  kustomize build "$source/config/default" >"$overlay/upstream.yaml"
+  # On a busy machine the manager would miss a probe or lose its lease, and restart.
+  cat >"$overlay/kustomization.yaml" <<EOF
+resources: [upstream.yaml]
+patches:
+- target: {kind: Deployment}
+  patch: |
+    - {op: replace, path: $container/image, value: "$image"}
+    - {op: replace, path: $container/imagePullPolicy, value: IfNotPresent}
+    - {op: remove, path: $container/args}
+    - {op: remove, path: $container/livenessProbe}
+    - {op: remove, path: $container/readinessProbe}
+EOF
+  kustomize build "$overlay" >"$release/ipam-components.yaml"
+}
+
+# `go install` cannot build this release, so a temporary module requires it.
+compile_ipam_provider() (
+  folder=$(mktemp --directory)
+  trap 'rm -rf "$folder"' EXIT
+  cd "$folder"
+  go mod init captf.invalid/ipam
+  go mod edit -require "$ipam_module@$ipam_version"
+  GOFLAGS=-mod=mod compile_go build -ldflags "-s -w" -o "$home/go/ipam-in-cluster/" "$ipam_module"
+)
