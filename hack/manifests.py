@@ -21,6 +21,7 @@ from captf_controllers.api.kinds import (
     CAPI_GROUP,
     CLUSTER,
     GROUP,
+    INFOBLOX_IP_POOL,
     IP_ADDRESS,
     IP_ADDRESS_CLAIM,
     IPAM_GROUP,
@@ -99,9 +100,10 @@ MANAGER_RULES: Final = (
     rule(GROUP, _plurals(TERRAFORM_MACHINE_POOL_MACHINE), "create delete list patch watch"),
     rule(GROUP, _plurals(TERRAFORM_MACHINE_TEMPLATE, TERRAFORM_CLUSTER_IDENTITY), READ),
     rule(GROUP, [f"{kind.plural}/status" for kind in WITH_STATUS], "patch"),
-    # Only machines with spec.addressesFromPools need these two rules.
+    # Only machines with spec.addressesFromPools need these three rules.
     rule(IPAM_GROUP, _plurals(IP_ADDRESS_CLAIM), "create delete get list patch watch"),
     rule(IPAM_GROUP, _plurals(IP_ADDRESS), READ),
+    rule(IPAM_GROUP, _plurals(INFOBLOX_IP_POOL), "get"),
     rule(RBAC, ["clusterroles"], "bind", [PREFIX + RUNNER]),
     rule(RBAC, ["rolebindings"], "create delete get list update watch"),
 )

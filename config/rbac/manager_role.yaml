@@ -226,6 +226,12 @@ rules:
   - list
   - watch
 - apiGroups:
+  - ipam.cluster.x-k8s.io
+  resources:
+  - infobloxippools
+  verbs:
+  - get
+- apiGroups:
   - rbac.authorization.k8s.io
   resources:
   - clusterroles

@@ -8,11 +8,14 @@ import msgspec
 from tests.support.fake_server import ValidatingApiServer
 
 from captf_controllers.cache.reads import Read, Versions, versions_of
+from captf_controllers.ipam import conflicts
 from captf_runtime.cache.stored import Form, Header, store_object
 from captf_runtime.client.errors import NotFound
 from captf_runtime.objects import JOB, Kind, Object, ObjectKey, key_of, name_of, parse_label_selector
 from captf_runtime.testing.clock import VirtualClock
 from captf_runtime.testing.fake.store import Change
+
+_INDEXES = {conflicts.ADDRESS_INDEX: conflicts.index_values}
 
 
 class LaggingCache:
@@ -72,10 +75,19 @@ class LaggingCache:
     def list(self, kind: Kind, namespace: str = "", *, label_selector: str = "") -> list[Object]:
         return msgspec.json.decode(msgspec.json.encode(self._find(kind, namespace, "", label_selector)))
 
-    def headers(self, kind: Kind, namespace: str = "", *, label_selector: str = "") -> list[Header]:
-        return [
-            store_object(obj, Form(kind)).header for obj in self._find(kind, namespace, "", label_selector)
-        ]
+    def headers(
+        self,
+        kind: Kind,
+        namespace: str = "",
+        *,
+        label_selector: str = "",
+        index: tuple[str, str] | None = None,
+    ) -> list[Header]:
+        found = self._find(kind, namespace, "", label_selector)
+        if index is not None:
+            name, value = index
+            found = [obj for obj in found if value in _INDEXES[name](obj)]
+        return [store_object(obj, Form(kind)).header for obj in found]
 
     def wait_for(self, kind: Kind, key: ObjectKey, resource_version: str, timeout: float) -> bool:
         for seconds, change in self._pending_changes(kind.kind):

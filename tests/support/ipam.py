@@ -1,7 +1,8 @@
 """A small IPAM provider for any API server.
 
-Like Cluster API's in-cluster provider, it frees an address as soon as its claim has a deletion timestamp, and skips
-the claims of a paused Cluster. Its pool is not an object: it serves the claims whose `poolRef` equals `pool`.
+Like Cluster API's in-cluster provider, it frees an address as soon as its claim has a deletion timestamp, skips
+the claims of a paused Cluster, and sets no condition when the pool is full. Its pool is not an object: it serves
+the claims whose `poolRef` equals `pool`.
 
 Example::
 
@@ -23,18 +24,11 @@ from captf_runtime.objects import Kind, Object, OwnerReference, finalizers_of, i
 
 _FINALIZER = "test.captf.io/address"
 _POLL_SECONDS = 1.0
-_EXHAUSTED = {
-    "type": "Ready",
-    "status": "False",
-    "reason": "PoolExhausted",
-    "message": "no address is free",
-    "lastTransitionTime": "2026-01-01T00:00:00Z",
-}
 
 
-def pool_ref(name: str) -> Object:
+def pool_ref(name: str, kind: str = "InClusterIPPool") -> Object:
     """Return an entry of `spec.addressesFromPools`."""
-    return {"apiGroup": IPAM_GROUP, "kind": "InClusterIPPool", "name": name}
+    return {"apiGroup": IPAM_GROUP, "kind": kind, "name": name}
 
 
 @dataclass
@@ -47,6 +41,7 @@ class Allocator:
     addresses: Sequence[str]
     prefix: int = 24
     gateway: str | None = None
+    kind: str = "InClusterIPPool"
 
     def __enter__(self) -> Self:
         self._stop = threading.Event()
@@ -60,7 +55,7 @@ class Allocator:
 
     @property
     def pool(self) -> Object:
-        return pool_ref(self.name)
+        return pool_ref(self.name, self.kind)
 
     def allocated(self) -> dict[str, str]:
         """Return the addresses that are taken, by the name of their claim."""
@@ -94,12 +89,12 @@ class Allocator:
     def _allocate(self, claim: Object) -> None:
         name, taken = name_of(claim), self.allocated()
         self._set_finalizers(IP_ADDRESS_CLAIM, name, {*finalizers_of(claim), _FINALIZER})
-        status = {"addressRef": {"name": name}, "conditions": None}
         if name not in taken:
-            if free := [address for address in self.addresses if address not in taken.values()]:
-                self.client.create(IP_ADDRESS, self._new_address(claim, free[0]), self.namespace)
-            else:
-                status = {"conditions": [_EXHAUSTED]}
+            free = [address for address in self.addresses if address not in taken.values()]
+            if not free:
+                return
+            self.client.create(IP_ADDRESS, self._new_address(claim, free[0]), self.namespace)
+        status = {"addressRef": {"name": name}}
         self.client.patch(IP_ADDRESS_CLAIM, name, {"status": status}, self.namespace, subresource="status")
 
     def _new_address(self, claim: Object, address: str) -> Object:

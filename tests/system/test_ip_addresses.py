@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 from tests.support.ipam import Allocator
+from tests.system.cloud import Cloud
 from tests.system.tenant import Tenant
 
 from captf_controllers.api.kinds import IP_ADDRESS_CLAIM, MACHINE
-from captf_runtime.objects import is_deleting
+from captf_runtime.objects import NAMESPACE, is_deleting
 
 
 @pytest.mark.long
@@ -16,7 +19,7 @@ def test_address_survives_a_foreground_deletion_until_the_destroy(tenant: Tenant
     tenant.ready_cluster()
     with Allocator(client, namespace, "nodes", [], gateway="10.0.0.1") as ipam:
         machine = tenant.machine("m1", addressesFromPools=[ipam.pool] * 2)
-        machine.wait_condition("DependenciesReady", "False/WaitingForIPAddress", containing="PoolExhausted")
+        machine.wait_condition("DependenciesReady", "Unknown/WaitingForIPAddress", containing="free address")
         assert "IPAddressClaim captf-ip0-m1" in tenant.captf("why", "terraformmachine/m1")
         ipam.addresses = ["10.0.0.10", "10.0.0.11"]
         machine.wait_ready()
@@ -44,3 +47,28 @@ def test_address_survives_a_foreground_deletion_until_the_destroy(tenant: Tenant
         machine.wait_event("Destroyed")
         tenant.wait(lambda: not client.list(IP_ADDRESS_CLAIM, namespace).items, "no claim is left")
         assert ipam.allocated() == {}
+
+
+@pytest.mark.long
+def test_deleted_namespace_does_not_give_its_address_to_a_neighbour(tenant: Tenant, tmp_path: Path) -> None:
+    neighbour = Tenant(tenant.local_env, "deleted-by-mistake", Cloud(tmp_path / "other"))
+    neighbour.prepare()
+    neighbour.ready_cluster()
+    tenant.ready_cluster()
+    old, new = (
+        Allocator(tenant.client, one.namespace, "shared", ["10.0.0.10"], kind="GlobalInClusterIPPool")
+        for one in (neighbour, tenant)
+    )
+    with old, new:
+        neighbour.machine("running", addressesFromPools=[old.pool]).wait_ready()
+        tenant.client.delete(NAMESPACE, neighbour.namespace, propagation_policy="Background")
+        tenant.wait(lambda: not old.allocated(), "the address is free")
+
+        machine = tenant.machine("m1", addressesFromPools=[new.pool])
+        machine.wait_condition(
+            "DependenciesReady", "False/WaitingForIPAddress", containing="another namespace"
+        )
+        assert machine.jobs() == []
+        machine.delete()
+        machine.wait_deleted()
+        tenant.wait(lambda: not new.allocated(), "the claim is released")

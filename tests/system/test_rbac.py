@@ -60,6 +60,7 @@ _OWN, _CAPI = TERRAFORM_PLAN.group, CLUSTER.group
 #: Permissions that the manager needs in situations that this test does not reach.
 NOT_EXERCISED: dict[tuple[str, str, str], str] = {
     **{("", "configmaps", verb): "spec.outputs" for verb in ("create", "update", "delete")},
+    ("ipam.cluster.x-k8s.io", "infobloxippools", "get"): "a claim of an Infoblox pool",
     ("", "pods", "get"): "the pod that a state lock names",
     **{("", "events", verb): "Events of API servers before events.k8s.io/v1" for verb in ("create", "patch")},
     ("events.k8s.io", "events", "patch"): "a repeated event",

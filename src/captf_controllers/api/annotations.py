@@ -98,6 +98,9 @@ REPLICAS_MANAGED_BY: Final = _annotation(
     "cluster.x-k8s.io/replicas-managed-by",
     "On a MachinePool: `captf` while the module determines the number of replicas. Other values are kept.",
 )
+KEEP_ADDRESS: Final = _annotation(
+    "captf.io/keep-address", "On an IPAddressClaim: the deletion of the machine does not release the address."
+)
 
 _annotation = ANNOTATIONS.section("Set by Cluster API")
 CLONED_FROM_NAME: Final = _annotation(

@@ -61,6 +61,7 @@ KUBEADM_CONTROL_PLANE: Final = Kind(
 IPAM_GROUP: Final = f"ipam.{CAPI_GROUP}"
 IP_ADDRESS_CLAIM: Final = Kind(IPAM_GROUP, CAPI_VERSION, "IPAddressClaim", "ipaddressclaims")
 IP_ADDRESS: Final = Kind(IPAM_GROUP, CAPI_VERSION, "IPAddress", "ipaddresses")
+INFOBLOX_IP_POOL: Final = Kind(IPAM_GROUP, "v1alpha1", "InfobloxIPPool", "infobloxippools")
 
 MACHINE_OWNER_KINDS: Final = (MACHINE_SET, MACHINE_DEPLOYMENT, KUBEADM_CONTROL_PLANE)
 """The kinds between a Machine and its Cluster that the manager may read."""

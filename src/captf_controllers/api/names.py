@@ -165,6 +165,8 @@ def reference_copy(kind: str, name: str) -> str:
     return bounded(REFERENCE_COPY_PREFIX, kind.lower(), name)
 
 
+#: The ConfigMap that owns the IPAddressClaims of a namespace. See `ipam.move_order`.
+CLAIM_OWNER = "captf-ip-claims"
 ELECTION_LEASE = "controller-leader-election-captf"
 """The name of the manager's leader election Lease."""
 

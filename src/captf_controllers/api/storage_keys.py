@@ -14,6 +14,9 @@ HANDLED_REQUESTS: Final = _key(
     "captf.io/handled-requests",
     "Hashes of the recent refresh, drift and retry requests that were handled, so that none runs twice.",
 )
+ADDRESSES: Final = _key(
+    "captf.io/addresses", "For a machine: its addresses from pools, which no other machine may get."
+)
 
 _key = STORAGE_KEYS.section("On Secrets")
 INPUTS_HASH: Final = _key("captf.io/inputs-hash", "The hash of the module's inputs.")

@@ -55,7 +55,14 @@ class CacheReader(Protocol):
 
     def list(self, kind: Kind, namespace: str = "", *, label_selector: str = "") -> list[Object]: ...
 
-    def headers(self, kind: Kind, namespace: str = "", *, label_selector: str = "") -> Sequence[Header]: ...
+    def headers(
+        self,
+        kind: Kind,
+        namespace: str = "",
+        *,
+        label_selector: str = "",
+        index: tuple[str, str] | None = None,
+    ) -> Sequence[Header]: ...
 
     def wait_for(self, kind: Kind, key: ObjectKey, resource_version: str, timeout: float) -> bool: ...
 
@@ -83,8 +90,18 @@ class RecordingCache:
         self._reads.add(Read(False, kind, namespace, selector=label_selector), versions_of(found))
         return found
 
-    def headers(self, kind: Kind, namespace: str = "", *, label_selector: str = "") -> Sequence[Header]:
-        found = self._cache.headers(kind, namespace, label_selector=label_selector)
+    def headers(
+        self,
+        kind: Kind,
+        namespace: str = "",
+        *,
+        label_selector: str = "",
+        index: tuple[str, str] | None = None,
+    ) -> Sequence[Header]:
+        found = self._cache.headers(kind, namespace, label_selector=label_selector, index=index)
+        if index is not None:
+            self._reads.untracked += 1  # A `Read` cannot describe an index.
+            return found
         versions = frozenset((one.name, one.resource_version) for one in found)
         self._reads.add(Read(False, kind, namespace, selector=label_selector), versions)
         return found

@@ -25,6 +25,7 @@ from captf_controllers.cli.inventory import of_backup
 from captf_controllers.cli.state_restore import check_restorable, preview, print_addresses, request_restore
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.watching import ConfirmOptions, ask
+from captf_controllers.ipam.needs import needs_of
 from captf_controllers.observe.observer import find_restore
 from captf_controllers.runner.text import join_limited
 from captf_controllers.state.addresses import managed_addresses
@@ -190,6 +191,11 @@ def _edit(
         ):
             if addresses:
                 print_addresses(what, addresses, len(addresses))
+        if untracked and (claims := [need.claim for need in needs_of(inspection)]):
+            click.echo(
+                f"The machine's addresses stay reserved. Delete these IPAddressClaims when the removed resources are "
+                f"gone: {', '.join(claims)}."
+            )
         serial = _next_serial(inspection, document.serial)
         payload = as_payload(names.state_secret(inspection.suffix), pack_limited(edited.encode(serial)))
         inputs_hash = inspection.jobs.state_hash(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -11,14 +11,16 @@ import msgspec
 
 from captf_controllers import delays
 from captf_controllers.api import conditions as types
-from captf_controllers.api import reasons
+from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.kinds import MACHINE, TERRAFORM_MACHINE
 from captf_controllers.api.machine import TerraformMachineSpec, TerraformMachineStatus
 from captf_controllers.api.workspace import WorkspaceStatus
 from captf_controllers.inputs.build import InputsRequest
+from captf_controllers.inputs.contract import text_at
 from captf_controllers.inputs.gate import Gate
 from captf_controllers.ipam.claims import ensure_addresses
-from captf_controllers.ipam.needs import needs_of
+from captf_controllers.ipam.conflicts import ADDRESS_INDEX, find_conflict, record_of
+from captf_controllers.ipam.needs import Need, needs_of
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.observe.node_health import is_node_down, is_node_ready, unhealthy_node
 from captf_controllers.reconcile.remediation import (
@@ -98,9 +100,12 @@ class MachineAdapter(Adapter):
         may_claim = not scope.deleting and scope.hold is None and scope.owners.cluster is not None
         if not needs or not (may_claim or needs[0].in_use):
             return Children()
-        ensure = partial(ensure_addresses, scope.client, scope.obj, scope.cluster_name, needs)
+        ensure = partial(ensure_addresses, scope.client, scope.obj, scope.owners.cluster, needs)
         # A provisioned machine only reports the result, so its reads need no revalidation.
         addresses = (scope.client.read_cached(ensure) if scope.provisioned else None) or ensure()
+        if not (isinstance(addresses, Gate) or needs[0].in_use):
+            addresses = _find_conflict(scope, needs, addresses) or addresses
+        _record_addresses(scope, needs, addresses)
         # Poll, because a new permission or CRD triggers no watch event.
         return Children(
             addresses=addresses, requeue_after=delays.GATE if isinstance(addresses, Gate) else 0.0
@@ -161,3 +166,24 @@ def _health_with_missing(evidence: Evidence, reported: Observation, previous: st
         return health_observation(Health("terminated", False, f"{text} down"))
     degraded = health_observation(Health("degraded", False, f"{text} not Ready"))
     return reported if reported.status == types.FALSE else degraded
+
+
+def _find_conflict(scope: Scope, needs: Sequence[Need], addresses: Sequence[Object]) -> Gate | None:
+    clusters = filter(None, (scope.owners.cluster, scope.owners.terraform_cluster))
+    return find_conflict(
+        scope.obj,
+        needs,
+        addresses,
+        [host for one in clusters if (host := text_at(one, "spec", "controlPlaneEndpoint", "host"))],
+        lambda value: scope.env.cache.headers(TERRAFORM_MACHINE, index=(ADDRESS_INDEX, value)),
+    )
+
+
+def _record_addresses(scope: Scope, needs: Sequence[Need], addresses: Sequence[Object] | Gate) -> None:
+    """List the machine's addresses in an annotation. An applied machine keeps those whose claims are lost."""
+    if not isinstance(addresses, Gate):
+        scope.annotate(storage_keys.ADDRESSES, record_of(needs, addresses) or None)
+    elif not needs[0].in_use:
+        scope.annotate(storage_keys.ADDRESSES, None)
+    elif applied := record_of(needs, [need.applied for need in needs]):
+        scope.annotate(storage_keys.ADDRESSES, applied)

@@ -40,6 +40,7 @@ from captf_controllers.controllers.pool_machine import (
 from captf_controllers.identity.copies import update_copy
 from captf_controllers.identity.reconciler import IdentityReconciler, identity_requests, namespace_requests
 from captf_controllers.identity.sources import SourceWatches
+from captf_controllers.ipam import conflicts
 from captf_controllers.jobs.slots import JobSlots
 from captf_controllers.jobs.views import trim_job
 from captf_controllers.observe.node_health import trim_machine
@@ -144,9 +145,10 @@ def workload_controllers(env: Environment, caches: Caches, concurrency: dict[Kin
 
 def _controller(env: Environment, caches: Caches, kind: Kind, concurrency: int) -> Controller:
     dependents = watches.DependencyIndex(caches.main, kind)
-    informer = caches.main.informer(
-        kind, indexes={watches.DEPENDENCY_INDEX: FieldIndex(dependents.index_values)}, **caches.options(kind)
-    )
+    indexes = {watches.DEPENDENCY_INDEX: FieldIndex(dependents.index_values)}
+    if kind == TERRAFORM_MACHINE:
+        indexes[conflicts.ADDRESS_INDEX] = FieldIndex(conflicts.index_values)
+    informer = caches.main.informer(kind, indexes=indexes, **caches.options(kind))
 
     def enqueue_first(event: Event) -> tuple[()]:
         # Enqueue directly. Requests that a handler returns for the initial list get a low priority, and would wait

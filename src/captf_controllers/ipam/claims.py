@@ -1,29 +1,34 @@
-"""Creates, reads and releases the IPAddressClaims of a machine. Every function is idempotent."""
+"""Creates, reads, keeps and releases the IPAddressClaims of a machine. Every function is idempotent."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
 
+from captf_controllers.api import annotations, labels, names
 from captf_controllers.api import conditions as types
-from captf_controllers.api import labels, names
-from captf_controllers.api.kinds import IP_ADDRESS, IP_ADDRESS_CLAIM, IPAM_GROUP
+from captf_controllers.api.kinds import INFOBLOX_IP_POOL, IP_ADDRESS, IP_ADDRESS_CLAIM, IPAM_GROUP
 from captf_controllers.api.owner import Owner
 from captf_controllers.inputs.contract import text_at
 from captf_controllers.inputs.gate import Gate
-from captf_controllers.ipam.needs import Need, address_for, foreign_claim, takes_over, unavailable
+from captf_controllers.ipam.move_order import ensure_move_order
+from captf_controllers.ipam.needs import Need, address_for, foreign_claim, takes_over, unavailable, waiting
+from captf_controllers.ipam.providers import HOSTNAME, is_infoblox
 from captf_controllers.status.rejections import is_rejection, safe_message
 from captf_runtime.client.errors import ApiError, Forbidden, NotFound
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.objects import Kind, Object, labels_of, name_of, namespace_of, uid_of
+from captf_runtime.objects import Kind, Object, annotations_of, labels_of, name_of, namespace_of, uid_of
 
 
 def ensure_addresses(
-    client: Verbs, machine: Object, cluster: str, needs: Sequence[Need]
+    client: Verbs, machine: Object, cluster: Object | None, needs: Sequence[Need]
 ) -> list[Object] | Gate:
     """Return the input `captf_addresses`, or the most serious reason why it is incomplete.
 
     This creates the missing claims whose addresses are not in use, and takes back the claims of an adopted state.
+
+    Args:
+        cluster: the machine's Cluster. Without one, no claim is created.
 
     Raises:
         ApiError: A request failed for a transient reason.
@@ -34,17 +39,19 @@ def ensure_addresses(
     return [result for result in results if not isinstance(result, Gate)]
 
 
-def _ensure_address(client: Verbs, machine: Object, cluster: str, need: Need) -> Object | Gate:
+def _ensure_address(client: Verbs, machine: Object, cluster: Object | None, need: Need) -> Object | Gate:
     namespace = namespace_of(machine)
     try:
         claim = _find(client, IP_ADDRESS_CLAIM, need.claim, namespace)
-        if claim is None and not need.in_use:
-            claim = client.create(IP_ADDRESS_CLAIM, _new_claim(machine, cluster, need))
+        if claim is None and not need.in_use and cluster is not None:
+            claim = client.create(IP_ADDRESS_CLAIM, _new_claim(machine, name_of(cluster), need))
         elif claim is not None and takes_over(need, claim, uid_of(machine)):
-            patch = {"metadata": {"labels": {labels.OWNER_UID: uid_of(machine)}}}
-            with suppress(NotFound):
-                client.patch(IP_ADDRESS_CLAIM, need.claim, patch, namespace)
+            _patch_metadata(client, claim, labels={labels.OWNER_UID: uid_of(machine)})
         reference = text_at(claim or {}, "status", "addressRef", "name")
+        if claim is not None and cluster is not None and not foreign_claim(need, claim, uid_of(machine)):
+            ensure_move_order(client, claim, cluster)
+            if not (reference or need.in_use) and (gate := _ensure_hostname(client, machine, need, claim)):
+                return gate
         address = _find(client, IP_ADDRESS, reference, namespace) if reference else None
     except NotFound:
         return unavailable(
@@ -76,19 +83,48 @@ def _new_claim(machine: Object, cluster: str, need: Need) -> Object:
     }
 
 
+def _ensure_hostname(client: Verbs, machine: Object, need: Need, claim: Object) -> Gate | None:
+    """Name the host record for Infoblox, which would otherwise search the claim's owners for a Machine.
+
+    A pool without a DNS zone needs no name. The permission to read pools is optional.
+    """
+    pool = claim["spec"]["poolRef"]
+    if not is_infoblox(pool) or HOSTNAME in annotations_of(claim):
+        return None
+    try:
+        found = _find(client, INFOBLOX_IP_POOL, pool["name"], namespace_of(claim))
+    except Forbidden:
+        return waiting(
+            f"{need} has no address yet. If the pool has a DNS zone, the claim needs the annotation {HOSTNAME}. "
+            f"CAPTF sets it if the manager's ClusterRole allows it to get {INFOBLOX_IP_POOL.plural}"
+        )
+    if zone := text_at(found or {}, "spec", "dnsZone"):
+        _patch_metadata(client, claim, annotations={HOSTNAME: f"{name_of(machine)}.{zone}"})
+    return None
+
+
+def keep_claims(client: Verbs, owner: Owner, needs: Sequence[Need]) -> list[str]:
+    """Annotate the machine's claims so that `release_claims` skips them. Return the names of those that changed.
+
+    The annotation is on the claim, because it must also hold for a machine that adopts the state.
+    """
+    changed = []
+    for need in needs:
+        claim = _own_claim(client, owner, need)
+        if claim is not None and annotations.KEEP_ADDRESS not in annotations_of(claim):
+            _patch_metadata(client, claim, annotations={annotations.KEEP_ADDRESS: ""})
+            changed.append(need.claim)
+    return changed
+
+
 def release_claims(client: Verbs, owner: Owner, needs: Sequence[Need]) -> None:
-    """Delete the machine's claims. No instance may have their addresses any more.
+    """Delete the machine's claims, except the kept ones. No instance in its state may have their addresses any more.
 
     This does not wait for the IPAM provider, so that its outage blocks no deletion.
     """
     for need in needs:
-        try:
-            claim = _find(client, IP_ADDRESS_CLAIM, need.claim, owner.namespace)
-        except Forbidden:
-            if need.in_use:
-                raise
-            continue  # The permissions are optional, and no claim is created without them.
-        if claim is None or foreign_claim(need, claim, owner.uid):
+        claim = _own_claim(client, owner, need)
+        if claim is None or annotations.KEEP_ADDRESS in annotations_of(claim):
             continue
         with suppress(NotFound):
             client.delete(
@@ -98,6 +134,21 @@ def release_claims(client: Verbs, owner: Owner, needs: Sequence[Need]) -> None:
                 propagation_policy="Background",
                 uid=uid_of(claim),
             )
+
+
+def _own_claim(client: Verbs, owner: Owner, need: Need) -> Object | None:
+    try:
+        claim = _find(client, IP_ADDRESS_CLAIM, need.claim, owner.namespace)
+    except Forbidden:
+        if need.in_use:
+            raise
+        return None  # The permissions are optional, and no claim is created without them.
+    return None if claim is None or foreign_claim(need, claim, owner.uid) else claim
+
+
+def _patch_metadata(client: Verbs, claim: Object, **fields: object) -> None:
+    with suppress(NotFound):
+        client.patch(IP_ADDRESS_CLAIM, name_of(claim), {"metadata": fields}, namespace_of(claim))
 
 
 def _find(client: Verbs, kind: Kind, name: str, namespace: str) -> Object | None:

@@ -75,7 +75,7 @@ def address_for(need: Need, claim: Object | None, address: Object | None, uid: s
         uid: the UID of the machine.
     """
     if claim is None or is_deleting(claim):
-        return _lost(need, "was deleted") if need.in_use else _waiting(f"Waiting for the deletion of {need}")
+        return _lost(need, "was deleted") if need.in_use else waiting(f"Waiting for the deletion of {need}")
     if gate := foreign_claim(need, claim, uid):
         return gate
     if address is None or at(address, "spec", "claimRef", "name") != need.claim:
@@ -116,7 +116,8 @@ def unavailable(message: str) -> Gate:
     return Gate(types.FALSE, reasons.WAITING_FOR_IP_ADDRESS, message)
 
 
-def _waiting(message: str) -> Gate:
+def waiting(message: str) -> Gate:
+    """Return the gate for an address that the machine may get without a correction."""
     return Gate(types.UNKNOWN, reasons.WAITING_FOR_IP_ADDRESS, message)
 
 
@@ -124,9 +125,13 @@ def _unfulfilled(need: Need, claim: Object) -> Gate:
     for condition in at(claim, "status", "conditions") or ():
         if (condition.get("type"), condition.get("status")) == (types.READY, types.FALSE):
             report = ": ".join(filter(None, (condition.get("reason"), condition.get("message"))))
-            return unavailable(f"{need} has no address. The IPAM provider reports {report}")
+            # Metal3 never retries a claim that has failed.
+            retry = (
+                "" if need.in_use else ". If it does not retry, delete the claim, and CAPTF creates a new one"
+            )
+            return unavailable(f"{need} has no address. The IPAM provider reports {report}{retry}")
     # A provider need not set a condition, and none does for a pool of an unknown kind.
-    return _waiting(
+    return waiting(
         f"{need} has no address yet. Check that the pool exists and has a free address, and that its IPAM provider "
         "is running"
     )

@@ -13,6 +13,8 @@ from dataclasses import replace
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons, storage_keys
+from captf_controllers.ipam.claims import keep_claims
+from captf_controllers.ipam.needs import needs_of
 from captf_controllers.jobs import history, summaries
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.leases import Leases
@@ -52,6 +54,7 @@ def record_finished_jobs(scope: Scope) -> Outcome | None:
     recorder.record_outcomes(scope.jobs, scope.spec.source.image)
     if (apply := scope.jobs.newest("apply")) and apply.is_new:
         scope.record(scope.adapter.apply_finished(scope.client, scope.ledger, apply))
+    _keep_addresses(scope)
     if not scope.preflight.paused:
         ask_after_blocked_job(scope.client, scope.env.cache, scope.ctx.logger, scope)
     # If the check changed the ledger or the accepted access, that write has already revalidated the ledger.
@@ -68,6 +71,23 @@ def record_finished_jobs(scope: Scope) -> Outcome | None:
     _consume_restore(scope)
     scope.finished.to_mark = [job for job in scope.jobs.finished if job.is_new]
     return Outcome(delays.LAG) if scope.must_retry else None
+
+
+def _keep_addresses(scope: Scope) -> None:
+    """Keep the machine's claims once a user has given up one of its resources, which may still have the addresses.
+
+    An edit counts from its request, because the Job that stores it can be lost.
+    """
+    edit = scope.state_edit
+    forgot = any(job.is_new and job.result and job.result.forgotten for job in scope.jobs.finished)
+    if (forgot or (edit and edit.untracked)) and (
+        kept := keep_claims(scope.client, scope.owner, needs_of(scope))
+    ):
+        note = (
+            "A resource that is removed from the state may keep the machine's address. Delete these IPAddressClaims "
+            f"when it is gone, because the deletion of the machine will not: {', '.join(kept)}"
+        )
+        scope.emitter.emit("Warning", reasons.EVENT_RESOURCES_FORGOTTEN, note)
 
 
 def _delete_run_secrets(

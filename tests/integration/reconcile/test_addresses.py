@@ -3,17 +3,30 @@
 from __future__ import annotations
 
 import json
+from typing import Literal
 
 import pytest
 from tests.support.cluster_backup import RestoreOptions, Tool, lose_namespace, restore_backup, take_backup
+from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM, Harness
 from tests.support.ipam import Allocator, pool_ref
 
-from captf_controllers.api import labels
-from captf_controllers.api.kinds import IP_ADDRESS_CLAIM
+from captf_controllers.api import annotations, labels, names, storage_keys
+from captf_controllers.api.kinds import CLUSTER, INFOBLOX_IP_POOL, IP_ADDRESS_CLAIM, IPAM_GROUP
 from captf_runtime.client import Forbidden
-from captf_runtime.objects import NAMESPACE, Object, is_deleting, labels_of
+from captf_runtime.objects import (
+    CONFIG_MAP,
+    CUSTOM_RESOURCE_DEFINITION,
+    NAMESPACE,
+    POD,
+    Object,
+    annotations_of,
+    is_deleting,
+    labels_of,
+    name_of,
+    owner_references,
+)
 from captf_runtime.testing.faults import Match, error
 
 CLAIM = "captf-ip0-m1"
@@ -21,6 +34,11 @@ POOLS = [pool_ref("nodes")]
 FIRST = {"address": "10.0.0.10", "prefix": 24, "gateway": "10.0.0.1"}
 RESERVED = {CLAIM: "10.0.0.10"}
 DEPENDENCIES = "DependenciesReady"
+GLOBAL = "GlobalInClusterIPPool"
+
+
+class SecondMachine(Case):
+    name = "m2"
 
 
 @pytest.fixture
@@ -106,12 +124,35 @@ def test_apply_waits_for_all_addresses_and_gets_them_in_order(case: Case, ipam: 
 def test_exhausted_pool_is_reported_until_an_address_is_free(case: Case, ipam: Allocator) -> None:
     ipam.addresses = []
     start_apply(case, ipam)
+    assert case.status_and_reason(DEPENDENCIES) == "Unknown/WaitingForIPAddress"
+    assert "Check that the pool exists and has a free address" in case.message(DEPENDENCIES)
+    ipam.addresses = ["10.0.0.10"]
+    settle(case, ipam)
+    assert passed(case, "apply") == [FIRST]
+
+
+def test_claim_that_its_provider_gave_up_is_created_again_after_its_deletion(
+    case: Case, ipam: Allocator
+) -> None:
+    case.add(addressesFromPools=POOLS)
+    case.settle()
+    exhausted = {
+        "type": "Ready",
+        "status": "False",
+        "reason": "PoolExhausted",
+        "message": "Exhausted IP Pools",
+        "lastTransitionTime": "2026-01-01T00:00:00Z",
+    }
+    ipam.client.patch(
+        IP_ADDRESS_CLAIM, CLAIM, {"status": {"conditions": [exhausted]}}, TEAM, subresource="status"
+    )
+    case.settle()
     assert case.status_and_reason(DEPENDENCIES) == "False/WaitingForIPAddress"
     assert case.message(DEPENDENCIES) == (
         f"IPAddressClaim {CLAIM} of InClusterIPPool nodes has no address. The IPAM provider reports "
-        "PoolExhausted: no address is free"
+        "PoolExhausted: Exhausted IP Pools. If it does not retry, delete the claim, and CAPTF creates a new one"
     )
-    ipam.addresses = ["10.0.0.10"]
+    delete_claim(ipam)
     settle(case, ipam)
     assert passed(case, "apply") == [FIRST]
 
@@ -420,3 +461,230 @@ def test_rejected_release_is_retried(case: Case, ipam: Allocator) -> None:
     case.harness.server.faults.clear()
     settle(case, ipam)
     assert (case.released, ipam.allocated()) == (True, {})
+
+
+# Resources that a user gives up
+
+
+def remove_from_state(captf: CommandLine, case: Case) -> str:
+    case.advance(1)
+    return captf.run("state", "rm", f"{case.kind}/{case.name}", "x.r0", "--yes", "--no-wait").text
+
+
+def assert_kept(case: Case, ipam: Allocator) -> None:
+    assert (case.released, ipam.allocated()) == (True, RESERVED)
+    (note,) = [text for text in case.event_messages("ResourcesForgotten") if "IPAddressClaim" in text]
+    assert note.endswith(CLAIM)
+
+
+def test_state_rm_during_a_deletion_keeps_the_address(
+    captf: CommandLine, case: Case, ipam: Allocator
+) -> None:
+    provision(case, ipam)
+    case.delete(keep=False)
+    case.settle()
+    case.fail()
+    assert f"when the removed resources are gone: {CLAIM}." in remove_from_state(captf, case)
+    case.settle()
+    case.end()
+    settle(case, ipam)
+    assert_kept(case, ipam)
+
+
+def test_state_rm_before_a_deletion_keeps_the_address(
+    captf: CommandLine, case: Case, ipam: Allocator
+) -> None:
+    provision(case, ipam)
+    remove_from_state(captf, case)
+    case.settle()
+    case.harness.finish_job(case.job("restore"))
+    case.advance(1)
+    case.settle()
+    assert annotations.STATE_EDIT not in case.annotations
+    case.delete(keep=False)
+    case.settle()
+    while case.unfinished_jobs():
+        case.end()
+        case.settle()
+    settle(case, ipam)
+    assert_kept(case, ipam)
+
+
+def test_destroy_that_forgets_a_resource_keeps_the_address(case: Case, ipam: Allocator) -> None:
+    provision(case, ipam)
+    case.annotate(allow_forget="true")
+    case.delete(keep=False)
+    case.settle()
+    job = case.job("destroy")
+    case.end()
+    (pod,) = ipam.client.list(POD, TEAM, label_selector=f"job-name={name_of(job)}")
+    pod["status"]["containerStatuses"][0]["state"]["terminated"]["message"] = (
+        '{"version":1,"forgotten":"vm.a"}'
+    )
+    ipam.client.update(POD, pod, subresource="status")
+    settle(case, ipam)
+    assert_kept(case, ipam)
+
+
+# Addresses that are in use
+
+
+@pytest.mark.parametrize(
+    ("address", "host"), [("10.0.0.10", "10.0.0.10"), ("fd00::10", "FD00:0::10")], ids=["IPv4", "IPv6"]
+)
+def test_first_apply_does_not_get_the_control_plane_endpoint(
+    case: Case, ipam: Allocator, address: str, host: str
+) -> None:
+    ipam.addresses = [address]
+    case.add(addressesFromPools=POOLS)
+    ipam.client.patch(CLUSTER, "prod", {"spec": {"controlPlaneEndpoint": {"host": host, "port": 6443}}}, TEAM)
+    settle(case, ipam)
+    assert (case.jobs(), case.status_and_reason(DEPENDENCIES)) == ([], "False/WaitingForIPAddress")
+    assert f"{address}, which is the cluster's control plane endpoint" in case.message(DEPENDENCIES)
+
+    case.patch({"metadata": {"annotations": {annotations.PAUSED: ""}}})
+    delete_claim(ipam)
+    settle(case, ipam)
+    assert ipam.allocated() == {}
+    ipam.addresses = ["10.0.0.11"]
+    case.patch({"metadata": {"annotations": {annotations.PAUSED: None}}})
+    settle(case, ipam)
+    assert passed(case, "apply") == [FIRST | {"address": "10.0.0.11"}]
+
+
+def test_applied_machine_with_the_endpoint_is_no_conflict(case: Case, ipam: Allocator) -> None:
+    provision(case, ipam)
+    endpoint = {"host": "10.0.0.10", "port": 6443}
+    ipam.client.patch(CLUSTER, "prod", {"spec": {"controlPlaneEndpoint": endpoint}}, TEAM)
+    case.settle()
+    assert case.status_and_reason(DEPENDENCIES) == "True/DependenciesReady"
+
+
+@pytest.mark.parametrize("recorded", [True, False], ids=["current", "from an earlier release"])
+def test_first_apply_waits_while_another_machine_has_its_address(
+    case: Case, ipam: Allocator, recorded: bool
+) -> None:
+    provision(case, ipam)
+    delete_claim(ipam)
+    if not recorded:
+        case.patch({"metadata": {"annotations": {storage_keys.ADDRESSES: None}}})
+    settle(case, ipam)
+    second = SecondMachine(case.harness, case.kind)
+    start_apply(second, ipam)
+    assert second.jobs() == []
+    assert "10.0.0.10, which belongs to TerraformMachine m1" in second.message(DEPENDENCIES)
+
+    destroy(case, ipam)
+    second.settle()
+    assert passed(second, "apply") == [FIRST]
+
+
+@pytest.mark.parametrize(
+    ("kind", "pool", "waits"),
+    [(GLOBAL, "nodes", True), (GLOBAL, "other", False), ("InClusterIPPool", "nodes", False)],
+)
+def test_machine_of_another_namespace_conflicts_only_in_a_shared_pool(
+    case: Case, ipam: Allocator, kind: str, pool: str, waits: bool
+) -> None:
+    ipam.kind = kind
+    case.harness.cached_setup("a cluster", case.harness.ensure_cluster)
+    case.harness.create(NAMESPACE, {"metadata": {"name": "neighbour"}})
+    case.harness.add(case.kind, "hidden", namespace="neighbour")
+    record = {storage_keys.ADDRESSES: f"{IPAM_GROUP}/{kind}/{pool}=10.0.0.10"}
+    metadata = {"annotations": record, "finalizers": [case.finalizer]}
+    case.harness.patch(case.kind, "hidden", {"metadata": metadata}, "neighbour")
+    case.add(addressesFromPools=[ipam.pool])
+    settle(case, ipam)
+    assert (case.jobs() == []) == waits
+    if waits:
+        message = case.message(DEPENDENCIES)
+        assert "belongs to a TerraformMachine in another namespace" in message
+        assert not any(name in message for name in ("neighbour", "hidden"))
+
+
+# Owners for clusterctl move
+
+
+def provision_from_global_pool(case: Case, ipam: Allocator) -> None:
+    ipam.kind = GLOBAL
+    case.add(addressesFromPools=[ipam.pool])
+    settle(case, ipam)
+    case.end()
+    case.settle()
+
+
+def owner_kinds(case: Case) -> set[str]:
+    (claim,) = claims(case)
+    return {reference.kind for reference in owner_references(claim)}
+
+
+def test_existing_claim_of_a_global_pool_gets_owners_that_move(case: Case, ipam: Allocator) -> None:
+    provision_from_global_pool(case, ipam)
+    assert owner_kinds(case) == {"Cluster", "ConfigMap"}
+    ipam.client.patch(IP_ADDRESS_CLAIM, CLAIM, {"metadata": {"ownerReferences": None}}, TEAM)
+    case.settle()
+    assert owner_kinds(case) == {"Cluster", "ConfigMap"}
+
+    ipam.client.delete(CONFIG_MAP, names.CLAIM_OWNER, TEAM, propagation_policy="Background")
+    settle(case, ipam)
+    assert (owner_kinds(case), ipam.allocated()) == ({"Cluster", "ConfigMap"}, RESERVED)
+    assert labels.MOVE in labels_of(ipam.client.get(CONFIG_MAP, names.CLAIM_OWNER, TEAM))
+    case.harness.forget_requests()
+    case.settle()
+    assert ipam_requests(case) == []
+
+
+@pytest.mark.parametrize("policy", ["Foreground", "Background"])
+def test_deletion_of_the_cluster_does_not_reach_the_claim_that_it_owns(
+    case: Case, ipam: Allocator, policy: Literal["Foreground", "Background"]
+) -> None:
+    provision_from_global_pool(case, ipam)
+    ipam.client.delete(CLUSTER, "prod", TEAM, propagation_policy=policy)
+    case.harness.step()
+    settle(case, ipam)
+    assert ipam.allocated() == RESERVED
+    assert [is_deleting(claim) for claim in claims(case)] == [False]
+
+
+# Infoblox
+
+
+def create_infoblox_pool(case: Case, spec: Object) -> None:
+    kind = INFOBLOX_IP_POOL
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    definition = {
+        "metadata": {"name": kind.resource},
+        "spec": {
+            "group": kind.group,
+            "scope": "Namespaced",
+            "names": {"plural": kind.plural, "kind": kind.kind},
+            "versions": [{"name": kind.version, "served": True, "storage": True, "schema": schema}],
+        },
+    }
+    case.harness.create(CUSTOM_RESOURCE_DEFINITION, definition)
+    case.harness.create(kind, {"metadata": {"name": "nodes"}, "spec": spec}, TEAM)
+
+
+@pytest.mark.parametrize(("spec", "hostname"), [({"dnsZone": "example.com"}, "m1.example.com"), ({}, None)])
+def test_infoblox_claim_gets_a_hostname_in_the_zone_of_its_pool(
+    case: Case, spec: Object, hostname: str | None
+) -> None:
+    case.add(addressesFromPools=[pool_ref("nodes", INFOBLOX_IP_POOL.kind)])
+    case.settle()  # The pool does not exist yet.
+    create_infoblox_pool(case, spec)
+    case.settle()
+    (claim,) = claims(case)
+    assert annotations_of(claim).get("ipam.cluster.x-k8s.io/hostname") == hostname
+
+
+def test_infoblox_claim_is_served_without_the_permission_to_read_its_pool(
+    case: Case, ipam: Allocator
+) -> None:
+    ipam.kind = INFOBLOX_IP_POOL.kind
+    case.add(addressesFromPools=[ipam.pool])
+    case.harness.server.faults.add(Match(resource=INFOBLOX_IP_POOL.plural), error(403))
+    case.settle()
+    assert case.status_and_reason(DEPENDENCIES) == "Unknown/WaitingForIPAddress"
+    assert "ipam.cluster.x-k8s.io/hostname" in case.message(DEPENDENCIES)
+    settle(case, ipam)
+    assert passed(case, "apply") == [FIRST]

@@ -96,6 +96,7 @@ infrastructure.cluster.x-k8s.io | terraformmachinepoolmachines | create, delete,
 infrastructure.cluster.x-k8s.io | terraformmachinepoolmachines/status | patch
 ipam.cluster.x-k8s.io | ipaddressclaims | create, delete, get, list, patch, watch
 ipam.cluster.x-k8s.io | ipaddresses | get, list, watch
+ipam.cluster.x-k8s.io | infobloxippools | get
 rbac.authorization.k8s.io | clusterroles | bind
 rbac.authorization.k8s.io | rolebindings | create, delete, get, list, update, watch
 """
