@@ -37,8 +37,8 @@ from captf_controllers.state.restore import requested_serial
 from captf_controllers.status.conditions import legible
 from captf_controllers.status.events import Events
 from captf_controllers.status.transitions import EventSpec
+from captf_controllers.verification.blocked_jobs import ask_after_blocked_job
 from captf_controllers.verification.candidates import cluster_of
-from captf_controllers.verification.requests import ask_after_blocked_job
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import Logger
 

@@ -44,7 +44,7 @@ from captf_controllers.observe.config import EffectiveConfig, job_access, situat
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.scope import Scope
-from captf_controllers.verification.requests import access_was_accepted
+from captf_controllers.verification.blocked_jobs import access_was_accepted
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import CONFIG_MAP, SECRET, Object, annotations_of, name_of

@@ -30,8 +30,9 @@ from captf_controllers.reconcile.launch.staleness import is_decision_stale
 from captf_controllers.reconcile.next_job import PERIODIC
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope
+from captf_controllers.verification.blocked_jobs import accepted_version
 from captf_controllers.verification.protocol import VerificationRequest
-from captf_controllers.verification.requests import accepted_version, prepare_verification
+from captf_controllers.verification.requests import prepare_verification
 from captf_runtime.client.errors import ApiError, Forbidden, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (

@@ -148,7 +148,7 @@ class Verification:
         return self.changed == (CREDENTIALS,) and self.accepted.issuperset(assumed.found_providers)
 
     def report(self, refreshed: RefreshResult | None = None) -> dict[str, Any]:
-        """Return the member `verification` of the Job's result. See `ledger.verified.VerificationReport`."""
+        """Return the member `verification` of the Job's result. See `verification.protocol`."""
         if not self.credentials:
             return {}
         report: dict[str, Any] = {"credentials": self.credentials, "matches": self.matches}
