@@ -18,6 +18,7 @@ ELSEWHERE = (
     r"kubectl --kubeconfig ",
     r"kubectl (wait terraformcluster|patch machinepool|logs |-n blue get)",
     r"kubectl .*(token.yaml|tokens|port-forward)",
+    r"kubectl create secret generic tutorial-credentials --from-file ",
 )
 HERE = ("kubectl ", "captf why ", "captf plan show ")
 #: One line, or a command with its here-document.

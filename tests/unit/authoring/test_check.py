@@ -284,3 +284,8 @@ def test_missing_extra_is_reported_with_the_install_command(monkeypatch: pytest.
     monkeypatch.delitem(sys.modules, "captf_controllers.authoring.syntax", raising=False)
     status, (line,) = check(EXAMPLES / "machine")
     assert (status, "-m pip install 'captf[dev,module]'" in line) == (1, True)
+
+
+@pytest.mark.parametrize("role", ["cluster", "machine"])
+def test_libvirt_modules_follow_the_contract(role: str) -> None:
+    assert check(EXAMPLES / "libvirt" / role, "--strict --ignore stored-bootstrap-data")[0] == 0

@@ -1,0 +1,53 @@
+# The variables that users set in spec.variables. cloud-init.tf has one more.
+
+variable "image" {
+  description = "The path of a cloud image in the qcow2 format. It must be on every host until its last VM is deleted."
+  type        = string
+
+  validation {
+    condition     = can(regex("^/", var.image))
+    error_message = "Set image to an absolute path on the host, such as /var/lib/libvirt/images/debian-12.qcow2."
+  }
+}
+
+variable "pool" {
+  description = "The storage pool for the disk and the seed. It must store files, as the type dir does."
+  type        = string
+  default     = "default"
+}
+
+variable "bridges" {
+  description = "The bridge on the host for each interface, in the order of spec.addressesFromPools."
+  type        = list(string)
+  default     = ["br0"]
+}
+
+variable "networks" {
+  description = "The libvirt network for each interface. If the list is not empty, it replaces bridges."
+  type        = list(string)
+  default     = []
+}
+
+variable "cpus" {
+  description = "The number of virtual CPUs. kubeadm needs two for a control plane node."
+  type        = number
+  default     = 2
+}
+
+variable "memory_mib" {
+  description = "The memory in MiB."
+  type        = number
+  default     = 4096
+}
+
+variable "disk_gib" {
+  description = "The size of the disk in GiB. It must not be less than the virtual size of the image."
+  type        = number
+  default     = 20
+}
+
+variable "domain_type" {
+  description = "The type kvm needs hardware virtualization. The type qemu emulates the CPU, which is slow."
+  type        = string
+  default     = "kvm"
+}
