@@ -46,6 +46,9 @@ $(VENV)/.aws: $(STAMP) hack/aws-requirements.txt
 vsphere: $(STAMP) ## Test the vSphere module with the real provider against a simulator (needs Go; CAPTF_PROVIDER_MIRROR=FOLDER avoids the registry)
 	@$(BIN)/python -m pytest tests/vsphere $(ARGS)
 
+libvirt: $(STAMP) ## Create and destroy VMs on a real libvirtd (needs root, Debian 12 and Go; CAPTF_PROVIDER_MIRROR=FOLDER avoids the registry)
+	@$(BIN)/python -m pytest --timeout=1800 --exitfirst tests/libvirt $(ARGS)
+
 docs: $(VENV)/.docs ## Build the documentation site in site/ (open site/index.html)
 	@NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
 
@@ -136,4 +139,4 @@ $(STAMP): requirements.txt pyproject.toml $(VERSION_FILE)
 	@$(BIN)/python -m compileall -qq -j0 -x '$(NOT_COMPILED)' $(VENV)/lib src tests/support || true
 	@touch $@
 
-.PHONY: help setup run quickstart quickstart-clean runner test test-quick test-lowest e2e aws docs lint bench bench-aws bench-fleet bench-job manifests release wheel publish-image publish-files lock image clean
+.PHONY: help setup run quickstart quickstart-clean runner test test-quick test-lowest e2e aws libvirt docs lint bench bench-aws bench-fleet bench-job manifests release wheel publish-image publish-files lock image clean
