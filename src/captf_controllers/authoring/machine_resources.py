@@ -131,7 +131,8 @@ def _is_at_most_one(scope: Scope, value: Node) -> bool:
 
 def _shared_resource(resource: _Resource) -> Iterator[Finding]:
     """Report a resource that all machines would create and destroy."""
-    if resource.facts.is_shared and not _differs_per_machine(resource, resource.block):
+    identity = resource.block.get(resource.facts.identity) or resource.block
+    if resource.facts.is_shared and not _differs_per_machine(resource, identity):
         message = (
             f"Each Machine would create {resource.address}, and destroy it when the Machine is deleted. "
             "Move it to the cluster module or create it beforehand, and pass its name or ID."
@@ -213,6 +214,10 @@ def _user_data(resources: Sequence[_Resource]) -> Iterator[Finding]:
 
 def _edit(resource: _Resource, argument: UserData, value: Node | None = None) -> str:
     """Return the instruction that passes the bootstrap data to an argument, which may already have a `value`."""
+    return f"{_assignment(resource, argument, value)} {argument.remark}".strip()
+
+
+def _assignment(resource: _Resource, argument: UserData, value: Node | None) -> str:
     data = _BOOTSTRAP_DATA if argument.base64 else f"base64decode({_BOOTSTRAP_DATA})"
     if value and (variable := _variable_of_call(resource, value)):
         return _pass(f'{{ "{argument.key}" = {data} }}' if argument.key else data, variable)

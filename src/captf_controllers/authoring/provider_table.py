@@ -16,6 +16,8 @@ class UserData(NamedTuple):
     path: str
     base64: bool = False
     key: str = ""
+    #: A further instruction.
+    remark: str = ""
 
 
 @dataclass(frozen=True)
@@ -25,6 +27,7 @@ class ResourceType:
     Attributes:
         is_vm: Whether it is a virtual machine.
         is_shared: Whether it belongs to a cluster instead of one machine, as a network does.
+        identity: For a shared type, the argument that alone identifies a resource, if there is one.
         unique: The paths of the arguments that must differ between machines.
         unique_in: A regular expression for the versions of the provider to which `unique` applies, if not to all.
         addresses: The paths of the arguments that may have a static IP address.
@@ -35,6 +38,7 @@ class ResourceType:
 
     is_vm: bool = False
     is_shared: bool = False
+    identity: str = ""
     unique: tuple[str, ...] = ()
     unique_in: str = ""
     addresses: tuple[str, ...] = ()
@@ -171,14 +175,20 @@ PROVIDERS = (
     ),
     Provider(
         "vsphere",
-        "github.com/vmware/terraform-provider-vsphere: docs/resources, and cloud-init's VMware data source",
+        "github.com/vmware/terraform-provider-vsphere: docs/resources; "
+        "github.com/vmware/cloud-init-vmware-guestinfo",
         {
             "vsphere_virtual_machine": ResourceType(
                 is_vm=True,
                 unique=("name",),
                 addresses=("clone.customize.network_interface.ipv4_address",),
                 user_data=(
-                    UserData("extra_config", key="guestinfo.userdata"),
+                    UserData(
+                        "extra_config",
+                        base64=True,
+                        key="guestinfo.userdata",
+                        remark='Also set its key guestinfo.userdata.encoding to "base64".',
+                    ),
                     UserData("vapp.properties", base64=True, key="user-data"),
                 ),
             ),
@@ -204,14 +214,14 @@ PROVIDERS = (
     ),
     Provider(
         "hcloud",
-        "github.com/hetznercloud/terraform-provider-hcloud: docs/resources",
+        "github.com/hetznercloud/terraform-provider-hcloud: docs/resources, and its issue 12 on equal keys",
         {
             "hcloud_server": ResourceType(is_vm=True, unique=("name",), user_data=_USER_DATA),
             "hcloud_firewall": _NAMED,
             "hcloud_volume": _NAMED,
             "hcloud_network": _SHARED,
             "hcloud_network_subnet": _SHARED,
-            "hcloud_ssh_key": _SHARED,
+            "hcloud_ssh_key": ResourceType(is_shared=True, identity="public_key"),
         },
     ),
     Provider(

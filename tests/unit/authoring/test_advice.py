@@ -76,6 +76,7 @@ def notes(files: dict[str, str], options: str = CONNECTED, role: str = "machine"
         (server("# captf:ignore=several-vms", "count = 2"), []),
         (block("resource vsphere_folder f", 'path = "vms"'), ["1 shared-resource"]),
         (block("resource libvirt_network n", "name = var.name"), []),
+        (block("resource hcloud_ssh_key k", "name = var.name", 'public_key = "a"'), ["1 shared-resource"]),
         (block("data vsphere_folder f", 'path = "vms"'), []),
         (block("resource libvirt_volume v", 'name = "disk"'), ["2 fixed-name"]),
         (block("resource libvirt_volume v", "name = var.disk") + block("variable disk"), ["2 fixed-name"]),
@@ -159,6 +160,7 @@ def test_locked_version_decides_whether_a_program_is_needed() -> None:
             "user_data of a new libvirt_cloudinit_disk for libvirt_domain.vm",
         ),
         (block("resource vsphere_virtual_machine vm"), 1, 'extra_config["guestinfo.userdata"]'),
+        (block("resource vsphere_virtual_machine vm"), 1, 'guestinfo.userdata.encoding to "base64"'),
         (
             block("resource proxmox_virtual_environment_vm vm")
             + block("resource proxmox_virtual_environment_file seed", 'source_raw { data = "a" }'),
