@@ -199,8 +199,11 @@ def test_drift_check_is_one_plan_and_stores_a_change_of_the_health(tmp_path: Pat
     assert image.outputs()["health"]["state"] == "stopped"
 
 
-def test_destroy_passes_a_failing_data_source_only_with_the_verified_values(tmp_path: Path) -> None:
-    image = ModuleImage(tmp_path, "machine")
+@pytest.mark.parametrize("runtime", ["default", "tofu"])
+def test_destroy_passes_a_failing_data_source_only_with_the_verified_values(
+    tmp_path: Path, runtime: str
+) -> None:
+    image = ModuleImage(tmp_path, "machine", require("tofu") if runtime == "tofu" else None)
     record = write_lookup(image, "os-1")
     server = 'resource "terraform_data" "server" { input = data.terraform_remote_state.lookup.outputs.id }'
     (image.module / "server.tf").write_text(server)
