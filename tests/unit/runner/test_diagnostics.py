@@ -49,6 +49,15 @@ def test_plan_summary_is_not_reported_as_applied_changes() -> None:
         assert reader.changes == expected
 
 
+def test_slow_state_lock_is_not_the_start_of_an_apply() -> None:
+    reader = UiReader(str)
+    for kind in ("version", "state_lock_acquire", "diagnostic", "state_lock_release"):
+        reader.read(json.dumps({"type": kind}))
+    assert not reader.began
+    reader.read(json.dumps({"type": "planned_change"}))
+    assert reader.began
+
+
 def test_error_summary_prefers_structured_errors() -> None:
     found = [error("One", "first\nsecond"), Diagnostic("warning", "No", "", "", ""), error("Two\nlines", "")]
     assert summarize_errors(found, "Error: raw", "nothing") == "Error: One: first second\nError: Two lines"

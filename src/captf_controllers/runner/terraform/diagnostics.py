@@ -45,6 +45,8 @@ _SOURCE_LINE = re.compile(r"\s|\d+: ")
 _BLOCK = re.compile(r'^(resource|data) "([^"]+)" "([^"]+)"')
 # Request and resource IDs, which are ignored when errors are compared.
 _IDENTIFIER = re.compile(r"[0-9a-f]{8}[0-9a-f-]*")
+#: The messages that can precede the validation. Those about the lock appear only if the backend responds slowly.
+_BEFORE_VALIDATION = ("version", "diagnostic", "log", "state_lock_acquire", "state_lock_release")
 _STEPS = {"create": 1, "update": 1, "delete": 1, "replace": 2}
 #: The part of the summary of a `prevent_destroy` error that Terraform and OpenTofu share, in lowercase.
 PREVENT_DESTROY = "instance cannot be destroyed"
@@ -216,7 +218,7 @@ class UiReader:
         if message is None:
             return [("stdout", self.redact(line))]
         kind = message.get("type")
-        self.began |= kind not in ("version", "diagnostic", "log")
+        self.began |= kind not in _BEFORE_VALIDATION
         self.reading |= kind == "apply_start" and at(message, "hook", "action") == "read"
         self.refreshed |= kind == "refresh_start"
         if kind == "diagnostic":
