@@ -246,8 +246,8 @@ class SimulatedRunner:
 
     def _find_missing(self, run: Run) -> list[str]:
         """Return the addresses that the run must not treat as deleted, if the manager asked it to check."""
-        cloud, node = self.env.cloud, self.env.node_status(run.ref)
-        can_notice = node == "True" if run.op == "destroy" else run.op != "apply" and node != "Unknown"
+        cloud = self.env.cloud
+        can_notice = self.env.node_status(run.ref) == "True" if run.op == "destroy" else run.op != "apply"
         if can_notice and run.ref in cloud.false_responses:
             cloud.false_responses.remove(run.ref)
             run.false_response = True
@@ -280,10 +280,13 @@ class SimulatedRunner:
 
     def _refreshed(self, resource: Object) -> Object:
         """Return a resource as the provider reads it. The server behind a reused ID has another name."""
-        attributes = resource["instances"][0]["attributes"]
+        (instance,) = resource["instances"]
+        attributes = instance["attributes"]
         if attributes["id"] not in self.env.cloud.reused_ids:
             return resource
-        return resource | {"instances": [{"attributes": attributes | {"name": "another-customer"}}]}
+        return resource | {
+            "instances": [instance | {"attributes": attributes | {"name": "another-customer"}}]
+        }
 
     def _check_approval(self, run: Run, job: Object, missing: Sequence[str]) -> bool:
         """Set `run.blocked` if the plan may not be applied. Return whether the Job has a guard at all."""
@@ -357,11 +360,11 @@ class SimulatedRunner:
     def _store_observation(self, run: Run, chunks: int) -> bool:
         """Write the state after a refresh or drift check."""
         seen = run.observation
-        if seen is None or not (seen.missing or seen.missed_before):
+        if seen is None or not (seen.lost or seen.missed_before):
             return True
-        state = {**seen.after, "serial": seen.after["serial"] + 1}
-        if seen.lost:
-            state = seen.state_with_missing()
+        state = seen.state_with_missing()
+        if state["outputs"] == seen.before["outputs"]:
+            return True
         return self._write_chunks(run.ref, json.dumps(state).encode(), chunks)
 
     def _report(
@@ -441,6 +444,7 @@ class SimulatedRunner:
         assert run.values is not None
         cloud = self.env.cloud
         parts = cloud.modules[run.ref].parts if ids else ()
+        disks = [address_of("disk")] if "disk" in cloud.modules[run.ref].types else []
         shared = {"name": run.ref.name, "key": STATE_MARKER, "account": run.values.account}
         document["resources"] = [
             {
@@ -449,7 +453,9 @@ class SimulatedRunner:
                 "type": type_,
                 "provider": f'provider["example.com/{PARTS.get(type_, PROVIDER)}"]',
                 "name": "main",
-                "instances": [{"attributes": {"id": name, **shared}}],
+                "instances": [
+                    {"attributes": {"id": name, **shared}, "dependencies": disks if type_ == "server" else []}
+                ],
             }
             for type_, name in [
                 *((cloud.existing[name].type, name) for name in ids),

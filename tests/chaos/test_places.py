@@ -256,7 +256,7 @@ def check_with_false_response(env: CheckedEnvironment, ref: ObjectRef) -> None:
 
 
 def retire_machine_image(env: CheckedEnvironment, ref: ObjectRef) -> None:
-    if env.node_status(MACHINE_REF) == "True" and not env.unfinished_jobs(MACHINE_REF):
+    if (env.object_of(MACHINE_REF) or {}).get("status", {}).get("initialization", {}).get("provisioned"):
         actions.retire_image(env, MACHINE_REF)
 
 

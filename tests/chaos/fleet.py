@@ -1,0 +1,239 @@
+"""A cluster with several machines, in which time passes as it does in production.
+
+`Fleet.run` plays Cluster API, the kubelets and the Job controller. It reconciles an object only when its requeue delay
+has passed or a watch would enqueue it, so a test can limit how long a workflow takes. No method approves a plan or
+sets an annotation for a user.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import NamedTuple
+
+from tests.chaos import actions
+from tests.chaos.checked_environment import CheckedEnvironment
+from tests.chaos.cloud import CLUSTER_REF, Module, ObjectRef
+from tests.chaos.cloud_environment import ref_of
+from tests.chaos.invariants import conditions_of
+from tests.support.environment import IDENTITY, OPERATOR, TEAM
+
+from captf_controllers.api import labels, names
+from captf_controllers.api.kinds import MACHINE, OWNER_KINDS
+from captf_runtime.objects import (
+    JOB,
+    SECRET,
+    Object,
+    is_deleting,
+    labels_of,
+    name_of,
+    owner_references,
+    resource_version_of,
+    uid_of,
+)
+
+JOB_SECONDS = 20
+#: The time after which Cluster API reports that a kubelet has started or stopped.
+NODE_SECONDS = 40
+#: The settings of the shipped templates.
+REMEDIATION = {"annotateMachine": True, "unhealthyThreshold": 100, "healthCheckIntervalSeconds": 86400}
+_MAX_ROUNDS = 20
+
+
+class Shape(NamedTuple):
+    """The modules of a cluster and of its machines."""
+
+    name: str
+    cluster: Module
+    machine: Module
+
+
+#: The cluster has resources of the machines' provider, and a machine reports the health of its server.
+WITH_NETWORK = Shape("network", Module(parts=("role",)), Module(("server", "disk")))
+#: The cluster creates nothing, and a machine has a VM, a cloud-init disk and the generated outputs.
+PLAIN_VMS = Shape("plain VMs", Module(types=()), Module(("server", "disk"), reads_health=False))
+SHAPES = WITH_NETWORK, PLAIN_VMS
+
+
+class Fleet:
+    """Starts with a Ready cluster and `size` machines whose Nodes are Ready."""
+
+    def __init__(self, env: CheckedEnvironment, shape: Shape, size: int = 2) -> None:
+        self.env, self.shape = env, shape
+        #: The objects whose Jobs start, but do not end before their deadline.
+        self.hanging: set[ObjectRef] = set()
+        #: The objects whose next Job fails after it has made its changes.
+        self.failing: set[ObjectRef] = set()
+        #: The seconds after which an operator replaces each key, or 0 if keys do not expire.
+        self.key_lifetime = 0
+        self._timers: dict[object, float] = {}
+        self._draining: dict[ObjectRef, int] = {}
+        self._requeues: dict[ObjectRef, float] = {}
+        self._seen: dict[ObjectRef, object] = {}
+        env.start_from(f"{size} machines, {shape.name}", lambda: self._provision(size))
+        self._requeues, self._seen = {}, {}
+
+    def _provision(self, size: int) -> None:
+        self.env.cloud.modules = {CLUSTER_REF: self.shape.cluster}
+        self.env.provisioned(*CLUSTER_REF, defaults={"remediation": REMEDIATION})
+        for _ in range(size):
+            self.wait_until_ready(self.add_machine())
+        self.run(NODE_SECONDS + 1)
+
+    @property
+    def refs(self) -> list[ObjectRef]:
+        """The objects that exist, oldest first."""
+        return [ref for ref in self.env.cloud.modules if self.env.object_of(ref) is not None]
+
+    @property
+    def machines(self) -> list[ObjectRef]:
+        """The machines whose deletion was not requested, oldest first."""
+        owners = {name_of(machine) for machine in self.env.stored(MACHINE) if not is_deleting(machine)}
+        return [ref for ref in self.refs if ref.name in owners]
+
+    def is_ready(self, ref: ObjectRef) -> bool:
+        return self.env.status_and_reason(*ref, "Ready").startswith("True")
+
+    # Cluster API
+
+    def add_machine(self, *, joins: bool = True) -> ObjectRef:
+        cloud = self.env.cloud
+        ref = ObjectRef("TerraformMachine", f"m{len(cloud.modules)}")
+        cloud.modules[ref] = self.shape.machine
+        if joins:
+            cloud.nodes.add(ref)
+        self.env.add(*ref)
+        self._set_machine_finalizers(ref, ["machine.cluster.x-k8s.io"])
+        return ref
+
+    def delete_machine(self, ref: ObjectRef, drain_seconds: int = 0) -> None:
+        """Delete a Machine. Its TerraformMachine is deleted after the drain."""
+        self.env.remove(MACHINE, ref.name)
+        actions.set_machine_condition(self.env, ref, "Deleting", "True", "DrainingNode")
+        self._draining[ref] = drain_seconds
+
+    def _set_machine_finalizers(self, ref: ObjectRef, finalizers: list[str]) -> None:
+        self.env.client.patch(MACHINE, ref.name, {"metadata": {"finalizers": finalizers}}, TEAM)
+
+    # Waiting
+
+    def wait_until_ready(self, ref: ObjectRef, within: float = 300) -> None:
+        self.wait_for(f"{ref.name} is Ready", lambda: self.is_ready(ref), within)
+
+    def wait_until_destroyed(self, *refs: ObjectRef, within: float = 900) -> None:
+        """Wait until the objects are deleted, and check that none of their resources remains."""
+        names = ", ".join(ref.name for ref in refs)
+        self.wait_for(f"the deletion of {names} ends", lambda: not any(map(self.env.object_of, refs)), within)
+        left = [name for name, resource in self.env.cloud.existing.items() if resource.ref in refs]
+        assert not left, f"the destroy has left {left}"
+
+    def wait_for(self, description: str, condition: Callable[[], object], within: float) -> None:
+        if not self.run(within, until=condition):
+            problems = "\n".join(self._problems())
+            raise AssertionError(f"still waiting after {within} s until {description}:\n{problems}")
+
+    def _problems(self) -> Iterator[str]:
+        for ref in self.refs:
+            for type_, item in conditions_of(self.env.get(*ref)).items():
+                if type_.endswith(("JobSucceeded", "Healthy")) and item["status"] != "True":
+                    yield f"{ref.name}: {type_}={item['status']}/{item['reason']}: {item.get('message')}"
+
+    def run(self, seconds: float, until: Callable[[], object] = lambda: False) -> bool:
+        """Let time pass. Stop early and return True as soon as `until` holds."""
+        clock = self.env.clock
+        end = clock.monotonic() + seconds
+        while True:
+            self._settle()
+            if until():
+                return True
+            if clock.monotonic() >= end:
+                return False
+            next_event = min([end, *self._timers.values(), *self._requeues.values()])
+            actions.advance_time(self.env, CLUSTER_REF, max(next_event - clock.monotonic(), 1))
+
+    def _settle(self) -> None:
+        """Run everything that is due now, and everything that this causes."""
+        for _ in range(_MAX_ROUNDS):
+            version = self.env.server.objects.version
+            self._fire_timers()
+            for ref in self.env.cloud.modules:
+                self._reconcile_if_enqueued(ref)
+            if version == self.env.server.objects.version:
+                return
+        raise AssertionError(f"the objects still change after {_MAX_ROUNDS} rounds of reconciles")
+
+    # The other controllers and the operator
+
+    def _fire_timers(self) -> None:
+        now, started = self.env.clock.monotonic(), self._timers
+        self._timers = {}
+        for key, seconds, action in list(self._pending_actions()):
+            due = started.get(key, now + seconds)
+            if due <= now:
+                action()
+            else:
+                self._timers[key] = due
+
+    def _pending_actions(self) -> Iterator[tuple[object, float, Callable[[], object]]]:
+        """Yield a key, a delay and a function for each event that follows from the current situation."""
+        env = self.env
+        if self.key_lifetime:
+            yield "key", self.key_lifetime, self.rotate_key
+        for job in env.unfinished_jobs():
+            if env.runner.start_pod(job) and ref_of(job) not in self.hanging:
+                yield uid_of(job), JOB_SECONDS, partial(self._finish, job)
+        for machine in env.stored(MACHINE):
+            ref = ObjectRef("TerraformMachine", name_of(machine))
+            if change := actions.node_change(env, ref):
+                yield (ref, change), NODE_SECONDS, partial(actions.update_node, env, ref)
+            if is_deleting(machine) and (obj := env.object_of(ref)) is None:
+                yield (ref, "release"), 0, partial(self._set_machine_finalizers, ref, [])
+            elif is_deleting(machine) and not is_deleting(obj):
+                yield (ref, "drain"), self._draining[ref], partial(self._end_drain, ref)
+
+    def _finish(self, job: Object) -> None:
+        self.env.runner.finish(job, "failed" if ref_of(job) in self.failing else "succeeded", "recorded")
+        self.failing.discard(ref_of(job))
+
+    def _end_drain(self, ref: ObjectRef) -> None:
+        actions.set_machine_condition(self.env, ref, "Deleting", "True", "WaitingForInfrastructureDeletion")
+        actions.delete(self.env, ref)
+
+    def rotate_key(self) -> None:
+        actions.replace_key(self.env, CLUSTER_REF, actions.HOME_ACCOUNT)
+
+    # The manager
+
+    def _reconcile_if_enqueued(self, ref: ObjectRef) -> None:
+        if self.env.object_of(ref) is None:
+            self._requeues.pop(ref, None)
+            return
+        now, watched = self.env.clock.monotonic(), self._watched_by(ref)
+        if watched == self._seen.get(ref) and now < self._requeues.get(ref, math.inf):
+            return
+        self._seen[ref] = watched
+        self._requeues.pop(ref, None)
+        reconcile = self.env.checked_reconcile(ref)
+        if delay := 1 if reconcile.error else reconcile.requeue:
+            self._requeues[ref] = now + delay
+
+    def _watched_by(self, ref: ObjectRef) -> object:
+        """Return the versions of the objects whose events enqueue this one in `controllers/setup.py`."""
+        env, obj = self.env, self.env.get(*ref)
+        watched: list[Object | None] = [
+            obj,
+            env.peek(OWNER_KINDS[ref.kind], ref.name),
+            env.peek(SECRET, f"{IDENTITY}-credentials", OPERATOR),
+            *(job for job in env.stored(JOB) if ref_of(job) == ref),
+            *(
+                secret
+                for secret in env.stored(SECRET)
+                if labels.MIRRORED not in labels_of(secret)
+                and any(owner.uid == uid_of(obj) for owner in owner_references(secret))
+            ),
+        ]
+        if obj.get("status", {}).get("failures"):
+            watched.append(env.peek(SECRET, names.accepted_access_secret(CLUSTER_REF.name)))
+        members = len(self.refs) if ref == CLUSTER_REF else 0
+        return members, [resource_version_of(one) for one in watched if one]

@@ -1,0 +1,471 @@
+"""Ordinary work on a cluster with several machines loses nothing and needs no person, in each shape of cluster.
+
+The checks in `invariants.py` run after every reconcile. The assertions here add how long a workflow may take.
+"""
+
+from __future__ import annotations
+
+import json
+import random
+from collections.abc import Callable
+
+import pytest
+from tests.chaos import actions
+from tests.chaos.actions import OTHER_ACCOUNT
+from tests.chaos.checked_environment import CheckedEnvironment
+from tests.chaos.cloud import CLUSTER_REF, ObjectRef
+from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, SHAPES, Fleet, Shape
+from tests.chaos.profile import chaos_profile
+from tests.support.cluster_backup import RestoreOptions, Tool
+from tests.support.environment import TEAM
+
+from captf_controllers.api import ledger_keys, names
+from captf_runtime.objects import SECRET, annotations_of
+
+#: The longest time for which a first apply waits for witnesses.
+WITNESS_SECONDS = 120
+#: The longest backoff after a failed Job, with its jitter.
+BACKOFF_SECONDS = 660
+
+
+@pytest.fixture(params=SHAPES, ids=lambda shape: shape.name)
+def shape(request: pytest.FixtureRequest) -> Shape:
+    return request.param
+
+
+@pytest.fixture
+def fleet(module_env: CheckedEnvironment, shape: Shape) -> Fleet:
+    return Fleet(module_env, shape)
+
+
+def check(fleet: Fleet, *refs: ObjectRef) -> None:
+    """Run the periodic check of the objects now."""
+    for ref in refs:
+        actions.request_run(fleet.env, ref, "refresh", str(fleet.env.cloud.next_number()))
+    fleet.run(JOB_SECONDS + 5)
+
+
+def health(fleet: Fleet, ref: ObjectRef) -> str:
+    return fleet.env.status_and_reason(*ref, "InfrastructureHealthy")
+
+
+def use_wrong_key(fleet: Fleet) -> None:
+    actions.replace_key(fleet.env, CLUSTER_REF, OTHER_ACCOUNT)
+
+
+def accounts(fleet: Fleet) -> set[str]:
+    return {resource.values.account for resource in fleet.env.cloud.existing.values()}
+
+
+def roll_out(fleet: Fleet, within: float = 900) -> None:
+    """Replace all machines with one new machine. Like a MachineDeployment, create it first."""
+    old = [ref for ref in fleet.refs if ref != CLUSTER_REF]
+    fleet.wait_until_ready(fleet.add_machine(), within)
+    fleet.run(NODE_SECONDS)
+    for ref in {*old} & {*fleet.machines}:
+        fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(*old, within=within)
+
+
+def delete_cluster(fleet: Fleet, within: float = 900) -> None:
+    machines = [ref for ref in fleet.refs if ref != CLUSTER_REF]
+    for ref in fleet.machines:
+        fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(*machines, within=within)
+    actions.delete(fleet.env, CLUSTER_REF)
+    fleet.wait_until_destroyed(CLUSTER_REF, within=within)
+
+
+# Lost hosts and deleted servers
+
+
+@pytest.mark.parametrize("returns_late", [("disk",), ("server", "disk")], ids=["storage pool", "host"])
+def test_reboot_of_a_host_loses_nothing(fleet: Fleet, returns_late: tuple[str, ...]) -> None:
+    cloud, ref = fleet.env.cloud, fleet.machines[0]
+    cloud.offline.update(cloud.tracked(ref))
+    fleet.run(NODE_SECONDS)
+    cloud.offline.intersection_update(cloud.tracked(ref, *returns_late))
+    check(fleet, ref)
+    cloud.offline.clear()
+    fleet.run(NODE_SECONDS)
+    fleet.wait_until_ready(ref, within=120)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref, within=JOB_SECONDS + 5)
+
+
+@pytest.mark.parametrize("key", ["same", "rotated"])
+@pytest.mark.parametrize("lost", [("server",), ("server", "disk")], ids=["server", "host"])
+def test_dead_machine_is_reported_and_replaced(fleet: Fleet, lost: tuple[str, ...], key: str) -> None:
+    ref = fleet.machines[0]
+    if key == "rotated":
+        fleet.rotate_key()
+    actions.delete_by_hand(fleet.env, ref, *lost)
+    within = 120 if key == "same" else 180
+    fleet.wait_for("the loss is reported", lambda: health(fleet, ref).startswith("False"), within)
+    assert not fleet.is_ready(ref)
+    fleet.delete_machine(ref)
+    fleet.wait_until_ready(fleet.add_machine(), within=JOB_SECONDS + 5)
+    fleet.wait_until_destroyed(ref, within=JOB_SECONDS + 5)
+
+
+@pytest.mark.parametrize(
+    ("node", "checked_again"), [("never joined", False), ("unreachable", False), ("down", True)]
+)
+def test_server_with_a_reused_id_is_not_destroyed(fleet: Fleet, node: str, checked_again: bool) -> None:
+    cloud = fleet.env.cloud
+    ref = fleet.add_machine(joins=False) if node == "never joined" else fleet.machines[0]
+    fleet.wait_until_ready(ref)
+    servers = cloud.tracked(ref, "server")
+    cloud.connection_down = node == "unreachable"
+    cloud.remove(servers)
+    fleet.run(NODE_SECONDS)
+    check(fleet, ref)
+    cloud.reused_ids.update(servers)
+    if checked_again:
+        check(fleet, ref)
+        assert not fleet.is_ready(ref), "the server of another customer counts as this machine"
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref, within=120)
+
+
+def test_machine_with_a_ready_node_stays_healthy_without_its_cloud_init_disk(fleet: Fleet) -> None:
+    ref = fleet.machines[0]
+    actions.delete_by_hand(fleet.env, ref, "disk")
+    check(fleet, ref)
+    assert (health(fleet, ref), fleet.is_ready(ref)) == ("True/Healthy", True)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref, within=300)
+
+
+# A correct new key
+
+
+def test_rotation_starts_no_job(fleet: Fleet) -> None:
+    known = len(fleet.env.cloud.runs)
+    fleet.rotate_key()
+    fleet.run(300)
+    assert len(fleet.env.cloud.runs) == known
+
+
+@pytest.mark.parametrize("lifetime", [0, 180], ids=["one rotation", "short-lived keys"])
+def test_rollout_ends_after_the_image_of_the_old_machines_was_retired(fleet: Fleet, lifetime: int) -> None:
+    for ref in fleet.machines:
+        actions.retire_image(fleet.env, ref)
+    fleet.rotate_key()
+    fleet.key_lifetime = lifetime
+    roll_out(fleet)
+
+
+@pytest.mark.parametrize("noticed", [False, True])
+def test_rollout_ends_after_the_cloud_init_disks_were_cleaned_up(fleet: Fleet, noticed: bool) -> None:
+    for ref in fleet.machines:
+        actions.delete_by_hand(fleet.env, ref, "disk")
+    if noticed:
+        check(fleet, *fleet.machines)
+    fleet.rotate_key()
+    roll_out(fleet)
+
+
+def test_cluster_is_deleted_after_its_disks_were_reported_missing(fleet: Fleet) -> None:
+    for ref in fleet.machines:
+        actions.delete_by_hand(fleet.env, ref, "disk")
+    check(fleet, *fleet.machines)
+    fleet.rotate_key()
+    delete_cluster(fleet)
+
+
+@pytest.mark.parametrize(
+    ("count", "wait"), [(2, 2 * JOB_SECONDS), (3, WITNESS_SECONDS + 5)], ids=["some", "all"]
+)
+def test_hanging_witnesses_delay_a_new_machine_briefly(fleet: Fleet, count: int, wait: int) -> None:
+    fleet.hanging.update(fleet.refs[:count])
+    fleet.rotate_key()
+    fleet.wait_until_ready(fleet.add_machine(), within=wait + JOB_SECONDS + 5)
+
+
+@pytest.mark.parametrize("then", [roll_out, delete_cluster])
+def test_reported_losses_are_deleted_after_a_rotation(
+    fleet: Fleet, then: Callable[[Fleet, float], None]
+) -> None:
+    fleet.env.cloud.connection_down = True
+    for ref in fleet.machines:
+        actions.delete_by_hand(fleet.env, ref)
+    fleet.run(NODE_SECONDS)
+    check(fleet, *fleet.machines)
+    fleet.rotate_key()
+    then(fleet, 120)
+
+
+def test_rollout_ends_if_the_only_machine_that_can_be_checked_is_dead(fleet: Fleet) -> None:
+    old, dead = fleet.machines
+    actions.retire_image(fleet.env, old)
+    fleet.rotate_key()
+    actions.delete_by_hand(fleet.env, dead)
+    roll_out(fleet)
+
+
+def test_dead_machine_is_deleted_with_short_lived_keys_after_an_outage(fleet: Fleet) -> None:
+    cloud, ref = fleet.env.cloud, fleet.machines[1]
+    actions.delete_by_hand(fleet.env, ref)
+    cloud.api_down = True
+    fleet.delete_machine(ref)
+    fleet.run(900)
+    cloud.api_down = False
+    fleet.rotate_key()
+    fleet.key_lifetime = 180
+    fleet.wait_until_destroyed(ref, within=180)
+
+
+def test_rotation_and_loss_of_the_server_during_a_drain_need_no_person(fleet: Fleet) -> None:
+    ref = fleet.machines[0]
+    fleet.delete_machine(ref, drain_seconds=300)
+    fleet.run(60)
+    fleet.rotate_key()
+    actions.delete_by_hand(fleet.env, ref, "server")
+    fleet.wait_until_destroyed(ref, within=420)
+
+
+def add_machine_whose_apply_fails(fleet: Fleet) -> ObjectRef:
+    ref = fleet.add_machine(joins=False)
+    fleet.failing.add(ref)
+    fleet.wait_for("the apply has failed", lambda: not fleet.failing, within=60)
+    return ref
+
+
+@pytest.mark.parametrize("then", ["retry", "retry without the server", "delete without the server"])
+def test_rotation_after_a_failed_apply_needs_no_person(fleet: Fleet, then: str) -> None:
+    ref = add_machine_whose_apply_fails(fleet)
+    if then != "retry":
+        actions.delete_by_hand(fleet.env, ref, "server")
+    fleet.rotate_key()
+    if then.startswith("retry"):
+        fleet.wait_until_ready(ref)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref, within=120)
+
+
+@pytest.mark.parametrize("tool", [Tool.VELERO, Tool.ETCD], ids=lambda tool: tool.name)
+def test_rollout_ends_after_a_restore_of_a_backup_that_is_older_than_the_key(
+    fleet: Fleet, tool: Tool
+) -> None:
+    actions.take_backup(fleet.env, CLUSTER_REF)
+    fleet.rotate_key()
+    actions.delete_by_hand(fleet.env, fleet.machines[0])
+    actions.restore_backup(fleet.env, CLUSTER_REF, RestoreOptions(tool))
+    roll_out(fleet)
+
+
+# A key of another account
+
+
+@pytest.mark.parametrize("situation", ["failed apply", "restore", "drain"])
+def test_wrong_key_creates_and_loses_nothing(fleet: Fleet, situation: str) -> None:
+    if situation == "failed apply":
+        add_machine_whose_apply_fails(fleet)
+    elif situation == "restore":
+        actions.restore_backup(fleet.env, CLUSTER_REF, RestoreOptions())
+    else:
+        fleet.delete_machine(fleet.machines[0], drain_seconds=60)
+    resources = {*fleet.env.cloud.existing}
+    use_wrong_key(fleet)
+    fleet.add_machine()
+    fleet.run(300)
+    assert {*fleet.env.cloud.existing} == resources
+    fleet.rotate_key()
+    roll_out(fleet, within=180)
+
+
+def test_wrong_key_creates_and_loses_nothing_until_it_is_corrected(fleet: Fleet) -> None:
+    cloud, old = fleet.env.cloud, fleet.machines[1]
+    resources = {*cloud.existing}
+    cloud.connection_down = True
+    fleet.run(NODE_SECONDS)
+    use_wrong_key(fleet)
+    new = fleet.add_machine()
+    fleet.delete_machine(old)
+    fleet.run(600)
+    assert {*cloud.existing} == resources
+    fleet.rotate_key()
+    fleet.wait_until_ready(new, within=120)
+    fleet.wait_until_destroyed(old, within=120)
+
+
+def test_wrong_key_is_tested_after_an_upgrade_from_v0_4_0(fleet: Fleet) -> None:
+    env = fleet.env
+    env.remove(SECRET, names.accepted_access_secret(CLUSTER_REF.name))
+    for ref in fleet.refs:
+        durable = names.durable_inputs_secret(*ref)
+        record = json.loads(
+            annotations_of(env.client.get(SECRET, durable, TEAM))[ledger_keys.VERIFIED_VALUES]
+        )
+        del record["providers"]
+        annotations = {ledger_keys.VERIFIED_VALUES: json.dumps(record)}
+        env.client.patch(SECRET, durable, {"metadata": {"annotations": annotations}}, TEAM)
+    use_wrong_key(fleet)
+    new = fleet.add_machine()
+    fleet.run(300)
+    assert OTHER_ACCOUNT not in accounts(fleet)
+    fleet.rotate_key()
+    fleet.wait_until_ready(new, within=120)
+
+
+@pytest.mark.parametrize("joins", [False, True], ids=["other network", "same network"])
+def test_machine_that_was_created_with_a_wrong_key_loses_nothing(fleet: Fleet, joins: bool) -> None:
+    """The witnesses respond too late. The new machine must not make the cluster accept its key afterwards."""
+    old = fleet.machines[0]
+    fleet.hanging.update(fleet.refs)
+    use_wrong_key(fleet)
+    new = fleet.add_machine(joins=joins)
+    fleet.wait_until_ready(new)
+    fleet.hanging.clear()
+    fleet.run(NODE_SECONDS + 5)
+    check(fleet, new)
+    fleet.env.cloud.connection_down = True
+    fleet.delete_machine(old, drain_seconds=NODE_SECONDS + 5)
+    fleet.run(120)
+    assert fleet.env.cloud.is_running(old)
+    fleet.rotate_key()
+    fleet.delete_machine(new)
+    fleet.wait_until_destroyed(old, within=120)
+    fleet.run(120)
+    assert OTHER_ACCOUNT in accounts(fleet)
+    assert fleet.env.has_finalizer(new)
+
+
+# Random sequences
+
+Event = Callable[[Fleet, ObjectRef], object]
+
+
+def scale_up(fleet: Fleet, ref: ObjectRef) -> None:
+    if len(fleet.refs) < 6:
+        fleet.add_machine()
+
+
+def scale_down(fleet: Fleet, ref: ObjectRef) -> None:
+    fleet.delete_machine(ref, drain_seconds=60)
+
+
+def rotate_key(fleet: Fleet, ref: ObjectRef) -> None:
+    fleet.rotate_key()
+
+
+def toggle_short_lived_keys(fleet: Fleet, ref: ObjectRef) -> None:
+    fleet.key_lifetime = 0 if fleet.key_lifetime else 180
+
+
+def clean_up_disks(fleet: Fleet, ref: ObjectRef) -> None:
+    for machine in fleet.machines:
+        actions.delete_by_hand(fleet.env, machine, "disk")
+
+
+def retire_image(fleet: Fleet, ref: ObjectRef) -> None:
+    """Retire the image of this machine and of the older ones."""
+    for machine in fleet.machines[: fleet.machines.index(ref) + 1]:
+        actions.retire_image(fleet.env, machine)
+
+
+def delete_server(fleet: Fleet, ref: ObjectRef) -> None:
+    """Delete the server. If CAPTF reports the loss, the platform gives the ID to another customer."""
+    cloud = fleet.env.cloud
+    servers = cloud.tracked(ref, "server")
+    cloud.remove(servers)
+    if fleet.run(180, until=lambda: health(fleet, ref).startswith("False")):
+        cloud.reused_ids.update(servers)
+
+
+def lose_host(fleet: Fleet, ref: ObjectRef) -> None:
+    actions.delete_by_hand(fleet.env, ref)
+
+
+def reboot_host(fleet: Fleet, ref: ObjectRef) -> None:
+    cloud = fleet.env.cloud
+    cloud.offline.update(cloud.tracked(ref))
+    fleet.run(120)
+    cloud.offline.clear()
+
+
+def hang(fleet: Fleet, ref: ObjectRef) -> None:
+    fleet.hanging.add(ref)
+
+
+def fail_next_job(fleet: Fleet, ref: ObjectRef) -> None:
+    fleet.failing.add(ref)
+
+
+def interrupt_cloud_api(fleet: Fleet, ref: ObjectRef) -> None:
+    fleet.env.cloud.api_down = True
+    fleet.run(200)
+    fleet.env.cloud.api_down = False
+
+
+def toggle_workload_connection(fleet: Fleet, ref: ObjectRef) -> None:
+    fleet.env.cloud.connection_down = not fleet.env.cloud.connection_down
+
+
+def crash(fleet: Fleet, ref: ObjectRef) -> None:
+    fleet.env.checked_reconcile(ref, crash_after=fleet.env.cloud.next_number() % 4 + 1)
+
+
+def select_other_account(fleet: Fleet, ref: ObjectRef) -> None:
+    use_wrong_key(fleet)
+
+
+def select_other_region(fleet: Fleet, ref: ObjectRef) -> None:
+    actions.replace_key(fleet.env, ref, actions.HOME_ACCOUNT, region="south")
+
+
+ORDINARY: list[Event] = [
+    rotate_key,
+    scale_up,
+    scale_down,
+    check,
+    toggle_short_lived_keys,
+    clean_up_disks,
+    retire_image,
+    delete_server,
+    lose_host,
+    reboot_host,
+    hang,
+    fail_next_job,
+    interrupt_cloud_api,
+    toggle_workload_connection,
+    crash,
+]
+#: These events spare the last running server. Without one, a new key looks exactly like a wrong key.
+FATAL = scale_down, delete_server, lose_host
+
+
+def play(fleet: Fleet, events: list[Event], seed: int) -> None:
+    """Run and print ten random events. Afterwards no Job hangs and Cluster API reaches the Nodes."""
+    chance = random.Random(f"{fleet.shape.name} {seed}")
+    for event in chance.choices(events, k=10):
+        ref = chance.choice(fleet.machines)
+        seconds = chance.choice([0, 10, 30, 120])
+        if event not in FATAL or any(map(fleet.env.cloud.is_running, {*fleet.machines} - {ref})):
+            print(f"{event.__name__} {ref.name}, then {seconds} s")
+            event(fleet, ref)
+        fleet.run(seconds)
+    fleet.hanging.clear()
+    fleet.env.cloud.connection_down = False
+
+
+@pytest.mark.parametrize("seed", range(chaos_profile(4).max_examples))
+def test_random_ordinary_work_needs_no_person(
+    module_env: CheckedEnvironment, shape: Shape, seed: int
+) -> None:
+    fleet = Fleet(module_env, shape, size=3)
+    play(fleet, [rotate_key, *ORDINARY], seed)
+    roll_out(fleet, within=3 * BACKOFF_SECONDS)
+    delete_cluster(fleet)
+
+
+@pytest.mark.parametrize("seed", range(chaos_profile(2).max_examples))
+def test_random_wrong_keys_lose_nothing(module_env: CheckedEnvironment, shape: Shape, seed: int) -> None:
+    fleet = Fleet(module_env, shape, size=3)
+    play(fleet, [*[select_other_account, select_other_region] * 2, *ORDINARY], seed)
+    for ref in fleet.machines:
+        fleet.delete_machine(ref)
+    fleet.run(200)
+    fleet.rotate_key()
+    fleet.run(200)
