@@ -68,7 +68,8 @@ def prepare_verification(
         early_attempt=op == "destroy" and not evidence.jobs.failures(op).n,
         observe=op == "refresh",
     )
-    if request.group and request.ready and is_machine:
+    may_join = request.group and request.ready and is_machine
+    if may_join and not any(one.rejects_new_key for one in read_candidates(cache, evidence, inputs)):
         request = replace(request, group=oldest_group([request.group, cluster_group(cache, evidence)]))
     if not request.changed and (last := evidence.jobs.newest(op)) and last.unverified:
         oldest = (one.verified for one in islice(read_candidates(cache, evidence, inputs), MAX_WITNESSES))

@@ -53,6 +53,12 @@ class Candidate(NamedTuple):
         known = self.verified.providers
         return known is None or provider in known or (provider == ANY_PROVIDER and bool(known))
 
+    @property
+    def rejects_new_key(self) -> bool:
+        """Whether the object is in use and finds nothing with the new key, which contradicts a Node that has joined."""
+        rejected = self.verified.rejected
+        return self.is_in_use and self.check_error == "blocked" and bool(rejected and rejected.providers)
+
     def open_since(self) -> datetime | None:
         return self.request.time if self.request and self.request.is_open else None
 
