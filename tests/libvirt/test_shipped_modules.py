@@ -1,0 +1,109 @@
+"""The modules in examples/modules/libvirt, with provider 0.9 and a real libvirtd. No guest boots."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Iterator
+from xml.etree import ElementTree
+
+import pytest
+import yaml
+from tests.libvirt.checks import check_drift, running_tenant
+from tests.support.ipam import Allocator
+from tests.support.libvirt_host import Host, current_provider_mirror, remote_uris
+from tests.system.tenant import Tenant, Workload
+
+from captf_controllers.api.kinds import MACHINE
+from captf_controllers.localenv import manifests
+from captf_controllers.localenv.environment import MODULES
+from captf_controllers.localenv.manifests import CLUSTER_IMAGE, MACHINE_IMAGE
+
+pytestmark = pytest.mark.skipif(
+    bool(os.environ.get("CI")) and not current_provider_mirror(),
+    reason="CI cannot build provider 0.9. Set CAPTF_PROVIDER_MIRROR, or unset CI to use the registry.",
+)
+
+
+@pytest.fixture(scope="module")
+def tenant(host: Host, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tenant]:
+    subprocess.run(["qemu-img", "create", "-qf", "qcow2", host.folder / "blank.qcow2", "1M"], check=True)
+    modules = {CLUSTER_IMAGE: MODULES / "libvirt/cluster", MACHINE_IMAGE: MODULES / "libvirt/machine"}
+    with running_tenant(modules, current_provider_mirror(), tmp_path_factory.mktemp("shipped")) as tenant:
+        cluster = tenant.ready_cluster(
+            image=CLUSTER_IMAGE,
+            variables={"hosts": remote_uris("10.210.0.2", host.credentials)},
+            controlPlaneEndpoint={"host": "192.0.2.2", "port": 6443},
+        )
+        assert [domain["name"] for domain in cluster.status["failureDomains"]] == ["ssh", "tls"]
+        yield tenant
+
+
+def create(
+    tenant: Tenant, host: Host, name: str, domain: str, variables: dict[str, object], **spec: object
+) -> Workload:
+    owner = manifests.machine(name, namespace=tenant.namespace)
+    owner["spec"] |= {"failureDomain": domain} if domain else {}
+    tenant.ensure(MACHINE, owner)
+    small = {"image": f"{host.folder}/blank.qcow2", "domain_type": "qemu", "cpus": 1, "memory_mib": 64}
+    return tenant.machine(name, image=MACHINE_IMAGE, variables=small | variables, **spec)
+
+
+def delete(machine: Workload, host: Host) -> None:
+    """Delete a machine, and assert that no Job has failed and the destroy removes everything."""
+    machine.delete()
+    machine.wait_deleted()
+    assert (host.domains(), host.volumes()) == ([], [])
+    assert machine.tenant.events(machine.name, "JobFailed") == []
+
+
+def test_vm_with_two_networks_over_tls_has_no_drift_and_leaves_nothing(tenant: Tenant, host: Host) -> None:
+    with (
+        Allocator(tenant.client, tenant.namespace, "a", ["192.0.2.5"], gateway="192.0.2.1") as first,
+        Allocator(tenant.client, tenant.namespace, "b", ["198.51.100.5"]) as second,
+    ):
+        pools = [first.pool, second.pool]
+        machine = create(tenant, host, "static", "tls", {"bridges": ["br0", "br0"]}, addressesFromPools=pools)
+        machine.wait_ready()
+        assert machine.object["spec"]["providerID"] == "captf://static"
+        assert machine.status["failureDomain"] == "tls"
+        assert {each["address"] for each in machine.status["addresses"]} == {
+            "192.0.2.5",
+            "198.51.100.5",
+            "static",
+        }
+
+        assert host.virsh("domstate", "team_static") == "running"
+        macs = ElementTree.fromstring(host.virsh("dumpxml", "team_static")).findall("devices/interface/mac")
+        network = yaml.safe_load(host.seed_file("team_static-seed.iso", "network-config"))
+        matched = [each["match"]["macaddress"] for each in network["ethernets"].values()]
+        assert matched == [mac.get("address") for mac in macs]
+
+        check_drift(machine)
+        machine.wait_condition("DriftDetected", "False/NoDrift")
+        delete(machine, host)
+
+
+def test_removed_vm_with_dhcp_over_ssh_is_terminated_and_leaves_nothing(tenant: Tenant, host: Host) -> None:
+    machine = create(tenant, host, "dynamic", "ssh", {})
+    machine.wait_ready()
+    check_drift(machine)
+    machine.wait_condition("DriftDetected", "False/NoDrift")
+    host.remove_domain("team_dynamic")
+    check_drift(machine)
+    machine.wait_condition("InfrastructureHealthy", "False/InstanceTerminated")
+    delete(machine, host)
+
+
+def test_interface_without_an_address_is_rejected_before_anything_is_created(
+    tenant: Tenant, host: Host
+) -> None:
+    with Allocator(tenant.client, tenant.namespace, "c", ["192.0.2.6"]) as allocator:
+        machine = create(
+            tenant, host, "wrong", "", {"bridges": ["br0", "br1"]}, addressesFromPools=[allocator.pool]
+        )
+        (job,) = tenant.wait(
+            lambda: [job for job in machine.jobs("apply") if job.is_finished], "the apply ends"
+        )
+        assert "The VM has 2 interfaces" in tenant.log_of(job.name)
+        assert (host.domains(), host.volumes()) == ([], [])
