@@ -330,6 +330,8 @@ class TestRecoveryOptions:
     @given(all_facts(), st.one_of(st.none(), blockers))
     def test_abandon_finishes_the_deletion_once_a_destroy_failed_or_cannot_start(self, facts, blocker):
         assume(blocker is None or blocker.reason in CAUSES)
+        # An outdated edit of the state is no cause for an abandon: the user repeats or withdraws it.
+        assume(facts.failed_destroy or not facts.restore.blocks_destroy)
         path = walk(facts, blocker, "abandon")
         assert isinstance(path[-1], Cleanup), path
 
