@@ -41,8 +41,9 @@ _WORKING_FILES = (
 )
 # The copies of variable files and states that people and editors make. Templates, such as `x.tfvars.tpl`, are kept.
 _COPY = re.compile(
-    r".*\.(tfvars|tfstate)(\.json)?([._ -](bak|backup|old|orig|save|copy|tmp|[0-9])[^/]*|#)"
-    r"|.*\.tfstate[ _-].*",
+    r"(?!.*\.(tpl|tmpl|tftpl)$)"
+    r"(.*\.(tfvars|tfstate)(\.json)?([._ -](bak|backup|old|orig|save|copy|tmp|[0-9])[^/]*|#)"
+    r"|.*\.tfstate[ _-].*)",
     re.IGNORECASE,
 )
 

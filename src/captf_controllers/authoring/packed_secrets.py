@@ -27,13 +27,15 @@ _NAMES = (
     "*.p12",
     "*.pfx",
     "*.pkrvars.hcl",
+    "*.tfvars[._-]*",
 )
-_HARMLESS_NAMES = ("*.example", "*.sample", "*.md", "*.tpl", "*.tftpl")
-_CONTENT = re.compile(
-    # A key in the PEM format, or the base64 encoding of one in a kubeconfig.
-    rb"PRIVATE KEY-----|client-key-data: LS0t"
-    # An environment variable with a literal secret, and a state under another name.
-    rb"|(?m:^(export +)?[A-Z0-9_]*(PASSWORD|_PASS|SECRET|TOKEN|SECRET_ACCESS_KEY)=[\"']?[^\s\"'$`<{])"
+# Examples and templates have placeholders that look like secrets, so only a private key counts in them.
+_PLACEHOLDER_NAMES = ("*.example", "*.sample", "*.md", "*.tpl", "*.tmpl", "*.tftpl")
+# A key in the PEM format, or the base64 encoding of one in a kubeconfig.
+_PRIVATE_KEY = re.compile(rb"PRIVATE KEY-----|client-key-data: LS0t")
+# An environment variable with a literal secret, and a state under another name.
+_OTHER_SECRET = re.compile(
+    rb"(?m:^(export +)?[A-Z0-9_]*(PASSWORD|_PASS|SECRET|TOKEN|SECRET_ACCESS_KEY)=[\"']?[^\s\"'$`<{])"
     rb'|"lineage": *"[0-9a-f-]{36}"'
 )
 _SEARCHED_BYTES = 16 << 10
@@ -45,12 +47,12 @@ def looks_like_credentials(file: Path) -> bool:
     name = file.name.lower()
     if CONFIGURATION_FILE.fullmatch(name):
         return False
-    if any(fnmatch(name, pattern) for pattern in _HARMLESS_NAMES):
-        return False
-    if any(fnmatch(name, pattern) for pattern in _NAMES):
+    has_placeholders = any(fnmatch(name, pattern) for pattern in _PLACEHOLDER_NAMES)
+    if not has_placeholders and any(fnmatch(name, pattern) for pattern in _NAMES):
         return True
     with suppress(PermissionError), file.open("rb") as opened:
-        return bool(_CONTENT.search(opened.read(_SEARCHED_BYTES)))
+        start = opened.read(_SEARCHED_BYTES)
+        return bool(_PRIVATE_KEY.search(start) or (not has_placeholders and _OTHER_SECRET.search(start)))
     return False
 
 

@@ -26,7 +26,7 @@ def reported(directory: Path) -> list[str]:
 def test_copies_of_variable_files_and_states_are_excluded(tmp_path: Path) -> None:
     copies = ["terraform.tfvars.bak", "a.tfvars.json.orig", "a.tfvars-old", "a.tfvars.2026", "#a.tfvars#"]
     copies += ["terraform.tfstate-before", "terraform.tfstate_1", "a.TFVARS copy"]
-    kept = ["a.tfvars.tftpl", "tfvars.tf"]
+    kept = ["a.tfstate-policy.tpl", "a.tfvars.tftpl", "a.tfvars.tmpl", "tfvars.tf"]
     assert packed(tmp_path, dict.fromkeys(copies + kept, "")) == kept
 
 
@@ -71,8 +71,11 @@ def test_files_that_look_like_credentials_are_reported(tmp_path: Path) -> None:
         "login.sh": "#!/bin/sh\r\nexport PM_PASS='hunter2'\r\n",
         "old.json": '{"serial": 1, "lineage": "6f3c1c1e-0d7b-4a57-9d3e-1f2a3b4c5d6e"}',
         "project-openrc.sh": "",
+        "terraform.tfvars.prod": 'password = "hunter2"',
+        "user-data.tftpl": "ssh_keys:\n  rsa_private: |\n    -----BEGIN RSA PRIVATE KEY-----\n",
     }
     others = {"credentials.tf": "", "credentials.env.example": "", "run.sh": "TOKEN=$(login)\nPASSWORD=\n"}
+    others |= {"terraform.tfvars.example": "", "a.tfvars.tmpl": "", "README.md": "PM_PASS=example"}
     assert reported(write_files(tmp_path, secrets | others)) == list(secrets)
 
 
