@@ -230,6 +230,18 @@ def test_destroy_that_fails_before_a_change_tries_the_other_image_next(cluster_c
         assert image_of(case.job("destroy")).endswith(expected)
 
 
+def test_destroy_returns_to_the_applied_image_if_the_other_cannot_be_pulled(cluster_case: Case) -> None:
+    case = cluster_case
+    destroy_after_a_partly_applied_upgrade(case)
+    fail_destroy(case, "plan")
+    assert image_of(case.job("destroy")) == OTHER
+    case.block_pod(seconds=300)
+    case.end_stopped()
+    case.advance(700)
+    case.settle()
+    assert image_of(case.job("destroy")).endswith(DIGEST)
+
+
 @pytest.mark.parametrize(
     ("outcome", "step"), [("failed", "apply"), ("blocked", "plan"), ("interrupted", "plan")]
 )
