@@ -21,13 +21,12 @@ from captf_runtime.objects import annotations_of
 START_FRESH: Final = ledger_keys.APPLIED_AS
 #: The annotation that a user removes to accept a state that is older than the state of the last apply.
 ACCEPT_STATE: Final = ledger_keys.OBSERVED_STATE
-
-#: A module can write any lineage, so the annotation holds a bounded prefix. Terraform's own is a UUID.
 #: The annotation that a user removes after checking that the resources in it do not exist.
 FAILED_CREATIONS: Final = ledger_keys.FAILED_CREATIONS
 
 _MAX_FAILED_CREATIONS: Final = 20
 _MAX_FAILED_CREATIONS_LENGTH: Final = 4096
+#: A module can write any lineage, so the annotation holds a bounded prefix. Terraform's own is a UUID.
 _MAX_LINEAGE: Final = 64
 _OBSERVED_STATE: Final = re.compile(r"([0-9]{1,19})/([0-9]{1,19})/(.*)", re.DOTALL)
 

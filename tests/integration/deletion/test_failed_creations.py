@@ -37,7 +37,8 @@ def test_failed_creation_outlives_a_successful_retry(captf: CommandLine, case: C
     case.settle()
     case.end()
     case.settle()
-    assert VM in str(captf.why(case)["notes"])
+    (note,) = (note for note in captf.why(case)["notes"] if VM in note)
+    assert "may belong to another machine" in note
     case.delete()
     case.settle()
     case.advance(1)

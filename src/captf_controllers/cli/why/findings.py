@@ -227,8 +227,9 @@ def _live(inspection: Inspection) -> Iterator[Finding]:
 def _notes(inspection: Inspection) -> Iterator[str]:
     if failed := inspection.ledger.failed_creations:
         yield (
-            f"{failed_creations_clause(failed)}. Delete any at the provider that captf state show does not list, "
-            f"and then run: {inspection.owner.command('annotate', f'{FAILED_CREATIONS}-')}"
+            f"{failed_creations_clause(failed)}. An older resource with the same name or ID may belong to "
+            "another machine. At the provider, delete only resources that these attempts created and that captf state "
+            f"show does not list, and then run: {inspection.owner.command('annotate', f'{FAILED_CREATIONS}-')}"
         )
     abandon = inspection.annotation(keys.ABANDON_INFRASTRUCTURE)
     if abandon == inspection.uid and not inspection.deleting:
