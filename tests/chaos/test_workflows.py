@@ -269,7 +269,7 @@ def test_wrong_key_creates_and_loses_nothing(fleet: Fleet, situation: str) -> No
     resources = {*fleet.env.cloud.existing}
     use_wrong_key(fleet)
     fleet.add_machine()
-    fleet.run(300)
+    fleet.run(WITNESS_SECONDS + JOB_SECONDS + 5)
     assert {*fleet.env.cloud.existing} == resources
     fleet.rotate_key()
     roll_out(fleet, within=180)
@@ -283,7 +283,7 @@ def test_wrong_key_creates_and_loses_nothing_until_it_is_corrected(fleet: Fleet)
     use_wrong_key(fleet)
     new = fleet.add_machine()
     fleet.delete_machine(old)
-    fleet.run(600)
+    fleet.run(WITNESS_SECONDS + JOB_SECONDS + 5)
     assert {*cloud.existing} == resources
     fleet.rotate_key()
     fleet.wait_until_ready(new, within=120)
@@ -303,7 +303,7 @@ def test_wrong_key_is_tested_after_an_upgrade_from_v0_4_0(fleet: Fleet) -> None:
         env.client.patch(SECRET, durable, {"metadata": {"annotations": annotations}}, TEAM)
     use_wrong_key(fleet)
     new = fleet.add_machine()
-    fleet.run(300)
+    fleet.run(WITNESS_SECONDS + JOB_SECONDS + 5)
     assert OTHER_ACCOUNT not in accounts(fleet)
     fleet.rotate_key()
     fleet.wait_until_ready(new, within=120)
