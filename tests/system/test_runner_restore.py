@@ -65,6 +65,13 @@ def test_state_with_a_provider_that_the_image_lacks_can_be_replaced(image: Modul
     assert planned.exit == 0, planned.log
 
 
+def test_state_of_the_other_runtime_can_be_the_first_state(image: ModuleImage, runtime: str) -> None:
+    [other] = {*REGISTRIES.values()} - {REGISTRIES[runtime]}
+    restored = image.run("restore", image.backup(gzip.compress(state_with(f"{other}/hashicorp/local"))))
+    assert restored.exit == 0, restored.log
+    assert stored_providers(image) == [f'provider["{REGISTRIES[runtime]}/hashicorp/local"]']
+
+
 def test_destroy_stores_an_edit_that_removes_the_resource_of_such_a_provider(
     image: ModuleImage, runtime: str
 ) -> None:

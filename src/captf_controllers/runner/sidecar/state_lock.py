@@ -43,7 +43,7 @@ class StateLock:
         self._pod = environ.get("HOSTNAME") or socket.gethostname()
         #: The Lease as this sidecar locked it. It saves a read before the release.
         self._locked: dict[str, Any] = {}
-        #: Whether this sidecar has tried to take the lock.
+        #: Whether this sidecar has tried to take the lock since it opened the state.
         self.requested = False
 
     def acquire(self, request: bytes = b"") -> None:

@@ -79,7 +79,10 @@ class StateStore:
             self._opened = self.secrets.chunks(present)
         if not self._needs_first_write(present):
             return found
-        self.lock.acquire()
+        try:
+            self.lock.acquire()
+        finally:
+            self.lock.requested = False  # Only a request after `open` marks the end of `init`.
         try:
             # The previous holder of the lock may have written the state.
             if self._needs_first_write(present := self._present()):
