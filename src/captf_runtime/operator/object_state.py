@@ -74,6 +74,8 @@ class ObjectState:
         written: The resourceVersion that the cache must reach before the next handler runs.
         finalized: Whether the operator has tried to remove its finalizer. If that write deletes the object, the
             response has the previous resourceVersion, so `written` cannot show that the cache is behind.
+        repeats_removal: Whether the write that is repeated for the object is the removal of the finalizer. A status
+            write must not replace it.
         conflicts: The number of consecutive reconciles that ended in a conflict.
         applied: The children that each handler applied in its last run.
         failures: The handlers whose last run failed.
@@ -89,6 +91,7 @@ class ObjectState:
     uid: str = ""
     written: str = ""
     finalized: bool = False
+    repeats_removal: bool = False
     conflicts: int = 0
     applied: dict[str, Applied] = field(default_factory=dict)
     failures: dict[str, Failure] = field(default_factory=dict)
@@ -104,6 +107,7 @@ class ObjectState:
             self.uid, self.finalized, self.conflicts, self.returned_conditions = uid, False, 0, ()
             self.applied, self.failures, self.timers_due, self.daemon_fields = {}, {}, {}, {}
             self.unsaved = None
+            self.repeats_removal = False
 
     def has_applied(self, child: StoredObject) -> bool:
         """Return whether the last reconcile produced this version of an owned object."""

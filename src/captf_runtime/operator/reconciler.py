@@ -243,8 +243,9 @@ class KindReconciler:
         finalizer, state = self._registration.finalizer, target.state
         if not (finalizer and has_finalizer(invocation.obj, finalizer.name)):
             return self._release(request, target)
-        if state.finalized and request in self._failed_writes:
+        if state.repeats_removal and request in self._failed_writes:
             return None  # Only the removal of the finalizer is repeated.
+        state.repeats_removal = False
         if state.finalized and not self._awaits_finalizer(target, invocation, finalizer.name):
             return None  # The cache is behind, and the watch delivers the change.
         state.timers_due.clear()
@@ -260,7 +261,9 @@ class KindReconciler:
             state.finalized = True
             remove = partial(self._remove_finalizer, target, invocation, finalizer.name)
             if not invocation.store(remove):
-                target.repeat_write(remove)
+                with state.lock:
+                    state.repeats_removal = True
+                    target.repeat_write(remove)
         else:
             invocation.store(partial(invocation.status.replace, status, invocation.conditions, DELETING))
         return invocation.result

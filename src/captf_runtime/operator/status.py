@@ -242,7 +242,8 @@ class StatusWriter:
             self._state.unsaved = UnsavedStatus(
                 uid_of(self.obj), self.obj.get("status") or {}, changed_status()
             )
-            self._on_unsaved(self._store_unsaved)
+            if not self._state.repeats_removal:
+                self._on_unsaved(self._store_unsaved)
         else:
             if unsaved:
                 self._state.unsaved = None

@@ -88,7 +88,8 @@ class FailedWrites:
 
     def _repeat(self, request: Request) -> bool:
         """Attempt the write for an object. Return whether no write remains for it."""
-        write = self._writes[request]
+        with self._lock:  # `add` enqueues the request before it records the write.
+            write = self._writes[request]
         try:
             with suppress(NotFound):
                 write()

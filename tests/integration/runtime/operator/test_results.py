@@ -11,7 +11,9 @@ from tests.support.runnables import Running
 
 from captf_runtime import Client, Manager, Operator, Run
 from captf_runtime.objects import CONFIG_MAP, EVENTS_V1, finalizers_of, resource_version_of
+from captf_runtime.operator import unsaved
 from captf_runtime.operator.condition_record import record_of
+from captf_runtime.queue import WorkQueue
 from captf_runtime.resources import Condition, Resource, Typed, Wire, status_of
 from captf_runtime.testing.apiserver import ApiServer
 from captf_runtime.testing.faults import Match, conflict, error, forbidden, internal_error, reset
@@ -137,6 +139,54 @@ def test_finalize_handler_gets_the_results_that_cannot_be_stored(
     NOTE.delete(client, "a", "default")
     eventually(lambda: not NOTE.list(client))
     assert calls == ["order", ("one", True, ""), ("one", True, "stopped")]
+
+
+@pytest.mark.parametrize("fault", [internal_error(), forbidden("a webhook denied the request")])
+def test_failed_removal_of_the_finalizer_does_not_wait_for_a_status_write(
+    fault: object, api_server: ApiServer, client: Client, start_operator: StartOperator
+) -> None:
+    operator, faults = Operator("notes"), []
+    operator.reconcile(NOTE)(lambda note, run: NoteStatus(server="one"))
+
+    @operator.finalize(NOTE, "example.com/notes")
+    def remove(note: Note, run: Run) -> None:
+        if not faults:
+            faults.append(
+                api_server.faults.add(Match(verb="patch", resource="notes", subresource=""), fault, times=1)
+            )
+
+    start_operator(operator)
+    api_server.faults.add(Match(resource="notes", subresource="status"), NO_RBAC_RULE)
+    create_note(client, "a")
+    eventually(lambda: "Cannot store the result" in str([*client.list(EVENTS_V1, "default")]))
+    NOTE.delete(client, "a", "default")
+    eventually(lambda: not NOTE.list(client))
+    assert faults[0].hits == 1
+
+
+def test_failed_write_is_repeated_if_its_worker_starts_at_once(
+    monkeypatch: pytest.MonkeyPatch, api_server: ApiServer, client: Client, start_operator: StartOperator
+) -> None:
+    operator, started = Operator("notes"), threading.Event()
+    operator.reconcile(NOTE)(lambda note, run: NoteStatus(server="one"))
+
+    class EagerQueue(WorkQueue):
+        """Lets the worker start the item before `add` returns."""
+
+        def add(self, *arguments: object, **options: object) -> None:
+            super().add(*arguments, **options)
+            started.wait(60)
+
+        def get(self) -> object:
+            item = super().get()
+            started.set()
+            return item
+
+    monkeypatch.setattr(unsaved, "WorkQueue", EagerQueue)
+    start_operator(operator)
+    api_server.faults.add(Match(resource="notes", subresource="status"), internal_error(), times=1)
+    create_note(client, "a")
+    eventually(lambda: NOTE.get(client, "a", "default").status.server)
 
 
 def test_handlers_and_timers_run_with_the_unsaved_results_while_status_writes_fail(
