@@ -634,6 +634,29 @@ def test_existing_claim_of_a_global_pool_gets_owners_that_move(case: Case, ipam:
     assert ipam_requests(case) == []
 
 
+def test_claims_of_two_machines_share_the_config_map(case: Case, ipam: Allocator) -> None:
+    provision_from_global_pool(case, ipam)
+    second = SecondMachine(case.harness, case.kind)
+    second.add(addressesFromPools=[ipam.pool])
+    settle(second, ipam)
+    assert passed(second, "apply") == [FIRST | {"address": "10.0.0.11"}]
+    first, other = map(owner_references, claims(case))
+    assert first == other != []
+
+
+@pytest.mark.parametrize("tool", [Tool.ETCD, Tool.VELERO])
+def test_restore_keeps_the_address_of_a_global_pool(case: Case, ipam: Allocator, tool: Tool) -> None:
+    provision_from_global_pool(case, ipam)
+    backup = take_backup(case.harness)
+    lose_namespace(case.harness)
+    restore_backup(case.harness, backup, RestoreOptions(tool))
+    ipam.addresses = ["10.0.0.99"]
+    case.harness.step()
+    settle(case, ipam)
+    assert ipam.allocated() == RESERVED
+    assert [is_deleting(claim) for claim in claims(case)] == [False]
+
+
 @pytest.mark.parametrize("policy", ["Foreground", "Background"])
 def test_deletion_of_the_cluster_does_not_reach_the_claim_that_it_owns(
     case: Case, ipam: Allocator, policy: Literal["Foreground", "Background"]
