@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 
-from captf_controllers.api import annotations, labels, names
+from captf_controllers.api import annotations as keys
+from captf_controllers.api import labels, names
 from captf_controllers.api import conditions as types
 from captf_controllers.api.kinds import INFOBLOX_IP_POOL, IP_ADDRESS, IP_ADDRESS_CLAIM, IPAM_GROUP
 from captf_controllers.api.owner import Owner
@@ -111,8 +112,8 @@ def keep_claims(client: Verbs, owner: Owner, needs: Sequence[Need]) -> list[str]
     changed = []
     for need in needs:
         claim = _own_claim(client, owner, need)
-        if claim is not None and annotations.KEEP_ADDRESS not in annotations_of(claim):
-            _patch_metadata(client, claim, annotations={annotations.KEEP_ADDRESS: ""})
+        if claim is not None and keys.KEEP_ADDRESS not in annotations_of(claim):
+            _patch_metadata(client, claim, annotations={keys.KEEP_ADDRESS: ""})
             changed.append(need.claim)
     return changed
 
@@ -124,7 +125,7 @@ def release_claims(client: Verbs, owner: Owner, needs: Sequence[Need]) -> None:
     """
     for need in needs:
         claim = _own_claim(client, owner, need)
-        if claim is None or annotations.KEEP_ADDRESS in annotations_of(claim):
+        if claim is None or keys.KEEP_ADDRESS in annotations_of(claim):
             continue
         with suppress(NotFound):
             client.delete(

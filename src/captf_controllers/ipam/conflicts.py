@@ -10,7 +10,8 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from ipaddress import ip_address
 from typing import Final
 
-from captf_controllers.api import annotations, storage_keys
+from captf_controllers.api import annotations as keys
+from captf_controllers.api import storage_keys
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.machine import MAX_ADDRESS_POOLS
@@ -69,7 +70,7 @@ def find_conflict(
 def _conflict(need: Need, address: str, problem: str) -> Gate:
     # The in-cluster provider does not let a pool exclude an allocated address, and a new claim would get it again.
     return unavailable(
-        f"{need} has the address {address}, which {problem}. Annotate this machine with {annotations.PAUSED}, "
+        f"{need} has the address {address}, which {problem}. Annotate this machine with {keys.PAUSED}, "
         "delete the claim, exclude the address from the pool, and remove the annotation"
     )
 
