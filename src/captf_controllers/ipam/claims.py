@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names
 from captf_controllers.api import conditions as types
+from captf_controllers.api import labels, names
 from captf_controllers.api.kinds import INFOBLOX_IP_POOL, IP_ADDRESS, IP_ADDRESS_CLAIM, IPAM_GROUP
 from captf_controllers.api.owner import Owner
 from captf_controllers.inputs.contract import text_at
