@@ -13,20 +13,19 @@ import pytest
 from tests.e2e.artifacts import Artifacts
 from tests.e2e.cluster import Cluster, Report, status
 from tests.e2e.conftest import make_namespace
-from tests.e2e.real_cluster import CONTROL_PLANE, NEW_VERSION, OLD_VERSION, RealCluster, docker
+from tests.e2e.ipam import install_ipam
+from tests.e2e.real_cluster import CONTROL_PLANE, NEW_VERSION, OLD_VERSION, WORKERS, RealCluster, docker
 from tests.e2e.test_logs import problems_in_logs
-from tests.e2e.tutorial import COMMANDS, NAME, Reader
-from tests.support.ipam import Allocator
+from tests.e2e.tutorial import COMMANDS, NAME, PACKAGE_REPOSITORY, Reader
 
 from captf_runtime.objects import name_of
 
 pytestmark = pytest.mark.real_nodes
 
 CONTROL_PLANES = 3 if os.environ.get("ON_REQUEST") else 1
+#: The tutorial's pool has one spare address, so the upgrade depends on those that destroyed machines release.
 MACHINES = CONTROL_PLANES + 1
 VIRTUAL_IP = "172.18.200.10"
-#: With only one spare address, the upgrade depends on the addresses that destroyed machines release.
-POOL = [f"172.18.200.{11 + index}" for index in range(MACHINES + 1)]
 
 
 @pytest.fixture(scope="module")
@@ -41,6 +40,7 @@ def vms(real: RealCluster, reader: Reader, report: Report) -> Iterator[RealClust
     """Create the tutorial's cluster on the management cluster of the quick start."""
     report("build the VM images")
     reader.prepare()
+    reader.build_stock_image(OLD_VERSION)
     report("captf module init --wrap, and captf module build")
     reader.run(COMMANDS.wrap)
     reader.build()
@@ -48,16 +48,17 @@ def vms(real: RealCluster, reader: Reader, report: Report) -> Iterator[RealClust
     report("clusterctl generate cluster --flavor vms, and kubectl apply")
     vms = RealCluster(NAME, real.management.kubeconfig, found_captf_installed=True)
     make_namespace(vms.management, NAME)
-    with Allocator(vms.management.client, NAME, "nodes", POOL, prefix=16, gateway="172.18.0.1"):
-        try:
-            reader.create()
-            vms.workload = Cluster(reader.folder / f"{NAME}.kubeconfig")
-            yield vms
-        finally:
-            for left in containers():
-                report(docker("logs", "--tail=30", left))
-            vms.kubectl("delete", "cluster", NAME, "--ignore-not-found", "--timeout=5m")
-            vms.kubectl("delete", "namespace", NAME, "--timeout=3m")
+    install_ipam(vms.management)
+    try:
+        vms.management.until("the IPAM provider accepts the pool", lambda: reader.run(COMMANDS.pool))
+        reader.create()
+        vms.workload = Cluster(reader.folder / f"{NAME}.kubeconfig")
+        yield vms
+    finally:
+        for left in containers():
+            report(docker("logs", "--tail=30", left))
+        vms.kubectl("delete", "cluster", NAME, "--ignore-not-found", "--timeout=5m")
+        vms.kubectl("delete", "namespace", NAME, "--timeout=3m")
 
 
 def test_nodes_join_with_their_claimed_addresses(vms: RealCluster, report: Report) -> None:
@@ -65,6 +66,27 @@ def test_nodes_join_with_their_claimed_addresses(vms: RealCluster, report: Repor
     for node in vms.nodes():
         assert "status: done" in docker("exec", node, "cloud-init", "status", "--wait")
     report(f"{MACHINES} Nodes are Ready, and {holder_among(vms, vms.nodes())} has the virtual IP")
+
+
+def test_every_node_has_the_ssh_key_and_the_name_server(vms: RealCluster) -> None:
+    for node in vms.nodes():
+        assert (
+            docker("exec", "--user=captf", node, "sh", "-c", "cat ~/.ssh/authorized_keys")
+            == "ssh-ed25519 AAAA...\n"
+        )
+        assert docker("exec", node, "cat", "/etc/resolv.conf") == "nameserver 172.18.0.1\n"
+
+
+@pytest.mark.skipif(not PACKAGE_REPOSITORY, reason="stock images need PACKAGE_REPOSITORY")
+def test_only_stock_images_install_packages(vms: RealCluster) -> None:
+    for node in vms.nodes(CONTROL_PLANE):
+        assert docker("exec", node, "apt-mark", "showhold").split() == ["kubeadm", "kubectl", "kubelet"]
+        assert "SystemdCgroup = true" in docker("exec", node, "containerd", "config", "dump")
+    (worker,) = vms.nodes(WORKERS)
+    assert (
+        docker("exec", worker, "find", "/etc/apt", "/etc/containerd", "-newer", "/etc/captf/first-boot.sh")
+        == ""
+    )
 
 
 @pytest.mark.on_request
@@ -94,6 +116,7 @@ def test_cluster_survives_the_loss_of_the_node_with_the_virtual_ip(vms: RealClus
 def test_upgrade_replaces_every_vm(vms: RealCluster, reader: Reader, report: Report) -> None:
     before = vms.nodes()
     report(f"the cluster is upgraded to {NEW_VERSION}")
+    reader.build_stock_image(NEW_VERSION)
     reader.run(COMMANDS.upgrade)
     until_complete(vms, NEW_VERSION)
     assert not before & vms.nodes()

@@ -14,24 +14,31 @@ from hack import release
 from hack.clusterctl_repository import Repository
 from hack.quickstart.module_images import copy_provider
 from tests.e2e.cluster import Cluster, run
-from tests.e2e.real_cluster import DOCKER_ENDPOINT, ON_KIND, OUTPUT, TEMPLATE_VARIABLES, RealCluster
+from tests.e2e.real_cluster import DOCKER_ENDPOINT, ON_KIND, OUTPUT, TEMPLATE_VARIABLES, RealCluster, docker
 from tests.support.modules import write_files
 from tests.support.paths import REPOSITORY
 
 #: The name of the Cluster, and of its namespace.
 NAME = "tutorial"
+#: The URL from `hack/cluster/cloud packages`. With it, the control plane boots from an image without Kubernetes.
+PACKAGE_REPOSITORY = os.environ.get("PACKAGE_REPOSITORY", "")
+STOCK_IMAGE = "captf-stock-vm"
 
 
 class Commands(NamedTuple):
     """The shell blocks of the tutorial, in order."""
 
     settings: str
-    wrap: str
-    build: str
+    pool: str
+    #: The last three blocks replace this one, which needs a libvirt host.
+    libvirt: str
     generate: str
     create: str
     upgrade: str
     delete: str
+    wrap: str
+    build: str
+    credentials: str
 
 
 def shell_blocks(page: str) -> list[str]:
@@ -57,6 +64,8 @@ class Reader:
         registry = f"{base_image.rpartition('/')[0]}/{NAME}-{os.getpid()}"
         self._settings = COMMANDS.settings.replace("registry.example.com", registry)
         self._settings += f"export CONTROL_PLANE_MACHINE_COUNT={control_planes}\n"
+        if PACKAGE_REPOSITORY:
+            self._settings += f"export CONTROL_PLANE_MACHINE_VARIABLES='{{image: {STOCK_IMAGE}}}'\n"
 
     def run(self, commands: str, **variables: str) -> str:
         """Run a block of commands until one fails, and return the output."""
@@ -79,6 +88,20 @@ class Reader:
         (self.folder / "examples").symlink_to(REPOSITORY / "examples")
         self.run(*shell_blocks("examples/vm/README.md"))
 
+    def build_stock_image(self, version: str) -> None:
+        """Derive an image without containerd, Kubernetes and keepalived from the example's image."""
+        if PACKAGE_REPOSITORY:
+            arguments = (
+                f"--build-arg=VERSION={version}",
+                f"--build-arg=PACKAGE_REPOSITORY={PACKAGE_REPOSITORY}",
+            )
+            docker(
+                "build",
+                *arguments,
+                f"--tag={STOCK_IMAGE}:{version}",
+                str(REPOSITORY / "hack/cluster/stock-node"),
+            )
+
     def build(self) -> None:
         """Build the images offline, with the quick start's provider, which needs a C library."""
         copy_provider(self.folder / "providers")
@@ -96,7 +119,8 @@ class Reader:
             credentials = json.loads((OUTPUT / f"{self._quickstart.name}.engine.json").read_text())
         # Certificates have several lines. For a key without a value, kubectl reads the environment.
         (self.folder / "credentials.env").write_text("\n".join(credentials))
-        self.run(COMMANDS.create, **credentials)
+        self.run(COMMANDS.credentials, **credentials)
+        self.run(COMMANDS.create)
 
 
 def publish_flavor(folder: Path, management: Cluster) -> Repository:

@@ -16,6 +16,11 @@ variable "name" {
 }
 
 variable "image" {
+  type    = string
+  default = "captf-vm"
+}
+
+variable "image_tag" {
   type = string
 }
 
@@ -28,6 +33,10 @@ variable "user_data" {
   sensitive = true
 }
 
+variable "meta_data" {
+  type = string
+}
+
 variable "tags" {
   type    = map(string)
   default = {}
@@ -36,7 +45,7 @@ variable "tags" {
 resource "docker_container" "vm" {
   name     = var.name
   hostname = var.name
-  image    = var.image
+  image    = "${var.image}:${var.image_tag}"
 
   networks_advanced {
     name         = "kind"
@@ -46,7 +55,7 @@ resource "docker_container" "vm" {
   # A hypervisor provides these two files on a cloud-init drive.
   upload {
     file    = "/var/lib/cloud/seed/nocloud/meta-data"
-    content = yamlencode({ instance-id = var.name, local-hostname = var.name })
+    content = var.meta_data
   }
 
   upload {
