@@ -20,9 +20,13 @@ def install_ipam(cluster: Cluster) -> None:
         _clusterctl(cluster, "init", "--ipam=in-cluster")
 
 
-def uninstall_ipam(cluster: Cluster) -> None:
+def uninstall_ipam(*clusters: Cluster) -> None:
     """Delete the provider. No pool may be left."""
-    _clusterctl(cluster, "delete", "--ipam=in-cluster", "--include-crd", "--include-namespace")
+    for cluster in clusters:
+        _clusterctl(cluster, "delete", "--ipam=in-cluster", "--include-crd", "--include-namespace")
+    # Until the namespace is gone, `clusterctl move` requires the provider on its target.
+    for cluster in clusters:
+        cluster.kubectl("delete", "namespace", _NAMESPACE, "--ignore-not-found", "--timeout=180s")
 
 
 def create_pool(

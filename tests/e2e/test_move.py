@@ -17,6 +17,7 @@ from tests.e2e.conftest import (
     until_webhooks_respond,
 )
 from tests.e2e.demo import OURS, Demo
+from tests.e2e.ipam import install_ipam, uninstall_ipam
 from tests.e2e.static_machine import StaticMachine
 from tests.support.paths import REPOSITORY
 
@@ -69,13 +70,19 @@ def untouched(demo: Demo) -> Iterator[None]:
 
 @pytest.fixture
 def static(demo: Demo, other: Cluster, report: Report) -> Iterator[StaticMachine]:
-    """Add a Machine with an address from IPAM to the cluster, and delete it afterwards."""
-    report("create a Machine with an address from IPAM")
+    """Add a Machine with addresses from the in-cluster IPAM provider, and delete both afterwards."""
+    clusters = (demo.management, other)
+    report("clusterctl init --ipam in-cluster")
+    for cluster in clusters:
+        install_ipam(cluster)
+    report("create a Machine with addresses from a namespaced and a global pool")
     machine = StaticMachine(demo)
-    with machine.allocator(demo.management), machine.allocator(other):
-        machine.create()
-        yield machine
-        machine.delete()
+    machine.create()
+    yield machine
+    report("delete that Machine")
+    machine.delete(source=other)
+    report("clusterctl delete --ipam in-cluster")
+    uninstall_ipam(*clusters)
 
 
 @pytest.mark.parametrize("other", ["clusterctl"], indirect=True)
