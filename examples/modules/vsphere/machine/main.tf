@@ -53,7 +53,7 @@ resource "vsphere_virtual_machine" "vm" {
   count = 1
 
   name             = var.machine_name
-  annotation       = join("\n", [for name, value in var.captf_tags : "${name}=${value}"])
+  annotation       = trimspace(yamlencode(var.captf_tags))
   folder           = var.folder
   resource_pool_id = data.vsphere_compute_cluster.this.resource_pool_id
   datastore_id     = data.vsphere_datastore.this.id
