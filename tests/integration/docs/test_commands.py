@@ -29,6 +29,7 @@ namespace=default name=demo plan=demo-plan job=demo-job CLOUD_TOKEN=token DB_PAS
 AWS_ACCESS_KEY_ID=mock AWS_SECRET_ACCESS_KEY=mock
 kubectl create -f "{REPOSITORY}/config/samples/terraformcluster.yaml"
 kubectl create -f "{REPOSITORY}/config/samples/terraformplan.yaml"
+kubectl create secret generic demo-credentials -n team-a
 kubectl create job demo-job --image=example.com/module:v1
 """
 
