@@ -196,12 +196,12 @@ class TokenHandler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body)
 
-    def read_body(self) -> bytes:
-        body, size = bytearray(), int(self.headers.get("Content-Length", 0))
-        while len(body) < size and (block := self.rfile.read(min(size - len(body), 1 << 20))):
-            body += block
+    def read_body(self) -> Iterator[bytes]:
+        remaining = int(self.headers.get("Content-Length", 0))
+        while block := self.rfile.read(min(remaining, 1 << 20)):
+            remaining -= len(block)
+            yield block
             time.sleep(self.server.seconds_per_megabyte * len(block) / 1e6)  # a slow network
-        return bytes(body)
 
     def do_HEAD(self) -> None:
         assert self.headers["User-Agent"].startswith("captf/")
@@ -211,7 +211,7 @@ class TokenHandler(BaseHTTPRequestHandler):
         self.respond(401)
 
     def do_POST(self) -> None:
-        form = parse_qs(self.read_body().decode())
+        form = parse_qs(b"".join(self.read_body()).decode())
         if self.path != "/token":
             self.respond(202 if self.headers["Authorization"] == "Bearer access" else 401)
         elif [form[key] for key in ("grant_type", "refresh_token", "service")] == [
@@ -226,9 +226,11 @@ class TokenHandler(BaseHTTPRequestHandler):
     def do_PUT(self) -> None:
         status = self.server.faults.pop(0) if self.server.faults else 201
         if status is not None:
-            body = self.read_body()
-            if status == 201 and "id=1&digest=" + digest_of(body).replace(":", "%3A") in self.path:
-                self.server.stored.append(digest_of(body))
+            checksum = hashlib.sha256()
+            for block in self.read_body():
+                checksum.update(block)
+            if status == 201 and f"id=1&digest=sha256%3A{checksum.hexdigest()}" in self.path:
+                self.server.stored.append(f"sha256:{checksum.hexdigest()}")
             self.respond(status, b"" if status == 201 else b"\xff\xfe not text")
 
 
@@ -296,7 +298,11 @@ def test_timeout_does_not_limit_the_duration_of_an_upload(
     server: TokenRegistry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(repository_module, "STALL_SECONDS", 2.0)
-    server.seconds_per_megabyte, content, reporter = 0.06, bytes(48 << 20), Mock()
+    # The client sees no progress while the server reads buffered data, and Linux may grow that buffer to 32 MiB.
+    server.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 17)
+    server.seconds_per_megabyte = 0.08
+    content = bytes(32 << 20)
+    reporter = Mock()
     Path("blob").write_bytes(content)
     with closing(Repository(f"{server.host}/a:v1", "pull,push", reporter)) as repository:
         repository.upload(digest_of(content), Path("blob"))
