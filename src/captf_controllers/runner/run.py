@@ -23,16 +23,17 @@ from captf_controllers.runner.log import Log
 from captf_controllers.runner.operations.apply import apply, reject_unaccepted_access, submit_for_approval
 from captf_controllers.runner.operations.checks import check_drift, refresh
 from captf_controllers.runner.operations.commands import LIST_BYTES, Run, StateEditedError
-from captf_controllers.runner.operations.destroy import destroy
+from captf_controllers.runner.operations.destroy import destroy, drop_rejected_variables
 from captf_controllers.runner.operations.restore import restore
 from captf_controllers.runner.redaction import MountedSecrets, Redactor, add_environment, add_inputs
 from captf_controllers.runner.report.attachments import save_debug_log, save_report
 from captf_controllers.runner.report.document import Failure, Result, Step, round_seconds, write_result
 from captf_controllers.runner.report.events import post
 from captf_controllers.runner.service_account import ApiError, service_account_directory
+from captf_controllers.runner.terraform.arguments import rejects_arguments
 from captf_controllers.runner.terraform.credential_variables import set_variables
 from captf_controllers.runner.terraform.encryption import encryption_warning
-from captf_controllers.runner.terraform.layout import LayoutError, check_module, check_runtime
+from captf_controllers.runner.terraform.layout import LayoutError, check_module, check_role, check_runtime
 from captf_controllers.runner.terraform.process import Interruption
 from captf_controllers.runner.terraform.runtime import Runtime
 from captf_controllers.runner.terraform.workspace import DEBUG_LOG_FILE, PrepareError, prepare
@@ -91,7 +92,8 @@ def _operate(run: Run) -> None:
     _use_credential_keys(run)
     run.result.verification = run.verification.report()
     try:
-        run.backend.initialise()
+        run.backend.configure()
+        _initialise(run)
         if run.settings.op == "destroy" and run.settings.store_edit:
             restore(run)
         _run_operation(run)
@@ -100,6 +102,20 @@ def _operate(run: Run) -> None:
         raise
     finally:
         run.backend.close()
+
+
+def _initialise(run: Run) -> None:
+    """Run `init`. Terraform 1.15 checks the module's arguments in this step, and other versions in the plan."""
+    try:
+        run.backend.initialise()
+    except Failure as failure:
+        if not rejects_arguments(failure.found):
+            raise
+        if run.settings.op != "destroy":
+            check_role(run.settings.module, run.root)
+            raise
+        drop_rejected_variables(run, failure)
+        _initialise(run)
 
 
 def _run_operation(run: Run) -> None:

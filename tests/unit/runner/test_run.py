@@ -23,6 +23,14 @@ def image(tmp_path: Path) -> FakeImage:
     return FakeImage(tmp_path)
 
 
+def reject_variable_in_init(image: FakeImage) -> None:
+    """Make `init` fail, as in Terraform 1.15, while the module call has an undeclared variable."""
+    call = {"role": {"sise": "${var.sise}"}}
+    image.write_root({"variable": {"sise": {}}, "module": call, "output": {"failure_domains": {}}}, {})
+    error = 'Error: Extraneous JSON object property\n\nNo argument or block type is named "sise".'
+    image.script("init", f"if grep -qF var.sise main.tf.json; then echo '{error}' >&2; exit 1; fi")
+
+
 class TestSequences:
     def test_apply(self, image: FakeImage) -> None:
         ran = image.run("apply")
@@ -58,6 +66,20 @@ class TestSequences:
             ["plan", *COMMON, "-detailed-exitcode", "-destroy", "-json", FILE, f"-out={plan}"],
             ["apply", *COMMON, "-json", plan],
         ]
+
+    def test_destroy_drops_a_variable_that_init_rejects(self, image: FakeImage) -> None:
+        reject_variable_in_init(image)
+        ran = image.run("destroy")
+        assert (ran.exit, ran.steps) == (0, [("init", 0), ("plan", 0), ("destroy", 0)])
+
+    def test_apply_does_not_drop_a_variable_that_init_rejects(self, image: FakeImage) -> None:
+        reject_variable_in_init(image)
+        assert image.run("apply").steps == [("init", 1)]
+
+    def test_module_of_another_role_is_reported_if_init_rejects_it(self, image: FakeImage) -> None:
+        reject_variable_in_init(image)
+        (image.directory / "module" / "main.tf").write_text('output "provider_id_list" {}')
+        assert "holds a machinepool module" in image.run("apply").error["tail"]
 
     def test_destroy_forgets_only_when_allowed(self, image: FakeImage) -> None:
         planned = {"type": "planned_change", "change": {"resource": {"addr": "disk.a"}, "action": "remove"}}

@@ -42,14 +42,19 @@ def destroy(run: Run) -> None:
     except Failure as error:
         if not rejects_arguments(error.found):
             raise
-        failed = run.result.steps.pop()
-        dropped = drop_undeclared(run.root, error.found)
-        if not dropped:
-            error.step = "validate"
-            run.result.steps.append(failed._replace(name=error.step))
-            raise
-        run.log.warning("dropping variables that the module does not declare", names=dropped)
+        drop_rejected_variables(run, error)
         destroy(run)
+
+
+def drop_rejected_variables(run: Run, error: Failure) -> None:
+    """Drop the undeclared variables that failed the last step. If there are none, raise a failure of `validate`."""
+    failed = run.result.steps.pop()
+    dropped = drop_undeclared(run.root, error.found)
+    if not dropped:
+        error.step = "validate"
+        run.result.steps.append(failed._replace(name=error.step))
+        raise error
+    run.log.warning("dropping variables that the module does not declare", names=dropped)
 
 
 def _keep_possible_instances(run: Run) -> None:

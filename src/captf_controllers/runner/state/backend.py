@@ -57,8 +57,8 @@ class Backend:
         self._errored = self._root / "errored.tfstate"
         self._may_hold_lock = False
 
-    def initialise(self) -> None:
-        """Verify the stored state, release a stale state lock and run `terraform init`."""
+    def configure(self) -> None:
+        """Verify the stored state, release a stale state lock and point the root module at the sidecar."""
         self._errored.unlink(missing_ok=True)  # Only a file that the runtime writes may be uploaded.
         if not self.runtime.interruption:
             self._compare_lineage(self._open(), before=True)
@@ -66,6 +66,9 @@ class Backend:
         main = json.loads((self._root / "main.tf.json").read_bytes())
         main.setdefault("terraform", {})["backend"] = self._sidecar.backend()
         write_private(self._root / "main.tf.json", json.dumps(main).encode())
+
+    def initialise(self) -> None:
+        """Run `terraform init`. Call `configure` first."""
         self.runtime.step("init", "init", "-input=false", "-no-color", self.settings.lock_timeout_argument)
         drop_checksums(self._root)
 

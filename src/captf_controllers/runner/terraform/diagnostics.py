@@ -333,6 +333,13 @@ def _one_line(error: str, limit: int) -> str:
     return f"{elide_middle(first, limit - len(encoded(remaining)) - 1)} {remaining}"
 
 
+def text_diagnostics(stderr: str) -> list[Diagnostic]:
+    """Parse the errors in the redacted standard error of a command that ran without `-json`."""
+    return [
+        replace(one, summary=one.summary.strip().removeprefix("Error: ")) for one in _parse_errors(stderr)
+    ]
+
+
 def _parse_errors(stderr: str) -> list[Diagnostic]:
     """Parse the errors in human-readable output. Each summary includes its prefix, such as `Error: `."""
     messages: list[list[str]] = []

@@ -137,11 +137,9 @@ class Runtime:
             self.log.info("step succeeded", step=name, exit=ended.code, seconds=round_seconds(ended.seconds))
             return ended.recorded
         found, errored = (ui.diagnostics, ui.errored) if ui is not None else ([], [])
-        self._fail(
-            diagnostics.summarize_errors(found, self.redactor.redact(errors.text()), f"{name} {ended}"),
-            found,
-            errored,
-        )
+        text = self.redactor.redact(errors.text())
+        tail = diagnostics.summarize_errors(found, text, f"{name} {ended}")
+        self._fail(tail, diagnostics.text_diagnostics(text) if name == "init" else found, errored)
 
     def reject(self, why: str) -> NoReturn:
         """Mark the latest Terraform command as failed, because it exited successfully but its output is unusable."""
