@@ -120,6 +120,8 @@ def _is_at_most_one(scope: Scope, value: Node) -> bool:
             else _branches(node)
         ):
             pending += ((scope, part) for part in parts)
+        elif node.kind == "list" and len(node.controls) == 1:  # a `for` without a condition
+            pending.append((scope, node.controls[0]))
         elif node.kind in ("list", "object"):
             # A variable whose default is empty is meant to be filled.
             if len(node.parts) > 1 or (not node.parts and node is not written):

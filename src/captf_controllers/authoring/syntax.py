@@ -30,6 +30,7 @@ _JSON_GRAMMAR = r"""
     %ignore /\s+/
 """
 _INTERPOLATION = re.compile(r"(?<!\$)\$\{~?((?:[^{}]|\{(?:[^{}]|\{[^{}]*\})*\})*?)~?\}")
+_DIRECTIVE = re.compile(r"(?<!%)%\{~?\s*(?:if|for\s[\w\s,-]+?\sin)\b((?:[^{}]|\{[^{}]*\})*?)~?\}")
 _BLOCK_END = re.compile(rb"(?<=\n\})")
 _EXPONENT = re.compile(rb"(?<=[0-9])[eE][-+]?[0-9]+")
 _ESCAPE = re.compile(r"\\\\|\\u([0-9a-fA-F]{4})|\\U(000[0-9a-fA-F]{5})")
@@ -60,6 +61,8 @@ class Node:
         optional: For a type constraint, whether the value may be absent or null.
         span: For a member of an object, the byte offsets of the start of its key, the start of its value and its end.
         literals: For a quoted string with interpolations only, the text before each part and after the last one.
+        controls: The expressions that the node depends on, but that are not among its parts: its computed key, the
+            collection and the condition of a `for` that builds a list, and the directives of a template in JSON.
     """
 
     place: Place
@@ -70,6 +73,7 @@ class Node:
     optional: bool = False
     span: tuple[int, int, int] = (0, 0, 0)
     literals: tuple[str, ...] = ()
+    controls: tuple[Node, ...] = ()
 
     def find(self, *path: str) -> Iterator[Node]:
         """Yield the members at a path of names. `*` matches any name, and lists of blocks are searched too."""
@@ -87,11 +91,11 @@ class Node:
         """Return whether a member is the literal `true`."""
         return (member := self.get(name)) is not None and member.text == "true"
 
-    def walk(self) -> Iterator[Node]:
-        """Yield this node and all of its descendants."""
+    def walk(self, *, controls: bool = True) -> Iterator[Node]:
+        """Yield this node and all of its descendants, by default including those in `controls`."""
         yield self
-        for part in self.parts:
-            yield from part.walk()
+        for part in self.parts + self.controls if controls else self.parts:
+            yield from part.walk(controls=controls)
 
 
 def parse_native(data: bytes, file: Path) -> tuple[Node, int | None]:
@@ -160,7 +164,9 @@ def parse_expression(text: str, place: Place) -> Node:
 
 
 def _moved(node: Node, place: Place) -> Node:
-    return replace(node, place=place, parts=tuple(_moved(part, place) for part in node.parts))
+    parts = tuple(_moved(part, place) for part in node.parts)
+    controls = tuple(_moved(control, place) for control in node.controls)
+    return replace(node, place=place, parts=parts, controls=controls)
 
 
 def _first_error_row(node: tree_sitter.Node) -> int:
@@ -181,7 +187,9 @@ def _from_json(tree: Any, file: Path) -> Node:
             key, value = tree.children
             span = (key.start_pos, value.meta.start_pos, value.meta.end_pos)
             name = json.loads(key.encode("latin-1"))
-            return replace(_from_json(value, file), name=name, place=place, span=span)
+            node = _from_json(value, file)
+            in_key = tuple(parse_expression(inner, place) for inner in _INTERPOLATION.findall(name))
+            return replace(node, name=name, place=place, span=span, controls=node.controls + in_key)
         case "object" | "list":
             parts = tuple(_from_json(child, file) for child in tree.children)
             return Node(place, str(tree.data), parts=parts)
@@ -191,7 +199,8 @@ def _from_json(tree: Any, file: Path) -> Node:
             if _INTERPOLATION.fullmatch(text):
                 return parts[0]
             literals = tuple(_INTERPOLATION.split(text)[::2]) if parts else ()
-            return Node(place, "string", "" if parts else text, parts, literals=literals)
+            controls = tuple(parse_expression(inner, place) for inner in _DIRECTIVE.findall(text))
+            return Node(place, "string", "" if parts else text, parts, literals=literals, controls=controls)
     return Node(place, str(tree.data), str(tree.children[0]))
 
 
@@ -266,7 +275,10 @@ class _Converter:
         if node.type == "object":
             return Node(place, "object", parts=tuple(map(self._element, _children(node, "object_elem"))))
         if node.type == "for_tuple_expr":
-            return Node(place, "list", parts=tuple(map(self._value, _children(node, "expression"))))
+            clauses = _children(node, "for_intro", "for_cond")
+            controls = tuple(self._value(each) for one in clauses for each in _children(one, "expression"))
+            element = tuple(map(self._value, _children(node, "expression")))
+            return Node(place, "list", parts=element, controls=controls)
         parts = tuple(map(self._value, _outermost_expressions(node)))
         match node.type:
             case "variable_expr":
@@ -303,4 +315,7 @@ class _Converter:
         computed = self._text(key).startswith("(") or (
             name.kind == "reference" and self._text(key).startswith('"')
         )
-        return self._member("" if computed or name.parts else name.text, element, value, self._value(value))
+        node = self._value(value)
+        if computed or name.parts:
+            return self._member("", element, value, replace(node, controls=(*node.controls, name)))
+        return self._member(name.text, element, value, node)

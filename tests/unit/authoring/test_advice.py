@@ -64,6 +64,8 @@ def notes(files: dict[str, str], options: str = CONNECTED, role: str = "machine"
         (server("count = 1"), []),
         (server("count = var.name != null ? 1 : 0"), []),
         (server("for_each = toset([var.name])"), []),
+        (server("for_each = toset([for i in range(3) : tostring(i)])"), ["2 several-vms"]),
+        (server("for_each = toset([for each in [var.name] : each])"), []),
         (server("for_each = var.name != null ? { a = 1 } : {}"), []),
         (server("count = var.n") + block("variable n", "default = 1"), []),
         (server("count = var.n") + block("variable n", "default = 3"), ["2 several-vms"]),

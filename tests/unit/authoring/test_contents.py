@@ -59,6 +59,14 @@ def test_terraformignore_keeps_the_files_that_the_module_uses(tmp_path: Path) ->
     assert packed(tmp_path, used | unused) == sorted(used)
 
 
+def test_terraformignore_keeps_a_file_that_a_for_expression_reads(tmp_path: Path) -> None:
+    used = {
+        "a.json": "",
+        "main.tf": 'locals { a = [for x in jsondecode(file("${path.module}/a.json")) : x] }',
+    }
+    assert packed(tmp_path, used | {".terraformignore": "*.json"}) == sorted(used)
+
+
 def test_large_ignore_file_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(AuthoringError, match="larger than 1 MiB"):
         packed(tmp_path, {"a": "", ".terraformignore": "#" * (MAX_IGNORE_FILE_BYTES + 1)})
