@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from captf_runtime.client import ContextClient, NotFound, patch_object, retry_on_conflict
+from captf_runtime.client import ContextClient, Invalid, NotFound, patch_object, retry_on_conflict
 from captf_runtime.clock import Clock
 from captf_runtime.controller import TerminalError
 from captf_runtime.objects import (
@@ -222,12 +223,21 @@ class StatusWriter:
 
         def changed_status() -> Object:
             nonlocal merge
-            merge = Merge()
+            merge = Merge(atomic=merge.atomic)
             return change(unsaved.applied_to(self.obj, merge) if unsaved else self.obj, merge)
 
         def write() -> None:
             after = self.obj | {"status": changed_status()}
-            stored = patch_object(self._client, self._kind, self.obj, after, optimistic_lock=True)
+            try:
+                stored = patch_object(self._client, self._kind, self.obj, after, optimistic_lock=True)
+            except Invalid as error:
+                # A combined list may repeat a key or be too long. That must not discard the function's result.
+                rejected = _rejected_fields(error) or set(after["status"])
+                if not merge.contested or rejected <= merge.atomic:
+                    raise
+                merge.atomic |= rejected
+                write()
+                return
             if stored is not self.obj:
                 self.obj = stored
                 self._state.written = resource_version_of(stored)
@@ -416,6 +426,11 @@ class StatusWriter:
 
 def _record(obj: Object) -> Object:
     return record_of(obj.get("status") or {})
+
+
+def _rejected_fields(error: Invalid) -> set[str]:
+    """Return the top-level fields of the status that a validation error names."""
+    return {found[1] for cause in error.causes if (found := re.match(r"status\.([^.[]+)", cause.field))}
 
 
 def _only_adds(old: object, new: object) -> bool:

@@ -19,10 +19,12 @@ class Merge:
     Attributes:
         contested: Whether both sides changed a list or a value in different ways.
         overwritten: The values of the other side that could not be kept.
+        atomic: The top-level fields in which our list replaces theirs, because the combined list is invalid.
     """
 
     contested: bool = False
     overwritten: set[FieldPath] = field(default_factory=set)
+    atomic: frozenset[str] = frozenset()
 
     def of(self, base: Any, ours: Any, theirs: Any, path: FieldPath = ()) -> Any:
         """Return `base` with the changes of both sides. None is an absent value.
@@ -61,6 +63,9 @@ class Merge:
             old, own, other = by_type
             # A condition is one value: its reason and its message belong to its status.
             merged = {key: (other if own.get(key) == old.get(key) else own).get(key) for key in other | own}
+        elif path and path[0] in self.atomic:
+            self.overwrite(path)
+            return ours
         else:
             self.contested = True
             names = Counter(map(_name_of, base))
