@@ -212,6 +212,8 @@ class Manager:
             if self._names[name] > 1:
                 name = f"{name}-{self._names[name]}"
             if group in self._started:
+                if isinstance(runnable, Cache):
+                    runnable.wait_in_reads(self._wake)
                 self._start_one(name, runnable, group)
             else:
                 self._waiting[group].append((name, runnable))

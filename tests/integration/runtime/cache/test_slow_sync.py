@@ -61,6 +61,17 @@ def test_added_cache_syncs_before_its_readers_start(group: Group | None) -> None
         assert (manager.run(stop), manager.failures) == (0, [])
 
 
+def test_reader_waits_for_a_cache_that_is_added_to_a_running_manager() -> None:
+    stop = threading.Event()
+    with FakeApiServer() as server, Client.from_config(kubeconfig=server.kubeconfig()) as client:
+        server.faults.add(Match(resource="configmaps"), internal_error(), times=1)
+        cache = Cache(client)
+        cache.informer(CONFIG_MAP)
+        manager = Manager()
+        manager.add(SimpleNamespace(run=lambda _: (manager.add(cache), cache.list(CONFIG_MAP), stop.set())))
+        assert (manager.run(stop), manager.failures) == (0, [])
+
+
 def test_added_cache_that_cannot_sync_delays_only_its_readers() -> None:
     monitor = Kind("example.com", "v1", "Monitor", "monitors")
     reconciled, errors = [], []
