@@ -16,6 +16,12 @@ from captf_runtime.testing.programs import require
 WEB = address("web")
 # Terraform replaces this resource if its number loses a digit.
 SIZING = 'resource "terraform_data" "sizing" { triggers_replace = 100 / 3 }'
+RETIRED_IMAGE = """
+data "terraform_remote_state" "image" {
+  backend = "local"
+  config  = { path = "retired.tfstate" }
+}
+"""
 
 
 def verifying_image(folder: Path, runtime: str) -> VmImage:
@@ -68,6 +74,23 @@ def test_destroy_without_a_refresh_spares_the_other_vm(image: VmImage) -> None:
     assert destroyed.steps[1] == ("plan", 1)
     assert (destroyed.exit, image.hypervisor.vms()) == (0, {100: "other"})
     assert destroyed.result["verification"]["notFound"] == WEB
+
+
+def test_destroy_without_a_refresh_deletes_a_vm_that_returned_powered_off(image: VmImage) -> None:
+    (image.module / "ip.tf").write_text('output "ip" { value = hv_vm.this["web"].ips[0] }')
+    image.hypervisor.edit(100, name="web", ips=[])
+    destroyed = image.run("destroy", image.existing_state())
+    assert (destroyed.exit, image.hypervisor.vms()) == (0, {})
+    assert "notFound" not in destroyed.result["verification"]
+
+
+def test_destroy_spares_the_other_vm_if_a_failing_data_source_prevents_its_refresh(image: VmImage) -> None:
+    (image.module / "retired.tf").write_text(RETIRED_IMAGE)
+    vms = image.module / "vms.tf"
+    vms.write_text(vms.read_text().replace("each.key", "data.terraform_remote_state.image.outputs.name"))
+    destroyed = image.run("destroy", image.existing_state())
+    assert destroyed.steps[1] == ("plan", 1)
+    assert (destroyed.exit, image.hypervisor.vms()) == (0, {100: "other"})
 
 
 def test_apply_creates_a_new_vm_and_changes_nothing_else(image: VmImage) -> None:

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 
 from captf_controllers.runner.operations.commands import ALLOW_FORGET, LIST_BYTES, Run
-from captf_controllers.runner.plan.refresh_result import RefreshResult
+from captf_controllers.runner.plan.refresh_result import RefreshResult, observe
+from captf_controllers.runner.plan.summary import PlanError
 from captf_controllers.runner.report.document import Failure
 from captf_controllers.runner.terraform.arguments import drop_undeclared, rejects_arguments
 from captf_controllers.runner.terraform.diagnostics import UiReader
 from captf_controllers.runner.text import join_limited
 
+_DEPOSED = " (deposed object "
 _DESTROY_WITHOUT_REFRESH = (
     "if the following error is expected and the cloud account and region are unchanged, "
     "annotate the object with captf.io/destroy-infrastructure=<UID>/allow-missing to destroy without a refresh"
@@ -77,9 +80,7 @@ def _plan_destroy(run: Run) -> UiReader:
     try:
         run.save_plan("-destroy", "-json", ui=ui)
     except Failure as failure:
-        errors = [found for found in ui.diagnostics if found.severity == "error"]
-        by_refresh = (ui.reading or ui.refreshed) and all(found.may_depend_on_refresh for found in errors)
-        if not (errors and by_refresh) or failure.kind != "step":
+        if not _fails_on_refreshed_values(failure, ui):
             raise
         run.log.warning("the module fails on refreshed values, so the destroy is planned without a refresh")
         ui = UiReader(run.redact)
@@ -92,13 +93,45 @@ def _plan_destroy(run: Run) -> UiReader:
     return ui
 
 
+def _fails_on_refreshed_values(failure: Failure, ui: UiReader) -> bool:
+    errors = [found for found in ui.diagnostics if found.severity == "error"]
+    by_refresh = (ui.reading or ui.refreshed) and all(found.may_depend_on_refresh for found in errors)
+    return bool(errors) and by_refresh and failure.kind == "step"
+
+
 def _verify_without_refresh(run: Run) -> bool:
     """Return whether the saved plan of a destroy without a refresh may be applied."""
-    assumed = run.verification.without_refresh(run.observe())
+    planned = run.observe()
+    assumed = run.verification.without_refresh(planned)
+    if assumed.reused:
+        assumed = run.verification.without_refresh(planned, _found_by_partial_refresh(run))
     run.result.verification = run.verification.report_without_refresh(assumed)
     if allowed := run.verification.may_skip_refresh(assumed):
         run.remove_reused(assumed)
     return allowed
+
+
+def _found_by_partial_refresh(run: Run) -> set[str]:
+    """Return the resources that a refresh finds although the module fails.
+
+    Unlike the plan of a destroy, a failed refresh-only plan is saved. It also lists the resources that it did not
+    reach, so only those count whose refresh has completed.
+    """
+    ui = UiReader(run.redact)
+    with _separate_plan_file(run):
+        try:
+            run.save_plan("-refresh-only", "-json", ui=ui)
+        except Failure as failure:
+            if not _fails_on_refreshed_values(failure, ui):
+                raise
+        try:
+            refreshed = observe(run.saved_plan)
+        except PlanError:
+            return set()
+    # Terraform reports the refresh of a deposed object under the address of the current one.
+    listed = (*refreshed.found, *refreshed.missing)
+    ambiguous = {address.partition(_DEPOSED)[0] for address in listed if _DEPOSED in address}
+    return ui.observed.intersection(refreshed.found) - ambiguous
 
 
 def _verify_destroy(run: Run) -> None:
@@ -115,19 +148,29 @@ def _outputs_without(run: Run, refreshed: RefreshResult) -> Mapping[str, object]
 
     They show whether an instance is among those resources. The plan of a destroy has no outputs.
     """
-    destroy_plan = run.saved_plan
-    run.saved_plan = str(run.root.parent / "refresh.tfplan")
     try:
-        again, _ = run.plan_refresh()
+        with _separate_plan_file(run):
+            again, _ = run.plan_refresh()
     except Failure as failure:
         if failure.kind != "step":
             raise
         return refreshed.before.get("outputs") or {}
-    finally:
-        run.saved_plan = destroy_plan
     if again.missing != refreshed.missing:
         run.runtime.reject("two consecutive plans found different resources, so nothing was destroyed")
     return again.outputs
+
+
+@contextmanager
+def _separate_plan_file(run: Run) -> Iterator[None]:
+    """Save the plans of the block in a new file, so that they do not replace the plan of the destroy."""
+    destroy_plan = run.saved_plan
+    path = run.root.parent / "refresh.tfplan"
+    path.unlink(missing_ok=True)
+    run.saved_plan = str(path)
+    try:
+        yield
+    finally:
+        run.saved_plan = destroy_plan
 
 
 def _version_at_least(run: Run, major: int, minor: int) -> bool:

@@ -134,12 +134,12 @@ class Verification:
         accepted = frozenset() if self._source_changed else self.accepted
         return refreshed.providers - refreshed.witnessed - accepted
 
-    def without_refresh(self, planned: RefreshResult) -> RefreshResult:
+    def without_refresh(self, planned: RefreshResult, returned: Collection[str] = ()) -> RefreshResult:
         """Return what a destroy without a refresh assumes. Every resource exists, apart from the known losses.
 
-        It cannot compare their names, so it deletes them by their IDs only if a Ready Node contradicts the loss.
+        It deletes a known loss by its ID only if it has `returned` with its name, or a Ready Node contradicts the loss.
         """
-        return planned if self.ready else planned.with_reused(planned.missed_before)
+        return planned if self.ready else planned.with_reused(planned.missed_before.difference(returned))
 
     def may_skip_refresh(self, assumed: RefreshResult) -> bool:
         """Return whether a destroy may run although it cannot observe the resources."""

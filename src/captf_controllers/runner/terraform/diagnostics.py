@@ -166,6 +166,7 @@ class UiReader:
         began: whether the runtime got past the validation of the configuration.
         reading: whether the runtime started to read a data source.
         refreshed: whether the runtime started to refresh a resource.
+        observed: the addresses of resources whose refresh has completed.
         planned: the number of remaining steps of each planned change, by address.
         done: the number of planned changes that are complete.
     """
@@ -183,6 +184,7 @@ class UiReader:
     began: bool = False
     reading: bool = False
     refreshed: bool = False
+    observed: set[str] = field(default_factory=set)
     planned: dict[str, int] = field(default_factory=dict)
     done: int = 0
     _next_wait_seconds: int = 120
@@ -226,6 +228,8 @@ class UiReader:
             return [render_diagnostic(self.diagnostics[-1])]
         if kind in ("planned_change", "apply_start", "provision_start", "apply_complete", "apply_errored"):
             self._track_change(kind, message.get("change" if kind == "planned_change" else "hook"))
+        elif kind == "refresh_complete":
+            self.observed.add(self.redact(text_at(message, "hook", "resource", "addr")))
         elif kind == "change_summary":
             self._summarise(message.get("changes"))
         text = self.redact(text_at(message, "@message"))
