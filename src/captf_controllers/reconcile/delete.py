@@ -24,7 +24,6 @@ from captf_controllers.deletion.decision import (
 )
 from captf_controllers.identity.credentials import Credentials, leave_mirror
 from captf_controllers.identity.mirror import MirrorResult
-from captf_controllers.ipam.claims import keep_claims
 from captf_controllers.ipam.needs import needs_of
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.ledger import transitions
@@ -156,15 +155,7 @@ def _clean_up(scope: Scope, facts: Facts, step: Cleanup) -> Outcome:
             "the object is abandoned and its state backups are deleted; the state cannot be restored afterwards",
             backups=len(backups),
         )
-    needs = needs_of(scope)
-    may_be_in_use = facts.failed_creations and step.mode in ("destroyed", "no-state")
-    if may_be_in_use and (kept := keep_claims(scope.client, scope.owner, needs)):
-        note = (
-            "A failed creation may have left an instance with the machine's address. Check the provider, and then "
-            f"delete these IPAddressClaims: {', '.join(kept)}"
-        )
-        scope.emitter.emit("Warning", reasons.EVENT_RESOURCES_FORGOTTEN, note)
-    result = clean_up(scope.leases, step.mode, needs)
+    result = clean_up(scope.leases, step.mode, needs_of(scope))
     if not isinstance(result, KeptSecrets):
         scope.deletion.lease_holder = result.holder
         return Outcome(delays.LAG)

@@ -526,31 +526,6 @@ def test_destroy_that_forgets_a_resource_keeps_the_address(case: Case, ipam: All
     assert_kept(case, ipam)
 
 
-@pytest.mark.parametrize("checked", [False, True], ids=["unchecked", "checked by a user"])
-@pytest.mark.parametrize("retried", [False, True], ids=["no state", "successful retry"])
-def test_failed_creation_keeps_the_address_until_a_user_has_checked_it(
-    case: Case, ipam: Allocator, retried: bool, checked: bool
-) -> None:
-    start_apply(case, ipam)
-    case.end("failed", failedCreations=["module.role.hv_vm.this"])
-    backoff = case.settle()
-    if checked:
-        case.annotate(failed_creations=None)
-    if retried:
-        case.advance(backoff)
-        case.settle()
-        case.end()
-        case.settle()
-        destroy(case, ipam)
-    else:
-        case.delete()
-        settle(case, ipam)
-    if checked:
-        assert (case.released, ipam.allocated()) == (True, {})
-    else:
-        assert_kept(case, ipam)
-
-
 # Addresses that are in use
 
 
