@@ -59,10 +59,12 @@ spec:
       source:
         image: ${MACHINE_MODULE_IMAGE}
       # A key of the mapping overrides the same key in the merge (<<).
-      <<: {${MACHINE_VARIABLES/{/variables: {}}
+      <<:
+        ${MACHINE_VARIABLES/{/variables: {}
+        addressesFromPools:
+        - apiGroup: ${IP_POOL_API_GROUP:=ipam.cluster.x-k8s.io}
+          kind: ${IP_POOL_KIND:=InClusterIPPool}
+          name: ${IP_POOL_NAME}
       ${WORKER_MACHINE_VARIABLES/{/variables: {}
       ${MACHINE_VARIABLES_FROM/[/variablesFrom: [}
-      addressesFromPools:
-      - apiGroup: ${IP_POOL_API_GROUP:=ipam.cluster.x-k8s.io}
-        kind: ${IP_POOL_KIND:=InClusterIPPool}
-        name: ${IP_POOL_NAME}
+      ${IP_POOLS/[/addressesFromPools: [}

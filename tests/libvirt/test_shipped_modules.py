@@ -85,7 +85,7 @@ def test_vm_with_two_networks_over_tls_has_no_drift_and_leaves_nothing(tenant: T
 
 
 def test_removed_vm_with_dhcp_over_ssh_is_terminated_and_leaves_nothing(tenant: Tenant, host: Host) -> None:
-    machine = create(tenant, host, "dynamic", "ssh", {})
+    machine = create(tenant, host, "dynamic", "ssh", {}, addressesFromPools=[])
     machine.wait_ready()
     check_drift(machine)
     machine.wait_condition("DriftDetected", "False/NoDrift")

@@ -70,6 +70,23 @@ def test_modules_receive_only_the_given_variables(variables: dict[str, str], exp
     assert [spec.get("variables", UNSET) for spec in specs] == expected
 
 
+@pytest.mark.parametrize(
+    ("variables", "expected"),
+    [
+        ({"IP_POOL_NAME": "nodes"}, ["nodes"]),
+        ({"IP_POOL_NAME": "", "IP_POOLS": "[]"}, []),
+        ({"IP_POOL_NAME": "", "IP_POOLS": "[{name: nodes}, {name: storage}]"}, ["nodes", "storage"]),
+    ],
+    ids=["one-pool", "dhcp", "two-networks"],
+)
+def test_machines_claim_addresses_from_the_given_pools(
+    variables: dict[str, str], expected: list[str]
+) -> None:
+    objects = generate("cluster-template-vms.yaml", variables)
+    specs = [obj["spec"]["template"]["spec"] for obj in objects if obj["kind"] == "TerraformMachineTemplate"]
+    assert [[pool["name"] for pool in spec["addressesFromPools"]] for spec in specs] == [expected, expected]
+
+
 @pytest.mark.parametrize(("variables", "router_id"), [({}, 42), ({"VIRTUAL_ROUTER_ID": "7"}, 7)])
 def test_virtual_ip_uses_the_interface_of_its_subnet(
     tmp_path: Path, variables: dict[str, str], router_id: int
