@@ -1,11 +1,15 @@
 # shellcheck shell=bash
-# Turns the node image of ../cluster/cloud into a disk image that boots with a BIOS, without a loop device.
+# Turns the node image of ../cluster/cloud into a stand-in for Debian's cloud image, without a loop device.
+# Like that image, it has cloud-init, Netplan and systemd-resolved, but no container runtime and no Kubernetes.
 
 # print_guest VERSION
 print_guest() {
   local archive=$cloud/node-$1.tar
+  local input
   [ -f "$archive" ] || die "There is no node image for \"$1\". Build it with: cloud node VERSION"
-  [ "$home/guest-$1.done" -nt "$archive" ] || rm -f "$home/guest-$1.done"
+  for input in "$archive" "${BASH_SOURCE[0]}"; do
+    [ "$home/guest-$1.done" -nt "$input" ] || rm -f "$home/guest-$1.done"
+  done
   once "guest-$1" build_guest "$archive" "$home/guest-$1"
   echo "$home/guest-$1.qcow2"
 }
@@ -21,7 +25,9 @@ build_guest() {
   printf 'MODULES=list\nCOMPRESS=gzip\n' >"$root/etc/initramfs-tools/conf.d/guest"
   install_debian_packages "$root" initramfs-tools udev netplan.io python3-cffi-backend
   printf '%s\n' virtio_pci virtio_blk >>"$root/etc/initramfs-tools/modules"
-  install_debian_packages "$root" linux-image-cloud-amd64
+  install_debian_packages "$root" linux-image-cloud-amd64 systemd-resolved
+  import_images "$root"
+  remove_kubernetes "$root"
   configure_guest "$root"
   write_disk "$root" "$2/disk"
   qemu-img convert -O qcow2 "$2/disk" "$2.qcow2"
@@ -33,24 +39,31 @@ configure_guest() {
   rm -rf "$1"/etc/cloud/cloud-init.disabled "$1"/etc/cloud/cloud.cfg.d/90_dpkg.cfg "$1"/var/{cache/apt,lib/apt/lists}
   # The guest must contact nothing outside the test network.
   printf 'datasource_list: [NoCloud, None]\nssh_genkeytypes: []\n' >"$1/etc/cloud/cloud.cfg.d/99-guest.cfg"
-  : >"$1/etc/resolv.conf"
+  echo 'apt: {preserve_sources_list: true}' >>"$1/etc/cloud/cloud.cfg.d/99-guest.cfg"
+  echo 'deb [trusted=yes] http://172.18.0.1:8080/debian/ /' >"$1/etc/apt/sources.list"
+  echo 'FallbackDNS=' >>"$1/etc/systemd/resolved.conf"
   chroot "$1" systemctl mask apt-daily.timer apt-daily-upgrade.timer
   : >"$1/etc/machine-id"
-  echo 'net.ipv4.ip_forward = 1' >"$1/etc/sysctl.d/kubernetes.conf"
-  printf '%s\n' overlay br_netfilter >"$1/etc/modules-load.d/kubernetes.conf"
-  sed -i 's# --cgroup-root=/kubelet##' "$1/etc/systemd/system/kubelet.service"
   chroot "$1" systemctl unmask systemd-{modules-load,sysctl}.service
   chroot "$1" systemctl enable systemd-networkd
+}
 
-  # An emulated CPU needs minutes to import the images, so containerd does that now.
+# import_images ROOT: the guest has no registry, and an emulated CPU would need minutes for the import.
+import_images() {
   unshare --mount --net --pid --kill-child --mount-proc="$1/proc" chroot "$1" sh -ec '
     containerd &
     ctr --connect-timeout 2m version
     node-images
     kill $!
     wait'
-  chroot "$1" systemctl disable node-images
   rm "$1"/kind/images/*.tar
+}
+
+# remove_kubernetes ROOT: the imported images stay in /var/lib/containerd.
+remove_kubernetes() {
+  chroot "$1" systemctl disable containerd kubelet node-images
+  chroot "$1" dpkg --purge containerd runc containernetworking-plugins keepalived
+  rm -rf "${1:?}"/{usr/bin/kube*,etc/systemd/system/kubelet.service*,etc/containerd,opt/cni,usr/sbin/policy-rc.d}
 }
 
 # write_disk ROOT FILE: a FAT partition with the boot loader and the kernel, and the root file system.

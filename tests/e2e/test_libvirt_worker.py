@@ -1,5 +1,6 @@
 """A worker is a real QEMU VM, which the shipped libvirt modules create. The control plane is a container.
 
+The VM's image has no containerd and no Kubernetes, so its first boot installs them from a local repository.
 An emulated CPU needs minutes for each boot, so this runs on request: `.ci/run libvirt-guest`.
 """
 
@@ -115,6 +116,8 @@ def manifests(images: dict[str, str], file: Path) -> str:
         "CLUSTER_VARIABLES": flow({"hosts": remote_uris(HOST_ADDRESS, "/var/run/captf/credentials")}),
         "WORKER_MACHINE_VARIABLES": flow(guest),
         "IP_POOL_NAME": "nodes",
+        "NAME_SERVERS": "172.18.0.1",
+        "PACKAGE_REPOSITORY": os.environ["PACKAGE_REPOSITORY"],
         "CONTROL_PLANE_ENDPOINT_IP": VIRTUAL_IP,
         "CLUSTERCTL_DISABLE_VERSIONCHECK": "true",
     }
