@@ -1,11 +1,10 @@
 """Follows the tutorial: nodes that boot with cloud-init, take their addresses from claims, and share a virtual IP.
 
-By default the cluster has one control plane node. With ON_REQUEST=1 it has three, loses one, and is upgraded.
+The cluster loses one of its three control plane nodes. With ON_REQUEST=1 it is also upgraded.
 """
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Iterator
 
@@ -22,9 +21,8 @@ from captf_runtime.objects import name_of
 
 pytestmark = pytest.mark.real_nodes
 
-CONTROL_PLANES = 3 if os.environ.get("ON_REQUEST") else 1
 #: The tutorial's pool has one spare address, so the upgrade depends on those that destroyed machines release.
-MACHINES = CONTROL_PLANES + 1
+MACHINES = 4
 VIRTUAL_IP = "172.18.200.10"
 
 
@@ -32,7 +30,7 @@ VIRTUAL_IP = "172.18.200.10"
 def reader(real: RealCluster, pod_image: str, tmp_path_factory: pytest.TempPathFactory) -> Reader:
     if "/" not in pod_image:
         pytest.skip("captf module build needs a registry: set REGISTRY, IMAGE_COMMAND or POD_IMAGE")
-    return Reader(tmp_path_factory.mktemp(NAME), real, pod_image, CONTROL_PLANES)
+    return Reader(tmp_path_factory.mktemp(NAME), real, pod_image)
 
 
 @pytest.fixture(scope="module")
@@ -101,7 +99,6 @@ def test_virtual_ip_leaves_a_node_whose_api_server_is_down(vms: RealCluster, rep
     until_complete(vms, OLD_VERSION)
 
 
-@pytest.mark.on_request
 def test_cluster_survives_the_loss_of_the_node_with_the_virtual_ip(vms: RealCluster, report: Report) -> None:
     holder = holder_among(vms, vms.nodes(CONTROL_PLANE))
     report(f"docker rm --force {holder}")

@@ -55,7 +55,7 @@ class Reader:
         base_image: An image with a C library. The module images are pushed to its registry.
     """
 
-    def __init__(self, folder: Path, quickstart: RealCluster, base_image: str, control_planes: int) -> None:
+    def __init__(self, folder: Path, quickstart: RealCluster, base_image: str) -> None:
         self.folder = folder
         self._quickstart = quickstart
         self._base_image = base_image
@@ -63,7 +63,6 @@ class Reader:
         # A node would not pull a tag again that it has from an earlier run.
         registry = f"{base_image.rpartition('/')[0]}/{NAME}-{os.getpid()}"
         self._settings = COMMANDS.settings.replace("registry.example.com", registry)
-        self._settings += f"export CONTROL_PLANE_MACHINE_COUNT={control_planes}\n"
         if PACKAGE_REPOSITORY:
             self._settings += f"export CONTROL_PLANE_MACHINE_VARIABLES='{{image: {STOCK_IMAGE}}}'\n"
 
