@@ -150,7 +150,8 @@ stringData:
       packages="$packages kubeadm=$version-* kubelet=$version-* kubectl=$version-*"
     fi
     retry install_packages $packages ||
-      fail "the installation of$packages failed. Check NAME_SERVERS, PACKAGE_REPOSITORY and the image's APT sources."
+      fail "the installation of$packages failed. Check NAME_SERVERS, PACKAGE_REPOSITORY and the image's APT sources." \
+        "If APT rejects the signature of Kubernetes' repository, use a release that is still maintained."
     [ -z "$version" ] || apt-mark hold kubeadm kubelet kubectl
 
     case $missing in
