@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import heapq
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -21,6 +22,7 @@ from captf_controllers.inputs.redaction import build_redactor
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.observe.evidence import Subject
+from captf_controllers.observe.messages import NAMES_SHOWN
 from captf_controllers.observe.previous import Previous
 from captf_controllers.observe.shared_instance import machines_sharing_instance, shared_instance_message
 from captf_controllers.reconcile.environment import Environment
@@ -35,6 +37,9 @@ from captf_runtime.client.errors import ApiError, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import CONFIG_MAP, SECRET, Kind, Object, owner_references, uid_of
 
+#: The most machines with the same provider ID that one reconcile reads. If a module has a constant ID, each machine
+#: would otherwise read all others.
+_MAX_SHARING_MACHINES = 10
 #: Health reasons that are conclusive. An apply that reports one of them counts as a health sample.
 _CONCLUSIVE_HEALTH = frozenset(
     {
@@ -107,12 +112,12 @@ def _with_shared_instance(
 ) -> OutputsResult:
     """Add a warning to `OutputsValid` if another healthy machine has the same provider ID."""
     candidates = []
-    for name in set(env.same_provider_id(machine)) - {owner.name}:
+    for name in heapq.nsmallest(_MAX_SHARING_MACHINES, set(env.same_provider_id(machine)) - {owner.name}):
         with suppress(NotFound):
             candidates.append(env.cache.get(TERRAFORM_MACHINE, name, owner.namespace))
     if not (others := machines_sharing_instance(machine, candidates)):
         return outputs
-    problem = shared_instance_message(machine, others)
+    problem = shared_instance_message(machine, others[:NAMES_SHOWN])  # Their number may be incomplete.
     warning = outputs.condition._replace(
         message=f"{problem}. {owner.details}", cause=causes.SHARED_INSTANCE, detail=problem
     )

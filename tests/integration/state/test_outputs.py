@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from tests.support.environment import OUTPUTS, TEAM, Harness
@@ -245,6 +247,27 @@ def test_a_provider_id_never_changes(beside_a_cluster: Harness) -> None:
     assert harness.get(MACHINE_KIND, "m1")["spec"]["providerID"] == "noop:///m1", (
         "kubectl replace took it off"
     )
+
+
+def test_machine_reads_only_a_few_others_with_a_constant_provider_id(
+    beside_a_cluster: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    harness = beside_a_cluster
+    machines = [f"m{number:02}" for number in range(13)]
+    for name in machines:
+        harness.add(MACHINE_KIND, name)
+        apply_with(harness, MACHINE_KIND, name)
+    harness.restart()
+    harness.env = replace(harness.env, same_provider_id=lambda _: machines)
+    get = Mock(wraps=harness.env.cache.get)
+    monkeypatch.setattr(harness.env.cache, "get", get)
+
+    harness.reconcile(MACHINE_KIND, "m00")
+
+    read = {call.args[1] for call in get.call_args_list if call.args[0].kind == MACHINE_KIND}
+    assert read - {"m00"} == set(machines[1:11])
+    message = harness.condition(MACHINE_KIND, "m00", "OutputsValid")["message"]
+    assert "also belongs to TerraformMachine m01, m02, m03. Deleting" in message
 
 
 # Pools
