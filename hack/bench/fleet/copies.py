@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import json
 import re
+from base64 import b64encode
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
+from hashlib import sha256
 from uuid import uuid4
 
 from captf_controllers.api import labels, names
@@ -21,6 +23,7 @@ from captf_controllers.localenv import manifests
 from captf_runtime import Client, Object
 from captf_runtime.objects import JOB, LEASE, SECRET, Kind, ObjectKey, format_time, labels_of, name_of, uid_of
 from hack.bench.fleet.control_plane import ControlPlane
+from hack.bench.fleet.simulation import applied_state
 
 #: The etcd key prefix of each kind that a Ready machine has objects of. Pods are omitted: the manager caches none.
 _PREFIXES = {
@@ -56,6 +59,7 @@ def copy_machine(
     }
     since_last_change = datetime.now(UTC) - max(times.values())
     (machine_uid,) = (uid_of(obj) for obj in template.values() if obj["kind"] == TERRAFORM_MACHINE.kind)
+    original_state = _state_and_digest(original)
 
     def write(number: int, copy: ObjectKey) -> Owner:
         shift = since_last_change - timedelta(seconds=spread * number / len(copies))
@@ -65,6 +69,7 @@ def copy_machine(
             f'"{original.namespace}"': f'"{copy.namespace}"',
             f"/{original.namespace}/": f"/{copy.namespace}/",
         }
+        changes.update(zip(original_state, _state_and_digest(copy), strict=True))
         shifted = {text: format_time(time + shift) for text, time in times.items()}
         dated = {key: _TIME.sub(lambda found: shifted[found[0]], text) for key, text in encoded.items()}
         # One transaction per machine: a watch that resumes would miss the other objects with the same revision.
@@ -89,6 +94,12 @@ def _objects_of(client: Client, machine: ObjectKey) -> Iterator[tuple[Kind, Obje
             if owner == machine.name:
                 del obj["metadata"]["resourceVersion"]
                 yield kind, obj | {"apiVersion": kind.api_version, "kind": kind.kind}
+
+
+def _state_and_digest(machine: ObjectKey) -> tuple[str, str]:
+    """Return a machine's state as its Secrets contain it, and the digest that its backup records."""
+    state = applied_state(TERRAFORM_MACHINE.kind, machine.name)
+    return b64encode(state).decode(), sha256(state).hexdigest()
 
 
 def _suffix(machine: ObjectKey) -> str:

@@ -127,7 +127,8 @@ def steady_state(fleet: Fleet, flags: Sequence[str], seconds: int, rate: float) 
     def objects_left() -> float:
         # With continuous checks, the workers are hardly ever all idle, so only the queue counts.
         now = meter.read()
-        return max(len(fleet.present) - now["reconcile_total"], 0) + now.get("depth", 0)
+        # A sum would double when the queue fills, and `wait` would see no progress until half of the work is done.
+        return max(len(fleet.present) - now["reconcile_total"], now.get("depth", 0))
 
     def sample() -> _Sample:
         checks, now = fleet.checks.total(), meter.read()

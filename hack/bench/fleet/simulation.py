@@ -28,6 +28,7 @@ from hack.bench.fleet.meter import Meter
 
 #: The status updates of a Job whose pod starts, runs and exits, each with the seconds until the next one.
 PROGRESS = (({"active": 1, "ready": 0}, 3), ({"ready": 1}, 10), ({"ready": 0}, 1), ({"active": 0}, 0.1))
+_DESTROYED_STATE = state_secrets.payload(state_secrets.document(serial=2, resources=0))
 
 with_retries = retry(
     retry=retry_if_exception_type(ApiError), stop=stop_after_attempt(10), wait=wait_fixed(2), reraise=True
@@ -42,18 +43,21 @@ def create(client: Client, kind: Kind, obj: Object) -> Object:
     return client.get(kind, obj["metadata"]["name"], obj["metadata"].get("namespace", ""))
 
 
+def applied_state(kind: str, name: str) -> bytes:
+    """Return the compressed state after an object's apply. Each machine has its own provider ID, as real ones do."""
+    own = {"provider_id": f"noop:///{name}"} if kind == TERRAFORM_MACHINE.kind else {}
+    return state_secrets.payload(state_secrets.document(outputs=OUTPUTS[kind] | own, resources=5))
+
+
 def end_job(client: Client, job: Object) -> None:
     """Simulate a successful Job: write the objects that the Job controller, the kubelet and Terraform would write."""
     metadata, template = job["metadata"], job["spec"]["template"]
     namespace, name, owner = metadata["namespace"], metadata["name"], metadata["ownerReferences"][0]
     op, now = labels_of(job)[labels.OP], format_time(datetime.now(UTC))
     suffix, applied = names.state_suffix(namespace, owner["kind"], owner["name"]), op == "apply"
-    document = state_secrets.document(
-        serial=1 if applied else 2, outputs=OUTPUTS[owner["kind"]] if applied else {}, resources=5 * applied
-    )
     state = state_secrets.secret(
         names.state_secret(suffix),
-        state_secrets.payload(document),
+        applied_state(owner["kind"], owner["name"]) if applied else _DESTROYED_STATE,
         suffix=suffix,
         namespace=namespace,
         labels=names.state_labels(owner["kind"], owner["name"], labels_of(job)[labels.CLUSTER_NAME]),
