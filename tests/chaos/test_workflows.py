@@ -204,6 +204,16 @@ def test_rollout_ends_if_the_only_machine_that_can_be_checked_is_dead(fleet: Fle
     roll_out(fleet)
 
 
+def test_dead_machine_whose_drain_waits_for_its_replacement_rejects_no_key(fleet: Fleet) -> None:
+    old, dead = fleet.machines
+    actions.retire_image(fleet.env, old)
+    fleet.rotate_key()
+    actions.delete_by_hand(fleet.env, dead)
+    fleet.delete_machine(dead, drain_seconds=3600)
+    fleet.run(NODE_SECONDS + 5)
+    fleet.wait_until_ready(fleet.add_machine(), within=WITNESS_SECONDS)
+
+
 def test_dead_machine_is_deleted_with_short_lived_keys_after_an_outage(fleet: Fleet) -> None:
     cloud, ref = fleet.env.cloud, fleet.machines[1]
     actions.delete_by_hand(fleet.env, ref)

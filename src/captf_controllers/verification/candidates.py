@@ -82,7 +82,8 @@ def read_candidates(cache: CacheReader, evidence: Evidence, inputs: RunInputs) -
             group=oldest_group([verified.group, cluster_group(cache, evidence)]) if joins else verified.group,
             can_check=not stopped and at(obj, "status", "initialization", "provisioned") is True,
             is_in_use=is_in_use,
-            is_down=is_node_down(machine),
+            # For a terminating Machine, the cache shows only whether the Node is Ready.
+            is_down=not is_in_use if is_deleting(machine) else is_node_down(machine),
             check_error=(last_run.get("operation") in BACKGROUND and at(last_run, "error", "kind")) or "",
             request=_request_of(obj),
         )
