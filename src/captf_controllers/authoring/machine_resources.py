@@ -78,6 +78,8 @@ def _several_vms(vms: Sequence[_Resource]) -> Iterator[Finding]:
         vm for vm in vms if not any(_is_conditional(*each) for each in _enclosing_blocks(vm.scope, vm.block))
     ]
     for vm in certain[1:]:
+        if (vm.scope, vm.address) == (certain[0].scope, certain[0].address):
+            continue  # a block in an override file
         message = f"{vm.address} is a second VM next to {certain[0].address}. {reason} Keep one of them."
         yield Finding(vm.block.place, rule, message, "note")
 

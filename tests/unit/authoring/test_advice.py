@@ -116,6 +116,12 @@ def test_machine_module_gets_a_note_at_the_line_to_edit(text: str, expected: lis
     assert list(notes({"main.tf": text})) == expected
 
 
+def test_override_file_does_not_count_as_a_second_vm() -> None:
+    assert (
+        notes({"main.tf": server(), "override.tf": block("resource hcloud_server vm", 'image = "a"')}) == {}
+    )
+
+
 def test_notes_do_not_fail_the_strict_check() -> None:
     text = server("count = 3", POSTCONDITION % "self.id") + libvirt('"qemu:///system"') + seed("0.8.3")
     assert len(notes({"main.tf": text, "credentials.env": ""})) == 5
