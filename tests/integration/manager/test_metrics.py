@@ -222,7 +222,7 @@ def test_plan_phase_changes_are_counted(harness: Harness) -> None:
 
 
 def test_unscheduled_checks_have_no_last_success_series(harness: Harness) -> None:
-    """Otherwise CAPTFNoRecentSuccess would fire for objects owner checks are disabled or paused."""
+    """Otherwise CAPTFNoRecentSuccess would fire for objects whose checks are disabled or paused."""
     harness.provisioned(CLUSTER, "prod")
     labels = {"kind": CLUSTER, "namespace": TEAM, "name": "prod"}
 
@@ -245,6 +245,24 @@ def test_unscheduled_checks_have_no_last_success_series(harness: Harness) -> Non
     harness.delete(CLUSTER, "prod")
     harness.settle(CLUSTER, "prod")
     assert last("drift") is None
+
+
+@pytest.mark.parametrize(("drift_interval", "is_scheduled"), [(0, True), (1800, False), (172800, True)])
+def test_health_check_that_drift_checks_replace_has_no_last_success_series(
+    harness: Harness, drift_interval: int, is_scheduled: bool
+) -> None:
+    harness.provisioned(
+        MACHINE,
+        "m1",
+        drift={"intervalSeconds": drift_interval},
+        remediation={"annotateMachine": True, "healthCheckIntervalSeconds": 86400},
+    )
+    harness.patch(MACHINE, "m1", {"metadata": {"annotations": {"captf.io/refresh-requested-at": "now"}}})
+    harness.settle(MACHINE, "m1")
+    harness.finish_job(harness.running_job("m1", op="refresh"))
+    harness.settle(MACHINE, "m1")
+    labels = {"kind": MACHINE, "namespace": TEAM, "name": "m1", "op": "refresh"}
+    assert (value(harness, "captf_last_success_timestamp_seconds", **labels) is not None) == is_scheduled
 
 
 def test_series_are_removed_when_the_object_leaves_the_watch_filter(harness: Harness) -> None:
