@@ -282,10 +282,10 @@ WAITING_FOR_RUN_LEASE: Final = _reason(
 )
 WAITING_FOR_CLUSTER_OPERATION: Final = _reason(
     "WaitingForClusterOperation",
-    "the next Job is waiting for a Job of the TerraformCluster",
+    "the next Job is waiting for another Job of its cluster",
     Is.JOB_WAIT,
     metric="cluster_operation",
-    ends="the TerraformCluster's Job finishes",
+    ends="the Job that the message names finishes",
 )
 WAITING_FOR_MACHINE_OPERATIONS: Final = _reason(
     "WaitingForMachineOperations",
@@ -736,7 +736,7 @@ EVENT_RESOURCES_FORGOTTEN: Final = _event(
 )
 EVENT_RESOURCES_NOT_FOUND: Final = _event(
     "ResourcesNotFound",
-    "A run did not find resources of the state, and treats them as deleted.",
+    "A run did not find resources of the state. A check keeps them, and an apply or a destroy treats them as deleted.",
     type="Warning",
 )
 EVENT_STATE_NEAR_SIZE_LIMIT: Final = _event(
