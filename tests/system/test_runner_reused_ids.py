@@ -79,6 +79,7 @@ def test_destroy_without_a_refresh_spares_the_other_vm(image: VmImage) -> None:
 def test_destroy_without_a_refresh_deletes_a_vm_that_returned_powered_off(image: VmImage) -> None:
     (image.module / "ip.tf").write_text('output "ip" { value = hv_vm.this["web"].ips[0] }')
     image.hypervisor.edit(100, name="web", ips=[])
+    image.environ["SSH_PASSWORD"] = "hv_vm"  # The VM's address contains a value that is redacted.
     destroyed = image.run("destroy", image.existing_state())
     assert (destroyed.exit, image.hypervisor.vms()) == (0, {})
     assert "notFound" not in destroyed.result["verification"]

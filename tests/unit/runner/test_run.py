@@ -72,6 +72,25 @@ class TestSequences:
         ran = image.run("destroy")
         assert (ran.exit, ran.steps) == (0, [("init", 0), ("plan", 0), ("destroy", 0)])
 
+    @pytest.mark.parametrize(
+        ("detail", "destroys"),
+        [
+            ('Provider "a" produced a null value for module.role.data.a.image.', True),
+            ("The plugin6.(*GRPCProvider).ReadDataSource request was cancelled.", True),
+            ("The plugin6.(*GRPCProvider).ReadResource request was cancelled.", False),
+        ],
+    )
+    def test_destroy_skips_the_refresh_for_a_data_source_error_without_an_address(
+        self, image: FakeImage, detail: str, destroys: bool
+    ) -> None:
+        messages = prints(
+            {"type": "apply_start", "hook": {"action": "read"}},
+            failure("Failed", detail=detail),
+            failure("Plugin did not respond", detail="plugin6.(*GRPCProvider).ValidateResourceConfig"),
+        )
+        image.script("plan", f'case "$*" in *-refresh=false*) exit 2 ;; esac\n{messages}exit 1')
+        assert (("destroy", 0) in image.run("destroy").steps) == destroys
+
     def test_apply_does_not_drop_a_variable_that_init_rejects(self, image: FakeImage) -> None:
         reject_variable_in_init(image)
         assert image.run("apply").steps == [("init", 1)]

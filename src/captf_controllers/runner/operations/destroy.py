@@ -95,7 +95,11 @@ def _plan_destroy(run: Run) -> UiReader:
 
 def _fails_on_refreshed_values(failure: Failure, ui: UiReader) -> bool:
     errors = [found for found in ui.diagnostics if found.severity == "error"]
-    by_refresh = (ui.reading or ui.refreshed) and all(found.may_depend_on_refresh for found in errors)
+    causes = errors
+    if any(found.is_read_without_result for found in errors):
+        # That error has no location. After a crash, neither have the errors of the provider's other calls.
+        causes = [found for found in errors if found.address or found.file]
+    by_refresh = (ui.reading or ui.refreshed) and all(found.may_depend_on_refresh for found in causes)
     return bool(errors) and by_refresh and failure.kind == "step"
 
 

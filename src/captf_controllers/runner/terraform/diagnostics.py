@@ -62,6 +62,9 @@ _RESULT_LOST = re.compile(
     r"|produced an invalid (?:nil )?value after apply"
     r"|returned a value for the write-only attribute .* after apply"
 )
+#: Matches the detail of the errors of a data source that have no address: the call to its provider failed, or returned
+#: no object. Source: `grpcErr`, and `readDataSource` in node_resource_abstract_instance.go.
+_READ_FAILED = re.compile(r"\(\*GRPCProvider\)\.ReadDataSource|produced a null value for ")
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +104,11 @@ class Diagnostic:
         return (
             f"{self.block} ({self.location})" if self.block and self.location else self.block or self.location
         )
+
+    @property
+    def is_read_without_result(self) -> bool:
+        """Whether a provider crashed while it read a data source, or returned no object for it."""
+        return bool(_READ_FAILED.search(self.detail))
 
     @property
     def may_depend_on_refresh(self) -> bool:
@@ -166,7 +174,8 @@ class UiReader:
         began: whether the runtime got past the validation of the configuration.
         reading: whether the runtime started to read a data source.
         refreshed: whether the runtime started to refresh a resource.
-        observed: the addresses of resources whose refresh has completed.
+        observed: the addresses of resources whose refresh has completed. They are compared with the addresses in a
+            state, so they are not redacted and must not be logged.
         planned: the number of remaining steps of each planned change, by address.
         done: the number of planned changes that are complete.
     """
@@ -229,7 +238,7 @@ class UiReader:
         if kind in ("planned_change", "apply_start", "provision_start", "apply_complete", "apply_errored"):
             self._track_change(kind, message.get("change" if kind == "planned_change" else "hook"))
         elif kind == "refresh_complete":
-            self.observed.add(self.redact(text_at(message, "hook", "resource", "addr")))
+            self.observed.add(text_at(message, "hook", "resource", "addr"))
         elif kind == "change_summary":
             self._summarise(message.get("changes"))
         text = self.redact(text_at(message, "@message"))
