@@ -136,8 +136,10 @@ def add_credential(redactor: Redactor, name: str, value: str) -> None:
     if is_variable or _has_secret_name(name) or _size(value) >= _LONG_VALUE:
         redactor.add(value)
     if is_variable and value.lstrip().startswith(("[", "{")):
-        for text, is_key in _QUOTED.findall(value):
-            redactor.add("" if is_key else text)
+        for text in (text for text, is_key in _QUOTED.findall(value) if not is_key):
+            redactor.add(text)
+            with suppress(ValueError):  # A provider gets the string without its escapes.
+                redactor.add(json.loads(f'"{text}"'))
     members = list((json_object(value) or {}).items())
     while members:
         key, member = members.pop()

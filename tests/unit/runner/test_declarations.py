@@ -112,3 +112,11 @@ def test_values_of_the_keys_are_redacted_whatever_their_name() -> None:
     add_credential(redactor, "TF_VAR_pw", "short")
     add_credential(redactor, "TF_VAR_login", '{ "user" = "alice", pin = "s3cr3t" }')
     assert redactor.redact("short user alice s3cr3t") == "(sensitive) user (sensitive) (sensitive)"
+
+
+def test_string_with_escapes_in_a_key_is_redacted_as_the_provider_gets_it() -> None:
+    redactor = Redactor()
+    add_credential(
+        redactor, "TF_VAR_login", r'{ pin = "a\"b\\c", key = "first\nsecond", other = "\q-invalid" }'
+    )
+    assert redactor.redact(r'a"b\c second \q-invalid') == "(sensitive) (sensitive) (sensitive)"
