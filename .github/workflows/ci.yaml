@@ -65,4 +65,36 @@ jobs:
       - run: make aws
 
   e2e:
-    uses: ./.github/workflows/e2e.yaml
+    runs-on: ubuntu-24.04
+    timeout-minutes: 75
+    env:
+      GITHUB_TOKEN: ${{ github.token }} # clusterctl downloads Cluster API from GitHub.
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # The upgrade scenario rebuilds the released commits.
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - uses: opentofu/setup-opentofu@v1
+        with:
+          tofu_wrapper: false
+      - name: Install clusterctl
+        run: |
+          gh release download v1.13.5 --repo kubernetes-sigs/cluster-api --pattern clusterctl-linux-amd64 --dir "$RUNNER_TEMP"
+          sudo install "$RUNNER_TEMP/clusterctl-linux-amd64" /usr/local/bin/clusterctl
+      - uses: helm/kind-action@v1
+        with:
+          install_only: true
+          version: v0.30.0
+      - run: kind create cluster --name e2e --kubeconfig "$RUNNER_TEMP/e2e.kubeconfig"
+      - run: make e2e PYTHON=python KUBECONFIG="$RUNNER_TEMP/e2e.kubeconfig" ARGS="--exitfirst -m 'not real_nodes'"
+      - run: kind delete cluster --name e2e
+      - run: sudo sysctl fs.inotify.max_user_instances=512 fs.inotify.max_user_watches=524288
+      - run: make e2e PYTHON=python QUICKSTART_ON_KIND=1 ARGS="--exitfirst -m real_nodes"
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: e2e-logs
+          path: .e2e
+          include-hidden-files: true
