@@ -13,7 +13,7 @@ import pytest
 from tests.chaos import actions
 from tests.chaos.actions import OTHER_ACCOUNT
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import CLUSTER_REF, ObjectRef
+from tests.chaos.cloud import CLUSTER_REF, ObjectRef, address_of
 from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, SHAPES, Fleet, Shape
 from tests.chaos.profile import chaos_profile
 from tests.support.cluster_backup import RestoreOptions, Tool
@@ -380,7 +380,12 @@ def delete_server(fleet: Fleet, ref: ObjectRef) -> None:
     cloud = fleet.env.cloud
     servers = cloud.tracked(ref, "server")
     cloud.remove(servers)
-    if fleet.run(180, until=lambda: health(fleet, ref).startswith("False")):
+
+    def is_known_loss() -> bool:  # The health does not show this, because a missing disk affects it too.
+        outputs = fleet.env.state_of(ref).document.get("outputs", {})
+        return address_of("server") in outputs.get("captf_missing", {}).get("value", {}).get("addresses", ())
+
+    if fleet.run(180, until=is_known_loss):
         cloud.reused_ids.update(servers)
 
 
