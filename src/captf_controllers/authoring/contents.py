@@ -39,11 +39,12 @@ _WORKING_FILES = (
     "*tfplan*",
     "crash.log",
 )
-# The copies of variable files and states that people and editors make. Templates, such as `x.tfvars.tpl`, are kept.
+# The copies of variable files and states that people and editors make. Files of another type, such as `x.tfvars.tpl`
+# or `s3.tfstate-policy.json`, are kept.
 _COPY = re.compile(
     r"(?!.*\.(tpl|tmpl|tftpl)$)"
     r"(.*\.(tfvars|tfstate)(\.json)?([._ -](bak|backup|old|orig|save|copy|tmp|[0-9])[^/]*|#)"
-    r"|.*\.tfstate[ _-].*)",
+    r"|.*\.tfstate[ _-][^.]*)",
     re.IGNORECASE,
 )
 

@@ -68,8 +68,8 @@ def packed_secret_findings(packed: Sequence[Path]) -> Iterator[Finding]:
             ignored.add(path)
         if path.is_file() and looks_like_credentials(path):
             message = (
-                f"{_LOOKS_SECRET} Move it, or list it in {IGNORE_FILE}. "
-                "If the module needs it, add it to the credentials Secret."
+                f"{_LOOKS_SECRET} If the module does not read it, move it or list it in {IGNORE_FILE}. "
+                "Otherwise add it to the credentials Secret."
             )
         elif path in ignored and path.parent not in ignored:
             message = (

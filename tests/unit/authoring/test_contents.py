@@ -25,8 +25,13 @@ def reported(directory: Path) -> list[str]:
 
 def test_copies_of_variable_files_and_states_are_excluded(tmp_path: Path) -> None:
     copies = ["terraform.tfvars.bak", "a.tfvars.json.orig", "a.tfvars-old", "a.tfvars.2026", "#a.tfvars#"]
-    copies += ["terraform.tfstate-before", "terraform.tfstate_1", "a.TFVARS copy"]
-    kept = ["a.tfstate-policy.tpl", "a.tfvars.tftpl", "a.tfvars.tmpl", "tfvars.tf"]
+    copies += [
+        "terraform.tfstate-before",
+        "terraform.tfstate_1",
+        "terraform.tfstate-old.json",
+        "a.TFVARS copy",
+    ]
+    kept = ["a.tfstate-policy.json", "a.tfstate-policy.tpl", "a.tfvars.tftpl", "a.tfvars.tmpl", "tfvars.tf"]
     assert packed(tmp_path, dict.fromkeys(copies + kept, "")) == kept
 
 
