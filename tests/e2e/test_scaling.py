@@ -9,7 +9,6 @@ import pytest
 from tests.e2e.cluster import Report, status
 from tests.e2e.demo import Demo
 
-from captf_controllers.identity.copies import delete_unused_copies
 from captf_runtime.objects import Object, name_of
 
 WORKERS = "demo-workers"
@@ -61,9 +60,6 @@ def of_class(demo: Demo) -> Iterator[Demo]:
     cluster.create_from_class(clusterVariables={"extra_export": "before"})
     yield cluster
     cluster.delete()
-    # Otherwise the periodic sweep deletes the copy of its credentials later, possibly during a scenario that moves the
-    # namespace. clusterctl fails if an object is deleted after it has listed it.
-    delete_unused_copies(demo.management.client, demo.namespace)
 
 
 def test_changed_cluster_class_variables_are_applied(of_class: Demo, report: Report) -> None:

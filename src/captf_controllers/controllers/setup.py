@@ -279,24 +279,27 @@ def machine_template_controller(env: Environment, caches: Caches, concurrency: i
 def emptied_namespace_controller(env: Environment, caches: Caches) -> Controller:
     """Build the controller that cleans up a namespace after its last Terraform object has been deleted.
 
-    It deletes the runner's ServiceAccount, RoleBinding and Leases.
+    It deletes the runner's ServiceAccount, RoleBinding and Leases. The object's own reconcile cannot always do that,
+    because `clusterctl move` removes finalizers itself.
 
-    The object's own reconcile cannot always do that, because `clusterctl move` removes finalizers itself.
+    It also runs after the deletion of any TerraformCluster, to delete the copies that only this cluster used. The
+    periodic sweep could delete them in the middle of a later `clusterctl move`, which would then fail.
     """
     main = caches.main
 
-    def emptied(obj: Object) -> Iterator[Request]:
-        if not any(main.count(kind, namespace_of(obj)) for kind in ADAPTERS):
-            yield Request("", namespace_of(obj))
+    def to_sweep(obj: Object) -> Iterator[Request]:
+        namespace = namespace_of(obj)
+        if obj["kind"] == TERRAFORM_CLUSTER.kind or not any(main.count(kind, namespace) for kind in ADAPTERS):
+            yield Request("", namespace)
 
     def sweep(ctx: Context, request: Request) -> None:
-        sweep_namespace(env.api.bind(ctx), request.name)
+        sweep_namespace(env.api.bind(ctx), request.name, check_copies=True)
 
     return caches.controller(
         NAMESPACE,
         "emptied-namespace",
         reconciler=sweep,
-        watches=[caches.watch(kind, enqueue_mapped(emptied), watches.deleted) for kind in ADAPTERS],
+        watches=[caches.watch(kind, enqueue_mapped(to_sweep), watches.deleted) for kind in ADAPTERS],
         predicates=[lambda event: False],
     )
 

@@ -1,8 +1,8 @@
 """The sweep deletes CAPTF's ServiceAccount, RoleBinding, Leases and copies from namespaces that no longer need them.
 
 The sweep reads from the API server and ignores the watch filter, because the objects of another manager need these
-resources too. It runs for one namespace when its last object is deleted, and periodically for all namespaces, which
-also cleans up after `clusterctl move`.
+resources too. It runs for one namespace when a TerraformCluster or its last object is deleted, and periodically for
+all namespaces, which also cleans up after `clusterctl move`.
 """
 
 from __future__ import annotations

@@ -14,11 +14,13 @@ from tests.support.environment import HEALTHY, OUTPUTS, RUNNER_IMAGE, TEAM, Harn
 from captf_controllers.api import labels, names
 from captf_controllers.api.annotations import PAUSED
 from captf_controllers.api.kinds import ALL_KINDS
+from captf_controllers.controllers.setup import Caches, emptied_namespace_controller
 from captf_controllers.manager.options import ManagerOptions
 from captf_controllers.manager.wiring import build_manager
 from captf_controllers.rbac.sweep import sweep_all
 from captf_controllers.runner.plan.verification import REQUEST_FILE
 from captf_runtime.objects import CONFIG_MAP, SECRET, Kind, Object, finalizers_of, labels_of, name_of
+from captf_runtime.testing.running_manager import RunningManager
 from captf_runtime.testing.waiting import eventually
 
 PULL_TYPE = "kubernetes.io/dockerconfigjson"
@@ -181,6 +183,23 @@ def test_copy_of_a_removed_reference_stays_until_the_removal_is_applied(cluster_
     case.settle()
     sweep_all(harness.client)
     assert copies(harness) == ["keys"]
+
+
+def test_copies_of_a_deleted_cluster_do_not_wait_for_the_periodic_sweep(cluster_case: Case) -> None:
+    """The periodic sweep could delete them after `clusterctl move` has listed them, and the move would fail."""
+    case, harness = cluster_case, cluster_case.harness
+    provision(case)
+    harness.provisioned("TerraformCluster", "other", identityRef=SPEC["identityRef"])
+    with RunningManager(harness.manager_client) as manager:
+        caches = Caches(main=manager.cache, variables=manager.cache)
+        manager.add(emptied_namespace_controller(harness.env, caches))
+        manager.start()
+        case.delete(keep=False)
+        case.settle()
+        assert copies(harness) == ["keys", "proxy", "pull", "roots"]
+        case.end()
+        case.settle()
+        eventually(lambda: copies(harness) == ["keys"])
 
 
 def test_sweep_of_a_namespace_without_objects_lists_its_secrets_once(harness: Harness) -> None:
