@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 from collections.abc import Sequence
+from contextlib import suppress
 from fnmatch import fnmatch
 from functools import cache
 from pathlib import Path
@@ -47,6 +48,9 @@ _COPY = re.compile(
     r"|.*\.tfstate[ _-][^.]*)",
     re.IGNORECASE,
 )
+#: Terraform writes this member within the first lines of a state.
+LINEAGE = re.compile(rb'"lineage": *"[0-9a-f-]{36}"')
+_STATE_HEADER_BYTES = 1024
 
 
 def is_excluded_by_name(path: Path, include: Sequence[str], *, hidden: bool) -> bool:
@@ -58,6 +62,16 @@ def is_excluded_by_name(path: Path, include: Sequence[str], *, hidden: bool) -> 
     if CONFIGURATION_FILE.fullmatch(path.name):  # for example tfplan.tf
         return False
     return any(fnmatch(path.name, pattern) for pattern in _WORKING_FILES) or bool(_COPY.fullmatch(path.name))
+
+
+def _is_state_copy(path: Path) -> bool:
+    """Return whether a file such as `x.tfstate-prod.json`, whose name could also be that of a policy, is a state."""
+    if ".tfstate" not in path.name.lower() or not path.is_file():
+        return False
+    with suppress(PermissionError), path.open("rb") as opened:
+        # Without its zero bytes, the header of a state in UTF-16 is ASCII.
+        return bool(LINEAGE.search(opened.read(_STATE_HEADER_BYTES).replace(b"\0", b"")))
+    return False
 
 
 def _is_included(path: Path, include: Sequence[str]) -> bool:
@@ -104,6 +118,8 @@ def select_files(source: Path, *, include: Sequence[str] = (), skip: Path | None
         if path == source / MANIFEST_FILE and MANIFEST_FILE not in include:  # not by a pattern such as *.yaml
             return True
         relative = path.relative_to(source)
+        if _is_state_copy(path) and not _is_included(relative, include):
+            return True
         return is_excluded_by_name(relative, include, hidden=True) or is_ignored(path, relative)
 
     def visit(directory: Path, ancestors: tuple[Path, ...]) -> None:

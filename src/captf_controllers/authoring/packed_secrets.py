@@ -9,7 +9,7 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 from captf_controllers.authoring import AuthoringError
-from captf_controllers.authoring.contents import IGNORE_FILE
+from captf_controllers.authoring.contents import IGNORE_FILE, LINEAGE
 from captf_controllers.authoring.findings import Finding, Rule
 from captf_controllers.authoring.ignore_files import IgnoreFiles
 from captf_controllers.authoring.lock_file import LOCK_FILE
@@ -35,8 +35,8 @@ _PLACEHOLDER_NAMES = ("*.example", "*.sample", "*.md", "*.tpl", "*.tmpl", "*.tft
 _PRIVATE_KEY = re.compile(rb"PRIVATE KEY-----|client-key-data: LS0t")
 # An environment variable with a literal secret, and a state under another name.
 _OTHER_SECRET = re.compile(
-    rb"(?m:^(export +)?[A-Z0-9_]*(PASSWORD|_PASS|SECRET|TOKEN|SECRET_ACCESS_KEY)=[\"']?[^\s\"'$`<{])"
-    rb'|"lineage": *"[0-9a-f-]{36}"'
+    rb"(?m:^(export +)?[A-Z0-9_]*(PASSWORD|_PASS|SECRET|TOKEN|SECRET_ACCESS_KEY)=[\"']?[^\s\"'$`<{])|"
+    + LINEAGE.pattern
 )
 _SEARCHED_BYTES = 16 << 10
 _LOOKS_SECRET = "The image would contain this file, which looks like credentials."

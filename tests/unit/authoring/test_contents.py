@@ -35,6 +35,20 @@ def test_copies_of_variable_files_and_states_are_excluded(tmp_path: Path) -> Non
     assert packed(tmp_path, dict.fromkeys(copies + kept, "")) == kept
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize(
+    "name",
+    ["terraform.tfstate-prod.bak", "terraform.tfstate-prod.json", "a.tfstate-v1.5", "a.TFSTATE (1).json"],
+)
+def test_state_with_an_ambiguous_name_is_excluded_by_its_content(
+    tmp_path: Path, name: str, encoding: str
+) -> None:
+    state = '{\n  "version": 4,\n  "serial": 1,\n  "lineage": "0b5f1c1e-7a52-4c3e-9d0e-3f6a1b2c4d5e"\n}'
+    files = {name: state.encode(encoding), "s3.tfstate-policy.json": '{"Version": "2012-10-17"}'}
+    assert packed(tmp_path, files) == ["s3.tfstate-policy.json"]
+    assert name in packed(tmp_path, {}, name)
+
+
 @pytest.mark.parametrize(
     ("rules", "include", "expected"),
     [
