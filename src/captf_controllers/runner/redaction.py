@@ -36,6 +36,8 @@ _PLAIN_NAMES = {
 _SECRET_NAME_WORDS = ("KEY", "SECRET", "TOKEN", "PASS", "CREDENTIAL", "PRIVATE", "AUTH", "CERT", "SESSION")
 _LONG_VALUE = 16
 _QUOTED = re.compile(r'"((?:[^"\\]|\\.)*+)(?:"|\Z)(\s*+[:=])?', re.DOTALL)
+_ESCAPE = re.compile(r'\\[nrt"\\]|\\(?:u|U000[0-9a-fA-F]|U0010)[0-9a-fA-F]{4}|\$\$\{|%%\{')
+_ESCAPED_CONTROLS = {r"\n": "\n", r"\r": "\r", r"\t": "\t"}
 # The runtimes wrap at 78 columns. A line is longer only if one of its words is.
 _MAX_WRAPPED_LINE = 512
 # Smaller numbers, such as ports and sizes, would match unrelated text.
@@ -138,8 +140,7 @@ def add_credential(redactor: Redactor, name: str, value: str) -> None:
     if is_variable and value.lstrip().startswith(("[", "{")):
         for text in (text for text, is_key in _QUOTED.findall(value) if not is_key):
             redactor.add(text)
-            with suppress(ValueError):  # A provider gets the string without its escapes.
-                redactor.add(json.loads(f'"{text}"'))
+            redactor.add(_unescaped(text))
     members = list((json_object(value) or {}).items())
     while members:
         key, member = members.pop()
@@ -147,6 +148,18 @@ def add_credential(redactor: Redactor, name: str, value: str) -> None:
             members += member.items()
         elif isinstance(member, str) and _has_secret_name(key):
             redactor.add(member, line_minimum=MIN_BULK_LINE_BYTES)
+
+
+def _unescaped(text: str) -> str:
+    """Return the content of a quoted HCL string as a provider gets it. An invalid escape is left unchanged."""
+
+    def decode(match: re.Match[str]) -> str:
+        escape = match[0]
+        if escape[1] in "uU":
+            return chr(int(escape[2:], 16))
+        return _ESCAPED_CONTROLS.get(escape, escape[1:])
+
+    return _ESCAPE.sub(decode, text)
 
 
 def _has_secret_name(name: str) -> bool:

@@ -120,3 +120,22 @@ def test_string_with_escapes_in_a_key_is_redacted_as_the_provider_gets_it() -> N
         redactor, "TF_VAR_login", r'{ pin = "a\"b\\c", key = "first\nsecond", other = "\q-invalid" }'
     )
     assert redactor.redact(r'a"b\c second \q-invalid') == "(sensitive) (sensitive) (sensitive)"
+
+
+@pytest.mark.parametrize(
+    ("written", "decoded"),
+    [
+        ("pa$${ss}word", "pa${ss}word"),
+        ("pa%%{ss}word", "pa%{ss}word"),
+        (r"pass\U0001F600word", "pass\U0001f600word"),
+        (r"pass\u00e9word", "passéword"),
+        ('tab\tand \\" quote', 'tab\tand " quote'),
+        (r"pass\\nword", r"pass\nword"),
+        (r"pass\ud83dword", r"pass\ud83dword"),
+        (r"pass\UFFFFFFFFword", r"pass\UFFFFFFFFword"),
+    ],
+)
+def test_every_escape_of_hcl_is_decoded_for_redaction(written: str, decoded: str) -> None:
+    redactor = Redactor()
+    add_credential(redactor, "TF_VAR_passwords", f'["{written}"]')
+    assert redactor.redact(f"denied: {decoded}") == "denied: (sensitive)"
