@@ -247,7 +247,9 @@ def test_unscheduled_checks_have_no_last_success_series(harness: Harness) -> Non
     assert last("drift") is None
 
 
-@pytest.mark.parametrize(("drift_interval", "is_scheduled"), [(0, True), (1800, False), (172800, True)])
+@pytest.mark.parametrize(
+    ("drift_interval", "is_scheduled"), [(0, True), (1800, False), (90000, False), (172800, True)]
+)
 def test_health_check_that_drift_checks_replace_has_no_last_success_series(
     harness: Harness, drift_interval: int, is_scheduled: bool
 ) -> None:

@@ -122,7 +122,9 @@ def _unscheduled(config: EffectiveConfig | None, *, stopped: bool, provisioned: 
     if config is None:
         return frozenset()
     health = config.health_check_interval if provisioned else 0
-    if 0 < config.drift_interval < health:
-        health = 0  # Each drift check also reads the health, so the health check never comes due.
+    # Each drift check also reads the health, so a health check that is due later never runs. Its jitter delays it by
+    # up to a tenth of its interval.
+    if 0 < config.drift_interval < health * 1.1:
+        health = 0
     intervals = {"drift": config.drift_interval, "refresh": health}
     return frozenset(op for op, seconds in intervals.items() if seconds <= 0)
