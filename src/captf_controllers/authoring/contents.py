@@ -40,14 +40,16 @@ _WORKING_FILES = (
     "*tfplan*",
     "crash.log",
 )
+_NO_TEMPLATE = r"(?!.*\.(tpl|tmpl|tftpl)$)"
 # The copies of variable files and states that people and editors make. Files of another type, such as `x.tfvars.tpl`
 # or `s3.tfstate-policy.json`, are kept.
 _COPY = re.compile(
-    r"(?!.*\.(tpl|tmpl|tftpl)$)"
+    rf"{_NO_TEMPLATE}"
     r"(.*\.(tfvars|tfstate)(\.json)?([._ -](bak|backup|old|orig|save|copy|tmp|[0-9])[^/]*|#)"
     r"|.*\.tfstate[ _-][^.]*)",
     re.IGNORECASE,
 )
+_MAYBE_STATE = re.compile(rf"{_NO_TEMPLATE}.*\.tfstate.*", re.IGNORECASE)
 #: Terraform writes this member within the first lines of a state.
 LINEAGE = re.compile(rb'"lineage": *"[0-9a-f-]{36}"')
 _STATE_HEADER_BYTES = 1024
@@ -66,7 +68,7 @@ def is_excluded_by_name(path: Path, include: Sequence[str], *, hidden: bool) -> 
 
 def _is_state_copy(path: Path) -> bool:
     """Return whether a file such as `x.tfstate-prod.json`, whose name could also be that of a policy, is a state."""
-    if ".tfstate" not in path.name.lower() or not path.is_file():
+    if not _MAYBE_STATE.fullmatch(path.name) or CONFIGURATION_FILE.fullmatch(path.name) or not path.is_file():
         return False
     with suppress(PermissionError), path.open("rb") as opened:
         # Without its zero bytes, the header of a state in UTF-16 is ASCII.

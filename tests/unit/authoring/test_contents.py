@@ -49,6 +49,11 @@ def test_state_with_an_ambiguous_name_is_excluded_by_its_content(
     assert name in packed(tmp_path, {}, name)
 
 
+@pytest.mark.parametrize("name", ["remote.tfstate.tf", "empty.tfstate-seed.tftpl"])
+def test_configuration_or_template_that_contains_a_state_is_packed(tmp_path: Path, name: str) -> None:
+    assert packed(tmp_path, {name: '# "lineage": "0b5f1c1e-7a52-4c3e-9d0e-3f6a1b2c4d5e"'}) == [name]
+
+
 @pytest.mark.parametrize(
     ("rules", "include", "expected"),
     [
