@@ -141,6 +141,8 @@ def add_credential(redactor: Redactor, name: str, value: str) -> None:
         for text in (text for text, is_key in _QUOTED.findall(value) if not is_key):
             redactor.add(text)
             redactor.add(_unescaped(text))
+            with suppress(ValueError):  # The module may read a string variable with jsondecode.
+                redactor.add(json.loads(f'"{text}"'))
     members = list((json_object(value) or {}).items())
     while members:
         key, member = members.pop()

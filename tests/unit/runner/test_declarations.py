@@ -131,11 +131,14 @@ def test_string_with_escapes_in_a_key_is_redacted_as_the_provider_gets_it() -> N
         (r"pass\u00e9word", "passéword"),
         ('tab\tand \\" quote', 'tab\tand " quote'),
         (r"pass\\nword", r"pass\nword"),
+        (r"pass\/word", "pass/word"),
+        (r"pass\ud83d\ude00word", "pass\U0001f600word"),
+        (r"pa$${ss}\"word", 'pa$${ss}"word'),
         (r"pass\ud83dword", r"pass\ud83dword"),
         (r"pass\UFFFFFFFFword", r"pass\UFFFFFFFFword"),
     ],
 )
-def test_every_escape_of_hcl_is_decoded_for_redaction(written: str, decoded: str) -> None:
+def test_every_escape_of_hcl_and_json_is_decoded_for_redaction(written: str, decoded: str) -> None:
     redactor = Redactor()
     add_credential(redactor, "TF_VAR_passwords", f'["{written}"]')
     assert redactor.redact(f"denied: {decoded}") == "denied: (sensitive)"
