@@ -116,14 +116,14 @@ def update_gauges(metrics: Metrics, results: Results, conditions: Conditions) ->
 
 
 def _unscheduled(config: EffectiveConfig | None, *, stopped: bool, provisioned: bool) -> frozenset[str]:
-    """Return the periodic checks that will not run, so that alerts do not expect them to succeed."""
+    """Return the periodic checks that may never run, so that alerts do not expect them to succeed."""
     if stopped:
         return frozenset({"drift", "refresh"})
     if config is None:
         return frozenset()
     health = config.health_check_interval if provisioned else 0
-    # Each drift check also reads the health, so a health check that is due later never runs. Its jitter delays it by
-    # up to a tenth of its interval.
+    # Each drift check also reads the health, so a health check that is due later never runs. With similar intervals,
+    # that depends on the jitter of up to a tenth.
     if 0 < config.drift_interval < health * 1.1:
         health = 0
     intervals = {"drift": config.drift_interval, "refresh": health}
