@@ -31,9 +31,15 @@ def test_self_hosted_cluster_rolls_out_its_own_nodes(
 
     report("clusterctl move into the workload cluster")
     containers, before = real.containers(), real.nodes(CONTROL_PLANE) | real.nodes(WORKERS)
+    bootstrap_data = bootstrap_data_of_pools(real)
     move(real, home, itself)
     assert real.containers() == containers
-    assert changes(itself, real.name) == set()
+    jobs = changes(itself, real.name)
+    if bootstrap_data_of_pools(real) != bootstrap_data:
+        # Cluster API rotates an old token as soon as it sees the pool, which passes the new one to its module.
+        report("Cluster API has rotated the pool's bootstrap token")
+        jobs = {job for job in jobs if not job.startswith(f"captf-mp-{real.name}-workers-apply-")}
+    assert jobs == set()
 
     now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     for target, label in (("kubeadmcontrolplane", CONTROL_PLANE), ("machinedeployment", WORKERS)):
@@ -46,6 +52,13 @@ def test_self_hosted_cluster_rolls_out_its_own_nodes(
 
     report("clusterctl move back, because a cluster cannot finish its own deletion")
     move(real, itself, home)
+
+
+def bootstrap_data_of_pools(real: RealCluster) -> list[str]:
+    """Return the bootstrap data of each MachinePool."""
+    pools = real.management.list("machinepool", real.name)
+    secrets = [pool["spec"]["template"]["spec"]["bootstrap"]["dataSecretName"] for pool in pools]
+    return [real.kubectl("get", "secret", name, "--output=jsonpath={.data.value}") for name in secrets]
 
 
 def move(real: RealCluster, source: Cluster, target: Cluster) -> None:
