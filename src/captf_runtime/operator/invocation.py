@@ -8,6 +8,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from captf_runtime.client import BadRequest, Conflict, Forbidden, Invalid, NotFound
@@ -119,7 +120,8 @@ class Invocation:
             unsaved=unsaved,
             own_fields=own_fields,
             on_unsaved=target.repeat_write,
-            on_overwritten=self._report_overwritten,
+            # A method would form a reference cycle, which keeps the decoded objects until a garbage collection.
+            on_overwritten=partial(_report_overwritten, self.dependencies, obj),
         )
         previous = self._state.applied.get(handler, {})
         self.children = Children(
@@ -216,11 +218,6 @@ class Invocation:
                 self.event(FAILED.reason, note, warning=True)
             return False
         return True
-
-    def _report_overwritten(self, paths: set[FieldPath]) -> None:
-        fields = ", ".join(sorted(".".join(("status", *path)) for path in paths))
-        note = f"Another writer changed {fields} at the same time. The operator stored the value of its own handler."
-        self.event("StatusOverwritten", note, warning=True)
 
     def begin(self, function: HandlerFunction, run: object) -> Any:
         """Call the user's function. Return its result, which the caller must await if it is awaitable."""
@@ -320,3 +317,11 @@ class Invocation:
         if self._target.wait_for_cache(handler=""):
             with self._state.lock:
                 self.status.advance(self._target.read())
+
+
+def _report_overwritten(dependencies: Dependencies, obj: Object, paths: set[FieldPath]) -> None:
+    fields = ", ".join(sorted(".".join(("status", *path)) for path in paths))
+    note = (
+        f"Another writer changed {fields} at the same time. The operator stored the value of its own handler."
+    )
+    dependencies.recorder.emit(obj, "Warning", "StatusOverwritten", "Reconcile", note)

@@ -227,17 +227,17 @@ class StatusWriter:
             return change(unsaved.applied_to(self.obj, merge) if unsaved else self.obj, merge)
 
         def write() -> None:
-            after = self.obj | {"status": changed_status()}
-            try:
-                stored = patch_object(self._client, self._kind, self.obj, after, optimistic_lock=True)
-            except Invalid as error:
-                # A combined list may repeat a key or be too long. That must not discard the function's result.
-                rejected = _rejected_fields(error) or set(after["status"])
-                if not merge.contested or rejected <= merge.atomic:
-                    raise
-                merge.atomic |= rejected
-                write()
-                return
+            stored = None
+            while stored is None:
+                after = self.obj | {"status": changed_status()}
+                try:
+                    stored = patch_object(self._client, self._kind, self.obj, after, optimistic_lock=True)
+                except Invalid as error:
+                    # A combined list may repeat a key or be too long. That must not discard the function's result.
+                    rejected = _rejected_fields(error) or set(after["status"])
+                    if not merge.contested or rejected <= merge.atomic:
+                        raise
+                    merge.atomic |= rejected
             if stored is not self.obj:
                 self.obj = stored
                 self._state.written = resource_version_of(stored)
