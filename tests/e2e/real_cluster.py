@@ -46,6 +46,8 @@ class RealCluster:
         self.existing = existing
         #: The quick start creates this file or link first, and removes it last.
         self.management_kubeconfig = OUTPUT / f"{name}.management.kubeconfig"
+        #: This file exists if the quick start has installed CAPTF.
+        self.clusterctl_config = OUTPUT / f"{name}.repository" / "clusterctl.yaml"
         self.found_captf_installed = found_captf_installed
 
     def make(self, target: str) -> None:

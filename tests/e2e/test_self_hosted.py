@@ -22,8 +22,10 @@ CLUSTER_API_COMMAND = shlex.split(os.environ.get("CLUSTER_API_COMMAND", ""))
 def test_self_hosted_cluster_rolls_out_its_own_nodes(
     real: RealCluster, repository: Repository, report: Report
 ) -> None:
-    home = Cluster(real.management.kubeconfig, repository.config)
-    itself = Cluster(real.workload.kubeconfig, repository.config)
+    # clusterctl does not move to an older provider. If the quick start has installed CAPTF, install the same version.
+    config = real.clusterctl_config if real.clusterctl_config.exists() else repository.config
+    home = Cluster(real.management.kubeconfig, config)
+    itself = Cluster(real.workload.kubeconfig, config)
     report("clusterctl init on the workload cluster")
     if CLUSTER_API_COMMAND:
         run(*CLUSTER_API_COMMAND, itself.kubeconfig)
