@@ -52,11 +52,14 @@ class Watchdog:
     def run(self, stop: threading.Event) -> None:
         """Check the handlers until `stop` is set."""
         while not stop.wait(_POLL):
-            for call, (worker, started) in self._calls.copy().items():
-                try:
-                    self._check(call, worker, time.monotonic() - started)
-                except Exception as error:  # noqa: BLE001 - a failed report must not stop the operator
-                    _logger.error("cannot report a handler that is stuck", err=error)
+            self._check_all()  # In a method, so that no local variable keeps a finished call alive.
+
+    def _check_all(self) -> None:
+        for call, (worker, started) in self._calls.copy().items():
+            try:
+                self._check(call, worker, time.monotonic() - started)
+            except Exception as error:  # noqa: BLE001 - a failed report must not stop the operator
+                _logger.error("cannot report a handler that is stuck", err=error)
 
     def _check(self, call: Call, worker: threading.Thread, seconds: float) -> None:
         if call.is_overdue:
