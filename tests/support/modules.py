@@ -16,6 +16,8 @@ from click.testing import CliRunner, Result
 from captf_controllers.cli.captf import main
 
 GLIBC_LOADER = "/lib64/ld-linux-x86-64.so.2"
+#: The start of a state, by which the build recognizes a copy with an ambiguous name.
+STATE_HEADER = '{\n  "version": 4,\n  "serial": 1,\n  "lineage": "0b5f1c1e-7a52-4c3e-9d0e-3f6a1b2c4d5e"\n}'
 
 
 def captf_module(arguments: str) -> Result:

@@ -55,20 +55,22 @@ LINEAGE = re.compile(rb'"lineage": *"[0-9a-f-]{36}"')
 _STATE_HEADER_BYTES = 1024
 
 
-def is_excluded_by_name(path: Path, include: Sequence[str], *, hidden: bool) -> bool:
-    """Return whether a relative path is a working file or, with `hidden`, a hidden file, and is not in `include`."""
+def is_excluded_by_default(root: Path, path: Path, include: Sequence[str], *, hidden: bool) -> bool:
+    """Return whether a path, relative to `root`, is a working or (with `hidden`) hidden file that `include` omits."""
     if _is_included(path, include):
         return False
     if hidden and path.name.startswith("."):
         return True
     if CONFIGURATION_FILE.fullmatch(path.name):  # for example tfplan.tf
         return False
-    return any(fnmatch(path.name, pattern) for pattern in _WORKING_FILES) or bool(_COPY.fullmatch(path.name))
+    if any(fnmatch(path.name, pattern) for pattern in _WORKING_FILES) or _COPY.fullmatch(path.name):
+        return True
+    return _is_state_copy(root / path)
 
 
 def _is_state_copy(path: Path) -> bool:
     """Return whether a file such as `x.tfstate-prod.json`, whose name could also be that of a policy, is a state."""
-    if not _MAYBE_STATE.fullmatch(path.name) or CONFIGURATION_FILE.fullmatch(path.name) or not path.is_file():
+    if not _MAYBE_STATE.fullmatch(path.name) or not path.is_file():
         return False
     with suppress(PermissionError), path.open("rb") as opened:
         # Without its zero bytes, the header of a state in UTF-16 is ASCII.
@@ -120,9 +122,7 @@ def select_files(source: Path, *, include: Sequence[str] = (), skip: Path | None
         if path == source / MANIFEST_FILE and MANIFEST_FILE not in include:  # not by a pattern such as *.yaml
             return True
         relative = path.relative_to(source)
-        if _is_state_copy(path) and not _is_included(relative, include):
-            return True
-        return is_excluded_by_name(relative, include, hidden=True) or is_ignored(path, relative)
+        return is_excluded_by_default(source, relative, include, hidden=True) or is_ignored(path, relative)
 
     def visit(directory: Path, ancestors: tuple[Path, ...]) -> None:
         for path in sorted(directory.iterdir()):

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from captf_controllers.authoring import AuthoringError
-from captf_controllers.authoring.contents import copy_module, is_excluded_by_name
+from captf_controllers.authoring.contents import copy_module, is_excluded_by_default
 from captf_controllers.authoring.download_root import download_root
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import (
@@ -119,9 +119,9 @@ def _copy_package(package: Path, target: Path, include: Sequence[str]) -> None:
             for name in names
             if name in (".git", ".hg", ".terraform")
             or not (path := Path(directory, name)).exists()
-            or is_excluded_by_name(path.relative_to(package), include, hidden=False)
             or not path.resolve().is_relative_to(root)
             or Path(directory).resolve().is_relative_to(path.resolve())
+            or is_excluded_by_default(package, path.relative_to(package), include, hidden=False)
         ]
 
     shutil.copytree(package, target, ignore=ignored)

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 from tests.support.modules import (
     GLIBC_LOADER,
+    STATE_HEADER,
     build,
     captf_module,
     git_source,
@@ -187,6 +188,8 @@ def test_remote_modules_are_vendored_and_keep_their_addresses(runtime: Runtime) 
     leaf = {
         "main.tf": 'resource "terraform_data" "leaf" { input = file("${path.module}/.data") }',
         ".data": "x",
+        "terraform.tfstate-prod.json": STATE_HEADER,
+        "s3.tfstate-policy.json": "{}",
     }
     write_files("leaf", leaf).joinpath("link").symlink_to(Path("cli.tfrc").absolute())
     leaf_source = git_source(Path("leaf"))
@@ -203,6 +206,7 @@ def test_remote_modules_are_vendored_and_keep_their_addresses(runtime: Runtime) 
     assert "Vendored module.a.module.net" in result.stderr
     assert Path("module/inner/main.tf").read_text().endswith(call)
     assert not [name for name in image_files() if "/.git/" in name or name.endswith("/link")]
+    assert {Path(name).name for name in image_files() if ".tfstate" in name} == {"s3.tfstate-policy.json"}
     shutil.rmtree("leaf")
     shutil.rmtree("network")
     leaves = [f"module.{name}.module.net.module.shared.module.leaf.leaf" for name in "ab"]

@@ -8,7 +8,15 @@ from pathlib import Path
 
 import pytest
 import yaml
-from tests.support.modules import build, captf_module, git_source, image_config, image_files, write_files
+from tests.support.modules import (
+    STATE_HEADER,
+    build,
+    captf_module,
+    git_source,
+    image_config,
+    image_files,
+    write_files,
+)
 
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.variables import read_values
@@ -183,6 +191,8 @@ def test_only_the_used_parts_of_a_repository_are_packed(text: str, used: str) ->
         (stored("basename(path.cwd)"), "path.cwd has another value"),
         (stored('file("/srv/a")'), "/srv/a is not in the image"),
         (stored('file(".version")'), "--include .version"),
+        (stored('file(".keys/a.pub")'), "--include .keys"),
+        (stored('file("a.tfstate-prod.json")'), "--include a.tfstate-prod.json"),
         (stored('file(pathexpand("~/.ssh/id.pub"))'), "in your home directory"),
         (stored('file("../cli.tfrc")'), 'Use "${path.module}/../cli.tfrc"'),
         (stored('"../disk.img"'), "a Job cannot read it"),
@@ -197,7 +207,7 @@ def test_only_the_used_parts_of_a_repository_are_packed(text: str, used: str) ->
 )
 def test_init_or_check_reports_each_difference_once(text: str, warning: str) -> None:
     installed = {"Modules": [{"Key": "vpc", "Source": "a/vpc/aws", "Version": "5.1.0", "Dir": "vpc"}]}
-    files = {".terraform/modules/modules.json": json.dumps(installed)}
+    files = {".terraform/modules/modules.json": json.dumps(installed), "a.tfstate-prod.json": STATE_HEADER}
     output = wrap({"main.tf": text, **files}) + captf_module("check new").stdout
     found = re.findall(r"main.tf:1: (?:warning|note): (.*)", output)
     assert [warning in line for line in found] == ([True] if warning else []), output

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from tests.support.modules import write_files
+from tests.support.modules import STATE_HEADER, write_files
 
 from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.contents import select_files
@@ -43,8 +43,7 @@ def test_copies_of_variable_files_and_states_are_excluded(tmp_path: Path) -> Non
 def test_state_with_an_ambiguous_name_is_excluded_by_its_content(
     tmp_path: Path, name: str, encoding: str
 ) -> None:
-    state = '{\n  "version": 4,\n  "serial": 1,\n  "lineage": "0b5f1c1e-7a52-4c3e-9d0e-3f6a1b2c4d5e"\n}'
-    files = {name: state.encode(encoding), "s3.tfstate-policy.json": '{"Version": "2012-10-17"}'}
+    files = {name: STATE_HEADER.encode(encoding), "s3.tfstate-policy.json": '{"Version": "2012-10-17"}'}
     assert packed(tmp_path, files) == ["s3.tfstate-policy.json"]
     assert name in packed(tmp_path, {}, name)
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from captf_controllers.authoring.contents import is_excluded_by_name, select_files
+from captf_controllers.authoring.contents import is_excluded_by_default, select_files
 from captf_controllers.authoring.data_flow import carriers_of, uses
 from captf_controllers.authoring.lock_file import LOCK_FILE
 from captf_controllers.authoring.packed_secrets import downloaded_secret_findings, packed_secret_findings
@@ -95,8 +95,10 @@ def _unpacked_files(module: Module, configuration: Configuration) -> _Warnings:
         if read.text.startswith("/") or (configuration.links and not is_linked):
             yield read.place, f"The path {read.text} is not in the image. {_PASS_CONTENT}"
             continue
-        for name in Path(os.path.relpath(target, root)).parts:
-            if name != ".." and is_excluded_by_name(Path(name), (), hidden=bool(configuration.links)):
+        relative = Path(os.path.relpath(target, root))
+        for path in (*reversed(relative.parents), relative):
+            name = path.name
+            if name != ".." and is_excluded_by_default(root, path, (), hidden=bool(configuration.links)):
                 yield read.place, f"The build excludes {name}. If it has no secrets, use --include {name}."
 
 
