@@ -11,6 +11,7 @@ import heapq
 import json
 import re
 import stat
+import unicodedata
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -35,7 +36,8 @@ _PLAIN_NAMES = {
 }  # fmt: skip
 _SECRET_NAME_WORDS = ("KEY", "SECRET", "TOKEN", "PASS", "CREDENTIAL", "PRIVATE", "AUTH", "CERT", "SESSION")
 _LONG_VALUE = 16
-_QUOTED = re.compile(r'"((?:[^"\\]|\\.)*+)(?:"|\Z)(\s*+[:=])?', re.DOTALL)
+# A string of HCL or JSON ends with its line, so an unpaired quotation mark in a comment does not affect later lines.
+_QUOTED = re.compile(r'"((?:[^"\\\n]|\\.)*+)"?(\s*+[:=])?')
 _ESCAPE = re.compile(r'\\[nrt"\\]|\\(?:u|U000[0-9a-fA-F]|U0010)[0-9a-fA-F]{4}|\$\$\{|%%\{')
 _ESCAPED_CONTROLS = {r"\n": "\n", r"\r": "\r", r"\t": "\t"}
 # The runtimes wrap at 78 columns. A line is longer only if one of its words is.
@@ -72,6 +74,8 @@ class Redactor:
         """
         if _size(secret) < MIN_SECRET_BYTES:
             return
+        if not unicodedata.is_normalized("NFC", secret):  # Terraform and OpenTofu normalize every string.
+            self.add(unicodedata.normalize("NFC", secret), line_minimum=line_minimum)
         self._built = None
         self._values.update(text for text in (secret, secret.strip()) if _size(text) >= MIN_SECRET_BYTES)
         lines = secret.splitlines()

@@ -114,6 +114,13 @@ def test_values_of_the_keys_are_redacted_whatever_their_name() -> None:
     assert redactor.redact("short user alice s3cr3t") == "(sensitive) user (sensitive) (sensitive)"
 
 
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+def test_quotation_mark_in_a_comment_does_not_hide_the_next_string(newline: str) -> None:
+    redactor = Redactor()
+    add_credential(redactor, "TF_VAR_login", newline.join(["{", '# the 19" rack', 'pin = "s3cr3t"', "}"]))
+    assert redactor.redact("denied: s3cr3t") == "denied: (sensitive)"
+
+
 def test_string_with_escapes_in_a_key_is_redacted_as_the_provider_gets_it() -> None:
     redactor = Redactor()
     add_credential(
@@ -129,6 +136,8 @@ def test_string_with_escapes_in_a_key_is_redacted_as_the_provider_gets_it() -> N
         ("pa%%{ss}word", "pa%{ss}word"),
         (r"pass\U0001F600word", "pass\U0001f600word"),
         (r"pass\u00e9word", "passéword"),
+        (r"passe\u0301word", "pass\u00e9word"),
+        ("passe\u0301word", "pass\u00e9word"),
         ('tab\tand \\" quote', 'tab\tand " quote'),
         (r"pass\\nword", r"pass\nword"),
         (r"pass\/word", "pass/word"),
