@@ -3,6 +3,7 @@
 from typing import Final
 
 from captf_runtime.queue import JitterPolicy, policies
+from captf_runtime.queue.delays import JITTER_DIVISOR as JITTER_DIVISOR
 from captf_runtime.queue.delays import jitter_ns as jitter_ns
 from captf_runtime.queue.delays import shortest as shortest
 

@@ -11,6 +11,9 @@ from captf_runtime.backoff import exponential
 
 __all__ = ["FixedPolicy", "JitterPolicy", "RetryPolicy", "jitter_ns", "shortest"]
 
+#: The jitter of an interval is less than the interval divided by this number.
+JITTER_DIVISOR: Final = 10
+
 _FNV_OFFSET_BASIS: Final = 0xCBF29CE484222325
 _FNV_PRIME: Final = 0x100000001B3
 _UINT64: Final = 0xFFFFFFFFFFFFFFFF
@@ -27,7 +30,7 @@ def jitter_ns(uid: str, interval_ns: int) -> int:
         uid: The UID of the object. An empty UID gives 0.
         interval_ns: The interval in nanoseconds. A value below 10 gives 0.
     """
-    spread = interval_ns // 10
+    spread = interval_ns // JITTER_DIVISOR
     if not uid or spread <= 0:
         return 0
     digest = _FNV_OFFSET_BASIS

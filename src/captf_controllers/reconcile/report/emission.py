@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.workspace import Condition
+from captf_controllers.delays import JITTER_DIVISOR
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.summaries import last_successes
 from captf_controllers.metrics import Metrics, ObjectGauges
@@ -123,8 +124,8 @@ def _unscheduled(config: EffectiveConfig | None, *, stopped: bool, provisioned: 
         return frozenset()
     health = config.health_check_interval if provisioned else 0
     # Each drift check also reads the health, so a health check that is due later never runs. With similar intervals,
-    # that depends on the jitter of up to a tenth.
-    if 0 < config.drift_interval < health * 1.1:
+    # that depends on the jitter.
+    if 0 < config.drift_interval < health + health / JITTER_DIVISOR:
         health = 0
     intervals = {"drift": config.drift_interval, "refresh": health}
     return frozenset(op for op, seconds in intervals.items() if seconds <= 0)
