@@ -36,8 +36,11 @@ _PLAIN_NAMES = {
 }  # fmt: skip
 _SECRET_NAME_WORDS = ("KEY", "SECRET", "TOKEN", "PASS", "CREDENTIAL", "PRIVATE", "AUTH", "CERT", "SESSION")
 _LONG_VALUE = 16
-# A string of HCL or JSON ends with its line, so an unpaired quotation mark in a comment does not affect later lines.
-_QUOTED = re.compile(r'"((?:[^"\\\n]|\\.)*+)"?(\s*+[:=])?')
+# Normalization takes quadratic time for a run of combining marks.
+_MAX_NORMALIZED_LENGTH = 1024
+_QUOTED = re.compile(r'"((?:[^"\\]|\\.)*+)"?(\s*+[:=])?', re.DOTALL)
+# A comment may have an unpaired quotation mark. It may also have a secret, so a value is searched with both patterns.
+_QUOTED_OUTSIDE_COMMENTS = re.compile(rf"(?:#|//)[^\n]*|/\*.*?(?:\*/|\Z)|{_QUOTED.pattern}", re.DOTALL)
 _ESCAPE = re.compile(r'\\[nrt"\\]|\\(?:u|U000[0-9a-fA-F]|U0010)[0-9a-fA-F]{4}|\$\$\{|%%\{')
 _ESCAPED_CONTROLS = {r"\n": "\n", r"\r": "\r", r"\t": "\t"}
 # The runtimes wrap at 78 columns. A line is longer only if one of its words is.
@@ -74,7 +77,8 @@ class Redactor:
         """
         if _size(secret) < MIN_SECRET_BYTES:
             return
-        if not unicodedata.is_normalized("NFC", secret):  # Terraform and OpenTofu normalize every string.
+        # Terraform and OpenTofu normalize every string.
+        if len(secret) <= _MAX_NORMALIZED_LENGTH and not unicodedata.is_normalized("NFC", secret):
             self.add(unicodedata.normalize("NFC", secret), line_minimum=line_minimum)
         self._built = None
         self._values.update(text for text in (secret, secret.strip()) if _size(text) >= MIN_SECRET_BYTES)
@@ -142,7 +146,8 @@ def add_credential(redactor: Redactor, name: str, value: str) -> None:
     if is_variable or _has_secret_name(name) or _size(value) >= _LONG_VALUE:
         redactor.add(value)
     if is_variable and value.lstrip().startswith(("[", "{")):
-        for text in (text for text, is_key in _QUOTED.findall(value) if not is_key):
+        found = _QUOTED.findall(value) + _QUOTED_OUTSIDE_COMMENTS.findall(value)
+        for text in {text for text, is_key in found if not is_key}:
             redactor.add(text)
             redactor.add(_unescaped(text))
             with suppress(ValueError):  # The module may read a string variable with jsondecode.

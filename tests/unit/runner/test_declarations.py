@@ -114,10 +114,21 @@ def test_values_of_the_keys_are_redacted_whatever_their_name() -> None:
     assert redactor.redact("short user alice s3cr3t") == "(sensitive) user (sensitive) (sensitive)"
 
 
-@pytest.mark.parametrize("newline", ["\n", "\r\n"])
-def test_quotation_mark_in_a_comment_does_not_hide_the_next_string(newline: str) -> None:
+@pytest.mark.parametrize(
+    "before",
+    [
+        '# the 19" rack\n',
+        '// the 19" rack\r\n',
+        '/* the 19" rack */',
+        '/* "two\nlines" */',
+        "# the previous",
+        'url = "https://example.com/#a", ',
+        'name = "vm-${\n1}", ',
+    ],
+)
+def test_comment_or_template_does_not_hide_the_next_string(before: str) -> None:
     redactor = Redactor()
-    add_credential(redactor, "TF_VAR_login", newline.join(["{", '# the 19" rack', 'pin = "s3cr3t"', "}"]))
+    add_credential(redactor, "TF_VAR_login", f'{{\n{before} pin = "s3cr3t"\n}}')
     assert redactor.redact("denied: s3cr3t") == "denied: (sensitive)"
 
 
