@@ -56,7 +56,10 @@ _STATE_HEADER_BYTES = 1024
 
 
 def is_excluded_by_default(root: Path, path: Path, include: Sequence[str], *, hidden: bool) -> bool:
-    """Return whether a path, relative to `root`, is a working or (with `hidden`) hidden file that `include` omits."""
+    """Return whether the build excludes `path`, which is relative to `root`. A file with an ambiguous name is read.
+
+    Working files, their copies and, with `hidden`, hidden files are excluded unless they match `include`.
+    """
     if _is_included(path, include):
         return False
     if hidden and path.name.startswith("."):
