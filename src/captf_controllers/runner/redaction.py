@@ -19,7 +19,7 @@ from typing import Any
 from urllib.parse import quote, quote_plus
 
 from captf_controllers.runner.search import Needles, Phrases
-from captf_controllers.runner.text import at, json_object, list_at, quoted
+from captf_controllers.runner.text import HCL_COMMENT, at, json_object, list_at, quoted
 
 REPLACEMENT = "(sensitive)"
 #: The prefix of the keys of the credentials that set variables.
@@ -40,7 +40,7 @@ _LONG_VALUE = 16
 _MAX_NORMALIZED_LENGTH = 1024
 _QUOTED = re.compile(r'"((?:[^"\\]|\\.)*+)"?(\s*+[:=])?', re.DOTALL)
 # A comment may have an unpaired quotation mark. It may also have a secret, so a value is searched with both patterns.
-_QUOTED_OUTSIDE_COMMENTS = re.compile(rf"(?:#|//)[^\n]*|/\*.*?(?:\*/|\Z)|{_QUOTED.pattern}", re.DOTALL)
+_QUOTED_OUTSIDE_COMMENTS = re.compile(rf"{HCL_COMMENT}|{_QUOTED.pattern}", re.DOTALL)
 _ESCAPE = re.compile(r'\\[nrt"\\]|\\(?:u|U000[0-9a-fA-F]|U0010)[0-9a-fA-F]{4}|\$\$\{|%%\{')
 _ESCAPED_CONTROLS = {r"\n": "\n", r"\r": "\r", r"\t": "\t"}
 # The runtimes wrap at 78 columns. A line is longer only if one of its words is.

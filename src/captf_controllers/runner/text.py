@@ -1,10 +1,13 @@
-"""Truncates untrusted text to the size limits of results and events, and reads JSON of unknown structure."""
+"""Truncates untrusted text to the size limits of results and events, and reads JSON and HCL of unknown structure."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
+
+#: The pattern of a comment in HCL. A block comment that is not closed ends with the text.
+HCL_COMMENT = r"(?:#|//)[^\n]*|/\*(?s:.*?)(?:\*/|\Z)"
 
 # Go's JSON encoder escapes these five characters to make its output safe in HTML.
 _HTML = {ord(character): f"\\u{ord(character):04x}" for character in "<>&\u2028\u2029"}

@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from captf_controllers.runner.terraform.layout import CONFIGURATION_SUFFIXES
-from captf_controllers.runner.text import json_object
+from captf_controllers.runner.text import HCL_COMMENT, json_object
 
 MAX_FILE_BYTES = 16 << 20
 
 _IN_CODE = re.compile(
-    r"(?P<comment>(?:#|//)[^\n]*|/\*(?s:.*?)(?:\*/|\Z))"
+    rf"(?P<comment>{HCL_COMMENT})"
     r"|(?P<heredoc><<-?(?P<end>[\w-]+)\r?\n(?s:.*?)(?:(?m:^[ \t]*(?P=end)[ \t\r]*$)|\Z))"
     r'|[\w-]+|==|["{}()\[\]=]'
 )
