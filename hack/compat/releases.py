@@ -15,6 +15,7 @@ RELEASES = {
     "v0.4.0": "525eaa2ab077a179a046f126028940755015259a",
     # This commit has no tag, and its package has the version 0.4.0. clusterctl needs a distinct version for it.
     "v0.4.1": "003a8ba019474e03ded0f15dd310196844f0b1b8",
+    "v0.5.0": "4b12caea223428b78e4ef51fc0369ac29d0a7dce",
 }
 
 
