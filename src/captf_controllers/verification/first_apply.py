@@ -9,53 +9,49 @@ from msgspec.structs import replace
 from captf_controllers import delays
 from captf_controllers.api import causes, reasons
 from captf_controllers.api.owner import Owner
-from captf_controllers.cache.reads import CacheReader
+from captf_controllers.identity.pod_credentials import read_pod_credentials
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.ledger.storage import verified_values
-from captf_controllers.ledger.stored_inputs import RunInputs, TestedAccess
-from captf_controllers.observe.evidence import Evidence
+from captf_controllers.ledger.stored_inputs import TestedAccess
 from captf_controllers.verification import witnesses
 from captf_controllers.verification.accepted import read_accepted_access
-from captf_controllers.verification.account_groups import (
-    untested_providers,
-)
-from captf_controllers.verification.candidates import (
-    read_candidates,
-    request_refresh,
-)
-from captf_controllers.verification.fingerprints import source_of
+from captf_controllers.verification.account_groups import first_group, untested_providers
+from captf_controllers.verification.candidates import cluster_group, request_refresh
+from captf_controllers.verification.job_facts import JobFacts
 from captf_controllers.verification.protocol import VerificationRequest
-from captf_controllers.verification.witnesses import (
-    ANY_PROVIDER,
-    MAX_WITNESSES,
-    Candidate,
-    Fingerprint,
-)
+from captf_controllers.verification.witnesses import ANY_PROVIDER, MAX_WITNESSES, Candidate, Fingerprint
 from captf_runtime.client.verbs import Verbs
 
 
-def recorded_access(cache: CacheReader, evidence: Evidence, inputs: RunInputs) -> tuple[TestedAccess, ...]:
+def prepare(
+    client: Verbs, request: VerificationRequest, facts: JobFacts, credentials_secret: str
+) -> VerificationRequest | Blocker:
+    """Choose the account group of a new machine or pool. Return a blocker while witnesses test its credentials."""
+    evidence = facts.evidence
+    known = request.accepted or _recorded_access(facts, request.source)
+    if not any(entry.credentials for entry in known):  # Releases before v0.4.0 recorded no credentials.
+        return replace(request, group=evidence.now if known else None)
+    request = replace(request, accepted=known, group=first_group(cluster_group(facts.cache, evidence), known))
+    environment = facts.values.access.environment
+    key = read_pod_credentials(client, evidence.namespace, credentials_secret, environment)
+    return _await_witnesses(client, request, facts, key.fingerprint)
+
+
+def _recorded_access(facts: JobFacts, source: str) -> tuple[TestedAccess, ...]:
     """Return the credentials that last saw the oldest objects. They replace a list that a restore has lost.
 
     Earlier releases stored no such list, and recorded no providers.
     """
-    oldest = [one.verified for one in islice(read_candidates(cache, evidence, inputs), MAX_WITNESSES)]
+    oldest = [one.verified for one in islice(facts.candidates(), MAX_WITNESSES)]
     records = [one for one in oldest if one.providers] or [one for one in oldest if one.providers is None]
-    source = source_of(inputs)
     return tuple(
         TestedAccess(source, one.salt, one.credentials, one.providers or (ANY_PROVIDER,), one.group)
         for one in records
     )
 
 
-def await_witnesses(
-    client: Verbs,
-    cache: CacheReader,
-    evidence: Evidence,
-    cluster: Owner,
-    inputs: RunInputs,
-    request: VerificationRequest,
-    key: Fingerprint,
+def _await_witnesses(
+    client: Verbs, request: VerificationRequest, facts: JobFacts, key: Fingerprint
 ) -> VerificationRequest | Blocker:
     """Have witnesses test credentials that are not accepted before a first apply, and pass on the result.
 
@@ -63,11 +59,11 @@ def await_witnesses(
     """
     if not untested_providers(request.group, request.accepted, key):
         return request
-    any_salt = max(
-        entry.salt for entry in request.accepted
-    )  # For objects that have no record, and so no salt.
+    evidence, cluster = facts.evidence, facts.cluster
+    assert cluster is not None
+    any_salt = max(entry.salt for entry in request.accepted)  # An object without a record has no salt.
     candidates: list[Candidate] = []
-    for one in read_candidates(cache, evidence, inputs):
+    for one in facts.candidates():
         verified = replace(one.verified, salt=one.verified.salt or any_salt)
         if one.request and one.request.key == key(verified.salt):
             if one.owner == cluster and one.is_awaited(evidence.now):
