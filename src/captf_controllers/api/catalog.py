@@ -15,6 +15,7 @@ class Is(Enum):
     APPROVAL_WAIT = "An apply waits for a user to approve its plan."
     OWNER_GATE = "The object's owner or Cluster cannot be used."
     STOPPED_START = "A Job could not be started, if the condition does not refer to a Job."
+    SPEC_ERROR = "A Job cannot start until a user changes the spec."
     RETRIED = "A Job failed, and is retried with exponential backoff."
     TRANSIENT = "A problem that usually ends without a user."
     BAD_WHILE_UNKNOWN = "A problem, although the condition's status is Unknown."

@@ -212,7 +212,7 @@ IMAGE_PULL_FAILED: Final = _reason(
 IMAGE_INVALID: Final = _reason(
     "ImageInvalid",
     "the module image does not follow the module contract",
-    Is.STOPPED_START,
+    Is.SPEC_ERROR,
     ends="spec.source.image names a valid module image",
 )
 IDENTITY_NOT_ALLOWED: Final = _reason(
@@ -224,20 +224,20 @@ IDENTITY_NOT_ALLOWED: Final = _reason(
 INPUTS_TOO_LARGE: Final = _reason(
     "InputsTooLarge",
     "the module's inputs are too large for a Secret",
-    Is.STOPPED_START,
+    Is.SPEC_ERROR,
     ends="the rendered inputs are at most 1000000 bytes",
 )
 VARIABLES_REJECTED: Final = _reason(
     "VariablesRejected",
     "the variables do not match the variables that the module declares",
-    Is.STOPPED_START,
+    Is.SPEC_ERROR,
     ends="spec.variables, a source in spec.variablesFrom, or spec.source.image is corrected",
     details="No Job starts. VariablesValid uses this reason too.",
 )
 JOB_POLICY_INVALID: Final = _reason(
     "JobPolicyInvalid",
     "the effective Job policy is invalid",
-    Is.STOPPED_START,
+    Is.SPEC_ERROR,
     ends="lockTimeoutSeconds is below activeDeadlineSeconds, the security contexts are allowed, and the manager's"
     " --job-pod-keys and --allow-module-token allow the settings",
 )
@@ -650,7 +650,8 @@ PLAN_APPROVAL_IGNORED: Final = _reason(
 )
 
 WAITS: Final = REASONS.that(Is.JOB_WAIT)
-STOPPED_STARTS: Final = REASONS.that(Is.STOPPED_START)
+SPEC_ERRORS: Final = REASONS.that(Is.SPEC_ERROR)
+STOPPED_STARTS: Final = REASONS.that(Is.STOPPED_START, Is.SPEC_ERROR)
 APPROVAL_WAITS: Final = REASONS.that(Is.APPROVAL_WAIT)
 STATE_HOLDS: Final = REASONS.that(Is.HOLD)
 SIDE_EFFECTS: Final = REASONS.that(Is.SIDE_EFFECT)

@@ -5,6 +5,17 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from captf_controllers import delays
+from captf_controllers.api import reasons
+from captf_controllers.api.conditions import UNKNOWN
+from captf_controllers.status.observation import Observation
+
+#: The reasons with which a Job's condition is Unknown and refers to no Job, although no gate has blocked a start.
+_NOT_BLOCKERS = {
+    reasons.NO_APPLY_YET,
+    reasons.DRIFT_NOT_CHECKED,
+    reasons.APPLY_WITHDRAWN,
+    *reasons.APPROVAL_WAITS,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,3 +31,12 @@ class Blocker:
     cause: str = ""
     #: The Jobs of other objects that must finish first.
     blocking_jobs: tuple[str, ...] = ()
+
+
+def reports_blocker(condition: Observation) -> bool:
+    """Return whether the condition of an operation's Jobs reports why a Job could not be started."""
+    if condition.job:
+        return False
+    if condition.status == UNKNOWN:
+        return condition.reason not in _NOT_BLOCKERS
+    return condition.reason in reasons.STOPPED_STARTS

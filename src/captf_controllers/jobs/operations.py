@@ -18,9 +18,6 @@ BACKGROUND: Final[frozenset[str]] = frozenset({"refresh", "drift"})
 FALLBACK_OPS: Final[frozenset[str]] = frozenset({"destroy", "refresh", "drift", "restore"})
 """The operations that run a recorded image, and fall back to another known image if it cannot be pulled."""
 
-UNCHECKED_POLICY: Final[frozenset[str]] = frozenset({"destroy", "restore"})
-"""The operations that start even if the effective Job policy is invalid."""
-
 
 def condition_type(op: str) -> str:
     """Return the type of the condition that reports the outcome of an operation's Jobs and why the next one waits."""

@@ -18,7 +18,7 @@ from captf_controllers.api import conditions as types
 from captf_controllers.api.commands import kubectl
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.labels import RETAINED_FROM_UID
-from captf_controllers.jobs.blocker import Blocker
+from captf_controllers.jobs.blocker import Blocker, reports_blocker
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH
 from captf_controllers.observe import messages
@@ -281,7 +281,8 @@ def recorded_blocker(subject: Subject, conditions: Observations, operation: str)
         return missing_inputs_blocker(subject)
     if job.reason == reasons.WAITING_FOR_DRAIN and subject.kind == TERRAFORM_MACHINE.kind:
         return None  # Not the result of an attempt: the decision itself waits for the drain of a machine.
-    blocked = job.reason in reasons.WAITS or job.reason in (reasons.DESTROY_FAILED, TOO_LARGE)
+    waiting = job.status == types.UNKNOWN and reports_blocker(job)
+    blocked = waiting or job.reason in (reasons.DESTROY_FAILED, TOO_LARGE)
     found = Blocker(job.reason, job.finding, cause=job.cause)
     return found if blocked and job.finding != _UNKNOWN_FAILURE else None
 

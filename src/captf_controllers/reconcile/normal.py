@@ -2,27 +2,18 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from functools import cache, partial
+from functools import partial
 
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.cluster import TerraformClusterSpec
-from captf_controllers.api.images import SCHEMA_LABEL, is_image_reference, label_problem, split_reference
-from captf_controllers.api.kinds import role_of
 from captf_controllers.api.workspace import Operation
 from captf_controllers.approvals.changes import empty_plan_hash, is_superseded
 from captf_controllers.approvals.plans import PlanView, live_plan
-from captf_controllers.images.registry import ImageQuery, Registry
-from captf_controllers.images.schema import rejection_message, variable_problems
 from captf_controllers.inputs.build import Inputs, InputsResult
-from captf_controllers.inputs.contract import contract_inputs
-from captf_controllers.jobs.blocker import Blocker
-from captf_controllers.jobs.operations import UNCHECKED_POLICY
-from captf_controllers.jobs.policy import EffectivePolicy, policy_problem
 from captf_controllers.jobs.slots import JobSlots
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.access import encode_defaults
@@ -45,20 +36,9 @@ from captf_controllers.reconcile.next_job import (
 )
 from captf_controllers.reconcile.results import Results, StartRequest
 from captf_controllers.reconcile.scope import Adapter, Outcome, Scope
-from captf_runtime.client import NotFound
-from captf_runtime.objects import SECRET
 
 _OPERATIONS_WITH_BACKOFF: tuple[Operation, ...] = ("apply", "plan", "refresh", "drift")
 _IMMEDIATE_ATTEMPTS = 3
-#: The operations that run with the current spec.
-_USE_SPEC = ("apply", "plan")
-#: The reasons of blockers that only a change of the spec can resolve.
-_SPEC_ERRORS = (
-    reasons.JOB_POLICY_INVALID,
-    reasons.IMAGE_INVALID,
-    reasons.INPUTS_TOO_LARGE,
-    reasons.VARIABLES_REJECTED,
-)
 
 
 def reconcile_normal(scope: Scope) -> Outcome:
@@ -84,7 +64,7 @@ def reconcile_normal(scope: Scope) -> Outcome:
     elif not credentials.ready:
         outcome = Outcome(delays.GATE)
     else:
-        outcome = _check_and_start_job(scope, StartRequest(decision.operation, decision.reason))
+        outcome = _start_job(scope, StartRequest(decision.operation, decision.reason))
     return replace(outcome, error=(scope.start.credentials or credentials).error)
 
 
@@ -100,36 +80,13 @@ def _idle_delay(decision: Decision, inputs: Inputs | None, *, locked: bool) -> f
     return decision.requeue_after
 
 
-def _check_and_start_job(scope: Scope, request: StartRequest) -> Outcome:
-    """Validate the inputs, the Job settings and the module image, and start the Job if all pass."""
-    result = _check_settings(request.operation, scope.normal.inputs, scope.config.jobs)
-    if result is None and request.operation in _USE_SPEC:
-        result, scope.normal.variables_match_schema = _check_image(
-            scope.env.registries,
-            scope,
-            scope.config.jobs,
-            scope.rendered,
-            cache(partial(_credential_keys, scope)),
-        )
-    result = result or start.start_job(scope, request)
+def _start_job(scope: Scope, request: StartRequest) -> Outcome:
+    result = start.start_job(scope, request)
     if scope.start.error is not None:
         raise scope.start.error
-    if isinstance(result, Blocker) and result.reason in _SPEC_ERRORS:
-        scope.normal.spec_error = result
     if (request.operation, request.reason) == ("apply", "InputsChanged") and scope.status.active_job:
         scope.env.metrics.inputs_changed(scope.kind.kind)
     return Outcome(result.requeue_after)
-
-
-def _credential_keys(scope: Scope) -> Collection[str]:
-    """Return the keys of the credentials Secret that a Job would get."""
-    if scope.start.credentials is None:
-        return ()
-    try:
-        secret = scope.client.get(SECRET, scope.start.credentials.secret_name, scope.namespace)
-    except NotFound:
-        return ()
-    return tuple(secret.get("data") or ())
 
 
 def _choose_job(scope: Scope) -> Decision:
@@ -262,46 +219,3 @@ def _schedule(
         newest_successful_apply=finished,
         fleet_size=0 if had_turn else slots.object_count,
     )
-
-
-def _check_settings(
-    operation: Operation, inputs: Inputs | None, policy: EffectivePolicy
-) -> Blocker | Outcome | None:
-    """Check that the inputs are available and that the Job settings are valid. Return None if both hold."""
-    if operation in _USE_SPEC and inputs is not None and inputs.result is None:
-        return Outcome(delays.GATE)
-    if operation not in UNCHECKED_POLICY and (problem := policy_problem(policy)):
-        return Blocker(reasons.JOB_POLICY_INVALID, problem, delays.RETRY.cap)
-    return None
-
-
-def _check_image(
-    registries: Mapping[str, Registry],
-    evidence: Evidence,
-    policy: EffectivePolicy,
-    rendered: InputsResult | None,
-    credential_keys: Callable[[], Collection[str]],
-) -> tuple[Blocker | Outcome | None, bool]:
-    """Block the apply if the image's labels name another contract or role, or its schema rejects the variables.
-
-    Without labels, for example because the registry is unreachable, nothing is blocked. The second value is True if
-    the variables were checked against a schema and match it.
-    """
-    image = evidence.spec.source.image
-    registry = registries.get(split_reference(image)[0])
-    if registry is None or not is_image_reference(image):
-        return None, False
-    labels = registry.labels(ImageQuery(image, evidence.namespace, policy.image_pull_secrets))
-    if labels is None:
-        return Outcome(delays.SHORT), False
-    role = role_of(evidence.kind.kind)
-    if problem := label_problem(labels, role):
-        return Blocker(reasons.IMAGE_INVALID, f"Image {image} {problem}"), False
-    if SCHEMA_LABEL not in labels or rendered is None:
-        return None, False
-    values = json.loads(rendered.files.tfvars)
-    contract = contract_inputs(role, values)
-    variables = {name: value for name, value in values.items() if name not in contract}
-    if problems := variable_problems(labels[SCHEMA_LABEL], variables, credential_keys):
-        return Blocker(reasons.VARIABLES_REJECTED, rejection_message(image, problems)), False
-    return None, problems == []

@@ -12,6 +12,7 @@ from typing import Literal
 
 import msgspec
 
+from captf_controllers.api import reasons
 from captf_controllers.api.workspace import IdentityRef, Operation
 from captf_controllers.approvals.plans import PlanView
 from captf_controllers.deletion.decision import Start
@@ -147,10 +148,6 @@ class Normal:
     inputs_lost: bool = False
     apply_due: bool = True
     decision: Decision | None = None
-    #: A blocker of any operation that only a change of the spec can resolve.
-    spec_error: Blocker | None = None
-    #: The variables were checked against the schema of the image in this reconcile, and they match.
-    variables_match_schema: bool = False
 
 
 @dataclass(slots=True)
@@ -180,12 +177,19 @@ class JobStart:
     credentials_are_current: bool = False
     request: StartRequest | None = None
     inputs_bytes: int | None = None
+    #: The variables were checked against the schema of the image in this reconcile, and they match.
+    variables_match_schema: bool = False
     blocker: Blocker | None = None
     #: The reason why creating the Job was postponed.
     deferred_reason: str = ""
     #: The name of the Job. It is set as soon as the Job exists, even if creating its Secrets then fails.
     created_job: str = ""
     error: ApiError | None = None
+
+    @property
+    def spec_error(self) -> Blocker | None:
+        """The blocker, if only a change of the spec can resolve it."""
+        return self.blocker if self.blocker and self.blocker.reason in reasons.SPEC_ERRORS else None
 
 
 @dataclass(slots=True)

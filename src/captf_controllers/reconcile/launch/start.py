@@ -1,4 +1,7 @@
-"""Starts a Job once it has passed all gates. `_pass_gates` lists them in order.
+"""Starts a Job once it has passed all gates. `GATES` lists them in order, each with its operations.
+
+A gate returns None to let the Job pass, or a `Blocker`, which a condition reports whatever its reason is. It returns an
+`Outcome` only for a wait of a few seconds, or for one that another condition reports.
 
 A gate that blocks leaves no Job behind. It may have annotated a witness, and a waiting cluster keeps its leases. The
 caller decides how to handle the blocker. For example, a terminating object may be abandoned at that point.
@@ -6,15 +9,19 @@ caller decides how to handle the blocker. For example, a terminating object may 
 
 from __future__ import annotations
 
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from typing import Final, get_args
 
 from captf_controllers import delays
-from captf_controllers.api.workspace import DEFAULT_SERVICE_ACCOUNT_NAME
+from captf_controllers.api import reasons
+from captf_controllers.api.workspace import DEFAULT_SERVICE_ACCOUNT_NAME, Operation
 from captf_controllers.cache.reads import CacheReader, Read
 from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES, too_large
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.leases import Claim
+from captf_controllers.jobs.policy import policy_problem
 from captf_controllers.jobs.stuck import stop_if_blocking
 from captf_controllers.jobs.views import view_job
 from captf_controllers.ledger import transitions
@@ -25,6 +32,7 @@ from captf_controllers.reconcile import writes
 from captf_controllers.reconcile.launch import job_inputs
 from captf_controllers.reconcile.launch.creation import blocker_if_terminating, create_job
 from captf_controllers.reconcile.launch.credentials import prepare_access
+from captf_controllers.reconcile.launch.image_check import check_image
 from captf_controllers.reconcile.launch.job_request import prepare_job_request
 from captf_controllers.reconcile.launch.staleness import is_decision_stale
 from captf_controllers.reconcile.next_job import PERIODIC
@@ -64,7 +72,7 @@ class _Attempt:
 def start_job(scope: Scope, request: StartRequest) -> Outcome | Blocker:
     """Start a Job, or return the reason why it cannot start.
 
-    The caller has already checked the credentials, the dependencies of the inputs and the Job policy.
+    The caller has already checked the credentials.
 
     Raises:
         ApiError: a request failed. The error is also recorded in `scope.start.error`. A rejection by a terminating
@@ -87,10 +95,25 @@ def start_job(scope: Scope, request: StartRequest) -> Outcome | Blocker:
 
 
 def _pass_gates(attempt: _Attempt) -> Outcome | Blocker:
-    for gate in (_job_slot, _inputs_fit, _credentials, _witnesses):
-        if blocked := gate(attempt):
+    for gate, operations in GATES:
+        if attempt.request.operation in operations and (blocked := gate(attempt)):
             return blocked
     return _acquire_leases_and_create(attempt)
+
+
+def _dependencies(attempt: _Attempt) -> Outcome | None:
+    """Wait until the inputs can be built. `DependenciesReady` reports the missing dependency."""
+    inputs = attempt.scope.normal.inputs
+    return Outcome(delays.GATE) if inputs is not None and inputs.result is None else None
+
+
+def _job_policy(attempt: _Attempt) -> Blocker | None:
+    problem = policy_problem(attempt.scope.config.jobs)
+    return Blocker(reasons.JOB_POLICY_INVALID, problem, delays.RETRY.cap) if problem else None
+
+
+def _image(attempt: _Attempt) -> Blocker | Outcome | None:
+    return check_image(attempt.scope)
 
 
 def _job_slot(attempt: _Attempt) -> Blocker | None:
@@ -150,6 +173,19 @@ def _witnesses(attempt: _Attempt) -> Blocker | None:
     if prepared is not None and (prepared.rejected or attempt.request.operation not in ("apply", "plan")):
         attempt.accepted_version = version
     return None
+
+
+_EVERY_OPERATION: Final = get_args(Operation)
+GATES: Final[tuple[tuple[Callable[[_Attempt], Blocker | Outcome | None], Collection[str]], ...]] = (
+    (_dependencies, ("apply", "plan")),
+    # An invalid policy must not prevent a deletion or the recovery of a state.
+    (_job_policy, ("apply", "plan", "refresh", "drift")),
+    (_image, ("apply", "plan")),
+    (_job_slot, _EVERY_OPERATION),
+    (_inputs_fit, _EVERY_OPERATION),
+    (_credentials, _EVERY_OPERATION),
+    (_witnesses, _EVERY_OPERATION),
+)
 
 
 def _acquire_leases_and_create(attempt: _Attempt) -> Outcome | Blocker:

@@ -21,6 +21,7 @@ from captf_controllers.approvals.plans import PlanView, live_plan
 from captf_controllers.inputs.build import Inputs
 from captf_controllers.inputs.gate import Gate
 from captf_controllers.jobs import summaries
+from captf_controllers.jobs.blocker import reports_blocker
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.jobs.outcomes import FinishedJob
@@ -172,8 +173,6 @@ def _apply_job_succeeded(results: Results, current: MaybeCondition) -> MaybeCond
         if results.active.deletions_need_approval:
             why += ", and any deletion will need approval"
         current = _job_condition(results.active.vanished_apply, FALSE, reasons.APPLY_FAILED, why)
-    if results.normal.spec_error:
-        return _condition(FALSE, results.normal.spec_error.reason, results.normal.spec_error.detail)
     blocked = _blocked_start(results.start, type_, deleting=results.deleting)
     return blocked or _approval(results, current) or current
 
@@ -319,9 +318,9 @@ def _unless_start_blocked(current: MaybeCondition) -> MaybeCondition:
     Every reconcile that is still blocked sets such a condition again. Keeping it would leave it in place after the Job
     has started.
     """
-    if current is None or current.reason in reasons.WAITS or current.reason == reasons.JOB_CANNOT_START:
+    if current is None or current.reason == reasons.JOB_CANNOT_START:
         return None
-    return None if current.reason in reasons.STOPPED_STARTS and not current.job else current
+    return None if reports_blocker(current) else current
 
 
 # Jobs that could not be started
@@ -330,12 +329,14 @@ def _unless_start_blocked(current: MaybeCondition) -> MaybeCondition:
 def _blocked_start(start: JobStart, type_: str, *, deleting: bool) -> MaybeCondition:
     """Report why a Job could not be started, on the condition of its operation.
 
+    A spec error is reported on `ApplyJobSucceeded` for every operation, so that it affects `Ready`.
+
     A rejected request is not reported as a failed Job, because nothing ran. Until the Job exists, a terminating object
     reports the blocker on `Deleting`, with the recovery options. Other API errors are not reported, because they are
     usually transient.
     """
     request = start.request
-    if request is None or condition_type(request.operation) != type_:
+    if request is None or condition_type("apply" if start.spec_error else request.operation) != type_:
         return None
     operation, error = request.operation, start.error
     rejection = safe_message(error) if error is not None and is_rejection(error) else None
@@ -349,14 +350,12 @@ def _blocked_start(start: JobStart, type_: str, *, deleting: bool) -> MaybeCondi
     if rejection is not None:
         text = f"{messages.cannot_start(operation, rejection)}. The controller keeps retrying; to allow the request, "
         return _condition(FALSE, reasons.JOB_CANNOT_START, text + REJECTION_ADVICE)
-    if start.blocker and start.blocker.reason == NO_INPUTS:
-        text = f"The {operation} Job cannot start: its durable inputs are missing ({start.blocker.detail})"
-        return _condition(UNKNOWN, NO_INPUTS, text)
-    if start.blocker and start.blocker.reason in reasons.WAITS:
-        return _condition(UNKNOWN, start.blocker.reason, start.blocker.detail)._replace(
-            cause=start.blocker.cause
-        )
-    return None
+    if (blocker := start.blocker) is None:
+        return None
+    text = blocker.detail
+    if blocker.reason == NO_INPUTS:
+        text = f"The {operation} Job cannot start: its durable inputs are missing ({text})"
+    return _condition(FALSE if start.spec_error else UNKNOWN, blocker.reason, text, cause=blocker.cause)
 
 
 # Approvals
@@ -478,9 +477,9 @@ def _variables_valid(
 
     The condition is absent if the last apply started without such a check.
     """
-    if normal.spec_error and normal.spec_error.reason == reasons.VARIABLES_REJECTED:
-        return _condition(FALSE, reasons.VARIABLES_REJECTED, normal.spec_error.detail)
-    if normal.variables_match_schema:
+    if start.spec_error and start.spec_error.reason == reasons.VARIABLES_REJECTED:
+        return _condition(FALSE, reasons.VARIABLES_REJECTED, start.spec_error.detail)
+    if start.variables_match_schema:
         return _condition(TRUE, reasons.VARIABLES_VALID)
     if current and current.status == FALSE:
         # A rejection is repeated by every reconcile to which it still applies.

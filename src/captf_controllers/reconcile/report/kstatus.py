@@ -97,7 +97,7 @@ def _failure(
     if job is not None and job.operation in _CHANGING_OPERATIONS:
         return apply if apply.job == job.name else None
     if decision is not None and decision.operation in _CHANGING_OPERATIONS:
-        return apply if normal.spec_error or start.error else None
+        return apply if start.spec_error or start.error else None
     return apply
 
 

@@ -184,8 +184,8 @@ def _why_no_job(
         return "Pending", start.blocker.detail
     if start.credentials is not None and (missing := start.credentials.first_not_true):
         return _waits_for("The credentials are not ready", missing)
-    if blocker := start.blocker or results.normal.spec_error:
-        return "Blocked", f"The Job cannot start ({blocker.reason})"
+    if start.blocker is not None:
+        return "Blocked", f"The Job cannot start ({start.blocker.reason})"
     if start.request is not None and start.error is not None and is_rejection(start.error):
         rejected = conditions.get(
             types.DELETING if results.deleting else condition_type(start.request.operation)
