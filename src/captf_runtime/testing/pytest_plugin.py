@@ -78,7 +78,7 @@ def manager(client: Client) -> Iterator[RunningManager]:
 
 @pytest.fixture
 def start_operator(api_server: ApiServer) -> Iterator[Callable[..., None]]:
-    """`start_operator(operator, clock=...)` installs an operator and runs it until the test ends."""
+    """`start_operator(operator, clock=..., crds=[...])` installs an operator and runs it until the test ends."""
     from captf_runtime.testing.running_operator import running_operator
 
     with ExitStack() as running:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from os import PathLike
 
 from captf_runtime.client import AlreadyExists, ApiError, Client
 from captf_runtime.clock import SYSTEM_CLOCK, Clock
@@ -21,6 +22,7 @@ from captf_runtime.objects import (
 )
 from captf_runtime.operator import Operator
 from captf_runtime.testing.apiserver import ApiServer
+from captf_runtime.testing.crd_files import read_crds
 from captf_runtime.testing.waiting import eventually
 from captf_runtime.webhook import AdmissionResponse, WebhookCertificate, WebhookServer
 from captf_runtime.webhook.certificate import CONFIGURATIONS, client_configs
@@ -29,7 +31,13 @@ _HOSTS = ["127.0.0.1"]
 
 
 @contextmanager
-def running_operator(server: ApiServer, operator: Operator, *, clock: Clock = SYSTEM_CLOCK) -> Iterator[None]:
+def running_operator(
+    server: ApiServer,
+    operator: Operator,
+    *,
+    clock: Clock = SYSTEM_CLOCK,
+    crds: Iterable[str | PathLike[str] | Object] = (),
+) -> Iterator[None]:
     """Run an operator in this process. Inside the block it is the leader, and the API server calls its webhooks.
 
     Watched namespaces that do not exist are created.
@@ -38,8 +46,11 @@ def running_operator(server: ApiServer, operator: Operator, *, clock: Clock = SY
         server: The API server. It enforces the operator's permissions if it was created with `rbac=True`.
         operator: The operator to install and run.
         clock: The clock of requeues, retries, timers and `run.clock`. Pass a `VirtualClock` to control them.
+        crds: Existing CRDs, as YAML or JSON files, folders of such files, or dicts. Each replaces the generated CRD of
+            the same name. If the operator converts that kind, the CRD gets the operator's conversion webhook.
 
     Raises:
+        TypeError, ValueError: `crds` is not a list, or an entry of it is unreadable or contains no CRD.
         RuntimeError: The operator failed, or did not stop in time.
     """
     user = f"system:serviceaccount:{operator.namespace}:{operator.name}"
@@ -49,9 +60,13 @@ def running_operator(server: ApiServer, operator: Operator, *, clock: Clock = SY
         Client.from_config(kubeconfig=server.kubeconfig(user=user), user_agent=operator.name) as client,
         ThreadPoolExecutor(1) as thread,
     ):
-        manifests = operator.manifests(image="none")
+        generated = operator.manifests(image="none")
+        conversions = {
+            name_of(obj): each for obj in generated if (each := obj.get("spec", {}).get("conversion"))
+        }
+        manifests = _with_existing_crds(generated, read_crds(crds))
         # A CRD with a conversion webhook is installed later, when the port of the webhook server is known.
-        converted = [obj for obj in manifests if "conversion" in obj.get("spec", {})]
+        converted = [obj for obj in manifests if name_of(obj) in conversions]
         _install(server, admin, [obj for obj in manifests if obj not in converted])
         eventually(lambda: all(_is_effective(admin, user, role) for role in manifests if role.get("rules")))
         manager = operator.manager(client, handler_clock=clock)
@@ -66,6 +81,7 @@ def running_operator(server: ApiServer, operator: Operator, *, clock: Clock = SY
                     certificate = WebhookCertificate(admin, operator.namespace, webhook_name, hosts=_HOSTS)
                     certificate.reconcile()
                     for crd in converted:
+                        crd["spec"]["conversion"] = conversions[name_of(crd)]
                         _point_at(crd, webhooks, certificate.ca_bundle)
                         server.apply_definition(crd)
                     for kind in CONFIGURATIONS:
@@ -82,6 +98,11 @@ def running_operator(server: ApiServer, operator: Operator, *, clock: Clock = SY
                 raise RuntimeError(
                     f"operator {operator.name}: {manager.failures or 'it did not stop in time'}"
                 )
+
+
+def _with_existing_crds(generated: list[Object], existing: list[Object]) -> list[Object]:
+    replaced = {(crd["kind"], name_of(crd)) for crd in existing}
+    return [*existing, *(obj for obj in generated if (obj["kind"], name_of(obj)) not in replaced)]
 
 
 def _install(server: ApiServer, admin: Client, manifests: list[Object]) -> None:
