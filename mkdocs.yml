@@ -103,6 +103,7 @@ nav:
       - testing.md
       - from-kopf.md
       - from-controller-runtime.md
+      - existing-operator.md
       - embedding.md
       - Python API:
           - api/operator.md

@@ -80,6 +80,8 @@ class Informer:
         self._next_resync: float | None = None
         self._first_handlers: list[HandlerRegistration] = []
         self._listed = False
+        self._absent = False
+        self._on_installed: list[Callable[[], None]] = []
         self._initial_delivered = 0
         # The store and the backlog change together under this lock, so a new handler gets each change exactly once.
         self._lock = threading.Condition()
@@ -118,6 +120,15 @@ class Informer:
             self._first_handlers = [one for one in self._first_handlers if one is not registration]
             self._backlog.leave(registration)
         self._notify_synced()
+
+    def on_installed(self, callback: Callable[[], None]) -> None:
+        """Register a function that is called when an absent kind has been listed. It must not block or raise."""
+        self._on_installed.append(callback)
+
+    @property
+    def is_absent(self) -> bool:
+        """Whether the kind is optional (see `Scope`) and the API server did not serve it at the last attempt."""
+        return self._absent
 
     @property
     def has_listed(self) -> bool:
@@ -230,6 +241,20 @@ class Informer:
 
     def replace(self, objects: Iterable[StoredObject], version: str) -> None:
         """Replace the contents of the store with a complete list, and queue events for the differences."""
+        was_absent = self._absent
+        self._absent = False
+        self._replace(objects, version)
+        for callback in self._on_installed if was_absent else ():
+            callback()
+
+    def mark_absent(self) -> None:
+        """Empty the store, because the API server does not serve the kind."""
+        if not self._absent:
+            _logger.info("the CRD of an optional kind is not installed", kind=str(self.scope))
+            self._absent = True
+            self._replace((), "")
+
+    def _replace(self, objects: Iterable[StoredObject], version: str) -> None:
         with self._lock:
             changes = self.store.replace(objects, version)
             self._publish(changes if self._listed else (), missed=True)

@@ -10,6 +10,7 @@ next step and the delay before it:
 | The watch ended within a second without an event | watch | backoff |
 | 410, or "resourceVersion too large" | list without a version | none, or backoff if it recurs immediately |
 | A line could not be decoded | watch, or list after the third time | backoff |
+| 404 for an optional kind | empty the store, list without a version | backoff |
 | 429 | the same step | backoff, at least `Retry-After` |
 | The server failed four watches in a row from one version | list without a version | backoff |
 | Any other error | the same step | backoff |
@@ -109,6 +110,7 @@ class Sink(Protocol):
 
     def stored(self, namespace: str, name: str) -> StoredObject | None: ...
     def replace(self, objects: Iterable[StoredObject], version: str) -> None: ...
+    def mark_absent(self) -> None: ...
     def put(self, obj: StoredObject, version: str) -> None: ...
     def remove(self, last: StoredObject, version: str) -> None: ...
     def advance(self, version: str) -> None: ...
@@ -270,6 +272,8 @@ class Reflector:
             self._logger.debug("watch was interrupted: reopening it", err=error)
             return 0.0
         except ApiError as error:
+            if error.code == 404 and self._scope.optional:
+                return self._handle_absent_kind()
             return self._handle_failed_watch(error) if self._listed else self._record_failure(error)
 
     # List
@@ -500,6 +504,15 @@ class Reflector:
         self._listed = False
         self._list_version = None
         return self._record_failure(error) if again else 0.0
+
+    def _handle_absent_kind(self) -> float:
+        """Empty the store and schedule a list, which shows when the CRD has been installed. Return the delay."""
+        self._listed = False
+        self._list_version = None
+        self._lists = 0  # These attempts are not relists.
+        self.last_error = None
+        self._sink.mark_absent()
+        return self._backoff.next()
 
     def _handle_failed_watch(self, error: ApiError) -> float:
         """Schedule a relist if the server repeatedly cannot serve the changes after our version. Return the delay."""

@@ -110,6 +110,7 @@ class Cache:
         indexes: Mapping[str, IndexFunction] | None = None,
         resync_period: float | None = None,
         compact: bool = False,
+        optional: bool = False,
     ) -> Informer:
         """Return the shared informer of a kind, creating it on the first call.
 
@@ -123,6 +124,8 @@ class Cache:
             indexes: The indexes to add, by name.
             resync_period: Overrides the cache's resync period. Applies only if this call creates the informer.
             compact: Store the objects compressed (see `Scope`). Applies only if this call creates the informer.
+            optional: Sync with an empty store while the CRD is not installed. Applies only if this call creates the
+                informer.
 
         Raises:
             ValueError: An informer for the kind exists with different settings, or an argument is invalid.
@@ -133,7 +136,7 @@ class Cache:
             raise ValueError(f"namespace: {kind.resource} are cluster-scoped, got {namespace!r}")
         collection_path(kind, namespace)  # Validates the namespace.
         parse_label_selector(label_selector)
-        scope = Scope(kind, namespace, label_selector, field_selector, metadata_only, compact)
+        scope = Scope(kind, namespace, label_selector, field_selector, metadata_only, compact, optional)
         with self._lock:
             if self._stopped:
                 raise CacheError(f"cannot create an informer for {scope}: the cache has stopped")
@@ -383,10 +386,12 @@ class Cache:
         def seen(store: Store) -> bool:
             found = store.get(key.namespace, key.name)
             stored = store.version if found is None else found.header.resource_version
-            return stored == resource_version or compare_resource_versions(stored, resource_version) in (0, 1)
+            if stored == resource_version or compare_resource_versions(stored, resource_version) in (0, 1):
+                return True
+            return informer.is_absent  # The object was deleted with its CRD.
 
-        store = self._informer_covering(kind, key.namespace).store
-        return seen(store) or store.wait_for(seen, timeout)
+        informer = self._informer_covering(kind, key.namespace)
+        return seen(informer.store) or informer.store.wait_for(seen, timeout)
 
     def wait_for_deleted(self, kind: Kind, key: ObjectKey, uid: str, timeout: float) -> bool:
         """Block until the object with this UID has left the cache. Return False if `timeout` seconds pass first.

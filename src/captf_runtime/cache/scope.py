@@ -18,6 +18,7 @@ class Scope:
         label_selector, field_selector: Selectors in kubectl syntax. "" matches everything.
         metadata_only: Fetch and store only the metadata of each object.
         compact: Compress the objects to about half their size, which makes writes and reads slower.
+        optional: Treat a kind that the API server does not serve as a kind without objects, and not as an error.
     """
 
     kind: Kind
@@ -26,6 +27,7 @@ class Scope:
     field_selector: str = ""
     metadata_only: bool = False
     compact: bool = field(default=False, compare=False)
+    optional: bool = field(default=False, compare=False)
 
     @property
     def form(self) -> Form:

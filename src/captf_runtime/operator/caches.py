@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
-from captf_runtime.cache import Cache, FieldIndex
-from captf_runtime.client import Client
+from captf_runtime.cache import Cache, FieldIndex, Informer
+from captf_runtime.client import Client, NotFound
 from captf_runtime.controller import TerminalError
 from captf_runtime.metrics import Metrics
 from captf_runtime.objects import Kind
@@ -22,6 +22,7 @@ class Caches:
         namespaces: The namespaces to watch. Empty watches all namespaces.
         indexes: The kinds to watch, each with its indexes by name.
         child_labels: The kinds of which only the operator's children are cached, each with its value of `CHILD_LABEL`.
+        optional_kinds: The kinds whose CRD may be absent.
     """
 
     def __init__(
@@ -31,6 +32,7 @@ class Caches:
         namespaces: Sequence[str],
         indexes: Mapping[Kind, Mapping[str, FieldIndex]],
         child_labels: Mapping[Kind, str],
+        optional_kinds: Collection[Kind] = (),
     ) -> None:
         self.indexes, self.child_labels = indexes, child_labels
         self._caches = {
@@ -43,10 +45,16 @@ class Caches:
             for namespace in sorted(namespaces) or [""]
         }
         self.all = [*self._caches.values()]
+        self._optional: dict[Kind, dict[Cache, Informer]] = {kind: {} for kind in optional_kinds}
         for kind, of_kind in indexes.items():
             selector = f"{CHILD_LABEL}={child_labels[kind]}" if kind in child_labels else ""
             for namespace, cache in self._caches.items() if kind.namespaced else [("", self.all[0])]:
-                cache.informer(kind, namespace=namespace, label_selector=selector, indexes=of_kind)
+                optional = kind in optional_kinds
+                informer = cache.informer(
+                    kind, namespace=namespace, label_selector=selector, indexes=of_kind, optional=optional
+                )
+                if optional:
+                    self._optional[kind][cache] = informer
 
     def covering(self, kind: Kind, namespace: str = "") -> list[Cache]:
         """Return the caches that hold the objects of a kind in a namespace, or in all namespaces for "".
@@ -67,3 +75,15 @@ class Caches:
     def of(self, kind: Kind, namespace: str) -> Cache:
         """Return the cache that holds an object in this namespace. Raises `TerminalError` if it is not watched."""
         return self.covering(kind, namespace)[0]
+
+    def check_installed(self, kind: Kind, namespace: str) -> None:
+        """Raise NotFound if the kind is optional and its watch has not found the CRD. This sends no request."""
+        if (informers := self._optional.get(kind)) and informers[self.of(kind, namespace)].is_absent:
+            message = f"the API server does not serve {kind} in version {kind.version}: install its CRD"
+            raise NotFound(message, code=404, reason="NotFound")
+
+    def on_installed(self, kinds: Collection[Kind], callback: Callable[[], None]) -> None:
+        """Register a function that is called when the API server starts to serve one of these kinds."""
+        for kind in kinds:
+            for informer in self._optional.get(kind, {}).values():
+                informer.on_installed(callback)

@@ -43,6 +43,7 @@ from captf_runtime.objects import (
 )
 from captf_runtime.operator.caches import CHILD_LABEL
 from captf_runtime.operator.field_ownership import applied_entry, create_manager, without_shared_fields
+from captf_runtime.operator.initial_fields import combined, leaf_paths, stored_values
 from captf_runtime.operator.live_reads import read_live
 from captf_runtime.operator.object_state import Address, Applied
 from captf_runtime.resources import AlreadyOwned, references_with
@@ -86,7 +87,9 @@ class Children:
         self._owner_kind, self._owner = owner_kind, owner
         self._child_labels = child_labels or {}
 
-    def apply(self, address: Address, cached: Object, content: object, *, adopt: bool) -> Object:
+    def apply(
+        self, address: Address, cached: Object, content: object, *, adopt: bool, initial: object = None
+    ) -> Object:
         """Create or update an owned object with server-side apply.
 
         `cached` is its version in the cache, or empty. See `Run.apply`.
@@ -97,7 +100,9 @@ class Children:
         desired["metadata"] = metadata(desired) | {"ownerReferences": references_with(desired, owner)}
         if self._child_labels and kind in self._child_labels:
             desired["metadata"]["labels"] = {**labels_of(desired), CHILD_LABEL: self._child_labels[kind]}
-        digest = blake2b(msgspec.json.encode(desired), digest_size=32).digest()
+        initial_fields = _initial_fields(address, initial, desired)
+        # Only the paths count, because an initial value can differ in each run, as a generated password does.
+        digest = blake2b(msgspec.json.encode([desired, *leaf_paths(initial_fields)]), digest_size=32).digest()
         # An apply takes over whatever exists, so it is conditional on the version whose owner was checked. The first
         # attempt assumes that the cache is right, unless the cached child is orphaned. Later attempts read it live.
         candidates = [cached] if not cached or controller_of(cached) else []
@@ -115,14 +120,15 @@ class Children:
                 if not self._owner_is_live():
                     # The owner was deleted with the Orphan policy, so the child must outlive it.
                     return current
+            body = combined(desired, stored_values(initial_fields, current) if current else initial_fields)
             try:
-                return self._write(address, desired, current, from_cache=from_cache)
+                return self._write(address, body, current, from_cache=from_cache)
             except Forbidden as error:
                 if "blockOwnerDeletion" not in error.message:
                     raise
             _warn_about_missing_finalizers_rule(self._owner_kind)
             references = references_with(desired, owner_reference_to(self._owner, controller=True))
-            unblocking = _with_metadata(desired, ownerReferences=references)
+            unblocking = _with_metadata(body, ownerReferences=references)
             return self._write(address, unblocking, current, from_cache=from_cache)
 
         last = self.applied.get(address) or self._previous.get(address)
@@ -242,6 +248,19 @@ def _warn_about_missing_finalizers_rule(owner_kind: Kind) -> None:
         f"Children do not block the foreground deletion of their {owner_kind.kind}, because the operator may not "
         f"update {owner_kind.plural}/finalizers. Apply the current manifests and restart the operator."
     )
+
+
+def _initial_fields(address: Address, initial: object, desired: Object) -> Object:
+    """Encode the fields that are set only at the creation, and reject one that is also in `desired`."""
+    if initial is None:
+        return {}
+    fields = _desired_object(address, initial)
+    try:
+        combined(desired, fields)
+    except ValueError as error:
+        kind, _, name = address
+        raise TerminalError(f"cannot apply {kind.kind} {name}: {error}") from None
+    return fields
 
 
 def _desired_object(address: Address, content: object) -> Object:

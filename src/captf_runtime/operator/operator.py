@@ -42,7 +42,7 @@ from captf_runtime.operator.handler_types import (
 )
 from captf_runtime.operator.manifests import Installation
 from captf_runtime.operator.reconciler import KindReconciler
-from captf_runtime.operator.registration import Daemon, Finalizer, Registration, Timer
+from captf_runtime.operator.registration import Daemon, Finalizer, Registration, Timer, check_finalizer
 from captf_runtime.operator.status import check_conditions_field
 from captf_runtime.operator.versions import AnyResource, Versions
 from captf_runtime.operator.watchdog import Watchdog
@@ -69,6 +69,8 @@ class Operator:
         cluster_rbac_rules: Additional RBAC rules that apply cluster-wide even with `watch_namespaces`.
         cache_only_children: Kinds in `owns` of which only the operator's children are watched and cached, such as
             `[SECRET]`. `run.apply` marks them with a label. `run.get` and `run.list` do not find other objects.
+        optional_kinds: Watched kinds whose CRD may be absent. The operator starts without it, and the kind then has no
+            objects. When the CRD is installed, each object whose handler declares the kind is reconciled.
         rights: Deprecated alias of `rbac_rules`.
 
     Attributes:
@@ -86,6 +88,7 @@ class Operator:
         rbac_rules: Sequence[Object] = (),
         cluster_rbac_rules: Sequence[Object] = (),
         cache_only_children: Sequence[Kind] = (),
+        optional_kinds: Sequence[Kind] = (),
         rights: Sequence[Object] = (),
     ) -> None:
         if not re.fullmatch(r"[a-z]([-a-z0-9]{0,53}[a-z0-9])?", name):
@@ -94,11 +97,8 @@ class Operator:
             warn_deprecated("Operator(rights=...)", "Operator(rbac_rules=...)")
         self.name, self.namespace = name, f"{name}-system"
         self.watch_namespaces: Sequence[str] = _checked_namespaces(watch_namespaces)
-        if isinstance(cache_only_children, Kind):
-            raise TypeError("cache_only_children: must be a list of kinds, as in [SECRET]")
-        for kind in cache_only_children:
-            check_kind(kind)
-        self._child_labels = dict.fromkeys(cache_only_children, name)
+        self._child_labels = dict.fromkeys(_checked_kinds("cache_only_children", cache_only_children), name)
+        self._optional_kinds = _checked_kinds("optional_kinds", optional_kinds)
         self._selector = parse_label_selector(label_selector)
         if any(each.operator in ("gt", "lt") for each in self._selector.requirements):
             raise ValueError(
@@ -220,15 +220,13 @@ class Operator:
 
         Args:
             kind: A kind that has a reconcile handler.
-            finalizer: The name of the finalizer, with a domain: `example.com/cleanup`.
+            finalizer: The name of the finalizer, such as `example.com/cleanup`. A custom resource also accepts a name
+                without a slash, which the objects of an earlier operator can have.
             timeout: The time limit of one call in seconds. See `reconcile`.
         """
         _check_timeout(timeout)
         check_kind(kind)
-        if "/" not in finalizer:
-            raise ValueError(
-                f"finalizer: must start with a domain, as in example.com/cleanup, got {finalizer!r}"
-            )
+        check_finalizer(kind, finalizer)
 
         def register(function: Any) -> None:
             if kind in self._finalizers:
@@ -530,7 +528,9 @@ class Operator:
         indexes = {
             kind: self._indexes.get(kind, {}) for each in installation.registrations for kind in each.watched
         }
-        return Caches(client, metrics, installation.watch_namespaces, indexes, self._child_labels)
+        return Caches(
+            client, metrics, installation.watch_namespaces, indexes, self._child_labels, self._optional_kinds
+        )
 
     def _recorder(self, client: Client, metrics: Metrics) -> Recorder:
         events = client.dedicated(pool_size=1)
@@ -632,7 +632,10 @@ class Operator:
             )
             for kind, each in self._registrations.items()
         ]
-        for kind in self._indexes.keys() - {kind for each in registrations for kind in each.watched}:
+        watched = {kind for each in registrations for kind in each.watched}
+        for kind in {*self._optional_kinds} - watched:
+            raise ValueError(f"optional_kinds: name {kind.kind} in reconcile(..., owns=[...]) or reads=[...]")
+        for kind in self._indexes.keys() - watched:
             raise ValueError(
                 f"{kind.kind} has an index but is not watched: name the kind in reconcile(..., reads=[...])"
             )
@@ -705,6 +708,14 @@ def _name_of(function: object) -> str:
 def _unique_name(sort: str, function: object, registered: Sequence[Timer | Daemon]) -> str:
     name = f"{sort} {_name_of(function)}"
     return f"{name}-{len(registered) + 1}" if any(each.name == name for each in registered) else name
+
+
+def _checked_kinds(argument: str, kinds: Sequence[Kind]) -> list[Kind]:
+    if isinstance(kinds, Kind):
+        raise TypeError(f"{argument}: must be a list of kinds, as in [SECRET]")
+    for kind in kinds:
+        check_kind(kind)
+    return [*kinds]
 
 
 def _checked_namespaces(namespaces: Sequence[str]) -> list[str]:

@@ -80,6 +80,7 @@ class KindReconciler:
         self._owners_of = enqueue_owner(self._kind)
         self._daemons = Daemons(dependencies)
         self._controller = self._build_controller(name)
+        dependencies.caches.on_installed(registration.watched, self._enqueue_all)
         self._timers = {
             timer.name: TimerReconciler(dependencies, registration, timer, name, self._targets)
             for timer in registration.timers
@@ -332,6 +333,10 @@ class KindReconciler:
         if not (self._daemons.stop(request) or request in self._failed_writes):
             del self._targets[request]
         return None
+
+    def _enqueue_all(self) -> None:
+        for request in [*self._targets]:
+            self._controller.enqueue(request)
 
     def _enqueue(self, request: Request, delay: float) -> None:
         self._controller.enqueue(request, after=delay)

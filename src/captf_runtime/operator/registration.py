@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from msgspec import to_builtins
 
@@ -12,6 +13,9 @@ from captf_runtime.objects import Kind, Object, Selector
 from captf_runtime.resources import Resource
 
 HandlerFunction = Callable[[Any, Any], Any]
+
+_UNQUALIFIED_NAME: Final = r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?"
+_KUBERNETES_FINALIZERS: Final = ("orphan", "foregroundDeletion")
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +80,21 @@ class Registration:
     def watched(self) -> list[Kind]:
         """The kinds that the operator watches, so that its functions for this kind can read them from the cache."""
         return [*dict.fromkeys((self.kind, *self.owns, *self.reads))]
+
+
+def check_finalizer(kind: Kind, name: str) -> None:
+    """Raise ValueError for a finalizer without a domain that the API server rejects, or that Kubernetes itself uses."""
+    if "/" in name:
+        return
+    if "." not in kind.group:  # The group of a CRD always has a dot.
+        problem = f"must start with a domain for the built-in kind {kind.kind}"
+    elif name in _KUBERNETES_FINALIZERS:
+        problem = "must not be a finalizer of the garbage collector"
+    elif not re.fullmatch(_UNQUALIFIED_NAME, name):
+        problem = "must be up to 63 letters, digits, dots, hyphens and underscores, or start with a domain"
+    else:
+        return
+    raise ValueError(f"finalizer: {problem}, got {name!r}. Use a name such as example.com/cleanup")
 
 
 def handler_argument(kind: Kind, obj: Object) -> Any:

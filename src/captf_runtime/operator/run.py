@@ -146,7 +146,14 @@ class Run:
         return found if model is None else [model_of(obj, model) for obj in found]
 
     def apply(
-        self, kind: Kind, name: str, content: object, namespace: str = "", *, adopt: bool = False
+        self,
+        kind: Kind,
+        name: str,
+        content: object,
+        namespace: str = "",
+        *,
+        adopt: bool = False,
+        initial: Object | None = None,
     ) -> Object:
         """Create or update a child, an object that the reconciled object owns, with server-side apply.
 
@@ -169,19 +176,34 @@ class Run:
                 if the kind has a status subresource.
             namespace: The default is the namespace of the reconciled object.
             adopt: Take over an existing object that has no controller, even if someone else created it.
+            initial: Further fields that are set only when the child is created, and are then left to other writers:
+                `{"spec": {"replicas": 2}}` for an autoscaler. A list is one field. None of them may be in `content`.
 
         Raises:
             AlreadyOwned: An object of this name exists and does not belong to the reconciled object.
+            NotFound: The kind is in `optional_kinds` and its CRD is not installed. The installation triggers a
+                reconcile.
             ApiError: The API server rejected the child.
         """
         with self._invocation.in_flight or _UNTRACKED:
-            return self._invocation.children.apply(*self._child(kind, name, namespace), content, adopt=adopt)
+            address, cached = self._child(kind, name, namespace)
+            self._caches.check_installed(kind, self._namespace(kind, namespace))
+            return self._invocation.children.apply(address, cached, content, adopt=adopt, initial=initial)
 
     async def apply_async(
-        self, kind: Kind, name: str, content: object, namespace: str = "", *, adopt: bool = False
+        self,
+        kind: Kind,
+        name: str,
+        content: object,
+        namespace: str = "",
+        *,
+        adopt: bool = False,
+        initial: Object | None = None,
     ) -> Object:
         """The awaitable form of `apply`."""
-        return await self._in_thread(partial(self.apply, kind, name, content, namespace, adopt=adopt))
+        return await self._in_thread(
+            partial(self.apply, kind, name, content, namespace, adopt=adopt, initial=initial)
+        )
 
     def delete(
         self,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import runpy
@@ -20,9 +21,9 @@ from captf_runtime.testing.programs import require
 
 PAGES = [
     (REPOSITORY / "docs" / f"{name}.md").read_text()
-    for name in ("first-controller", "resources", "from-kopf", "from-controller-runtime")
+    for name in ("first-controller", "resources", "from-kopf", "from-controller-runtime", "existing-operator")
 ]
-FILES = dict(re.findall(r"```python\n# (\S+)\n(.*?)```", "".join(PAGES), re.DOTALL))
+FILES = dict(re.findall(r"```(?:python|yaml)\n# (\S+)\n(.*?)```", "".join(PAGES), re.DOTALL))
 ACCOUNT = "system:serviceaccount:websites-system:websites"
 
 # In the commands of the guides, `python` is this interpreter with only the permissions of the ServiceAccount.
@@ -50,6 +51,17 @@ def test_the_test_of_each_guide_passes(
     monkeypatch.syspath_prepend(project)
     (test,) = [value for key, value in runpy.run_path(str(project / name)).items() if key.startswith("test_")]
     test(client=client, start_operator=start_operator)
+
+
+def test_install_program_of_the_port_leaves_out_the_crd(
+    project: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.syspath_prepend(project)
+    monkeypatch.setattr(sys, "argv", ["install.py", "brokers:1"])
+    runpy.run_path(str(project / "install.py"))
+    kinds = {obj["kind"] for obj in json.loads(capsys.readouterr().out)["items"]}
+    assert {"Deployment", "ClusterRole"} <= kinds
+    assert "CustomResourceDefinition" not in kinds
 
 
 @pytest.mark.slow
