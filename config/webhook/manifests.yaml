@@ -435,6 +435,10 @@ webhooks:
     - DELETE
     resources:
     - terraformmachines
+  matchConditions:
+  - name: deletion
+    expression: '!(!has(oldObject.metadata.deletionTimestamp) && has(request.options) && has(request.options.preconditions)
+      && has(request.options.preconditions.uid))'
 - name: delete.validation.terraformclusteridentity.infrastructure.cluster.x-k8s.io
   admissionReviewVersions:
   - v1
@@ -477,3 +481,57 @@ webhooks:
     - DELETE
     resources:
     - terraformmachinepoolmachines
+  matchConditions:
+  - name: deletion
+    expression: '!(!has(oldObject.metadata.deletionTimestamp) && has(request.options) && has(request.options.preconditions)
+      && has(request.options.preconditions.uid))'
+- name: collect.validation.terraformmachine.infrastructure.cluster.x-k8s.io
+  admissionReviewVersions:
+  - v1
+  clientConfig:
+    service:
+      namespace: system
+      name: webhook-service
+      path: /validate-infrastructure-cluster-x-k8s-io-v1alpha1-terraformmachine
+  failurePolicy: Fail
+  matchPolicy: Equivalent
+  sideEffects: None
+  timeoutSeconds: 10
+  rules:
+  - apiGroups:
+    - infrastructure.cluster.x-k8s.io
+    apiVersions:
+    - v1alpha1
+    operations:
+    - DELETE
+    resources:
+    - terraformmachines
+  matchConditions:
+  - name: deletion
+    expression: '!has(oldObject.metadata.deletionTimestamp) && has(request.options) && has(request.options.preconditions)
+      && has(request.options.preconditions.uid)'
+- name: collect.validation.terraformmachinepoolmachine.infrastructure.cluster.x-k8s.io
+  admissionReviewVersions:
+  - v1
+  clientConfig:
+    service:
+      namespace: system
+      name: webhook-service
+      path: /validate-infrastructure-cluster-x-k8s-io-v1alpha1-terraformmachinepoolmachine
+  failurePolicy: Fail
+  matchPolicy: Equivalent
+  sideEffects: None
+  timeoutSeconds: 10
+  rules:
+  - apiGroups:
+    - infrastructure.cluster.x-k8s.io
+    apiVersions:
+    - v1alpha1
+    operations:
+    - DELETE
+    resources:
+    - terraformmachinepoolmachines
+  matchConditions:
+  - name: deletion
+    expression: '!has(oldObject.metadata.deletionTimestamp) && has(request.options) && has(request.options.preconditions)
+      && has(request.options.preconditions.uid)'

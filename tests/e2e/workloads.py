@@ -1,4 +1,4 @@
-"""Pods that the scenarios run in a workload cluster with real nodes."""
+"""Pods that the scenarios run in a workload cluster."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from tests.e2e.cluster import Cluster, is_true, status
 
-from captf_runtime.objects import Object
+from captf_runtime.objects import POD, Object
 
 NAMESPACE = "default"
 PORT = 8080
@@ -67,10 +67,10 @@ def call_service(workload: Cluster, image: str, *, client_node: str, server_node
 
 
 @contextmanager
-def protected_pod(workload: Cluster, image: str, node: str) -> Iterator[None]:
+def protected_pod(workload: Cluster, image: str, node: str, *, simulated: bool = False) -> Iterator[None]:
     """Run the pod `protected` on a node. A PodDisruptionBudget blocks its eviction while the context is open.
 
-    The pod itself is left for the drain to evict.
+    The pod itself is left for the drain to evict. On a `simulated` Node, no kubelet starts it or confirms its end.
     """
     budget = {
         "apiVersion": "policy/v1",
@@ -79,7 +79,13 @@ def protected_pod(workload: Cluster, image: str, node: str) -> Iterator[None]:
         "spec": {"minAvailable": 1, "selector": {"matchLabels": {"app": "protected"}}},
     }
     with applied(workload, budget):
-        workload.apply(json.dumps(pod("protected", node, image, "sleep", "infinity")))
+        protected = pod("protected", node, image, "sleep", "infinity")
+        if simulated:
+            protected["spec"] |= {"terminationGracePeriodSeconds": 0, "tolerations": [{"operator": "Exists"}]}
+        workload.apply(json.dumps(protected))
+        if simulated:
+            running = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
+            workload.client.patch(POD, "protected", {"status": running}, NAMESPACE, subresource="status")
         workload.until(
             "the pod is Ready", lambda: is_true(workload.get("pod", NAMESPACE, "protected"), "Ready")
         )

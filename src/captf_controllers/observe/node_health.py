@@ -22,6 +22,8 @@ _NOT_INSPECTED: Final = frozenset({CONNECTION_DOWN, "InspectionFailed", "Interna
 _KUBELET_REPORTS: Final = frozenset({"NodeNotReady", "NodeNotHealthy"})
 #: The reasons of a Machine's `Deleting` condition once Cluster API no longer needs the instance.
 _AFTER_DRAIN: Final = ("WaitingForInfrastructureDeletion", "DeletingNode", "DeletionCompleted")
+#: The start of that condition's message if Cluster API has tried to delete the infrastructure object and failed.
+_DELETE_REQUEST_FAILED: Final = "Failed to delete "
 _MACHINE_FINALIZER: Final = "machine.cluster.x-k8s.io"
 _MAX_QUOTED_BYTES: Final = 400
 
@@ -80,7 +82,18 @@ def is_node_down(machine: Object) -> bool:
 
 def is_machine_drained(machine: Object) -> bool:
     """Return whether Cluster API has finished all steps of a Machine's deletion that need the instance."""
-    return is_deleting(machine) and owner_condition(machine, "Deleting").get("reason") in _AFTER_DRAIN
+    deleting = owner_condition(machine, "Deleting")
+    was_denied = str(deleting.get("message")).startswith(_DELETE_REQUEST_FAILED)
+    return is_deleting(machine) and (deleting.get("reason") in _AFTER_DRAIN or was_denied)
+
+
+def is_machine_draining(machine: Object) -> bool:
+    """Return whether Cluster API is deleting a Machine and still needs its instance, for the drain or for a hook."""
+    return (
+        is_deleting(machine)
+        and has_finalizer(machine, _MACHINE_FINALIZER)
+        and not is_machine_drained(machine)
+    )
 
 
 def waiting_for_drain(machine: Object) -> str:

@@ -115,7 +115,7 @@ def find_owners(reader: Reader, kind: Kind, obj: Object) -> Owners:
     owner = _get(reader, expected, reference.name, namespace_of(obj))
     name = label or (reference.name if is_cluster else "")
     if owner is None or uid_of(owner) != reference.uid:
-        replaced = owner is not None and not is_deleting(owner) and _refers_to(owner, expected, kind, obj)
+        replaced = owner is not None and not is_deleting(owner) and refers_to(owner, expected, kind, obj)
         message = f"The owning {expected.kind} {reference.name} no longer exists"
         if replaced:
             change = """--type merge -p '{"metadata":{"ownerReferences":null}}'"""
@@ -136,7 +136,7 @@ def find_owners(reader: Reader, kind: Kind, obj: Object) -> Owners:
     return found(owner=owner, cluster=cluster, gate=_not_terraform(cluster))
 
 
-def _refers_to(owner: Object, owner_kind: Kind, kind: Kind, obj: Object) -> bool:
+def refers_to(owner: Object, owner_kind: Kind, kind: Kind, obj: Object) -> bool:
     """Return whether the owner's infrastructureRef names the object, whatever UID it carries."""
     reference = infrastructure_reference(owner, owner_kind)
     named = reference_group(reference), reference.get("kind"), reference.get("name")

@@ -2,5 +2,5 @@
 
 The rules in `policy`, `workload`, `templates`, `identity` and `plan` are pure functions that return every violation.
 `validators` selects the rules for a request, and runs the checks that need the API server if no rule is violated.
-`configuration` builds the ValidatingWebhookConfiguration.
+`drain` has the check for the deletion of a machine. `configuration` builds the ValidatingWebhookConfiguration.
 """

@@ -18,9 +18,16 @@ NAME = "captf-validating-webhook-configuration"
 TIMEOUT_SECONDS = 10
 #: Kinds whose deletions are validated. These webhooks fail open, so that they cannot block a namespace deletion.
 GUARDED = (TERRAFORM_MACHINE, TERRAFORM_CLUSTER_IDENTITY, TERRAFORM_MACHINE_POOL_MACHINE)
+#: Kinds whose deletion ends the drain of a Node. The requests of the garbage collector fail closed for these kinds.
+DRAINED = (TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL_MACHINE)
 #: Kinds whose creates and updates are validated. The CRD has all rules for the members of a pool.
 VALIDATED = tuple(kind for kind in ALL_KINDS if kind != TERRAFORM_MACHINE_POOL_MACHINE)
 DELETING = "has(object.metadata.deletionTimestamp)"
+#: The first deletion of an object, with the precondition that `drain.is_from_garbage_collector` checks.
+_COLLECTED = (
+    "!has(oldObject.metadata.deletionTimestamp) && has(request.options)"
+    " && has(request.options.preconditions) && has(request.options.preconditions.uid)"
+)
 _OLD, _NEW = "oldObject.metadata.annotations", "object.metadata.annotations"
 #: Every Job sets and removes the block-move annotation. No rule can reject that, so it needs no call of the webhook.
 #: The limit on the size keeps the expression within its cost budget.
@@ -42,6 +49,9 @@ def webhook_configuration(client_config: Object) -> Object:
     Creates and updates fail closed while no manager responds. Updates of terminating objects fail open, so that users
     can remove finalizers after CAPTF is uninstalled. The manager therefore enforces the security rules itself too.
 
+    Deletions fail open, except that the garbage collector cannot delete a machine or a pool member. It retries during
+    the whole drain of a foreground deletion, so one attempt during a restart of the manager would end the drain.
+
     Args:
         client_config: how the API server reaches the manager, as `{"service": {"namespace": ..., "name": ...}}` or
             `{"url": "https://host:port"}`, with an optional `caBundle`. The path of each kind is added to it.
@@ -54,12 +64,26 @@ def webhook_configuration(client_config: Object) -> Object:
         _entry(kind, client_config, ["UPDATE"], "Ignore", prefix="deleting.", condition=DELETING)
         for kind in VALIDATED
     ]
-    deletes = [_entry(kind, client_config, ["DELETE"], "Ignore", prefix="delete.") for kind in GUARDED]
+    deletes = [
+        _entry(
+            kind,
+            client_config,
+            ["DELETE"],
+            "Ignore",
+            prefix="delete.",
+            condition=f"!({_COLLECTED})" if kind in DRAINED else "",
+        )
+        for kind in GUARDED
+    ]
+    collections = [
+        _entry(kind, client_config, ["DELETE"], "Fail", prefix="collect.", condition=_COLLECTED)
+        for kind in DRAINED
+    ]
     return {
         "apiVersion": "admissionregistration.k8s.io/v1",
         "kind": "ValidatingWebhookConfiguration",
         "metadata": {"name": NAME},
-        "webhooks": writes + terminating_updates + deletes,
+        "webhooks": writes + terminating_updates + deletes + collections,
     }
 
 
@@ -96,6 +120,6 @@ def _entry(
     }
     if condition:
         entry["matchConditions"] = [{"name": "deletion", "expression": condition}]
-    if kind in WORKLOAD_KINDS and policy == "Fail":
+    if kind in WORKLOAD_KINDS and "CREATE" in operations:
         entry["matchConditions"].append({"name": "change", "expression": f"!({_ONLY_BLOCKS_MOVE})"})
     return entry

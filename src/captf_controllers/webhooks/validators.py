@@ -8,15 +8,13 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
-from captf_controllers.api import kinds, labels
-from captf_controllers.api.annotations import DELETE_FOR_MOVE
-from captf_controllers.api.references import infrastructure_reference, reference_group
+from captf_controllers.api import kinds
 from captf_controllers.identity.usage import allowed_users
 from captf_controllers.webhooks.configuration import path_of
+from captf_controllers.webhooks.drain import check_machine_deletion
 from captf_controllers.webhooks.gitops import retain_warnings
 from captf_controllers.webhooks.identity import check_identity, read_check_due
 from captf_controllers.webhooks.plan import check_plan
@@ -24,21 +22,13 @@ from captf_controllers.webhooks.policy import forbidden, null_warnings
 from captf_controllers.webhooks.templates import check_template
 from captf_controllers.webhooks.workload import check_workload
 from captf_runtime.client import Client
-from captf_runtime.client.errors import ApiError, NotFound
+from captf_runtime.client.errors import ApiError
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.clock import SYSTEM_CLOCK
 from captf_runtime.controller import Context, ReconcileTimeout
 from captf_runtime.election import Fence
 from captf_runtime.log import get_logger
-from captf_runtime.objects import (
-    SUBJECT_ACCESS_REVIEW,
-    Kind,
-    annotations_of,
-    is_deleting,
-    labels_of,
-    name_of,
-    namespace_of,
-)
+from captf_runtime.objects import SUBJECT_ACCESS_REVIEW, Kind, is_deleting, name_of, namespace_of
 from captf_runtime.webhook import AdmissionRequest, AdmissionResponse, Validator, Violation
 
 logger = get_logger(__name__)
@@ -72,7 +62,7 @@ def _validate(kind: Kind, client: Client, manager: str, request: AdmissionReques
     lookup: Callable[[Verbs, AdmissionRequest], list[Violation]] | None = None
     if request.operation == "DELETE":
         if kind in (kinds.TERRAFORM_MACHINE, kinds.TERRAFORM_MACHINE_POOL_MACHINE):
-            lookup = partial(_machine_in_use, kind)
+            lookup = partial(check_machine_deletion, kind, by_manager=by_manager)
         elif kind == kinds.TERRAFORM_CLUSTER_IDENTITY:
             lookup = _identity_in_use
     elif kind == kinds.TERRAFORM_CLUSTER_IDENTITY:
@@ -155,31 +145,4 @@ def _identity_in_use(client: Verbs, request: AdmissionRequest) -> list[Violation
         ]
     if mirrored := (identity.get("status") or {}).get("namespaces"):
         return [forbidden("status.namespaces", f"its credentials are mirrored into {', '.join(mirrored)}")]
-    return []
-
-
-def _machine_in_use(kind: Kind, client: Verbs, request: AdmissionRequest) -> list[Violation]:
-    """Deny the deletion of a machine or a pool member whose Machine is not terminating, except during a move.
-
-    Any user who can update the object can forge its owner references and the move annotation. The check therefore uses
-    the Machine's `infrastructureRef`, and accepts a move only while the Cluster is paused.
-    """
-    machine = request.old_object or {}
-    namespace, cluster = (
-        request.namespace or namespace_of(machine),
-        labels_of(machine).get(labels.CLUSTER_NAME),
-    )
-    if cluster and DELETE_FOR_MOVE in annotations_of(machine):
-        with suppress(NotFound):
-            if (client.get(kinds.CLUSTER, cluster, namespace).get("spec") or {}).get("paused") is True:
-                return []
-    for owner in client.list(kinds.MACHINE, namespace):
-        reference = infrastructure_reference(owner, kinds.MACHINE)
-        named = reference_group(reference), reference.get("kind"), reference.get("name")
-        if named == (kinds.GROUP, kind.kind, name_of(machine)) and not is_deleting(owner):
-            message = (
-                "it is the infrastructure of a Machine that is not being deleted; delete the Machine "
-                f"{name_of(owner)} instead: deleting this object would skip the node drain and the deletion hooks"
-            )
-            return [forbidden("metadata", message)]
     return []

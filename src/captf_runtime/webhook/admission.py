@@ -64,6 +64,7 @@ class AdmissionRequest:
         old_object: The stored object. None on CREATE.
         user: The user who sent the request.
         dry_run: Whether the request is a dry run, which must not have side effects.
+        options: The options of the request, such as the `DeleteOptions` with its propagation policy, or None.
     """
 
     uid: str
@@ -79,6 +80,7 @@ class AdmissionRequest:
     old_object: Object | None
     user: UserInfo
     dry_run: bool
+    options: Object | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -238,6 +240,7 @@ def read_review(body: bytes) -> AdmissionRequest:
             extra=tuple((name, _texts(values)) for name, values in extra.items()),
         ),
         dry_run=request.get("dryRun") is True,
+        options=_fields(request.get("options")) or None,
     )
 
 

@@ -1,4 +1,4 @@
-"""A foreground deletion of a Machine deletes its TerraformMachine at once. The destroy still waits for the drain."""
+"""The destroy waits for the drain if a foreground deletion gets past the webhook and deletes a TerraformMachine."""
 
 from __future__ import annotations
 

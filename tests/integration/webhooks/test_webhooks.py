@@ -26,13 +26,13 @@ from tests.support.manifests import of_kind, rendered
 from tests.unit.webhooks.test_rules import ALICE, MANAGER, PHASE, PLAN, SHARED, by, review, spec
 
 from captf_controllers.api import kinds
-from captf_controllers.api.annotations import BLOCK_MOVE, DESTROY_IMAGE
+from captf_controllers.api.annotations import BLOCK_MOVE, DELETE_FOR_MOVE, DESTROY_IMAGE
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE, TERRAFORM_PLAN
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY as IDENTITY
-from captf_controllers.api.labels import RUNNER
+from captf_controllers.api.labels import CLUSTER_NAME, RUNNER
 from captf_controllers.rbac.runner_access import ensure_runner_access
 from captf_controllers.webhooks import validators
-from captf_controllers.webhooks.configuration import TIMEOUT_SECONDS, webhook_configuration
+from captf_controllers.webhooks.configuration import DRAINED, TIMEOUT_SECONDS, webhook_configuration
 from captf_runtime import log, objects
 from captf_runtime.client import ApiError, Client, Invalid, NotFound, TransportError
 from captf_runtime.client.config import ClientConfig
@@ -227,6 +227,125 @@ def test_pool_member_deletion_is_denied_until_its_machine_is_terminating(
         admission.delete(created)
     admission.delete(owner)
     admission.delete(created)
+
+
+def draining(
+    admission: AdmissionEnvironment, kind: Kind, policy: Any = "Foreground"
+) -> tuple[Object, Object]:
+    """Return an infrastructure object and its Machine, which is deleted with `policy` and is being drained."""
+    body = spec() if kind == TERRAFORM_MACHINE else {"poolName": "workers"}
+    created = admission.create(kind, body, finalizers=[KEEP])
+    cluster = admission.create(CLUSTER, {"paused": False}, finalizers=[KEEP])
+    body = machine_of(created, kind=kind.kind) | {"clusterName": name_of(cluster)}
+    owner = admission.create(MACHINE, body, finalizers=["machine.cluster.x-k8s.io"])
+    admission.admin.delete(*admission.address(owner), propagation_policy=policy)
+    report_deleting(admission, owner, "DrainingNode")
+    return created, owner
+
+
+def report_deleting(admission: AdmissionEnvironment, machine: Object, reason: str, message: str = "") -> None:
+    condition = {"type": "Deleting", "status": "True", "reason": reason, "message": message}
+    admission.patch(
+        machine, status={"conditions": [condition | {"lastTransitionTime": "2026-01-01T00:00:00Z"}]}
+    )
+
+
+def collect(admission: AdmissionEnvironment, obj: Object, user: str = "admin") -> None:
+    """Send the request of the garbage collector."""
+    admission.users[user].delete(
+        *admission.address(obj), propagation_policy="Foreground", uid=objects.uid_of(obj)
+    )
+
+
+def delete_as_cluster_api(admission: AdmissionEnvironment, obj: Object) -> None:
+    kind, name, namespace = admission.address(obj)
+    admission.admin.raw("DELETE", f"/apis/{kind.api_version}/namespaces/{namespace}/{kind.plural}/{name}")
+
+
+each_drained = pytest.mark.parametrize("kind", DRAINED, ids=lambda kind: kind.kind)
+
+
+@each_drained
+def test_only_cluster_api_can_delete_a_machine_during_the_drain_of_a_foreground_deletion(
+    admission: AdmissionEnvironment, kind: Kind
+) -> None:
+    created, owner = draining(admission, kind)
+    for reason in ("NotDeleting", "DrainingNode", "InternalError", "WaitingForPreTerminateHook"):
+        report_deleting(admission, owner, reason)
+        with denied("metadata", message=f"has not finished draining Machine {name_of(owner)}"):
+            collect(admission, created)
+    with denied("metadata", message="exclude-node-draining"):
+        admission.delete(created)
+    delete_as_cluster_api(admission, created)
+    assert objects.is_deleting(admission.admin.get(*admission.address(created)))
+    collect(admission, created)
+
+
+@each_drained
+def test_garbage_collector_also_waits_for_a_machine_without_the_foreground_finalizer(
+    admission: AdmissionEnvironment, kind: Kind
+) -> None:
+    created, _ = draining(admission, kind, "Background")
+    with denied("metadata", message="has not finished draining"):
+        collect(admission, created)
+    admission.delete(created)
+
+
+@pytest.mark.parametrize(
+    "event", ["drained", "request denied", "forced", "cluster terminating", "cluster gone", "move", "manager"]
+)
+def test_drain_does_not_block_a_deletion_after(admission: AdmissionEnvironment, event: str) -> None:
+    created, owner = draining(admission, TERRAFORM_MACHINE)
+    cluster = admission.admin.get(CLUSTER, owner["spec"]["clusterName"], "default")
+    if event == "drained":
+        report_deleting(admission, owner, "WaitingForInfrastructureDeletion")
+    elif event == "request denied":
+        report_deleting(admission, owner, "InternalError", "Failed to delete TerraformMachine, please check")
+    elif event == "forced":
+        admission.patch(owner, metadata={"finalizers": ["foregroundDeletion"]})
+    elif event == "move":
+        admission.patch(cluster, spec={"paused": True})
+        marks = {"labels": {CLUSTER_NAME: name_of(cluster)}, "annotations": {DELETE_FOR_MOVE: ""}}
+        admission.patch(created, metadata=marks)
+    elif event != "manager":
+        admission.delete(cluster)
+        if event == "cluster gone":
+            admission.patch(cluster, metadata={"finalizers": None})
+    collect(admission, created, MANAGER if event == "manager" else "admin")
+
+
+def test_drain_does_not_block_a_terminating_namespace(admission: AdmissionEnvironment) -> None:
+    client, namespace = admission.admin, "leaving"
+    client.create(objects.NAMESPACE, {"metadata": {"name": namespace}})
+    client.create(CLUSTER, {"metadata": {"name": "prod"}, "spec": {"paused": False}}, namespace)
+    created = client.create(TERRAFORM_MACHINE, {"metadata": {"name": "m"}, "spec": spec()}, namespace)
+    metadata = {"name": "m", "finalizers": ["machine.cluster.x-k8s.io"]}
+    client.create(MACHINE, {"metadata": metadata, "spec": machine_of(created)}, namespace)
+    client.delete(MACHINE, "m", namespace, propagation_policy="Foreground")
+    with denied("metadata"):
+        admission.delete(created)
+    client.delete(objects.NAMESPACE, namespace, propagation_policy="Background")
+    admission.delete(created)
+
+
+@each_drained
+def test_only_the_garbage_collector_cannot_delete_a_machine_without_a_manager(
+    admission: AdmissionEnvironment, kind: Kind
+) -> None:
+    (first, _), (second, _) = draining(admission, kind), draining(admission, kind)
+    admission.stop()
+    try:
+        with pytest.raises(ApiError, match="failed calling webhook"):
+            collect(admission, first)
+        delete_as_cluster_api(admission, first)
+        collect(admission, first)
+        selector = f"metadata.name={name_of(second)}"  # The namespace controller deletes collections.
+        admission.admin.delete_collection(
+            kind, "default", propagation_policy="Background", field_selector=selector
+        )
+        assert objects.is_deleting(admission.admin.get(*admission.address(second)))
+    finally:
+        admission.start()
 
 
 def test_machine_deletion_for_a_move_requires_a_paused_cluster(admission: AdmissionEnvironment) -> None:

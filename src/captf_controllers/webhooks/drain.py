@@ -1,0 +1,103 @@
+"""Denies a deletion of a machine or a pool member that would skip the drain of its Node.
+
+Cluster API 1.14 stops draining a Node as soon as the Machine's infrastructure object is terminating. In a foreground
+deletion, the garbage collector deletes that object at once. The webhook denies that request, and Cluster API deletes
+the object itself after the drain, as in any other deletion.
+
+Cluster API sends its request before it reports the end of the drain, so the Machine's status cannot identify that
+request. The options do: it has neither a propagation policy nor a precondition. If a later release adds them, its first
+attempt is denied and it reports the failure on the Machine, after which `is_machine_draining` is false.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from captf_controllers.api import kinds, labels
+from captf_controllers.api.annotations import DELETE_FOR_MOVE
+from captf_controllers.api.names import is_valid_object_name
+from captf_controllers.observe.node_health import is_deleted_in_foreground, is_machine_draining
+from captf_controllers.observe.observer import is_namespace_terminating
+from captf_controllers.observe.owners import is_cluster_paused, owner_reference, refers_to
+from captf_controllers.webhooks.policy import forbidden
+from captf_runtime.client.errors import NotFound
+from captf_runtime.client.verbs import Verbs
+from captf_runtime.objects import Kind, Object, annotations_of, is_deleting, labels_of, name_of, namespace_of
+from captf_runtime.webhook import AdmissionRequest, Violation
+
+
+def check_machine_deletion(
+    kind: Kind, client: Verbs, request: AdmissionRequest, *, by_manager: bool
+) -> list[Violation]:
+    """Deny the deletion of an object whose Machine is not terminating or not yet drained, except during a move.
+
+    Any user who can update the object can forge its owner references and the move annotation. The check therefore uses
+    the Machine's `infrastructureRef`, and accepts a move only while the Cluster is paused.
+
+    Args:
+        by_manager: the manager sent the request. It skips the drain of a pool member that has no instance.
+    """
+    obj = request.old_object or {}
+    namespace = request.namespace or namespace_of(obj)
+    if DELETE_FOR_MOVE in annotations_of(obj) and is_cluster_paused(
+        _get(client, kinds.CLUSTER, labels_of(obj).get(labels.CLUSTER_NAME), namespace)
+    ):
+        return []
+
+    def check(machine: Object) -> list[Violation]:
+        if not refers_to(machine, kinds.MACHINE, kind, obj):
+            return []
+        if not is_deleting(machine):
+            message = (
+                "it is the infrastructure of a Machine that is not being deleted; delete the Machine "
+                f"{name_of(machine)} instead: deleting this object would skip the node drain and the deletion hooks"
+            )
+            return [forbidden("metadata", message)]
+        if by_manager or is_deleting(obj) or not overtakes_drain(request.options or {}, machine):
+            return []
+        if _is_cluster_deleted(client, machine):
+            return []
+        message = (
+            f"Cluster API has not finished draining Machine {name_of(machine)}, and deletes this object afterwards; "
+            "to skip the drain, give the Machine the annotation machine.cluster.x-k8s.io/exclude-node-draining"
+        )
+        return [forbidden("metadata", message)]
+
+    # The garbage collector repeats its request during the whole drain, so a denial must not list all Machines.
+    reference = owner_reference(obj, kinds.MACHINE)
+    owner = _get(client, kinds.MACHINE, reference.name, namespace) if reference else None
+    if owner and (found := check(owner)):
+        return found
+    return next(filter(None, map(check, client.list(kinds.MACHINE, namespace))), [])
+
+
+def overtakes_drain(options: Object, machine: Object) -> bool:
+    """Return whether a request with these `DeleteOptions` must wait for the drain of the Machine. Pure.
+
+    The garbage collector always waits, because the Machine of a pool member can lose its foreground finalizer first.
+    Other clients wait only during a foreground deletion, as when Argo CD prunes a Machine and its TerraformMachine.
+    """
+    in_foreground = "propagationPolicy" in options and is_deleted_in_foreground(machine)
+    return is_machine_draining(machine) and (is_from_garbage_collector(options) or in_foreground)
+
+
+def is_from_garbage_collector(options: Object) -> bool:
+    """Return whether `DeleteOptions` have the UID precondition that the garbage collector always sends.
+
+    Its user name depends on the flags of kube-controller-manager, and can be that of the namespace controller too.
+    """
+    return "uid" in (options.get("preconditions") or {})
+
+
+def _is_cluster_deleted(client: Verbs, machine: Object) -> bool:
+    """Return whether the Machine's whole Cluster or namespace is being deleted. Cluster API then drains no Node."""
+    namespace = namespace_of(machine)
+    cluster = _get(client, kinds.CLUSTER, (machine.get("spec") or {}).get("clusterName"), namespace)
+    return cluster is None or is_deleting(cluster) or is_namespace_terminating(client, namespace)
+
+
+def _get(client: Verbs, kind: Kind, name: str | None, namespace: str) -> Object | None:
+    if name and is_valid_object_name(name):
+        with suppress(NotFound):
+            return client.get(kind, name, namespace)
+    return None
