@@ -15,6 +15,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import textwrap
 from pathlib import Path
 from typing import Final
 
@@ -29,6 +30,8 @@ VERSION: Final = re.compile(
     r"v(0|[1-9]\d*)\.(0|[1-9]\d*)\.(?:0|[1-9]\d*)(?:-[0-9A-Za-z-]+(?:\.[0-9A-Za-z-]+)*)?"
 )
 
+#: A line of a template that is replaced by a file in templates/, so that several templates can share a script.
+INCLUDE: Final = re.compile(r"^(?P<indentation> *)#include (?P<file>\S+)\n", re.MULTILINE)
 
 #: The MachineHealthChecks of a template whose workers are a MachineDeployment or a MachinePool.
 DEPLOYMENT_CHECKS: Final = ("healthchecks/control-plane", "healthchecks/machinedeployment")
@@ -114,7 +117,13 @@ def components(image: str) -> str:
 def template(name: str) -> str:
     """Return the text of a published cluster template."""
     parts = (REPOSITORY / "templates" / f"{part}.yaml" for part in TEMPLATES[name])
-    return "---\n".join(part.read_text(encoding="utf-8") for part in parts)
+    return INCLUDE.sub(_included, "---\n".join(part.read_text(encoding="utf-8") for part in parts))
+
+
+def _included(line: re.Match[str]) -> str:
+    """Return the file that an `#include` line names, with the indentation of that line."""
+    text = (REPOSITORY / "templates" / line["file"]).read_text(encoding="utf-8")
+    return textwrap.indent(text, line["indentation"])
 
 
 def write(version: str, image: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""Runs ShellCheck on the scripts of CI and the test cluster. The first run installs it from conda-forge."""
+"""Runs ShellCheck on the scripts of CI, the test cluster and the templates. It is installed from conda-forge."""
 
 import re
 import subprocess
@@ -8,7 +8,7 @@ from pathlib import Path
 from hack import conda
 
 VERSION = "0.11"
-FOLDERS = (".ci", "hack")
+FOLDERS = (".ci", "hack", "templates")
 SHEBANG = re.compile(rb"#!.*\b(ba)?sh\b")
 
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+import tomllib
 from pathlib import Path
 
 import pytest
-import yaml
 from tests.support.paths import REPOSITORY
 from tests.unit.project.test_templates import generate
+
+from captf_runtime.objects import Object
 
 #: The only real programs on the PATH. The script's absolute paths are moved into the test's folder.
 REAL_PROGRAMS = ("sh", "cat", "chmod", "cp", "cut", "grep", "mkdir", "rm", "sed", "tr")
@@ -27,10 +29,15 @@ APT = {
     """,
     "packaged": "echo registry.k8s.io/pause:3.10",
     "dpkg-query": "echo containerd: /etc/containerd/config.toml",
-    **dict.fromkeys(("apt-helper", "apt-mark", "dpkg"), ""),
+    **dict.fromkeys(("apt-cache", "apt-helper", "apt-mark", "dpkg"), ""),
 }
 KUBERNETES = dict.fromkeys(("containerd", "kubeadm", "kubelet", "curl"), "")
 FAILED = "Cannot prepare this machine for kubeadm: "
+FIRST_KEY = "ssh-ed25519 AAAAC3first+/="
+SECOND_KEY = "sk-ecdsa-sha2-nistp256@openssh.com AAAAInsecond"
+INIT_CONFIGURATION = (
+    "---\n{}kind: ClusterConfiguration\n\n---\n{}kind: InitConfiguration\nnodeRegistration: {{}}\n"
+)
 
 
 class Machine:
@@ -50,7 +57,7 @@ class Machine:
         self.write("version", "v1.34.3\n")
 
     def write(self, path: str, text: str) -> None:
-        (self.root / path).parent.mkdir(exist_ok=True)
+        (self.root / path).parent.mkdir(parents=True, exist_ok=True)
         (self.root / path).write_text(text)
 
     def read(self, path: str) -> str:
@@ -63,16 +70,22 @@ class Machine:
         return self.calls("apt-get install")[-1].partition("--force-confold ")[2].split()
 
     def boot(self, *, worker: bool = False, **variables: str) -> str:
-        """Write the script's files and run its command as cloud-init does, and return the last line of output."""
+        """Boot a machine of the flavor, and return the last line of output."""
         objects = generate("cluster-template-vms.yaml", variables)
-        secrets = {obj["metadata"]["name"]: obj["stringData"] for obj in objects if "stringData" in obj}
         specs = {obj["kind"]: obj.get("spec", {}) for obj in objects}
-        config = specs["KubeadmControlPlane"]["kubeadmConfigSpec"]
         if worker:
-            config = specs["KubeadmConfigTemplate"]["template"]["spec"]
+            return self.run(specs["KubeadmConfigTemplate"]["template"]["spec"], objects)
+        return self.run(specs["KubeadmControlPlane"]["kubeadmConfigSpec"], objects)
+
+    def run(self, config: Object, objects: list[Object]) -> str:
+        """Write the files of a bootstrap configuration and run its first command, as cloud-init does."""
+        secrets = {obj["metadata"]["name"]: obj["stringData"] for obj in objects if "stringData" in obj}
         for file in config["files"]:
-            if source := file.get("contentFrom", {}).get("secret"):
-                self.write(file["path"][1:], self._relocate(secrets[source["name"]][source["key"]]))
+            if not file["path"].startswith("/etc/captf/"):
+                continue
+            source = file.get("contentFrom", {}).get("secret")
+            content = secrets[source["name"]][source["key"]] if source else file["content"]
+            self.write(file["path"][1:], self._relocate(content))
         done = subprocess.run(
             ["sh", "-c", self._relocate(config["preKubeadmCommands"][0]) + "\necho joined"],
             env={"PATH": str(self.root / "bin"), "ROOT": str(self.root)},
@@ -84,15 +97,16 @@ class Machine:
         return done.stdout.splitlines()[-1]
 
     def _relocate(self, text: str) -> str:
-        for folder, moved in {"/etc/": "etc", "/home/": "home", "/usr/lib/apt/": "bin"}.items():
+        folders = {"/etc/": "etc", "/home/": "home", "/usr/lib/apt/": "bin", "/run/": "run"}
+        for folder, moved in folders.items():
             text = text.replace(folder, f"{self.root}/{moved}/")
         return text
 
 
-def test_script_uses_no_syntax_of_clusterctl_or_jinja() -> None:
-    secret = yaml.safe_load((REPOSITORY / "templates/vms/first-boot.yaml").read_text())
-    script = secret["stringData"]["script"]
-    assert [syntax for syntax in ("${", "$$", "{{", "{%", "{#") if syntax in script] == []
+@pytest.mark.parametrize("name", ["first-boot.sh", "virtual-ip.sh"])
+def test_script_uses_no_syntax_of_clusterctl_or_jinja(name: str) -> None:
+    script = (REPOSITORY / "templates/vms" / name).read_text()
+    assert [syntax for syntax in ("${", "$$", "\\\\", "{{", "{%", "{#") if syntax in script] == []
 
 
 @pytest.mark.parametrize(
@@ -203,3 +217,105 @@ def test_name_servers_are_set(tmp_path: Path, services: str, path: str, expected
     machine = Machine(tmp_path, KUBERNETES, services=services)
     assert machine.boot(worker=True, NAME_SERVERS="10.0.0.2, fd00::2") == "joined"
     assert machine.read(path) == expected
+
+
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        (f'"{FIRST_KEY} ann@laptop"', [f"{FIRST_KEY} ann@laptop"]),
+        (f"'{FIRST_KEY}'", [FIRST_KEY]),
+        (f"{FIRST_KEY} laptop, old, {SECOND_KEY}", [f"{FIRST_KEY} laptop, old", SECOND_KEY]),
+        (f"{FIRST_KEY},{SECOND_KEY},{FIRST_KEY}", [FIRST_KEY, SECOND_KEY, FIRST_KEY]),
+        (f'["{FIRST_KEY}", "{SECOND_KEY}"]', [FIRST_KEY, SECOND_KEY]),
+        (f'from="10.0.0.1,10.0.0.2",no-pty {FIRST_KEY}', [f'from="10.0.0.1,10.0.0.2",no-pty {FIRST_KEY}']),
+        (f'{FIRST_KEY} "laptop"', [f'{FIRST_KEY} "laptop"']),
+        ("ssh-ed25519 AAAA...", ["ssh-ed25519 AAAA..."]),
+    ],
+    ids=["quotes", "single-quotes", "comma", "three", "list", "options", "quoted-comment", "tutorial"],
+)
+def test_each_ssh_key_gets_its_own_line(tmp_path: Path, value: str, expected: list[str]) -> None:
+    machine = Machine(tmp_path, KUBERNETES)
+    assert machine.boot(worker=True, SSH_AUTHORIZED_KEY=value) == "joined"
+    assert machine.read("home/captf/.ssh/authorized_keys").splitlines() == expected
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "~/.ssh/id_ed25519.pub",
+        "AAAAC3first",
+        f"{FIRST_KEY} {SECOND_KEY}",
+        f"{FIRST_KEY}, no-pty {SECOND_KEY}",
+    ],
+    ids=["path", "no-type", "no-comma", "options-of-second-key"],
+)
+def test_value_that_is_not_a_list_of_ssh_keys_is_reported_without_its_text(
+    tmp_path: Path, value: str
+) -> None:
+    output = Machine(tmp_path, KUBERNETES).boot(worker=True, SSH_AUTHORIZED_KEY=value)
+    assert output.startswith(f"{FAILED}SSH_AUTHORIZED_KEY is not a list of public keys.")
+    assert value not in output
+
+
+@pytest.mark.parametrize(
+    ("version", "programs", "stops"),
+    [
+        ("v1.38.0", {"apt-cache": "echo '  Candidate: 1.7.24~ds1-6'"}, True),
+        ("v1.38.0", {"apt-cache": "echo '  Candidate: 2.1.3-0ubuntu1~24.04.1'"}, False),
+        ("v1.37.9", {"apt-cache": "echo '  Candidate: 1.7.24~ds1-6'"}, False),
+        (
+            "v1.40.1",
+            {"containerd": "echo containerd github.com/containerd/containerd 1.6.20~ds1 1.6.20"},
+            True,
+        ),
+        ("v1.38.0", {"containerd": "echo containerd containerd.io v1.7.28 b98a3aa"}, True),
+        ("v1.38.0", {"containerd": "echo containerd github.com/containerd/containerd/v2 v2.1.9 1.0"}, False),
+        ("v1.38.0", {"crio": "", "apt-cache": "echo '  Candidate: 1.7.24~ds1-6'"}, False),
+        ("", {"kubeadm": "echo v1.38.2", "kubelet": "", "apt-cache": "echo '  Candidate: 1.6.20'"}, True),
+    ],
+    ids=["debian", "ubuntu", "1.37", "in-image", "from-docker", "2-in-image", "cri-o", "kubeadm-in-image"],
+)
+def test_nothing_is_installed_if_the_kubelet_would_reject_containerd(
+    tmp_path: Path, version: str, programs: dict[str, str], stops: bool
+) -> None:
+    machine = Machine(tmp_path, APT | programs)
+    machine.write("version", version)
+    output = machine.boot(worker=True)
+    assert ("Use an image that has containerd 2" in output) if stops else (output == "joined")
+    assert bool(machine.calls("apt-get install")) != stops
+
+
+@pytest.mark.parametrize(
+    ("cluster_configuration", "variables", "expected"),
+    [
+        ("", {}, "registry.k8s.io/pause:3.10"),
+        ("imageRepository: mirror.test:5000/k8s\n", {}, "mirror.test:5000/k8s/pause:3.10"),
+        ("dns:\n  imageRepository: mirror.test/dns\n", {}, "registry.k8s.io/pause:3.10"),
+        (None, {"SANDBOX_IMAGE_REPOSITORY": "mirror.test/k8s"}, "mirror.test/k8s/pause:3.10"),
+    ],
+    ids=["default", "first-node", "only-coredns", "joining-node"],
+)
+def test_sandbox_image_comes_from_the_image_repository(
+    tmp_path: Path, cluster_configuration: str | None, variables: dict[str, str], expected: str
+) -> None:
+    machine = Machine(tmp_path, APT)
+    if cluster_configuration is not None:
+        machine.write("run/kubeadm/kubeadm.yaml", INIT_CONFIGURATION.format(cluster_configuration, ""))
+    assert machine.boot(worker=False, **variables) == "joined"
+    config = tomllib.loads(machine.read("etc/containerd/config.toml"))
+    assert config["plugins"]["io.containerd.grpc.v1.cri"]["sandbox_image"] == expected
+
+
+@pytest.mark.parametrize(
+    ("tokens", "added"),
+    [("", "\nbootstrapTokens:\n- ttl: 1s\n"), ("bootstrapTokens:\n- ttl: 2h\n", "")],
+    ids=["default", "configured"],
+)
+def test_token_that_kubeadm_prints_to_the_console_expires_at_once(
+    tmp_path: Path, tokens: str, added: str
+) -> None:
+    machine = Machine(tmp_path, KUBERNETES | {"keepalived": ""})
+    before = INIT_CONFIGURATION.format("", tokens)
+    machine.write("run/kubeadm/kubeadm.yaml", before)
+    assert machine.boot() == "joined"
+    assert machine.read("run/kubeadm/kubeadm.yaml") == before + added
