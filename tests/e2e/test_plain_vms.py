@@ -38,7 +38,6 @@ def vms(real: RealCluster, reader: Reader, report: Report) -> Iterator[RealClust
     """Create the tutorial's cluster on the management cluster of the quick start."""
     report("build the VM images")
     reader.prepare()
-    reader.build_stock_image(OLD_VERSION)
     report("captf module init --wrap, and captf module build")
     reader.run(COMMANDS.wrap)
     reader.build()
@@ -113,8 +112,8 @@ def test_cluster_survives_the_loss_of_the_node_with_the_virtual_ip(vms: RealClus
 def test_upgrade_replaces_every_vm(vms: RealCluster, reader: Reader, report: Report) -> None:
     before = vms.nodes()
     report(f"the cluster is upgraded to {NEW_VERSION}")
-    reader.build_stock_image(NEW_VERSION)
-    reader.run(COMMANDS.upgrade)
+    reader.build_vm_images(NEW_VERSION)
+    reader.run(COMMANDS.upgrade, KUBERNETES_VERSION=NEW_VERSION)
     until_complete(vms, NEW_VERSION)
     assert not before & vms.nodes()
 

@@ -14,7 +14,15 @@ from hack import release
 from hack.clusterctl_repository import Repository
 from hack.quickstart.module_images import copy_provider
 from tests.e2e.cluster import Cluster, run
-from tests.e2e.real_cluster import DOCKER_ENDPOINT, ON_KIND, OUTPUT, TEMPLATE_VARIABLES, RealCluster, docker
+from tests.e2e.real_cluster import (
+    DOCKER_ENDPOINT,
+    OLD_VERSION,
+    ON_KIND,
+    OUTPUT,
+    TEMPLATE_VARIABLES,
+    RealCluster,
+    docker,
+)
 from tests.support.modules import write_files
 from tests.support.paths import REPOSITORY
 
@@ -46,6 +54,7 @@ def shell_blocks(page: str) -> list[str]:
 
 
 COMMANDS = Commands(*shell_blocks("docs/tutorial-module.md"))
+BUILD_VM_IMAGE, PREPARE_FILES = shell_blocks("examples/vm/README.md")
 
 
 class Reader:
@@ -72,6 +81,7 @@ class Reader:
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "KUBECONFIG": str(self.folder / "management.kubeconfig"),
             "CLUSTERCTL_DISABLE_VERSIONCHECK": "true",
+            "KUBERNETES_VERSION": OLD_VERSION,
             "CONFIG_FILE": str(self._repository.config),
         }
         if not ON_KIND:
@@ -85,10 +95,12 @@ class Reader:
         (self.folder / "management.kubeconfig").write_text(self._quickstart.management.kubeconfig.read_text())
         self.run(f"kubectl config set-context --current --namespace {NAME}")
         (self.folder / "examples").symlink_to(REPOSITORY / "examples")
-        self.run(*shell_blocks("examples/vm/README.md"))
+        self.build_vm_images(OLD_VERSION)
+        self.run(PREPARE_FILES)
 
-    def build_stock_image(self, version: str) -> None:
-        """Derive an image without containerd, Kubernetes and keepalived from the example's image."""
+    def build_vm_images(self, version: str) -> None:
+        """Build the example's image, and derive one without containerd, Kubernetes and keepalived from it."""
+        self.run(BUILD_VM_IMAGE, KUBERNETES_VERSION=version)
         if PACKAGE_REPOSITORY:
             arguments = (
                 f"--build-arg=VERSION={version}",
