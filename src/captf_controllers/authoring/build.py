@@ -19,7 +19,7 @@ from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.base_image import BaseImage, pull_base
 from captf_controllers.authoring.binaries import Binary
 from captf_controllers.authoring.constraints import variables_schema
-from captf_controllers.authoring.contents import copy_module
+from captf_controllers.authoring.contents import copy_module, remove_ignored_files
 from captf_controllers.authoring.findings import Rule, unsuppressed
 from captf_controllers.authoring.image import Layout
 from captf_controllers.authoring.lock_file import mirror_versions
@@ -190,6 +190,9 @@ class _Build:
             self._reporter.note(f"Excluded {path}")
         for name in vendor_modules(self._module, self._runtime, options.include):
             self._reporter.note(f"Vendored {name}")
+        for path in remove_ignored_files(self._module, self._module / VENDOR_DIRECTORY, options.include):
+            self._excluded.append(path.relative_to(self._module))
+            self._reporter.note(f"Excluded {self._excluded[-1]}")
         modules = module_tree(read_module(self._module, tofu=tofu), tofu=tofu)
         found = [
             *portability_findings(modules, tofu=tofu, shell=shell),

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from captf_controllers.authoring import AuthoringError
-from captf_controllers.authoring.ignore_files import IgnoreFiles
+from captf_controllers.authoring.ignore_files import TerraformIgnoreFiles, repository_directories
 from captf_controllers.authoring.lock_file import LOCK_FILE
 from captf_controllers.authoring.paths import file_reads
 from captf_controllers.authoring.source import (
@@ -28,7 +28,6 @@ from captf_controllers.runner.terraform.working_files import MARKER_FILE, workin
 
 #: The file in a wrapper that has the variable values of the wrapped configuration.
 MANIFEST_FILE = ".variables.yaml"
-IGNORE_FILE = ".terraformignore"
 # A working directory accumulates these files, and they often contain secrets.
 _WORKING_FILES = (
     ".env*",
@@ -97,49 +96,92 @@ class Selection(NamedTuple):
 def select_files(source: Path, *, include: Sequence[str] = (), skip: Path | None = None) -> Selection:
     """Choose the files of a module for its image. Symbolic links are followed.
 
-    A `.terraformignore` file applies to its directory. It cannot exclude a file that the module loads or evidently
-    reads, because the module would then have another meaning than on the author's computer.
+    The `.terraformignore` files in the module apply, and those above it and above the target of each link.
 
     Args:
         include: Patterns for files to pack although they are excluded by default. A pattern matches the name, or
             the path relative to `source`.
         skip: A file or directory that is never packed, such as the output of the build.
     """
-    selection, ignore_files = Selection([], [], []), IgnoreFiles(IGNORE_FILE)
-    used = cache(lambda: _used_paths(source))
+    selection = Selection([], [], [])
+    ignored = _IgnoredPaths(source, include)
 
-    def is_ignored(path: Path, relative: Path) -> bool:
-        parents = [source / parent for parent in relative.parents]
-        if not ignore_files.ignores(path, parents):
-            return False
-        if any(_is_included(each, include) for each in (relative, *relative.parents[:-1])):
-            return False
-        if path.is_dir() and (include or ignore_files.has_exceptions(parents)):
-            return False  # Its files are decided one by one.
-        absolute = Path(os.path.abspath(path))
-        return not any(each.is_relative_to(absolute) or absolute.is_relative_to(each) for each in used())
-
-    def is_excluded(path: Path) -> bool:
+    def is_excluded(path: Path, top: Path) -> bool:
         if skip and path.exists() and path.resolve() == skip.resolve():
             return True
         if path == source / MANIFEST_FILE and MANIFEST_FILE not in include:  # not by a pattern such as *.yaml
             return True
         relative = path.relative_to(source)
-        return is_excluded_by_default(source, relative, include, hidden=True) or is_ignored(path, relative)
+        return is_excluded_by_default(source, relative, include, hidden=True) or ignored.contains(path, top)
 
-    def visit(directory: Path, ancestors: tuple[Path, ...]) -> None:
+    def visit(directory: Path, ancestors: tuple[Path, ...], top: Path) -> None:
         for path in sorted(directory.iterdir()):
-            if is_excluded(path):
+            if is_excluded(path, top):
                 selection.excluded.append(path)
             elif not path.exists() or any(each.is_relative_to(path.resolve()) for each in ancestors):
                 selection.broken.append(path)
             else:
                 selection.packed.append(path)
                 if path.is_dir():
-                    visit(path, (*ancestors, path.resolve()))
+                    visit(path, (*ancestors, path.resolve()), path.resolve() if path.is_symlink() else top)
 
-    visit(source, (source.resolve(),))
+    visit(source, (source.resolve(),), source.resolve())
     return selection
+
+
+def remove_ignored_files(source: Path, directory: Path, include: Sequence[str] = ()) -> list[Path]:
+    """Delete the paths that `.terraformignore` files exclude from a directory in the copy of a module, and return them.
+
+    This is for downloaded modules. The files that they use are known only once their calls are local.
+    """
+    ignored = _IgnoredPaths(source, include)
+    removed = set(filter(ignored.contains, directory.rglob("*")))
+    outermost = sorted(path for path in removed if removed.isdisjoint(path.parents))
+    for path in outermost:
+        if path.is_dir():
+            shutil.rmtree(path)
+        else:
+            path.unlink()
+    return outermost
+
+
+class _IgnoredPaths:
+    """The paths in the module `source` that `.terraformignore` files exclude, unless they match `include`.
+
+    A file that the module loads or evidently reads is never excluded, because the module would then have another
+    meaning than on the author's computer.
+    """
+
+    def __init__(self, source: Path, include: Sequence[str]) -> None:
+        self._source = source
+        self._include = include
+        self._used = cache(lambda: _used_paths(source))
+        self._files = cache(TerraformIgnoreFiles)
+        self._real_directories = cache(lambda directory: repository_directories(directory.resolve()))
+
+    def contains(self, path: Path, top: Path | None = None) -> bool:
+        """Return whether a path is excluded with all of its content.
+
+        Args:
+            top: The real path of the nearest linked directory that contains it, or else of the module. If it is
+                given, the files in the parents of the real path apply too.
+        """
+        relative = path.relative_to(self._source)
+        views = [(self._files(None), path, [self._source / parent for parent in relative.parents])]
+        if top:
+            real = self._real_directories(path.parent)
+            views.append((self._files(top), real[0] / path.name, real))
+        if not any(files.ignores(seen, directories) for files, seen, directories in views):
+            return False
+        if any(_is_included(each, self._include) for each in (relative, *relative.parents[:-1])):
+            return False
+        has_exceptions = any(files.has_exceptions(directories) for files, _, directories in views)
+        if path.is_dir() and (self._include or has_exceptions):
+            return False  # Its files are decided one by one.
+        absolute = Path(os.path.abspath(path))
+        return not any(
+            each.is_relative_to(absolute) or absolute.is_relative_to(each) for each in self._used()
+        )
 
 
 def _used_paths(source: Path) -> set[Path]:

@@ -86,6 +86,7 @@ class Rule(StrEnum):
     FIXED_NAME = ("fixed-name", "Note: a VM, disk or snippet has the same name or address for all machines.")
     PREVENT_DESTROY = ("prevent-destroy", "Note: a resource of a machine is protected from deletion.")
     USER_DATA = ("user-data", "Note: the argument that must get `bootstrap_data`.")
+    METADATA = ("metadata", "Note: the cloud-init metadata lacks the machine's name or Kubernetes version.")
     LOCAL_ACCESS = ("local-access", "Note: a local socket, an SSH agent or an SSH provisioner.")
     NEEDS_PROGRAM = ("needs-program", "Note: a provider runs a program that the image must have.")
     POSTCONDITION = (

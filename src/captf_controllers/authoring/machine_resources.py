@@ -20,6 +20,10 @@ _PER_MACHINE = frozenset(
 )
 _RANDOM_PREFIXES = ("random_", "terraform_data.", "null_resource.", "time_")
 _BOOTSTRAP_DATA = "var.bootstrap_data"
+# `init` checks a wrapper before it has the file that defines this value.
+_METADATA = "local.cloud_init_metadata"
+_HOST_NAME_SOURCES = frozenset({_METADATA, "var.machine_name", "var.captf_object"})
+_VERSION_SOURCES = frozenset({_METADATA, "var.kubernetes_version"})
 
 
 class _Resource(NamedTuple):
@@ -48,6 +52,7 @@ def machine_findings(scopes: Sequence[Scope]) -> Iterator[Finding]:
     version = cache(partial(provider_version, [scope.module for scope in scopes]))
     yield from _several_vms([each for each in resources if each.facts.is_vm])
     yield from _user_data(resources)
+    yield from _metadata(resources)
     for resource in resources:
         yield from _shared_resource(resource)
         yield from _fixed_addresses(resource)
@@ -80,8 +85,14 @@ def _several_vms(vms: Sequence[_Resource]) -> Iterator[Finding]:
     for vm in certain[1:]:
         if (vm.scope, vm.address) == (certain[0].scope, certain[0].address):
             continue  # a block in an override file
-        message = f"{vm.address} is a second VM next to {certain[0].address}. {reason} Keep one of them."
+        message = f"{_full_address(vm)} is a second VM next to {_full_address(certain[0])}. {reason} Keep one of them."
         yield Finding(vm.block.place, rule, message, "note")
+
+
+def _full_address(resource: _Resource) -> str:
+    """Return the address with its module calls, because resources in two modules can have the same name."""
+    _, *calls = _enclosing_blocks(resource.scope, resource.block)
+    return "".join(f"module.{call.name}." for _, call in reversed(calls)) + resource.address
 
 
 def _enclosing_blocks(scope: Scope, block: Node) -> Iterator[tuple[Scope, Node]]:
@@ -214,6 +225,46 @@ def _user_data(resources: Sequence[_Resource]) -> Iterator[Finding]:
         else:
             edit = _edit(vm, vm.facts.user_data[0])
         yield Finding(vm.block.place, Rule.USER_DATA, f"{start} {edit}", "note")
+
+
+def _metadata(resources: Sequence[_Resource]) -> Iterator[Finding]:
+    """Report a VM that gets the bootstrap data, but not the host name or the version that the flavor `vms` needs."""
+    origins = [each.origins(each.block) for each in resources]
+    # The version may also select an image that has Kubernetes installed.
+    has_version = any(_VERSION_SOURCES & each for each in origins)
+    for resource, used in zip(resources, origins, strict=True):
+        if not (metadata := resource.facts.metadata) or _BOOTSTRAP_DATA not in used:
+            continue
+        values = resource.arguments(metadata.path)
+        problems = []
+        if not _has_host_name(resource, values):
+            problems.append("var.machine_name as the host name, so the Node would not match its Machine")
+        if not has_version:
+            problems.append("var.kubernetes_version, which a stock image needs to install Kubernetes")
+        if not problems:
+            continue
+        fix = metadata.instruction or f"Set it to {_METADATA}."
+        if values and not metadata.instruction and (variable := _variable_of_call(resource, values[0])):
+            fix = _pass(_METADATA, variable)
+        elif resource.scope.calls:
+            fix += " Pass that local value to a new variable, in the module call or with --connect."
+        lacking = ", and ".join(problems)
+        message = f"For the flavor vms, the {metadata.path} of {resource.address} lacks {lacking}. {fix}"
+        yield Finding([*values, resource.block][0].place, Rule.METADATA, message, "note")
+
+
+def _has_host_name(resource: _Resource, metadata: Sequence[Node]) -> bool:
+    others = [value for path in resource.facts.host_names for value in resource.arguments(path)]
+    for value in (*metadata, *others):
+        scope, resolved = resource.scope.resolve(value)
+        # If the key is visible, the machine's name in another key, such as instance-id, does not count.
+        if keys := [node for node in resolved.walk() if node.name == "local-hostname"]:
+            origins = scope.origins(keys[0], resource.block)
+        else:
+            origins = resource.origins(value)
+        if origins & _HOST_NAME_SOURCES:
+            return True
+    return False
 
 
 def _edit(resource: _Resource, argument: UserData, value: Node | None = None) -> str:

@@ -9,9 +9,9 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 from captf_controllers.authoring import AuthoringError
-from captf_controllers.authoring.contents import IGNORE_FILE, LINEAGE
+from captf_controllers.authoring.contents import LINEAGE
 from captf_controllers.authoring.findings import Finding, Rule
-from captf_controllers.authoring.ignore_files import IgnoreFiles
+from captf_controllers.authoring.ignore_files import IGNORE_FILE, IgnoreFiles, repository_directories
 from captf_controllers.authoring.lock_file import LOCK_FILE
 from captf_controllers.authoring.source import CONFIGURATION_FILE
 from captf_controllers.authoring.syntax import Place
@@ -30,7 +30,9 @@ _NAMES = (
     "*.tfvars[._-]*",
 )
 # Examples and templates have placeholders that look like secrets, so only a private key counts in them.
-_PLACEHOLDER_NAMES = ("*.example", "*.sample", "*.md", "*.tpl", "*.tmpl", "*.tftpl")
+_PLACEHOLDER_NAME = re.compile(
+    r".*([._-](ex[ae]mpl[eo]|ejemplo|esempio|beispiel|sample|template)|[.](dist|md|tpl|tmpl|tftpl))"
+)
 # A key in the PEM format, or the base64 encoding of one in a kubeconfig.
 _PRIVATE_KEY = re.compile(rb"PRIVATE KEY-----|client-key-data: LS0t")
 # An environment variable with a literal secret, and a state under another name.
@@ -47,7 +49,7 @@ def looks_like_credentials(file: Path) -> bool:
     name = file.name.lower()
     if CONFIGURATION_FILE.fullmatch(name):
         return False
-    has_placeholders = any(fnmatch(name, pattern) for pattern in _PLACEHOLDER_NAMES)
+    has_placeholders = _PLACEHOLDER_NAME.fullmatch(name)
     if not has_placeholders and any(fnmatch(name, pattern) for pattern in _NAMES):
         return True
     with suppress(PermissionError), file.open("rb") as opened:
@@ -92,6 +94,5 @@ def downloaded_secret_findings(packed: Iterable[Path]) -> Iterator[Finding]:
 def _git_ignores(git: IgnoreFiles, path: Path) -> bool:
     real = path.parent.resolve() / path.name
     with suppress(AuthoringError, OSError):  # A file that cannot be read must not fail a build.
-        root = next((each for each in real.parents if (each / ".git").exists()), Path(real.anchor))
-        return git.ignores(real, (each for each in real.parents if each.is_relative_to(root)))
+        return git.ignores(real, repository_directories(real.parent))
     return False

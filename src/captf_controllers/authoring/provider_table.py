@@ -20,6 +20,13 @@ class UserData(NamedTuple):
     remark: str = ""
 
 
+class Metadata(NamedTuple):
+    """An argument that takes cloud-init's metadata, and how to pass the metadata if that is not its plain value."""
+
+    path: str
+    instruction: str = ""
+
+
 @dataclass(frozen=True)
 class ResourceType:
     """The facts about one resource type.
@@ -34,6 +41,8 @@ class ResourceType:
         protections: The arguments that make a destroy fail if they are true.
         user_data: The arguments that take user data, the most common one first.
         user_data_resource: For a VM that takes no user data itself, the resource type that does.
+        metadata: The argument that takes cloud-init's metadata, if the platform does not derive it from the VM.
+        host_names: Other arguments that set the host name of the guest.
     """
 
     is_vm: bool = False
@@ -45,6 +54,8 @@ class ResourceType:
     protections: tuple[str, ...] = ()
     user_data: tuple[UserData, ...] = ()
     user_data_resource: str = ""
+    metadata: Metadata | None = None
+    host_names: tuple[str, ...] = ()
 
 
 class LocalSetting(NamedTuple):
@@ -66,18 +77,25 @@ class Program(NamedTuple):
 
 @dataclass(frozen=True)
 class Provider:
-    """The facts about one provider. `source` names the repository and the files that document them."""
+    """The facts about one provider.
+
+    Attributes:
+        source: The repository and the files that document the facts.
+        tags_must_exist: Whether a tag is an object of the platform, which must be created before it is attached.
+    """
 
     name: str
     source: str
     resources: Mapping[str, ResourceType]
     local_settings: tuple[LocalSetting, ...] = ()
     programs: tuple[Program, ...] = ()
+    tags_must_exist: bool = False
 
 
 _SHARED = ResourceType(is_shared=True)
 _NAMED = ResourceType(unique=("name",))
 _USER_DATA = (UserData("user_data"),)
+_META_DATA = Metadata("meta_data")
 _OLD_LIBVIRT = r"0\.[0-8]\."
 _SNIPPET = "proxmox_virtual_environment_file"
 
@@ -91,7 +109,7 @@ PROVIDERS = (
                 is_vm=True, unique=("name",), user_data_resource="libvirt_cloudinit_disk"
             ),
             "libvirt_cloudinit_disk": ResourceType(
-                unique=("name",), unique_in=_OLD_LIBVIRT, user_data=_USER_DATA
+                unique=("name",), unique_in=_OLD_LIBVIRT, user_data=_USER_DATA, metadata=_META_DATA
             ),
             "libvirt_ignition": ResourceType(
                 unique=("name",), unique_in=_OLD_LIBVIRT, user_data=(UserData("content"),)
@@ -139,6 +157,9 @@ PROVIDERS = (
                 addresses=("initialization.ip_config.ipv4.address",),
                 protections=("protection",),
                 user_data_resource=_SNIPPET,
+                metadata=Metadata(
+                    "initialization.meta_data_file_id", "Set it to a snippet with local.cloud_init_metadata."
+                ),
             ),
             _SNIPPET: ResourceType(
                 unique=("source_raw.file_name", "source_file.file_name"),
@@ -169,7 +190,9 @@ PROVIDERS = (
                 protections=("protection",),
                 user_data_resource="proxmox_cloud_init_disk",
             ),
-            "proxmox_cloud_init_disk": ResourceType(unique=("name",), user_data=_USER_DATA),
+            "proxmox_cloud_init_disk": ResourceType(
+                unique=("name",), user_data=_USER_DATA, metadata=_META_DATA
+            ),
             "proxmox_pool": _SHARED,
         },
     ),
@@ -191,6 +214,12 @@ PROVIDERS = (
                     ),
                     UserData("vapp.properties", base64=True, key="user-data"),
                 ),
+                metadata=Metadata(
+                    "extra_config",
+                    "Set its key guestinfo.metadata to base64encode(local.cloud_init_metadata), and "
+                    'guestinfo.metadata.encoding to "base64".',
+                ),
+                host_names=("clone.customize.linux_options.host_name", "vapp.properties"),
             ),
             "vsphere_file": ResourceType(unique=("destination_file",)),
             "vsphere_virtual_disk": ResourceType(unique=("vmdk_path",)),
@@ -200,6 +229,7 @@ PROVIDERS = (
             "vsphere_resource_pool": _SHARED,
             "vsphere_tag_category": _SHARED,
         },
+        tags_must_exist=True,
     ),
     Provider(
         "openstack",

@@ -140,6 +140,38 @@ def test_packed_credentials_are_named_by_each_command_until_they_are_ignored() -
     assert "captf/module/wrapped/generated.txt" in image_files()
 
 
+def test_terraformignore_of_a_remote_repository_applies() -> None:
+    used = {"prod/main.tf": 'locals { a = file("${path.module}/used.token") }', "prod/used.token": ""}
+    ignored = {"prod/api.token": "", "dev/main.tf": "", ".terraformignore": "*.token\ndev/"}
+    wrap({}, source=git_source(write_files("remote", used | ignored)) + "//prod")
+    assert "Excluded captf-vendor/this/prod/api.token" in build("--no-verify", "new").stderr
+    vendored = {name.partition("captf-vendor/this/")[2] for name in image_files()}
+    assert vendored & {*used, *ignored} == {*used, ".terraformignore"}
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ('resource "vsphere_virtual_machine" "vm" { tags = values(var.tags) }', "the provider vsphere"),
+        ('provider "vsphere" {}', "the provider vsphere"),
+        ('data "aws_subnets" "a" { tags = var.tags }', "the data source aws_subnets"),
+        (
+            'locals { all = merge(var.tags, {}) }\nmodule "m" {\nsource = "./m"\nwanted = local.all\n}',
+            "the data source aws_ami",
+        ),
+        (
+            'resource "aws_instance" "a" { tags = var.tags }\ndata "aws_eip" "a" { id = aws_instance.a.id }',
+            "",
+        ),
+    ],
+)
+def test_tags_are_not_added_if_the_module_looks_them_up(text: str, reason: str) -> None:
+    search = 'variable "wanted" {}\ndata "aws_ami" "a" { tags = var.wanted }'
+    output = wrap({"main.tf": f'variable "tags" {{ type = map(string) }}\n{text}', "m/main.tf": search})
+    assert (arguments()["tags"] == "var.tags") == bool(reason)
+    assert (f"Did not add var.captf_tags to tags, because {reason}" in output) == bool(reason)
+
+
 def test_remote_configuration_gets_the_notes_of_the_check() -> None:
     text = 'resource "hcloud_server" "vm" { count = 3 }'
     source = git_source(write_files("remote", {"main.tf": text, "credentials.env": ""}))

@@ -103,9 +103,9 @@ def notes(files: dict[str, str], options: str = CONNECTED, role: str = "machine"
         (block("provider proxmox", "ssh { agent = true }"), ["2 local-access"]),
         (block("provider proxmox", "ssh { agent = false }"), []),
         (server('provisioner "file" {}', 'provisioner "remote-exec" {}'), ["2 local-access"]),
-        (seed("~> 0.8.1"), ["1 needs-program", "2 fixed-name"]),
-        (seed("~> 0.8"), []),
-        (seed("0.9.7"), []),
+        (seed("~> 0.8.1"), ["1 metadata", "1 needs-program", "2 fixed-name"]),
+        (seed("~> 0.8"), ["1 metadata"]),
+        (seed("0.9.7"), ["1 metadata"]),
         (server("count = 1", POSTCONDITION % 'self.status == "running"'), ["4 postcondition"]),
         (server("for_each = { a = 1 }", POSTCONDITION % "self.ips[0] != null"), ["4 postcondition"]),
         (server("count = 1", POSTCONDITION % "var.name != null"), []),
@@ -122,9 +122,82 @@ def test_override_file_does_not_count_as_a_second_vm() -> None:
     )
 
 
+def test_vms_of_the_same_name_are_told_apart_by_their_modules() -> None:
+    calls = [
+        block(f"module {name}", f'source = "./{name}"', "name = var.name", "data = var.data") for name in "ab"
+    ]
+    files = {"main.tf": "".join(calls), "a/main.tf": server() + VARIABLES, "b/main.tf": server() + VARIABLES}
+    assert notes(files)["1 several-vms"].startswith(
+        "module.this.module.b.hcloud_server.vm is a second VM next to module.this.module.a.hcloud_server.vm."
+    )
+
+
+def disk(*lines: str) -> str:
+    return block("resource libvirt_cloudinit_disk seed", *lines, "user_data = var.data")
+
+
+def proxmox_vm(*lines: str) -> str:
+    snippets = [
+        block(f"resource proxmox_virtual_environment_file {name}", f"source_raw {{ data = var.{name} }}")
+        for name in ("data", "extra")
+    ]
+    initialization = block(
+        "initialization", *lines, "user_data_file_id = proxmox_virtual_environment_file.data.id"
+    )
+    return block("resource proxmox_virtual_environment_vm vm", initialization) + "".join(snippets)
+
+
+def vsphere_vm(metadata: str, *lines: str) -> str:
+    extra = f'extra_config = {{ "guestinfo.userdata" = var.data, "guestinfo.metadata" = {metadata} }}'
+    return block("resource vsphere_virtual_machine vm", extra, "name = var.name", *lines)
+
+
+GENERATED = "local.cloud_init_metadata"
+VERSION = "var.kubernetes_version"
+BOTH = ["var.machine_name", VERSION]
+
+
+@pytest.mark.parametrize(
+    ("text", "extra", "lacking", "fix"),
+    [
+        (disk("meta_data = var.extra"), GENERATED, [], ""),
+        (disk("meta_data = var.extra"), "null", BOTH, f"Pass {GENERATED} to the variable extra"),
+        (disk('meta_data = "local-hostname: lab-01"'), "null", BOTH, f"Set it to {GENERATED}."),
+        (disk(), "null", BOTH, f"Set it to {GENERATED}."),
+        (disk('meta_data = "local-hostname: ${var.name}"'), "null", [VERSION], "new variable"),
+        (disk('meta_data = templatefile("t", { name = var.name, version = var.extra })'), VERSION, [], ""),
+        (
+            disk('meta_data = yamlencode({ id = var.name, local-hostname = "a", v = var.extra })'),
+            VERSION,
+            BOTH[:1],
+            "",
+        ),
+        (proxmox_vm(), "null", BOTH, "Set it to a snippet"),
+        (proxmox_vm("meta_data_file_id = proxmox_virtual_environment_file.extra.id"), GENERATED, [], ""),
+        (vsphere_vm('"fixed"'), "null", BOTH, "Set its key guestinfo.metadata"),
+        (vsphere_vm("base64encode(var.extra)"), GENERATED, [], ""),
+        (
+            vsphere_vm(
+                '"fixed"', block("clone", block("customize", "linux_options { host_name = var.name }"))
+            ),
+            "null",
+            [VERSION],
+            "",
+        ),
+    ],
+)
+def test_metadata_needs_the_host_name_and_the_version(
+    text: str, extra: str, lacking: list[str], fix: str
+) -> None:
+    found = notes({"main.tf": text + block("variable extra")}, f"{CONNECTED} --connect extra={extra}")
+    message = "".join(message for key, message in found.items() if key.endswith(" metadata"))
+    assert re.findall(r"var\.\w+", message) == lacking
+    assert fix in message
+
+
 def test_notes_do_not_fail_the_strict_check() -> None:
     text = server("count = 3", POSTCONDITION % "self.id") + libvirt('"qemu:///system"') + seed("0.8.3")
-    assert len(notes({"main.tf": text, "credentials.env": ""})) == 5
+    assert len(notes({"main.tf": text, "credentials.env": ""})) == 6
     assert captf_module("check new --strict --ignore unused-input,stored-bootstrap-data").exit_code == 0
 
 

@@ -72,6 +72,53 @@ def test_terraformignore_excludes_files(
     assert packed(tmp_path, files, *include) == expected
 
 
+@pytest.mark.parametrize(
+    ("rules", "kept"),
+    [
+        ("  *.txt\t\n \n  # key\n  !b.txt ", ["a/private/b.txt", "a/private/c/key", "private/key"]),
+        ("private/*", []),
+        ("private/*\n!private/b.txt\nkey", ["a/private/b.txt"]),
+        ("/private/*", ["a/private/a.txt", "a/private/b.txt", "a/private/c/key"]),
+        ("private/c/", ["a/private/a.txt", "a/private/b.txt", "private/key"]),
+        ("private/**/key\n!b.txt", ["a/private/a.txt", "a/private/b.txt"]),
+        ("private/*.txt\n!private/b.txt", ["a/private/b.txt", "a/private/c/key", "private/key"]),
+        ("private", []),
+        ("*\n!*/\n!a.txt", ["a/private/a.txt"]),
+    ],
+)
+def test_terraformignore_excludes_what_terraform_or_git_would(
+    tmp_path: Path, rules: str, kept: list[str]
+) -> None:
+    files = dict.fromkeys(["a/private/a.txt", "a/private/b.txt", "a/private/c/key", "private/key"], "")
+    assert packed(tmp_path, files | {".terraformignore": rules}) == kept
+
+
+@pytest.mark.parametrize("through_link", [False, True])
+@pytest.mark.parametrize(
+    ("rules", "kept"),
+    [
+        ("*.token\n/envs/prod/hosts.ini", ["main.tf", "public.token"]),
+        ("*\n!envs/prod/*.tf", ["main.tf", "public.token"]),
+        ("envs/\n*.token", ["hosts.ini", "main.tf", "public.token"]),
+        ("/hosts.ini", ["api.token", "hosts.ini", "main.tf", "public.token"]),
+    ],
+)
+def test_terraformignore_of_the_repository_applies(
+    tmp_path: Path, rules: str, kept: list[str], through_link: bool
+) -> None:
+    files = dict.fromkeys(["api.token", "hosts.ini", "main.tf", "public.token"], "")
+    module = write_files(tmp_path / "repository/envs/prod", files | {".terraformignore": "!public.token"})
+    write_files(
+        tmp_path,
+        {".terraformignore": "*.ini", "repository/.git/HEAD": "", "repository/.terraformignore": rules},
+    )
+    if through_link:
+        write_files(tmp_path / "wrapper", {".git/HEAD": ""})
+        (tmp_path / "wrapper/wrapped").symlink_to(module)
+    selection = select_files(tmp_path / "wrapper" if through_link else module)
+    assert [path.name for path in selection.packed if path.is_file()] == kept
+
+
 def test_terraformignore_keeps_the_files_that_the_module_uses(tmp_path: Path) -> None:
     reads = (
         '[file("${path.module}/a.txt"), file("${path.module}/t/${var.a}"), file("${path.module}/${var.b}")]'
@@ -107,6 +154,9 @@ def test_files_that_look_like_credentials_are_reported(tmp_path: Path) -> None:
     }
     others = {"credentials.tf": "", "credentials.env.example": "", "run.sh": "TOKEN=$(login)\nPASSWORD=\n"}
     others |= {"terraform.tfvars.example": "", "a.tfvars.tmpl": "", "README.md": "PM_PASS=example"}
+    others |= dict.fromkeys(
+        ["a.tfvars.exemple", "a.tfvars-example", "a.tfvars.dist", "a.tfvars.template"], ""
+    )
     assert reported(write_files(tmp_path, secrets | others)) == list(secrets)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -13,6 +13,7 @@ from captf_controllers.authoring.constraints import parse_type
 from captf_controllers.authoring.formatting import source_text
 from captf_controllers.authoring.source import Module, references
 from captf_controllers.authoring.syntax import parse_native
+from captf_controllers.authoring.wrapping.tags import why_no_tags_can_be_added
 from captf_controllers.inputs.contract import InputVariable
 from captf_controllers.inputs.variables import variable_name_problem
 
@@ -52,12 +53,18 @@ class Connections:
     notes: list[str] = field(default_factory=list)
 
 
-def connect(module: Module, role: Role, inputs: Mapping[str, InputVariable], choices: Choices) -> Connections:
+def connect(
+    modules: Sequence[Module], role: Role, inputs: Mapping[str, InputVariable], choices: Choices
+) -> Connections:
     """Connect the variables that the user chose, and those with the name and type of an input and no value.
+
+    Args:
+        modules: The wrapped module, and then the local modules that it calls.
 
     Raises:
         AuthoringError: An option names an unknown variable or has an invalid expression.
     """
+    module = modules[0]
     _check_names(module, choices)
     result = Connections()
     for name, block in module.variables.items():
@@ -82,14 +89,20 @@ def connect(module: Module, role: Role, inputs: Mapping[str, InputVariable], cho
             if exposed != name:
                 note = f"Did not connect {name}, because {blocker}. Users set it as {exposed}."
             elif name == "tags" and name not in choices.declined and _takes_tags(module, role):
-                argument = f"merge({argument}, {_PORTABLE_TAGS})"
-                note = "Connected tags = var.tags and var.captf_tags\n"
-                note += f"  This adds tags to existing resources. {_decline(name)}"
+                argument, note = _connect_tags(modules, argument)
         result.arguments[name] = argument
         result.notes += [note] if note else []
     for name, expression in choices.connected.items():
         _check_expression(name, expression, [*inputs, *result.exposed.values()])
     return result
+
+
+def _connect_tags(modules: Sequence[Module], argument: str) -> tuple[str, str]:
+    """Return the expression for the variable `tags`, and the note that reports it."""
+    if reason := why_no_tags_can_be_added(modules):
+        return argument, f"Did not add var.captf_tags to tags, because {reason}."
+    note = f"Connected tags = var.tags and var.captf_tags\n  This adds tags to existing resources. {_decline('tags')}"
+    return f"merge({argument}, {_PORTABLE_TAGS})", note
 
 
 def _decline(name: str) -> str:

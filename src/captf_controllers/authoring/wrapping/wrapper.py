@@ -80,7 +80,7 @@ def draft_wrapper(
         choices = Choices(
             connected=options.connected, declined=options.declined, assigned=values, secret=secret
         )
-        connections = connect(module, role, inputs, choices)
+        connections = connect(configuration.modules, role, inputs, choices)
         names = connections.exposed
         call = {name: quoted(value) for name, value in configuration.call.items()}
         files = {
