@@ -22,7 +22,7 @@ from typing import TypeVar
 from captf_runtime import Client
 from captf_runtime.testing.programs import ProgramMissing
 from captf_runtime.testing.real_control_plane import RealControlPlane
-from hack.bench import server, writes
+from hack.bench import in_pod, server, writes
 from hack.bench.measurement import BenchmarkError, Measurement
 from hack.bench.peers.install import SOURCES, build_go_peers, install_python_peers, output
 
@@ -67,7 +67,9 @@ class Target:
 
 def find_programs(options: argparse.Namespace) -> tuple[list[Program], list[Program]]:
     """Return the programs of the write benchmark and of the list benchmark. The library is first in both."""
-    writers = [Program("captf_runtime", (sys.executable, "-m", "hack.bench.websites", "run"))]
+    writers = [
+        Program("captf_runtime", (sys.executable, "-m", in_pod.__name__, "hack.bench.websites", "run"))
+    ]
     readers = [Program("captf_runtime", (sys.executable, "-m", "hack.bench.reconcile"))]
     if options.client_go:
         readers.append(Program("client-go, prebuilt", (options.client_go,)))
@@ -119,9 +121,11 @@ def benchmark_writes(programs: Sequence[Program], options: argparse.Namespace) -
         RealControlPlane(controllers=False) as plane,
         Client.from_config(kubeconfig=plane.kubeconfig) as client,
     ):
+        variables = in_pod.pod_environment(plane.directory, plane.url, plane.ca_pem, plane.admin.token)
+        variables["KUBECONFIG"] = str(plane.kubeconfig)  # For the peers.
 
         def run(program: Program, count: int = options.websites) -> writes.Usage:
-            return writes.measure(client, plane.kubeconfig, program.command, count)
+            return writes.measure(client, variables, program.command, count)
 
         writes.install_crd(client)
         for program in programs:  # This fills the bytecode cache of the Python programs.
@@ -148,6 +152,7 @@ def benchmark_writes(programs: Sequence[Program], options: argparse.Namespace) -
         for target in (
             Target(f"CPU time of {peer.name}", ours.cpu_seconds, usage.cpu_seconds, 1),
             Target(f"wall time of {peer.name}", ours.seconds, usage.seconds, 1),
+            Target(f"peak memory of {peer.name}", ours.peak_mib, usage.peak_mib, 1.25),
         )
     ]
 

@@ -11,7 +11,7 @@ import secrets
 import subprocess
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -56,8 +56,10 @@ def install_crd(client: Client) -> None:
     eventually(lambda: client.raw("GET", path).status == 200)
 
 
-def measure(client: Client, kubeconfig: Path, command: Sequence[str], count: int) -> Usage:
+def measure(client: Client, variables: Mapping[str, str], command: Sequence[str], count: int) -> Usage:
     """Run an operator on `count` new Websites. `--namespace NAME` is appended to `command`.
+
+    `variables` are the environment variables with which the operator finds the cluster.
 
     Raises:
         BenchmarkError: The operator stopped making progress, or its result is wrong.
@@ -65,7 +67,7 @@ def measure(client: Client, kubeconfig: Path, command: Sequence[str], count: int
     namespace = f"websites-{secrets.token_hex(4)}"
     create_websites(client, namespace, count)
     version, requests = client.list(WEBSITE, namespace).resource_version, _count_requests(client)
-    environment = {**os.environ, "KUBECONFIG": str(kubeconfig)}
+    environment = {**os.environ, **variables}
     with tempfile.TemporaryFile("w+") as log:
         start = time.perf_counter()
         with subprocess.Popen(

@@ -31,8 +31,8 @@ _EXEC_EXTENSION = "client.authentication.k8s.io/exec"
 def import_kubernetes(module: str) -> ModuleType:
     """Import a module of the official `kubernetes` package.
 
-    The import is deferred so that commands such as `--help` start quickly. It is done by name so that type checkers
-    do not analyze the package's generated models.
+    Only kubeconfig files need the package. The import is deferred, because it would cost a program in a pod about
+    15 MiB. It is done by name so that type checkers do not analyze the package's generated models.
     """
     return importlib.import_module(f"kubernetes.{module}")
 

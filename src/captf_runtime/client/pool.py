@@ -12,13 +12,13 @@ from functools import partial
 from typing import Any, cast
 from urllib.parse import urlsplit
 
-from urllib3 import HTTPConnectionPool, HTTPSConnectionPool
+from urllib3 import HTTPConnectionPool, HTTPSConnectionPool, PoolManager, ProxyManager
 from urllib3.connection import HTTPConnection
 from urllib3.exceptions import InsecureRequestWarning
 from urllib3.util import parse_url
 
 from captf_runtime.client import proxies, tls
-from captf_runtime.client.config import ClientConfig, ConfigError, import_kubernetes
+from captf_runtime.client.config import ClientConfig, ConfigError
 from captf_runtime.client.connection import Connection
 from captf_runtime.client.limits import seconds_left
 from captf_runtime.clock import Clock
@@ -38,6 +38,7 @@ _SOCKET_OPTIONS = [
         if hasattr(socket, name)
     ),
 ]
+_SOCKS_SCHEMES = ("socks4://", "socks4a://", "socks5://", "socks5h://")
 
 _Dial = Callable[[], socket.socket]
 
@@ -55,8 +56,6 @@ class Pool:
         if size is not None and size < 1:
             raise ValueError(f"a pool needs at least one connection, not {size}")
         self.prefix = urlsplit(config.server).path
-        # Import now, so that it does not count against a request's timeout.
-        self._rest = import_kubernetes("client.rest")
         self._config = config
         self._secure = config.server.startswith("https://")
         self._clock = clock
@@ -151,21 +150,26 @@ class Pool:
     def _build_dialer(self, given: tls.Pair | None) -> _Dial:
         """Return a function that opens a socket, directly or through the proxy. Raises ConfigError."""
         config = self._config
-        configuration = import_kubernetes("client").Configuration(host=config.server)
-        configuration.proxy, configuration.no_proxy = proxies.choose(config), ""
-        configuration.verify_ssl = config.verify
+        proxy = proxies.choose(config)
         options: dict[str, Any] = {"socket_options": _SOCKET_OPTIONS}
-        # Only the SSL context may define trust. urllib3 would trust these options in addition to it.
-        options |= dict.fromkeys(("ca_certs", "ca_cert_data", "cert_file", "key_file"))
+        options["cert_reqs"] = ssl.CERT_REQUIRED if config.verify else ssl.CERT_NONE
         if self._secure:
             options["ssl_context"] = tls.build_context(config, given)
             options["server_hostname"] = config.tls_server_name or None
-        route = self._rest.RESTClientObject(configuration).pool_manager.connection_from_url(
-            config.server, options
-        )
+        route = _pool_manager(proxy).connection_from_url(config.server, options)
         if route.proxy and not self._secure:
             self.prefix = config.server
         return partial(_open_socket, route, config.server if route.proxy and self._secure else None)
+
+
+def _pool_manager(proxy: str | None) -> PoolManager:
+    if proxy is None:
+        return PoolManager()
+    if proxy.lower().startswith(_SOCKS_SCHEMES):
+        from urllib3.contrib.socks import SOCKSProxyManager  # It needs PySocks, which is optional.
+
+        return SOCKSProxyManager(proxy)
+    return ProxyManager(proxy)
 
 
 def _open_socket(route: HTTPConnectionPool, tunnel_to: str | None) -> socket.socket:

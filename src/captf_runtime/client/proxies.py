@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import importlib.util
 import ipaddress
-from urllib.parse import urlsplit
+from contextlib import suppress
+from urllib.parse import SplitResult, urlsplit
 from urllib.request import getproxies
 
-from captf_runtime.client.config import ClientConfig, ConfigError, import_kubernetes
+from captf_runtime.client.config import ClientConfig, ConfigError
 
 
 def choose(config: ClientConfig) -> str | None:
@@ -45,9 +46,23 @@ def _from_environment(server: str) -> str | None:
     url = named.get(parts.scheme) or named.get("all")
     if not url or _is_local(parts.hostname or ""):
         return None
-    return (
-        None if import_kubernetes("client.rest").should_bypass_proxies(server, named.get("no", "")) else url
-    )
+    exceptions = named.get("no", "").lower().split(",")
+    return None if any(_matches(entry.strip(), parts) for entry in exceptions) else url
+
+
+def _matches(entry: str, server: SplitResult) -> bool:
+    """Return whether an entry of `NO_PROXY` covers the server.
+
+    An entry is `*`, an IP address, a CIDR range, or a domain with its subdomains and an optional port.
+    """
+    if entry in ("", "*"):
+        return entry == "*"
+    host = (server.hostname or "").lower()
+    with suppress(ValueError):  # The host is not an IP address, or the entry is not a range.
+        if ipaddress.ip_address(host) in ipaddress.ip_network(entry, strict=False):
+            return True
+    domain = "." + entry.lstrip(".")
+    return f".{host}".endswith(domain) or f".{server.netloc.lower()}".endswith(domain)
 
 
 def _is_local(host: str) -> bool:
