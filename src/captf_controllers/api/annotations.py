@@ -41,7 +41,8 @@ DESTROY_IMAGE: Final = _annotation(
 )
 USE_CURRENT: Final = _annotation(
     "captf.io/use-current",
-    "Comma-separated spec fields for which Jobs, such as a destroy, use the current value instead of the applied one.",
+    "Comma-separated spec fields, or `exports`, for which Jobs such as a destroy use the current value instead of the "
+    "applied one.",
 )
 REFRESH_REQUESTED_AT: Final = _annotation(
     "captf.io/refresh-requested-at",

@@ -84,7 +84,7 @@ UNPULLABLE_IMAGES: Final = _key(
 )
 PENDING_CLUSTER_OUTPUTS: Final = _key(
     "captf.io/pending-cluster-outputs",
-    "For a pool: a change of the cluster's exports that is waiting for approval.",
+    "A change of the cluster's exports that waits for approval, or with which a machine missed its resources.",
 )
 PARTIAL_CLUSTER_OUTPUTS: Final = _key(
     "captf.io/partial-cluster-outputs",

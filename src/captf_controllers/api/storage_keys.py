@@ -103,7 +103,7 @@ CLUSTER_OUTPUTS_HASH: Final = _key(
     "captf.io/cluster-outputs-hash", "The hash of the cluster exports that the Job runs with."
 )
 HELD_CLUSTER_OUTPUTS: Final = _key(
-    "captf.io/held-cluster-outputs", "For a pool: the Job runs with the previously applied cluster exports."
+    "captf.io/held-cluster-outputs", "The Job runs with the previously applied cluster exports."
 )
 RUN_LEASE_VERSION: Final = _key(
     "captf.io/run-lease-version",

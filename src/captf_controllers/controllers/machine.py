@@ -21,6 +21,9 @@ from captf_controllers.inputs.gate import Gate
 from captf_controllers.ipam.claims import ensure_addresses
 from captf_controllers.ipam.conflicts import ADDRESS_INDEX, find_conflict, record_of
 from captf_controllers.ipam.needs import Need, needs_of
+from captf_controllers.jobs.outcomes import FinishedJob
+from captf_controllers.ledger.exports import machine_apply_blocked, machine_exports_released
+from captf_controllers.ledger.model import Ledger
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.observe.node_health import is_node_down, is_node_ready, unhealthy_node
 from captf_controllers.reconcile.remediation import (
@@ -34,6 +37,7 @@ from captf_controllers.state.missing import missing_in
 from captf_controllers.state.outputs import Health, OutputFacts, OutputsResult, health_observation
 from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import Conflict
+from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import Object, name_of
 from captf_runtime.resources import narrow
 
@@ -45,6 +49,15 @@ class MachineAdapter(Adapter):
     """The TerraformMachine hooks of the shared reconcile loop."""
 
     kind = TERRAFORM_MACHINE
+
+    def apply_finished(self, client: Verbs, ledger: Ledger, apply: FinishedJob) -> Ledger:
+        """Record whether the retry of a failed apply must keep the exports with which it created its resources."""
+        if apply.unverified:
+            exports = apply.job.annotations.get(storage_keys.CLUSTER_OUTPUTS_HASH, "")
+            return machine_apply_blocked(ledger, apply.name, exports)
+        # If the held exports miss resources too, those were deleted, and the new exports may be right after all.
+        missed = apply.verification is not None and apply.verification.not_found
+        return machine_exports_released(ledger) if apply.succeeded or missed else ledger
 
     def output_facts(self, evidence: Evidence) -> OutputFacts:
         machine = (evidence.owners.owner or {}).get("spec") or {}

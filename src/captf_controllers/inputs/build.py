@@ -35,12 +35,13 @@ from captf_controllers.inputs.contract import (
     text_at,
     was_copied,
 )
-from captf_controllers.inputs.exports import decide_exports, read_cluster_exports
+from captf_controllers.inputs.exports import decide_exports, held_machine_exports, read_cluster_exports
 from captf_controllers.inputs.gate import Gate
 from captf_controllers.inputs.imports import VARIABLE, entries_of, with_imports
 from captf_controllers.inputs.published import root_outputs
 from captf_controllers.inputs.rendering import Files, render
 from captf_controllers.inputs.variables import Variables, merge_variables, source_refs
+from captf_controllers.ledger.corrections import wants_current_exports
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.state.reader import StateCache
 from captf_controllers.status.observation import Observation
@@ -93,7 +94,7 @@ class InputsResult:
         hash: the inputs hash of the rendered files.
         approval_hash: the hash that an approval must name. For a pool, it always covers the cluster's current exports.
         exports_hash: the hash of the rendered exports, or "" for a cluster.
-        held_exports: whether a pool renders its last applied exports instead of the cluster's current ones.
+        held_exports: whether the files have the last applied exports instead of the cluster's current ones.
         guarded: whether the apply of a pool or machine must stop before it runs a destructive plan.
         endpoint_record: the change to the annotation `captf.io/endpoint-source`. See `EndpointInput.record`.
     """
@@ -247,15 +248,18 @@ def _build_for_machine_or_pool(
     bootstrap = _unless_gated(_read_bootstrap(client, parent, role))
     variables = _unless_gated(_read_variables(client, request, owner))
     if role == "machine":
+        kept = (
+            None if wants_current_exports(request.obj) else held_machine_exports(ledger, from_cluster.exports)
+        )
         inputs = machine_inputs(
             request.obj,
             cluster,
             parent,
-            exports=from_cluster.exports,
+            exports=from_cluster.exports if kept is None else kept,
             bootstrap=bootstrap,
             addresses=_unless_gated(request.addresses),
         )
-        return _render_and_hash(request, role, inputs, variables)
+        return replace(_render_and_hash(request, role, inputs, variables), held_exports=kept is not None)
     inputs = pool_inputs(
         request.obj,
         cluster,

@@ -1,7 +1,8 @@
 """Passes the cluster module's `exports` output to the modules of the cluster's machines and pools.
 
 When the exports change, a pool's apply stops before a destructive plan. While that plan waits for approval, the pool
-keeps using the exports that it last applied. Those are called the held exports.
+keeps using the exports that it last applied. Those are called the held exports. A machine whose first apply has
+failed holds the exports of that apply if it cannot find its resources with the new ones.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from captf_controllers.api.hashes import exports_hash
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.inputs.contract import at
 from captf_controllers.inputs.gate import Gate
-from captf_controllers.ledger.exports import applied_exports, applied_exports_hash
+from captf_controllers.ledger.applied_values import last_run_inputs
+from captf_controllers.ledger.exports import applied_exports, applied_exports_hash, exports_in
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.state.outputs import read_domain_names, read_exports
 from captf_controllers.state.parsing import PUSHED
@@ -77,6 +79,18 @@ def read_cluster_exports(
 def _wait(cluster: str, cause: str) -> Gate:
     message = f"Waiting for the exports of TerraformCluster {cluster}: {cause}"
     return Gate(types.UNKNOWN, reasons.WAITING_FOR_CLUSTER_EXPORTS, message)
+
+
+def held_machine_exports(ledger: Ledger, current: Json) -> Json | None:
+    """Return the exports that the retry of a machine's apply must keep, or None if it uses the current ones.
+
+    New exports may correct the cause of the failure, or select another host than the one that has the machine's
+    resources. Only a Job can distinguish the two, so each new value is tried once. This function is pure.
+    """
+    pending = ledger.durable.pending_exports if ledger.durable is not None else None
+    if pending is None or pending.exports_hash != exports_hash(current):
+        return None
+    return exports_in(last_run_inputs(ledger))
 
 
 # Choosing the exports of a pool --------------------------------------------------------------------

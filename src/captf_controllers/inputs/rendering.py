@@ -132,6 +132,17 @@ def with_variables(role: Role, files: Files, variables: Variables) -> Files:
         return files
 
 
+def with_exports(files: Files, exports: Json) -> Files:
+    """Return the stored Terraform files of a machine or pool with other exports. Malformed files are not changed."""
+    try:
+        recorded = parse(files.tfvars)
+    except ValueError:
+        return files
+    if not isinstance(recorded, Mapping) or "captf_cluster_outputs" not in recorded:
+        return files
+    return Files(files.main, indented({**recorded, "captf_cluster_outputs": exports}).encode())
+
+
 def _check(role: Role, inputs: Mapping[str, Json], variables: Mapping[str, Json]) -> None:
     if mismatched := inputs.keys() ^ contract_inputs(role, inputs).keys():
         raise RenderError(

@@ -38,9 +38,12 @@ VARIABLES: Final = "variables"
 SERVICE_ACCOUNT: Final = "jobs.serviceAccountName"
 ENV: Final = "jobs.env"
 VOLUMES: Final = "jobs.volumes"
+#: The cluster's exports. They are inherited, so only the annotation makes them a correction.
+EXPORTS: Final = "exports"
 
 _FIELD_PATH: Final = re.compile(
-    r"source\.image|identityRef|jobs|jobs\.serviceAccountName|(variables|jobs\.env|jobs\.volumes)(\.\S+)?"
+    r"source\.image|identityRef|exports|jobs|jobs\.serviceAccountName"
+    r"|(variables|jobs\.env|jobs\.volumes)(\.\S+)?"
 )
 _MAX_BASELINE_BYTES: Final = 64 << 10
 
@@ -77,6 +80,11 @@ class Corrections:
 def requested_paths(annotation: str) -> list[str]:
     """Split the value of `captf.io/use-current` into field paths. The prefix `spec.` is optional."""
     return [item.strip().removeprefix("spec.") for item in annotation.split(",") if item.strip()]
+
+
+def wants_current_exports(obj: Object) -> bool:
+    """Return whether the object's annotation `captf.io/use-current` lists the exports."""
+    return EXPORTS in requested_paths(annotations_of(obj).get(keys.USE_CURRENT, ""))
 
 
 def is_correctable(path: str) -> bool:

@@ -1,4 +1,7 @@
-"""Records which value of the cluster module's `exports` output a pool has applied. All functions are pure."""
+"""Records which value of the cluster module's `exports` output a pool or machine has applied.
+
+All functions are pure.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +11,7 @@ from typing import Final
 from captf_controllers.api.canonical import Json, JsonError, compact, parse
 from captf_controllers.api.hashes import exports_hash
 from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES
+from captf_controllers.ledger.applied_values import last_run_inputs
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import ExportsChange, RunInputs
 from captf_controllers.ledger.transitions import with_durable
@@ -96,6 +100,19 @@ def pool_apply_vanished(ledger: Ledger, job: str) -> Ledger:
     if not (applied or ledger.has_succeeded) or (rendered and rendered == applied):
         return ledger
     return with_durable(ledger, partial_exports=ExportsChange(rendered, job=job))
+
+
+def machine_apply_blocked(ledger: Ledger, job: str, job_exports_hash: str) -> Ledger:
+    """Record the exports with which the retry of a machine's apply could not find its resources, if they are new."""
+    ran = exports_in(last_run_inputs(ledger))
+    if ran is None or job_exports_hash in ("", exports_hash(ran)):
+        return ledger
+    return with_durable(ledger, pending_exports=ExportsChange(job_exports_hash, job=job))
+
+
+def machine_exports_released(ledger: Ledger) -> Ledger:
+    """Let the next apply of a machine use the cluster's current exports again."""
+    return with_durable(ledger, pending_exports=None)
 
 
 def _exports_applied(ledger: Ledger, apply: PoolApply) -> Ledger:

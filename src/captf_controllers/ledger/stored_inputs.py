@@ -77,7 +77,7 @@ class StoredInputs(RunInputs):
 
 
 class ExportsChange(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
-    """A change of the cluster module's `exports` output that a pool's apply Job did not complete."""
+    """A change of the cluster module's `exports` output that an apply Job did not complete."""
 
     exports_hash: str = ""
     approval_hash: str = ""
@@ -139,7 +139,7 @@ class DurableInputs(StoredInputs):
         progress: the progress of the latest apply, or None if its runner does not report progress.
         destroy_progress: the unparsed progress of the latest destroy. Only the runner writes it.
         unpullable_images: the images that could not be pulled, oldest first.
-        pending_exports: the change of exports that waits for approval.
+        pending_exports: the change of exports that waits for approval, or with which a machine missed its resources.
         partial_exports: the change of exports that may be partly applied. A malformed annotation also counts as one.
         applied_exports: the exports of a pool's last successful apply as compact JSON, or None if they are not stored.
         applied_exports_hash: the hash of those exports. It is kept even if the exports are too large to store.

@@ -17,9 +17,10 @@ from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from captf_controllers.api import annotations as keys
+from captf_controllers.api.canonical import Json
 from captf_controllers.api.images import is_image_reference
 from captf_controllers.api.workspace import Operation
-from captf_controllers.inputs.rendering import BACKEND_ONLY, Files
+from captf_controllers.inputs.rendering import BACKEND_ONLY, Files, with_exports
 from captf_controllers.ledger import corrections
 from captf_controllers.ledger.access import Access, JobEnvironment, identity_key, identity_of
 from captf_controllers.ledger.applied_values import AppliedValues, find_applied_values, last_run_inputs
@@ -42,6 +43,7 @@ class SpecValues:
         files: the rendered spec, or None if it cannot be built. A destroy needs it only without applied values.
         inputs_hash: the hash of `files`.
         sources: the current variables of a terminating cluster or pool, in which corrections are looked up.
+        exports: the cluster's current exports if they replace the applied ones, or else None.
     """
 
     image: str
@@ -49,6 +51,7 @@ class SpecValues:
     files: Files | None = None
     inputs_hash: str = ""
     sources: VariableSources = ()
+    exports: Json | None = field(default=None, repr=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,13 +117,14 @@ def choose_values(
     """Choose the values for a Job of the given operation. Return None if they are lost, so that no Job can run."""
     access = choose_access(operation, ledger, spec.access, situation)
     if operation in ("apply", "plan"):
-        return _to_apply(ledger, spec, access)
+        return _with_current_exports(_to_apply(ledger, spec, access), spec)
     if operation == "restore":
         values = _to_restore(ledger, spec, situation, access)
     elif operation == "destroy":
         values = _to_destroy(ledger, spec, situation, access)
     else:
         values = _to_check(ledger, spec, situation, access)
+    values = _with_current_exports(values, spec)
     if values is not None and (named := destroy_image(situation.obj)):
         values = replace(values, image=named, image_reference=named, fallbacks=())
     return values if values is not None and values.image else None
@@ -270,6 +274,12 @@ def _with_corrections(ledger: Ledger, spec: SpecValues, situation: Situation, va
     if values.upgrade_image:
         return replace(values, warning=f"runs {image}, the image of an upgrade that was only partly applied")
     return values
+
+
+def _with_current_exports(values: JobValues | None, spec: SpecValues) -> JobValues | None:
+    if values is None or values.stored is None or spec.exports is None:
+        return values
+    return replace(values, files=with_exports(values.files, spec.exports))
 
 
 def needs_upgrade_image(ledger: Ledger, situation: Situation) -> bool:

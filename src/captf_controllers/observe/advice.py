@@ -39,6 +39,7 @@ _REMOVED: Final = "the finalizer will be removed"
 #: These apply only to a terminating object.
 _NO_DESTROY: Final = (*do.RETAIN, do.ABANDON)
 _GIVE_UP: Final = (*do.GIVE_UP_RESOURCES, *_NO_DESTROY)
+_TRY_AGAIN: Final = (*do.LOGS, do.RETRY, do.USE_CURRENT_EXPORTS)
 _UNREADABLE: Final = Advice(*do.RESTORE, do.DELETE_HELD, *_NO_DESTROY)
 #: The infrastructure is probably in use, so the work to finish is the recovery and not the destroy.
 _IN_USE: Final = (*do.RETAIN, do.DESTROY_ANYWAY, do.ABANDON_ANYWAY)
@@ -74,21 +75,19 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
         title="the first apply is waiting for other objects to test the new credentials",
         ends="a refresh that the message names finds its resources, or after at most two minutes",
     ),
-    (reasons.APPLY_FAILED, ""): Advice(*do.LOGS, do.RETRY),
-    (reasons.JOB_DEADLINE_EXCEEDED, ""): Advice(*do.LOGS, do.RETRY, *_GIVE_UP),
+    (reasons.APPLY_FAILED, ""): Advice(*_TRY_AGAIN),
+    (reasons.JOB_DEADLINE_EXCEEDED, ""): Advice(*_TRY_AGAIN, *_GIVE_UP),
     (reasons.IMAGE_PULL_FAILED, ""): Advice(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
     (reasons.IMAGE_INVALID, ""): Advice(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
     (reasons.JOB_CANNOT_START, ""): Advice(do.RETRY, *_NO_DESTROY),
     (reasons.INPUTS_TOO_LARGE, ""): Advice(*_NO_DESTROY),
     (reasons.IDENTITY_NOT_ALLOWED, ""): Advice(*do.SHOW_IDENTITY, *_NO_DESTROY),
-    (reasons.DESTROY_FAILED, ""): Advice(*do.LOGS, do.RETRY, do.OTHER_IMAGE, *_GIVE_UP),
+    (reasons.DESTROY_FAILED, ""): Advice(*_TRY_AGAIN, do.OTHER_IMAGE, *_GIVE_UP),
     (reasons.DESTROY_FAILED, causes.PROTECTED): Advice(*do.LOGS, *do.UNPROTECT, *_GIVE_UP),
     (reasons.DESTROY_FAILED, causes.INIT_FAILED): Advice(*do.LOGS, do.RETRY, do.OTHER_IMAGE, *_NO_DESTROY),
     (reasons.DESTROY_FAILED, causes.PREVENT_DESTROY): Advice(do.UNGUARDED_IMAGE, *_GIVE_UP),
     (reasons.DESTROY_FAILED, causes.WOULD_FORGET): Advice(do.ALLOW_FORGET, do.RETRY, *_NO_DESTROY),
-    (reasons.DESTROY_FAILED, causes.RESOURCES_MISSING): Advice(
-        *do.LOGS, do.RETRY, do.ALLOW_MISSING, *_NO_DESTROY
-    ),
+    (reasons.DESTROY_FAILED, causes.RESOURCES_MISSING): Advice(*_TRY_AGAIN, do.ALLOW_MISSING, *_NO_DESTROY),
     (reasons.DESTROY_FAILED, NO_INPUTS): Advice(
         *_NO_DESTROY,
         title="the destroy cannot start: its inputs are missing",
@@ -111,8 +110,8 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (reasons.RESTORE_FAILED, ""): Advice(*do.RESTORE, do.CANCEL_RESTORE),
     (reasons.RESTORE_BACKUP_NOT_FOUND, ""): Advice(*do.RESTORE, do.CANCEL_RESTORE),
     # Health and drift
-    (reasons.DRIFT_JOB_FAILED, ""): Advice(*do.LOGS, do.RETRY),
-    (reasons.DRIFT_JOB_DEADLINE_EXCEEDED, ""): Advice(*do.LOGS, do.RETRY),
+    (reasons.DRIFT_JOB_FAILED, ""): Advice(*_TRY_AGAIN),
+    (reasons.DRIFT_JOB_DEADLINE_EXCEEDED, ""): Advice(*_TRY_AGAIN),
     (reasons.DRIFT_REPORTED, ""): Advice(*do.LOGS, do.CHECK_DRIFT, do.REMEDIATE),
     (reasons.INSTANCE_UNHEALTHY, ""): Advice(do.REFRESH),
     (reasons.INSTANCE_DEGRADED, ""): Advice(do.REFRESH),

@@ -34,7 +34,7 @@ PLACEHOLDERS: Final = frozenset(
         # The state
         "serial", "backups", "no_backup", "request", "override", "can_edit", "lock_holder", "unlock", "retained_by",
         # Credentials and variables
-        "identity", "no_identity", "local_secret", "source_secret", "account", "fix_sources",
+        "identity", "no_identity", "local_secret", "source_secret", "account", "fix_sources", "use_exports",
     }
 )  # fmt: skip
 
@@ -167,6 +167,10 @@ LOGS = (
         f"captf logs {_TARGET} --failed",
         unless="logged_job",
     ),
+)
+USE_CURRENT_EXPORTS = Option(
+    "use the cluster's changed exports, if the same host or account has a new address",
+    kubectl("annotate", "$kind", "$namespace", "$name", "$use_exports --overwrite"),
 )
 FOLLOW_LOGS = _safe(
     "follow the Job's logs", "kubectl logs -n $namespace job/$job -c source --follow", when="pod_started"

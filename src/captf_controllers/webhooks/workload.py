@@ -47,8 +47,8 @@ def check_workload(role: Role, new: Object, old: Object | None, *, by_manager: b
         map(is_correctable, requested_paths(fields))
     ):
         message = (
-            "must be a comma-separated list of source.image, identityRef, variables, variables.<name>, jobs, "
-            "jobs.serviceAccountName, jobs.env, jobs.env.<name>, jobs.volumes and jobs.volumes.<name>"
+            "must be a comma-separated list of source.image, identityRef, exports, variables, variables.<name>, "
+            "jobs, jobs.serviceAccountName, jobs.env, jobs.env.<name>, jobs.volumes and jobs.volumes.<name>"
         )
         found.append(invalid(f"metadata.annotations[{USE_CURRENT}]", message))
     return found

@@ -26,8 +26,10 @@ from captf_controllers.inputs.variables import source_refs
 from captf_controllers.jobs.attachments import read_saved_log
 from captf_controllers.jobs.operations import BACKGROUND, condition_type
 from captf_controllers.jobs.views import list_pods
+from captf_controllers.ledger.corrections import EXPORTS, requested_paths
 from captf_controllers.observe.advice import advice_for, options_for
 from captf_controllers.observe.config import job_access
+from captf_controllers.observe.exports import ignores_new_exports
 from captf_controllers.observe.recovery import Context, context_of
 from captf_controllers.runner.plan.resource_types import is_data_source
 from captf_controllers.state.edits import is_address
@@ -119,6 +121,7 @@ def read_context(found: Inspection, condition: Observation) -> Context:
         retained_by=found.retained_by,
         override=found.hold and found.hold.annotation and found.override_command(found.hold),
         plan=_on_demand(partial(_pending_plan, found)),
+        use_exports=_on_demand(partial(_use_exports, found)),
         fix_sources=_on_demand(partial(_fix_sources, found)),
     )
 
@@ -202,6 +205,14 @@ def _failed_addresses(found: Inspection, condition: Observation) -> str:
 def _pending_plan(found: Inspection) -> str:
     plan = live_plan(list_plans(found.client, found.owner))
     return "" if plan is None or plan.approved else plan.name
+
+
+def _use_exports(found: Inspection) -> str:
+    """Return the annotation that adds the exports to `captf.io/use-current`, or "" if they are unchanged."""
+    if not ignores_new_exports(found.client, found):
+        return ""
+    paths = (*requested_paths(found.annotation(keys.USE_CURRENT) or ""), EXPORTS)
+    return shlex.quote(f"{keys.USE_CURRENT}={','.join(paths)}")
 
 
 def _fix_sources(found: Inspection) -> str:

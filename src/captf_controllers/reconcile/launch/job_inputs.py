@@ -42,6 +42,7 @@ from captf_controllers.ledger.values import (
 from captf_controllers.observe import run_requests
 from captf_controllers.observe.config import EffectiveConfig, job_access, situation_of
 from captf_controllers.observe.evidence import Evidence
+from captf_controllers.observe.exports import current_exports
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.scope import Scope
 from captf_controllers.verification.blocked_jobs import access_was_accepted
@@ -108,6 +109,8 @@ def values_for(
         spec = replace(spec, sources=read_variable_sources(client, evidence))
     if inputs is not None and inputs.result is not None:
         spec = replace(spec, files=inputs.result.files, inputs_hash=inputs.result.hash)
+    if corrections.wants_current_exports(evidence.obj):
+        spec = replace(spec, exports=current_exports(client, evidence))
     values = choose_values(operation, evidence.ledger, spec, situation_of(evidence))
     if operation == "restore" and values is not None and evidence.restore.start is not None:
         return replace(values, inputs_hash=evidence.restore.start.backup.inputs_hash)

@@ -379,6 +379,12 @@ def _approval(results: Results, current: MaybeCondition) -> MaybeCondition:
     if waiting or (held and plan is not None and not plan.approved):
         return _plan_blocked(results.jobs, plan, results.namespace)
     newest = results.jobs.newest("apply", "destroy")
+    pending = results.ledger.durable.pending_exports if held and results.ledger.durable else None
+    if pending and newest and newest.name == pending.job and not results.mutable:
+        text = "changed nothing, because it cannot find the resources with the cluster's new exports"
+        return _job_condition(
+            newest.name, FALSE, reasons.APPLY_FAILED, f"{text}. The next attempt uses the earlier exports"
+        )
     if results.normal.apply_due or held or newest is None or not newest.waits_for_approval:
         return None
     # The change that needed approval was reverted. Report the apply before it, or a pool would never be Ready again.
