@@ -739,8 +739,9 @@ spec:
                     maximum: 86400
                     minimum: 60
                   unhealthyThreshold:
-                    description: The number of consecutive unhealthy checks after which remediation is requested.
-                      Defaults to 3.
+                    description: The number of consecutive unhealthy checks, including drift checks, after which
+                      remediation is requested. Defaults to 3. With 100 and healthCheckIntervalSeconds 86400, only
+                      a terminated instance is replaced.
                     type: integer
                     format: int32
                     maximum: 100

@@ -420,6 +420,10 @@ class PoolDriftPolicy(Wire, frozen=True):
     ] = None
 
 
+MAX_UNHEALTHY_THRESHOLD = 100
+MAX_HEALTH_CHECK_SECONDS = 86400
+
+
 class RemediationPolicy(Wire, frozen=True):
     """Settings for asking Cluster API to replace a Machine whose instance is unhealthy."""
 
@@ -433,9 +437,10 @@ class RemediationPolicy(Wire, frozen=True):
     unhealthy_threshold: Annotated[
         int | None,
         integer(
-            "The number of consecutive unhealthy checks after which remediation is requested. Defaults to 3.",
+            "The number of consecutive unhealthy checks, including drift checks, after which remediation is requested. "
+            "Defaults to 3. With 100 and healthCheckIntervalSeconds 86400, only a terminated instance is replaced.",
             1,
-            100,
+            MAX_UNHEALTHY_THRESHOLD,
         ),
     ] = None
     health_check_interval_seconds: Annotated[
@@ -443,7 +448,7 @@ class RemediationPolicy(Wire, frozen=True):
         integer(
             "The number of seconds between health checks while annotateMachine is true. Defaults to 300.",
             60,
-            86400,
+            MAX_HEALTH_CHECK_SECONDS,
         ),
     ] = None
 

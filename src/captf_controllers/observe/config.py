@@ -30,6 +30,8 @@ from captf_controllers.api.machinepool import TerraformMachinePoolSpec
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import (
     DEFAULT_DRIFT_ACTION,
+    MAX_HEALTH_CHECK_SECONDS,
+    MAX_UNHEALTHY_THRESHOLD,
     DeletionPolicy,
     DriftAction,
     IdentityRef,
@@ -73,6 +75,12 @@ class Remediation:
     annotate_machine: bool = False
     unhealthy_threshold: int = DEFAULT_UNHEALTHY_THRESHOLD
     health_check_seconds: int = DEFAULT_HEALTH_CHECK_SECONDS
+
+    @property
+    def only_terminated(self) -> bool:
+        """Whether both numbers have their maximum, with which an instance that still exists is never replaced."""
+        maxima = MAX_UNHEALTHY_THRESHOLD, MAX_HEALTH_CHECK_SECONDS
+        return (self.unhealthy_threshold, self.health_check_seconds) == maxima
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

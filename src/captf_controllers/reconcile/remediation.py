@@ -60,6 +60,7 @@ def remediation_annotations(
         return {request_key: None, why: None}
     if request_key not in present and health == reasons.INSTANCE_TERMINATED:
         return {request_key: "", why: "the instance is terminated"}
-    if request_key not in present and health in UNHEALTHY_REASONS and samples >= policy.unhealthy_threshold:
+    is_due = samples >= policy.unhealthy_threshold and not policy.only_terminated
+    if request_key not in present and health in UNHEALTHY_REASONS and is_due:
         return {request_key: "", why: f"{health} for {samples} consecutive samples"}
     return {}

@@ -282,3 +282,31 @@ def test_waiting_cluster_transfers_its_leases_to_its_next_job(cluster_case: Case
         do.wait(delays.OVER_A_MINUTE),
         reconcile.starts("apply"),
     )
+
+
+@pytest.mark.parametrize(
+    ("threshold", "interval", "state", "replaced"),
+    [
+        (100, 86400, "degraded", False),
+        (100, 86400, "terminated", True),
+        (99, 86400, "degraded", True),
+        (100, 3600, "degraded", True),
+    ],
+)
+def test_drift_checks_replace_an_existing_instance_only_after_a_user_has_lowered_a_setting(
+    harness: Harness, threshold: int, interval: int, state: str, replaced: bool
+) -> None:
+    policy = {
+        "annotateMachine": True,
+        "unhealthyThreshold": threshold,
+        "healthCheckIntervalSeconds": interval,
+    }
+    harness.provisioned("TerraformMachine", "m1", remediation=policy)
+    job = until_job(harness, "TerraformMachine", "m1", "drift")
+    harness.patch("TerraformMachine", "m1", {"status": {"unhealthySamples": 99}}, subresource="status")
+    outputs = OUTPUTS["TerraformMachine"] | {"health": HEALTHY | {"state": state, "healthy": False}}
+    harness.write_state("TerraformMachine", "m1", outputs=outputs)
+    harness.finish_job(job)
+    harness.settle("TerraformMachine", "m1")
+    annotations = annotations_of(harness.client.get(MACHINE, "m1", TEAM))
+    assert ("cluster.x-k8s.io/remediate-machine" in annotations) is replaced
