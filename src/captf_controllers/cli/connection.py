@@ -13,6 +13,7 @@ from captf_controllers.api.kinds import workload_kind
 from captf_controllers.api.names import is_valid_object_name
 from captf_controllers.cli.target import Target
 from captf_controllers.runner.text import printable
+from captf_controllers.server_clock import ServerClock
 from captf_runtime.client import Client
 from captf_runtime.client.config import ConfigError
 from captf_runtime.client.errors import ApiError, ConnectionFailed, Forbidden, NotFound, Unauthorized
@@ -55,12 +56,13 @@ def connect(
     kubeconfig: str,
     context: str,
     namespace: str,
-    clock: Clock = SYSTEM_CLOCK,
+    clock: Clock | None = None,
     pause: Callable[[float], object] | None = None,
 ) -> Iterator[Connection]:
     """Open a connection. An API error inside the block ends the command with a one-line message.
 
-    If ``namespace`` is empty, the namespace of the kubeconfig context is used, or else ``default``.
+    If ``namespace`` is empty, the namespace of the kubeconfig context is used, or else ``default``. Without a
+    ``clock``, the command uses the time of the API server.
     """
     if namespace and not is_valid_object_name(namespace):
         raise click.UsageError(
@@ -70,6 +72,7 @@ def connect(
         with Client.from_config(
             kubeconfig=kubeconfig or None, context=context or None, user_agent="captf-cli", pool_size=2
         ) as client:
+            clock = clock or ServerClock(SYSTEM_CLOCK, client.server_time)
             yield Connection(client, namespace or client.namespace or "default", clock, pause or clock.sleep)
     except (ConfigError, ObjectShapeError) as error:
         raise click.ClickException(one_line(str(error))) from None

@@ -41,6 +41,7 @@ from captf_controllers.manager.permissions import denied_watches
 from captf_controllers.manager.sweeper import Sweeper
 from captf_controllers.metrics import Metrics
 from captf_controllers.reconcile.environment import Environment, Options
+from captf_controllers.server_clock import ServerClock
 from captf_controllers.state.reader import StateCache
 from captf_controllers.status.events import CONTROLLER
 from captf_controllers.webhooks.validators import register_all
@@ -50,6 +51,7 @@ from captf_runtime.client.observe import RequestMetrics
 from captf_runtime.clock import SYSTEM_CLOCK, Clock
 from captf_runtime.election import default_identity
 from captf_runtime.events import Recorder
+from captf_runtime.log import get_logger
 from captf_runtime.manager import (
     Diagnostics,
     Group,
@@ -62,6 +64,8 @@ from captf_runtime.metrics import Metrics as RuntimeMetrics
 from captf_runtime.objects import POD, Object
 from captf_runtime.serving import HttpServer, parse_bind_address
 from captf_runtime.webhook import WebhookServer
+
+logger = get_logger(__name__)
 
 #: Connections in addition to one per worker, for informer lists, sweeps and probes.
 SPARE_CONNECTIONS = 8
@@ -163,6 +167,7 @@ def build_manager(options: ManagerOptions, *, clock: Clock = SYSTEM_CLOCK) -> Ma
         clock=clock,
         observer=RequestMetrics(runtime_metrics),
     )
+    clock = ServerClock(clock, client.server_time, _log_clock_difference)
     identity = default_identity()
     recorder = Recorder(
         client.dedicated(pool_size=2),
@@ -238,6 +243,14 @@ def build_manager(options: ManagerOptions, *, clock: Clock = SYSTEM_CLOCK) -> Ma
     _serve_diagnostics(manager, options, client, clock)
     manager.add(Sweeper(client, options.sync_period, options.namespace, clock), name="orphan-sweep")
     return manager
+
+
+def _log_clock_difference(seconds_ahead: float) -> None:
+    if seconds_ahead:
+        message = (
+            "The manager's clock differs from the API server's, whose time is used. Check NTP on both nodes"
+        )
+        logger.warning(message, secondsAhead=round(seconds_ahead))
 
 
 def manager_username() -> str:

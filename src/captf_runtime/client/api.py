@@ -7,6 +7,7 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing
+from datetime import datetime
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import urlencode
@@ -171,6 +172,14 @@ class Client(Verbs):
     def stopped(self) -> bool:
         """Whether the client has been closed, by `close` or by the `stop` event."""
         return self._closed.is_set()
+
+    def server_time(self) -> tuple[datetime, datetime] | None:
+        """Return the earliest and the latest time that the API server's clock can show now.
+
+        The result comes from the `Date` header of the latest response, so this sends no request. It is None before the
+        first response, and if that header is missing or invalid.
+        """
+        return self._transport.server_time()
 
     def close(self) -> None:
         """Abort all running requests and watches, and close all connections. Idempotent."""

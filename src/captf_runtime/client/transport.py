@@ -18,6 +18,8 @@ import sys
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
+from email.utils import parsedate_to_datetime
 from functools import lru_cache, partial
 from http.client import HTTPException
 from pathlib import Path
@@ -224,6 +226,8 @@ class Transport:
         }
         # Almost all requests have one of a few sets of headers, so each set is validated and serialized once.
         self._cached_header_lines = lru_cache(32)(self._header_lines)
+        #: The headers of the latest response, and the monotonic times of its request and of its arrival.
+        self._latest: tuple[Mapping[str, str], float, float] = {}, 0.0, 0.0
         self._all = Cancellation()
         self.stop = self._all._cancelled
 
@@ -245,6 +249,17 @@ class Transport:
         # The connection is never reused, so closing the stream cannot interrupt another request.
         request = replace(request, headers={**request.headers, "Connection": "close"})
         return self._authorized(self._open_stream, pool, request, request.read_timeout)
+
+    def server_time(self) -> tuple[datetime, datetime] | None:
+        """See `Client.server_time`."""
+        headers, sent, received = self._latest
+        now = self.clock.monotonic()
+        try:
+            date = parsedate_to_datetime(headers.get("Date", "")).replace(tzinfo=UTC)
+            # The server has rounded its time down to a second, at some moment between the request and the response.
+            return date + timedelta(seconds=now - received), date + timedelta(seconds=now - sent + 1)
+        except (ValueError, OverflowError):
+            return None
 
     def abort(self) -> None:
         """Interrupt all running requests and streams, and reject future ones."""
@@ -309,6 +324,7 @@ class Transport:
             if connection.has_warning:
                 report_warnings(connection.headers["Warning"], self.on_warning)
             code = str(connection.status)
+            self._latest = connection.headers, started, self.clock.monotonic()
             return connection, body
         except ConfigError as error:
             raise ConnectionFailed(str(error), **request.error_context) from error
