@@ -670,6 +670,12 @@ EVENT_FAILURE_DOMAINS_CHANGED: Final = _event(
 EVENT_EXPORTS_NOT_PUBLISHED: Final = _event(
     "ExportsNotPublished", "The exports are too large for status.exports.", type="Warning", on="cluster"
 )
+EVENT_ADDRESS_SHARED: Final = _event(
+    "AddressShared",
+    "Another object of the namespace has the IP address of a new machine or control plane endpoint.",
+    type="Warning",
+    on="cluster, machine",
+)
 EVENT_CONDITION_CHANGED: Final = _event(
     "ConditionChanged",
     "A condition that has no event of its own started or stopped reporting a problem.",

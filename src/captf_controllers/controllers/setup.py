@@ -40,7 +40,7 @@ from captf_controllers.controllers.pool_machine import (
 from captf_controllers.identity.copies import update_copy
 from captf_controllers.identity.reconciler import IdentityReconciler, identity_requests, namespace_requests
 from captf_controllers.identity.sources import SourceWatches
-from captf_controllers.ipam import conflicts
+from captf_controllers.ipam import sharing
 from captf_controllers.jobs.slots import JobSlots
 from captf_controllers.jobs.views import trim_job
 from captf_controllers.observe.node_health import trim_machine
@@ -146,8 +146,9 @@ def workload_controllers(env: Environment, caches: Caches, concurrency: dict[Kin
 def _controller(env: Environment, caches: Caches, kind: Kind, concurrency: int) -> Controller:
     dependents = watches.DependencyIndex(caches.main, kind)
     indexes = {watches.DEPENDENCY_INDEX: FieldIndex(dependents.index_values)}
-    if kind == TERRAFORM_MACHINE:
-        indexes[conflicts.ADDRESS_INDEX] = FieldIndex(conflicts.index_values)
+    if kind in sharing.INDEXES:
+        name, values = sharing.INDEXES[kind]
+        indexes[name] = FieldIndex(values)
     informer = caches.main.informer(kind, indexes=indexes, **caches.options(kind))
 
     def enqueue_first(event: Event) -> tuple[()]:

@@ -34,11 +34,28 @@ def record_of(needs: Sequence[Need], addresses: Sequence[Object | None]) -> str:
 
 
 def index_values(machine: Object) -> Iterator[str]:
-    """Yield one value for each address of a TerraformMachine. A machine whose deletion has finished has none."""
+    """Yield two values for each address of a TerraformMachine: one with its pool, and one without."""
+    for entry in _entries(machine):
+        yield _index_value(namespace_of(machine), entry)
+    for address in addresses_of(machine):
+        yield in_namespace(namespace_of(machine), address)
+
+
+def addresses_of(machine: Object) -> list[str]:
+    """Return the addresses that a TerraformMachine has from pools. A machine whose deletion has finished has none."""
+    return [entry.rpartition("=")[2] for entry in _entries(machine)]
+
+
+def in_namespace(namespace: str, address: str) -> str:
+    """Return the index value of an address, whichever pool it is from."""
+    return f"@{namespace} {address}"
+
+
+def _entries(machine: Object) -> list[str]:
     record = annotations_of(machine).get(storage_keys.ADDRESSES, "")
     if 0 < len(record) <= _MAX_RECORD_LENGTH and has_finalizer(machine, finalizer_of(TERRAFORM_MACHINE.kind)):
-        for entry in record.split(",")[:MAX_ADDRESS_POOLS]:
-            yield _index_value(namespace_of(machine), entry)
+        return record.split(",")[:MAX_ADDRESS_POOLS]
+    return []
 
 
 def find_conflict(

@@ -19,6 +19,7 @@ from captf_controllers.cache.revalidation import RevalidatingClient
 from captf_controllers.identity.mirror import secret_bytes
 from captf_controllers.inputs.published import MAX_PUBLISHED_BYTES, published_data
 from captf_controllers.inputs.redaction import build_redactor
+from captf_controllers.ipam.sharing import INDEXES, shared_addresses
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.observe.evidence import Subject
@@ -87,6 +88,8 @@ def reconcile_outputs(scope: Scope) -> None:
         scope.update_status(initialization=Initialization(provisioned=True))
         scope.update_status(**scope.adapter.status_when_provisioned())
         scope.emit_after_patch("Normal", reasons.EVENT_PROVISIONED, "The infrastructure is provisioned")
+        for note in shared_addresses(scope.kind, scope.obj, partial(_names_with_address, scope.env)):
+            scope.emit_after_patch("Warning", reasons.EVENT_ADDRESS_SHARED, note)
     if scope.provisioned:
         apply, stored = scope.jobs.newest_success("apply"), scope.stored_status.last_refresh
         checked = scope.status.last_refresh not in (None, stored)
@@ -105,6 +108,10 @@ def reconcile_outputs(scope: Scope) -> None:
         scope.outputs.published = _write_published(
             scope.client, scope.owner, state.outputs, was_published=scope.previous.outputs_published
         )
+
+
+def _names_with_address(env: Environment, kind: Kind, value: str) -> list[str]:
+    return [one.name for one in env.cache.headers(kind, index=(INDEXES[kind][0], value))]
 
 
 def _with_shared_instance(

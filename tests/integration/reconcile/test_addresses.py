@@ -711,3 +711,52 @@ def test_infoblox_claim_is_served_without_the_permission_to_read_its_pool(
     assert "ipam.cluster.x-k8s.io/hostname" in case.message(DEPENDENCIES)
     settle(case, ipam)
     assert passed(case, "apply") == [FIRST]
+
+
+def test_address_from_an_overlapping_pool_causes_a_warning(
+    captf: CommandLine, case: Case, ipam: Allocator
+) -> None:
+    provision(case, ipam)
+    assert captf.why(case)["notes"] == []
+    second = SecondMachine(case.harness, case.kind)
+    second.add(addressesFromPools=[pool_ref("others")])
+    settle(second, Allocator(ipam.client, TEAM, "others", ["10.0.0.10"]))
+    second.end()
+    second.settle()
+    assert second.status_and_reason("Ready") == "True/Ready"
+    (warning,) = second.event_messages("AddressShared")
+    assert "10.0.0.10 also belongs to TerraformMachine m1" in warning
+    (note,) = captf.why(case)["notes"]
+    assert "10.0.0.10 also belongs to TerraformMachine m2" in note
+
+
+@pytest.mark.parametrize(
+    ("host", "port", "warning"),
+    [
+        ("FD00:0::1", 6443, "fd00::1 is also the endpoint of TerraformCluster first"),
+        ("10.0.0.10", 6443, "10.0.0.10 also belongs to TerraformMachine m1"),
+        ("fd00::1", 6444, ""),
+        ("10.0.0.2", 6443, ""),
+    ],
+)
+def test_endpoint_that_is_in_use_causes_a_warning(
+    case: Case, ipam: Allocator, host: str, port: int, warning: str
+) -> None:
+    provision(case, ipam)
+    harness = case.harness
+    harness.add(
+        "TerraformCluster", "first", cluster="first", controlPlaneEndpoint={"host": "fd00::1", "port": 6443}
+    )
+    harness.provisioned("TerraformCluster", "second", controlPlaneEndpoint={"host": host, "port": port})
+    notes = [event["note"].partition(". ")[0] for event in harness.events.of("AddressShared", "second")]
+    assert notes == ([f"The address {warning}"] if warning else [])
+
+
+def test_machine_with_the_endpoint_of_another_cluster_causes_a_warning(case: Case, ipam: Allocator) -> None:
+    start_apply(case, ipam)
+    endpoint = {"host": "10.0.0.10", "port": 6443}
+    case.harness.add("TerraformCluster", "first", cluster="first", controlPlaneEndpoint=endpoint)
+    case.end()
+    case.settle()
+    (warning,) = case.event_messages("AddressShared")
+    assert "10.0.0.10 is also the endpoint of TerraformCluster first" in warning

@@ -259,6 +259,7 @@ def _notes(inspection: Inspection) -> Iterator[str]:
         since = when(inspection.active.started or inspection.active.created, inspection.now)
         yield f"{inspection.active.op} Job {inspection.active.name} has been running since {since}"
     yield from _kept_secret_variables(inspection)
+    yield from health.address_warnings(inspection)
 
 
 def _kept_secret_variables(inspection: Inspection) -> Iterator[str]:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
+from functools import cache
 
 from msgspec.structs import replace
 
@@ -12,11 +14,13 @@ from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.cli.diagnosis import Finding, when
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.why.explanation import explain, observed
+from captf_controllers.ipam.sharing import INDEXES, shared_addresses
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.observe.shared_instance import machines_sharing_instance, shared_instance_message
 from captf_controllers.status.conditions import job_message
 from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import Forbidden
+from captf_runtime.objects import Kind, Object, name_of
 
 _WHICH_MACHINE = (
     "Take the step below only for the machine whose name the instance does not have. If both Machines refer to one "
@@ -72,3 +76,22 @@ def shared_instance(inspection: Inspection) -> Iterator[Finding]:
         problem = shared_instance_message(inspection.obj, others) if others else ""
     if problem:
         yield observed(inspection, causes.SHARED_INSTANCE, f"{problem}.\n{_WHICH_MACHINE}")
+
+
+def address_warnings(inspection: Inspection) -> Iterator[str]:
+    """Yield a note for each IP address that the object shares with another one in its namespace."""
+
+    @cache
+    def listed(kind: Kind) -> list[Object]:
+        with suppress(Forbidden):
+            return list(
+                inspection.client.list(kind, inspection.namespace, metadata_only=kind == TERRAFORM_MACHINE)
+            )
+        return []
+
+    def names_with(kind: Kind, value: str) -> list[str]:
+        _, values_of = INDEXES[kind]
+        return [name_of(one) for one in listed(kind) if value in values_of(one)]
+
+    for note in shared_addresses(inspection.kind, inspection.obj, names_with):
+        yield note[0].lower() + note[1:]
