@@ -61,11 +61,13 @@ class MachineAdapter(Adapter):
 
     def output_facts(self, evidence: Evidence) -> OutputFacts:
         machine = (evidence.owners.owner or {}).get("spec") or {}
+        missing = missing_in(evidence.state)
         return OutputFacts(
             provider_id=narrow(evidence.spec, TerraformMachineSpec).provider_id or "",
             failure_domain=str(machine.get("failureDomain") or ""),
             applied=bool(evidence.state_hash),
-            resources=missing_in(evidence.state).remaining,
+            resources=missing.remaining,
+            missing=len(missing.addresses),
             provisioned_resources=narrow(evidence.status, TerraformMachineStatus).provisioned_resources or 0,
         )
 

@@ -105,6 +105,7 @@ class OutputFacts:
         applied: Whether the state has an inputs hash, which means that an apply completed and wrote all outputs.
         resources: The number of resources in a machine's state that the last check found.
         provisioned_resources: That number when the machine was provisioned, or 0 before then.
+        missing: The number of resources in an account that the last check did not find.
     """
 
     provider_id: str = ""
@@ -112,6 +113,7 @@ class OutputFacts:
     applied: bool = True
     resources: int = 0
     provisioned_resources: int = 0
+    missing: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -421,7 +423,9 @@ def _map_machine(collector: _Collector, facts: OutputFacts) -> OutputsResult:
     provider_id = collector.read("provider_id", string(0, 512), null="")
     lost = facts.provisioned_resources - facts.resources
     if facts.applied and lost > 0 and (provider_id == "" or not facts.resources):
-        return _terminated(f"{lost} of its {facts.provisioned_resources} resources were not found")
+        # `lost` includes the files of earlier Jobs, which no check finds.
+        total = facts.resources + facts.missing if facts.missing else facts.provisioned_resources
+        return _terminated(f"{facts.missing or lost} of its {total} resources were not found")
     addresses = collector.read("addresses", _addresses)
     domain = collector.read("failure_domain", string(1, 256), null="")
     interruptible = collector.read("interruptible", boolean, null=False)

@@ -207,3 +207,34 @@ def test_equal_errors_are_merged_and_leave_room_for_others() -> None:
     assert first.endswith("quota reached")
     assert second == "disk.b: Error: no such zone"
     assert len(tail.encode()) <= 512
+
+
+START = "Failed to Start Domain"
+
+
+@pytest.mark.parametrize(
+    ("type_", "summary", "detail", "may_exist"),
+    [
+        ("libvirt_volume", "Pool Not Found", "Storage pool 'fast' not found", False),
+        (
+            "libvirt_volume",
+            "Volume Creation Failed",
+            "inaccessible backing store volume /debian.qcow2",
+            False,
+        ),
+        ("libvirt_domain", START, "Cannot get interface MTU on 'br7': No such device", False),
+        ("libvirt_domain", START, "failed to start: procedure interrupted while awaiting response", True),
+        ("libvirt_domain", START, "failed to start: invalid argument", True),
+        ("libvirt_domain", "Domain Creation Failed", "domain 'a' already exists with uuid 1", True),
+        ("libvirt_domain", "Failed to Get Autostart Status", "", True),
+        ("other_domain", START, "", True),
+    ],
+)
+def test_failed_creation_is_not_reported_if_the_provider_cleans_up(
+    type_: str, summary: str, detail: str, may_exist: bool
+) -> None:
+    address = f"module.role.{type_}.vm[0]"
+    reader = UiReader(str, diagnostics=[error(summary, detail=detail, address=address)])
+    for kind in ("apply_start", "apply_errored"):
+        reader.read(json.dumps({"type": kind, "hook": {"resource": {"addr": address}, "action": "create"}}))
+    assert reader.failed_creations == ([address] if may_exist else [])

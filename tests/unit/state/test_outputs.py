@@ -375,3 +375,10 @@ def test_arbitrary_outputs_never_raise(kind: str, values: dict[str, Any]) -> Non
     )
     assert result.condition.status in ("True", "False", "Unknown")
     assert result.condition.status == "True" or result.condition.message
+
+
+def test_count_of_missing_resources_omits_the_files_of_the_job() -> None:
+    facts = {"applied": True, "provisioned_resources": 4, "resources": 2, "missing": 1}
+    result = mapped("TerraformMachine", MACHINE | {"provider_id": None}, **facts)
+    assert result.health is not None
+    assert result.health.message.endswith("1 of its 3 resources were not found")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Container
 
 #: The providers whose resources exist only in the state, unless they have a provisioner.
@@ -27,6 +28,26 @@ _JOB_FILES = {
     "libvirt_ignition": "path",
     "libvirt_combustion": "path",
 }
+
+
+#: By resource type, the summaries of the errors after which its provider has created nothing, or has removed it again.
+#: Source: dmacvicar/libvirt 0.9.7, `Create` in internal/provider/{volume,domain}_resource.go.
+_CLEAN_FAILURES = {
+    "libvirt_volume": ("Pool Not Found", "Failed to Open URL", "Missing Capacity", "Volume Creation Failed"),
+    "libvirt_domain": ("Invalid Domain Configuration", "Domain Creation Failed", "Failed to Start Domain"),
+}
+#: The details with which these errors prove nothing. Without a connection, the provider gets no result and cannot clean
+#: up (source: digitalocean/go-libvirt, rpc.go and socket/socket.go). A name that is taken shows that an earlier cleanup
+#: may have failed, which the provider only logs.
+_UNCERTAIN_FAILURE = re.compile(
+    r"procedure interrupted|: invalid argument$|\bEOF\b|closed|broken pipe|connection reset|time(?:d )?out"
+    r"|already exists|exists already"
+)
+
+
+def failed_cleanly(type_: str, summary: str, detail: str) -> bool:
+    """Return whether an error during the creation of a resource shows that the attempt has left nothing."""
+    return summary in _CLEAN_FAILURES.get(type_, ()) and not _UNCERTAIN_FAILURE.search(detail)
 
 
 def is_job_file(provider: str, type_: str, attributes: Container[str]) -> bool:

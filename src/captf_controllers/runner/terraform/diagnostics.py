@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
-from captf_controllers.runner.plan.provider_table import STATE_ONLY_PROVIDERS
-from captf_controllers.runner.plan.resource_types import is_data_source
+from captf_controllers.runner.plan.provider_table import STATE_ONLY_PROVIDERS, failed_cleanly
+from captf_controllers.runner.plan.resource_types import block_of, is_data_source
 from captf_controllers.runner.text import (
     at,
     elide_middle,
@@ -203,8 +203,16 @@ class UiReader:
 
     @property
     def failed_creations(self) -> list[str]:
-        """The addresses of resources whose creation began and ended with an error of their provider, in order."""
-        reported = self._creating - self.unknown_outcome
+        """The addresses of resources whose creation began and ended with an error of their provider, in order.
+
+        A resource is omitted if its errors show that the provider has left nothing.
+        """
+        clean: dict[str, bool] = {}
+        for item in self.diagnostics:
+            if item.severity == "error":
+                is_clean = failed_cleanly(block_of(item.address)[0], item.summary, item.detail)
+                clean[item.address] = is_clean and clean.get(item.address, True)
+        reported = {address for address in self._creating - self.unknown_outcome if not clean.get(address)}
         return [address for address in self.errored if address in reported]
 
     @property
