@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import gzip
 import json
 import signal
@@ -116,6 +117,31 @@ def test_upload_outlasts_an_outage_and_releases_the_lock_of_its_own_pod(pod: Pod
     assert "unsavedState" not in ran.result
     assert ran.error["tail"].startswith("the runner saved the state of this run afterwards\n")
     assert not recorded_progress(pod).interrupted
+
+
+@pytest.mark.parametrize(
+    ("own_write", "foreign_write", "serial"),
+    [(False, False, 8), (True, False, 9), (False, True, None)],
+    ids=["same serial", "serial of the saved plan", "another process wrote the state"],
+)
+def test_state_of_a_crashed_runtime_is_uploaded_with_the_next_serial(
+    pod: Pod, own_write: bool, foreign_write: bool, serial: int | None
+) -> None:
+    partial = NEW_STATE | {"serial": 7, "resources": [{"name": "new", "serial": 1}]}
+    crash = f"echo '{json.dumps(partial)}' >errored.tfstate; exit 11"
+    process = start(pod, ui_line("apply_start", "aws_a.started") + crash)
+    runtime = Sidecar.of(pod.image.environ)
+    runtime.call("GET", "/state", timeout=120)
+    if own_write:
+        runtime.call("POST", "/state", NEW_STATE, timeout=120)
+    if foreign_write:
+        pod.client.patch(SECRET, BASE, {"data": {"tfstate": base64.b64encode(state(8)).decode()}}, TEAM)
+    proceed(pod)
+    ran = finish(pod, process)
+    assert ("unsavedState" in ran.result) is foreign_write
+    expected = json.loads(gzip.decompress(state(8))) if foreign_write else partial | {"serial": serial}
+    assert stored_state(pod) == expected
+    assert set(recorded_progress(pod).untracked(())) == {"aws_a.started"}
 
 
 def test_upload_repairs_a_state_that_was_written_in_part(pod: Pod) -> None:

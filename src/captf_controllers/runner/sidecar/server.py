@@ -97,6 +97,7 @@ def _service(settings: Settings, environ: Mapping[str, str], sidecar: Sidecar, l
         ("POST", "/state/open"): Endpoint(lambda _: store.open()),
         ("GET", "/state/lineage"): Endpoint(lambda _: store.lineage()),
         ("GET", "/state/errors"): Endpoint(lambda _: state_errors),
+        ("POST", "/state/crashed"): Endpoint(store.write_after_crash, MAX_STORED_BYTES),
         # The protocol of Terraform's `http` backend.
         ("GET", "/state"): Endpoint(lambda _: store.read()),
         ("POST", "/state"): Endpoint(store.write, MAX_STORED_BYTES),

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 import uuid
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -26,6 +27,8 @@ from captf_controllers.runner.sidecar.state_secrets import StateSecrets
 from captf_controllers.runner.state.chunks import pack
 from captf_controllers.runner.state.restoration import MAX_STORED_BYTES, decompress, parse_state, read_chunks
 from captf_controllers.runner.terraform.workspace import PrepareError
+
+_SERIAL = re.compile(rb'"serial":\s*\d+')
 
 
 class _Version(NamedTuple):
@@ -56,6 +59,8 @@ class StateStore:
     settings: Settings
     #: The chunks for `terraform init`, which reads the state right after `open`, without the lock.
     _opened: Sequence[bytes] = ()
+    #: The version that this Job has read or written last.
+    _seen: _Version | None = None
 
     def open(self) -> dict[str, Any]:
         """Prepare the state for `terraform init`, and return the same as `lineage`. This is idempotent.
@@ -110,6 +115,7 @@ class StateStore:
             raise _conflict("the stored state cannot be read")
         if self.settings.state_lineage not in ("", version.lineage):
             raise _conflict("the stored state was replaced by a state with another lineage")
+        self._seen = version
         return content
 
     def write(self, content: bytes) -> None:
@@ -123,6 +129,23 @@ class StateStore:
         if self.settings.op != "restore" and (theirs := _Version.of(self.secrets.document(present))):
             _check_no_conflict(ours, theirs)
         self.secrets.replace(present, pack(content))
+        self._seen = ours
+
+    def write_after_crash(self, content: bytes) -> None:
+        """Store the state that a crashing runtime has left, as the successor of the version that it saw last.
+
+        OpenTofu 1.13 gives that file the serial of its last write or, for a saved plan, of the start of the apply.
+        Source: `BackupStateForPanic` in internal/backend/local/backend_local.go.
+        """
+        ours = _Version.of(parse_state(content))
+        seen = self._seen
+        if ours and seen and ours.lineage == seen.lineage and ours.serial <= seen.serial and ours != seen:
+            self.lock.acquire()
+            if _Version.of(self.secrets.document(self._present())) not in (seen, None):
+                raise _conflict("another process wrote the state during the run")
+            # Encoding the document again would round its numbers. The serial precedes all values of the module.
+            content = _SERIAL.sub(b'"serial": %d' % (seen.serial + 1), content, count=1)
+        self.write(content)
 
     def _present(self) -> list[dict[str, Any]]:
         return self.secrets.present() or self.secrets.claim()

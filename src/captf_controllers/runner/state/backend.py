@@ -88,7 +88,7 @@ class Backend:
         """Upload the state file that exists only in the pod, as found by `unsaved_file`. See `StateUploader.upload`."""
         self.log.info("uploading a Terraform state that exists only in this pod", file=path.name)
         self._may_hold_lock = True
-        StateUploader(self.runtime, self._sidecar).upload(path, on_delay)
+        StateUploader(self.runtime, self._sidecar, self.runtime.crashed).upload(path, on_delay)
         path.unlink()
 
     def explain(self, failure: Failure) -> None:

@@ -1,4 +1,4 @@
-"""Uploads the `errored.tfstate` that Terraform or OpenTofu writes when it cannot store its state.
+"""Uploads the `errored.tfstate` that Terraform or OpenTofu writes when it cannot store its state or crashes.
 
 That file is the only complete record of the infrastructure, so the upload is retried until Kubernetes stops the pod at
 the Job's deadline. The runner sends it to the sidecar itself, because `terraform state push` cannot replace a state
@@ -38,6 +38,8 @@ class StateUploader:
 
     runtime: Runtime
     sidecar: Sidecar
+    #: Whether the runtime wrote the file while it crashed, so that its serial may be outdated.
+    after_crash: bool = False
 
     def upload(self, path: Path, on_delay: Callable[[str], None]) -> None:
         """Upload the state file, and report this as the step `state-push` in the Job's result.
@@ -75,4 +77,5 @@ class StateUploader:
     def _attempt(self, path: Path) -> None:
         if path.stat().st_size > MAX_STORED_BYTES:
             raise UploadError(f"the state is larger than {MAX_STORED_BYTES} bytes")
-        self.sidecar.call("POST", "/state", path.read_bytes(), timeout=STATE_TIMEOUT)
+        endpoint = "/state/crashed" if self.after_crash else "/state"
+        self.sidecar.call("POST", endpoint, path.read_bytes(), timeout=STATE_TIMEOUT)
