@@ -25,7 +25,7 @@ remove_clusters() {
 # Each scenario depends on the previous ones. After a failure, the rest would only time out.
 # run_scenarios PYTEST_ARGUMENTS [VARIABLE=VALUE...]
 run_scenarios() {
-  make e2e ARGS="--exitfirst --verbose $1" IMAGE_COMMAND="$PWD/.ci/image" PLAIN_HTTP_REGISTRY=1 \
+  make e2e ARGS="--exitfirst --verbose --durations=10 $1" IMAGE_COMMAND="$PWD/.ci/image" PLAIN_HTTP_REGISTRY=1 \
     CLUSTERCTL_CONFIG="$home/clusterctl.yaml" "${@:2}"
 }
 

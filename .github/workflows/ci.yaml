@@ -81,17 +81,17 @@ jobs:
           tofu_wrapper: false
       - name: Install clusterctl
         run: |
-          gh release download v1.13.5 --repo kubernetes-sigs/cluster-api --pattern clusterctl-linux-amd64 --dir "$RUNNER_TEMP"
+          gh release download v1.14.2 --repo kubernetes-sigs/cluster-api --pattern clusterctl-linux-amd64 --dir "$RUNNER_TEMP"
           sudo install "$RUNNER_TEMP/clusterctl-linux-amd64" /usr/local/bin/clusterctl
       - uses: helm/kind-action@v1
         with:
           install_only: true
-          version: v0.30.0
+          version: v0.33.0
       - run: kind create cluster --name e2e --kubeconfig "$RUNNER_TEMP/e2e.kubeconfig"
       - run: make e2e PYTHON=python KUBECONFIG="$RUNNER_TEMP/e2e.kubeconfig" ARGS="--exitfirst -m 'not real_nodes'"
       - run: kind delete cluster --name e2e
       - run: sudo sysctl fs.inotify.max_user_instances=512 fs.inotify.max_user_watches=524288
-      - run: make e2e PYTHON=python QUICKSTART_ON_KIND=1 ARGS="--exitfirst -m real_nodes"
+      - run: make e2e PYTHON=python QUICKSTART_ON_KIND=1 NODE_VERSION=v1.37.0 ARGS="--exitfirst -m real_nodes"
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [upgrades, long-scenarios]
+        stage: [simulated-nodes, upgrades, long-scenarios, newest-kubernetes, previous-cluster-api]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -39,7 +39,7 @@ jobs:
             --volume "$(command -v terraform):/usr/local/bin/terraform:ro" \
             --volume "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro" \
             --volume "$PWD:/captf" --workdir /captf \
-            golang:1.25-bookworm sh -ec 'git config --global safe.directory /captf; .ci/run ${{ matrix.stage }}'
+            golang:1.26-bookworm sh -ec 'git config --global safe.directory /captf; .ci/run ${{ matrix.stage }}'
       - if: failure()
         run: sudo chown --recursive "$USER" .e2e
       - if: failure()

@@ -1,10 +1,11 @@
 # shellcheck shell=bash
 # Installs the binaries, images and manifests of the test cluster from Debian, conda-forge and Go modules.
 
-capi_version=v1.13.5
+capi_version=${CLUSTER_API_VERSION:-v1.14.2}
 capi_module=sigs.k8s.io/cluster-api
-ipam_version=v1.0.3
+ipam_version=v1.1.0
 ipam_module=sigs.k8s.io/cluster-api-ipam-provider-in-cluster
+flux_modules=(github.com/fluxcd/pkg/ssa@v0.76.2 github.com/fluxcd/pkg/runtime@v0.110.3)
 pause_image=captf.invalid/pause:1
 
 require_kubernetes() {
@@ -54,18 +55,23 @@ install_base_images() {
 # Prints the folder with the source code of Cluster API's release.
 download_cluster_api() { go mod download -json "$capi_module@$capi_version" | jq --raw-output .Dir; }
 
+# Prints the package of the core manager inside that folder. Before 1.14, it was the module's root.
+core_package() { [ ! -d "$(download_cluster_api)/core" ] || echo /core; }
+
 # install_cluster_api_crds FOLDER: copies the CRDs of the kinds that CAPTF uses.
 install_cluster_api_crds() {
   local source plural
-  source=$(download_cluster_api)
+  source=$(download_cluster_api)$(core_package)
   for plural in clusters machines machinesets machinedeployments machinepools ipaddressclaims ipaddresses; do
     install -D --mode 644 "$source"/config/crd/bases/*"_$plural.yaml" "$1/$plural.yaml"
   done
 }
 
+# One version is installed at a time.
 install_cluster_api() {
+  rm -rf "$home"/{cluster-api,clusterctl}-*.done "$home"/repository/{cluster-api,bootstrap-kubeadm,control-plane-kubeadm}
   compile_cluster_api /cmd/clusterctl "$home/go"
-  install_provider cluster-api "" core-components.yaml cluster-api-controller
+  install_provider cluster-api "$(core_package)" core-components.yaml cluster-api-controller
   install_provider bootstrap-kubeadm /bootstrap/kubeadm bootstrap-components.yaml kubeadm-bootstrap-controller
   install_provider control-plane-kubeadm /controlplane/kubeadm control-plane-components.yaml kubeadm-control-plane-controller
 }
@@ -81,13 +87,13 @@ EOF
 }
 
 # compile_cluster_api PACKAGE FOLDER
-compile_cluster_api() {
-  local minor
+compile_cluster_api() (
   minor=$(cut -d. -f2 <<<"$capi_version")
-  local set="-X $capi_module/version"
-  local flags="-s -w $set.gitVersion=$capi_version $set.gitMajor=1 $set.gitMinor=$minor"
-  GOBIN=$2 GOFLAGS=-mod=mod compile_go install -ldflags "$flags" "$capi_module$1@$capi_version"
-}
+  set="-X $capi_module/version"
+  flags="-s -w $set.gitVersion=$capi_version $set.gitMajor=1 $set.gitMinor=$minor"
+  enter_go_module "$capi_module@$capi_version" "$capi_version"
+  compile_go build -ldflags "$flags" -o "$2/" "$capi_module$1"
+)
 
 # install_provider NAME PACKAGE COMPONENTS_FILE IMAGE_NAME: builds a manager's image, and its release for clusterctl.
 install_provider() {
@@ -138,12 +144,18 @@ EOF
   kustomize build "$overlay" >"$release/ipam-components.yaml"
 }
 
-# `go install` cannot build this release, so a temporary module requires it.
 compile_ipam_provider() (
-  folder=$(mktemp --directory)
-  trap 'rm -rf "$folder"' EXIT
-  cd "$folder"
-  go mod init captf.invalid/ipam
-  go mod edit -require "$ipam_module@$ipam_version"
-  GOFLAGS=-mod=mod compile_go build -ldflags "-s -w" -o "$home/go/ipam-in-cluster/" "$ipam_module"
+  enter_go_module "$ipam_module@$ipam_version"
+  compile_go build -ldflags "-s -w" -o "$home/go/ipam-in-cluster/" "$ipam_module"
+)
+
+# With the dependencies of Cluster API, nearly all packages come from the build cache.
+install_flux_sync() (
+  enter_go_module "$capi_module@$capi_version" "$capi_version"
+  print_go_mod "$capi_module@$capi_version" |
+    jq --raw-output --arg own "$capi_module/" \
+      '.Require[] | select(.Path | startswith($own) | not) | "-replace=\(.Path)=\(.Path)@\(.Version)"' |
+    xargs go mod edit "${flux_modules[@]/#/-require=}"
+  cp "$here/flux_sync.go" .
+  compile_go build -ldflags "-s -w" -o "$home/go/flux-sync" flux_sync.go
 )

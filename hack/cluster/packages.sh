@@ -50,11 +50,19 @@ build_kubernetes_repository() {
   index_repository "$folder"
 }
 
-# build_debian_repository ROOT: has the packages that stock-node/Dockerfile removes.
+# build_debian_repository ROOT KUBERNETES_VERSION: has the packages that stock-node/Dockerfile removes.
 build_debian_repository() {
   install_debian_packages / dpkg-dev gpg gpg-agent
   rm -rf "$1/debian"
   mkdir -p "$1/debian"
   (cd "$1/debian" && apt-get download -qq containerd runc keepalived)
+  if is_built_from_source "$2"; then
+    dpkg-deb --raw-extract "$1"/debian/containerd_*.deb "$1/containerd"
+    replace_containerd "$2" "$1/containerd"
+    sed -i "s/^Version: .*/Version: ${containerd_version#v}/" "$1/containerd/DEBIAN/control"
+    rm "$1"/debian/containerd_*.deb "$1/containerd/DEBIAN/md5sums"
+    dpkg-deb --build -Znone "$1/containerd" "$1/debian"
+    rm -rf "$1/containerd"
+  fi
   index_repository "$1/debian"
 }

@@ -5,6 +5,9 @@ shopt -s inherit_errexit
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 home=${CAPTF_CLUSTER_HOME:-/var/tmp/captf-cluster}
+# The Kubernetes version of real nodes, and the version from which the long scenarios upgrade them.
+export NODE_VERSION=${NODE_VERSION:-v1.34.3}
+export OLD_NODE_VERSION=${OLD_NODE_VERSION:-$NODE_VERSION}
 
 log() { printf '%s: %s\n' "${0##*/}" "$*" >&2; }
 
@@ -132,6 +135,24 @@ copy_download_settings() {
 # Without inlining and debug information, Cluster API, etcd and kind compile a third faster.
 # compile_go build|install ARGUMENT...
 compile_go() { CGO_ENABLED=0 go "$1" -gcflags='all=-l -dwarf=false' "${@:2}"; }
+
+# enter_go_module MODULE@VERSION [SIBLING_VERSION]: changes to a temporary Go module that requires the release. Call it in a subshell.
+# `go install` rejects a release that replaces other modules with its own folders. Those are taken at SIBLING_VERSION instead.
+enter_go_module() {
+  go_module=$(mktemp --directory)
+  trap 'rm -rf "$go_module"' EXIT
+  cd "$go_module"
+  export GOFLAGS=-mod=mod
+  go mod init captf.invalid/build
+  go mod edit -require "$1"
+  print_go_mod "$1" |
+    jq --raw-output --arg version "${2:-}" \
+      '.Replace[]? | select(.New.Path | startswith("./")) | "-replace=\(.Old.Path)=\(.Old.Path)@\($version)"' |
+    xargs --no-run-if-empty go mod edit
+}
+
+# print_go_mod MODULE@VERSION: prints the release's go.mod as JSON.
+print_go_mod() { go mod edit -json "$(go mod download -json "$1" | jq --raw-output .GoMod)"; }
 
 # Runs Buildah with the test cluster's own image storage.
 run_buildah() { buildah --root "$home/storage" --runroot "$home/storage-run" --storage-driver overlay "$@"; }

@@ -9,6 +9,7 @@ import shutil
 import sys
 import time
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 
 from hack.commands import CommandError, run
@@ -17,7 +18,7 @@ from hack.quickstart import QuickstartError, prerequisites
 from hack.quickstart.kind import Kind
 from hack.quickstart.management import Management
 from hack.quickstart.module_images import build_modules
-from hack.quickstart.settings import DEFAULT_NAME, Files, Settings, existing_file
+from hack.quickstart.settings import DEFAULT_NAME, DEFAULT_VERSION, Files, Settings, existing_file
 from hack.quickstart.workload import Workload, template_variables, with_server
 from hack.release import REPOSITORY, ReleaseError
 
@@ -49,6 +50,10 @@ def create(environment: Mapping[str, str]) -> None:
     else:
         tls = {name: environment[name] for name in TLS_VARIABLES if environment.get(name)}
         credentials = {"DOCKER_HOST": settings.docker_endpoint, **tls}
+    if not settings.kubernetes_version:
+        settings = replace(
+            settings, kubernetes_version=kind.kubernetes_version() if kind else DEFAULT_VERSION
+        )
     management = Management(settings.management_kubeconfig or files.management_kubeconfig)
     architecture = management.architecture()
     kind_clusters = [] if settings.builder.pushes else [_kind_cluster_for_images(management)]

@@ -13,10 +13,8 @@ from tempfile import TemporaryDirectory
 import trustme
 
 from hack.commands import run
-from hack.quickstart.settings import DEFAULT_VERSION, Files
+from hack.quickstart.settings import Files
 
-#: The workload cluster uses the same image by default, so only one is downloaded.
-NODE_IMAGE = f"kindest/node:{DEFAULT_VERSION}"
 PROXY_PORT = 2376
 #: Records the socket that a proxy mounts. A proxy for another socket is replaced.
 SOCKET_LABEL = "quickstart.captf.io/socket"
@@ -48,10 +46,14 @@ class Kind:
 
     def create(self) -> None:
         """Create the cluster unless it exists, and write its kubeconfig."""
-        create = ("create", "cluster", f"--image={NODE_IMAGE}", "--wait=5m")
-        command = ("export", "kubeconfig") if self.exists() else create
+        command = ("export", "kubeconfig") if self.exists() else ("create", "cluster", "--wait=5m")
         # Without --kubeconfig, kind changes the current context of the user.
         self._kind(*command, "--name", self.name, "--kubeconfig", self._files.management_kubeconfig)
+
+    def kubernetes_version(self) -> str:
+        """Return the tag of the cluster's node image. For a new cluster, it is the default of the installed kind."""
+        image = run("docker", "inspect", "--format={{.Config.Image}}", f"{self.name}-control-plane")
+        return image.strip().partition("@")[0].rpartition(":")[2]
 
     def start_proxy(self, socket: str) -> dict[str, str]:
         """Start the proxy for a socket on the engine's host, and return the environment of the Docker provider."""

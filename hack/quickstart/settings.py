@@ -13,6 +13,7 @@ from hack.quickstart import QuickstartError
 from hack.release import DIST, VERSION
 
 DEFAULT_NAME = "quickstart"
+#: The default for an existing management cluster, whose own version may not be a tag of kindest/node.
 DEFAULT_VERSION = "v1.34.3"
 
 
@@ -64,6 +65,7 @@ class Settings:
     """The validated variables of `make quickstart`. Without `management_kubeconfig`, it creates a kind cluster."""
 
     files: Files
+    #: Empty for the default.
     kubernetes_version: str
     control_planes: int
     workers: int
@@ -80,10 +82,10 @@ class Settings:
         Raises:
             QuickstartError: A variable is invalid.
         """
-        version = environment.get("KUBERNETES_VERSION") or DEFAULT_VERSION
-        if not VERSION.fullmatch(version):
+        version = environment.get("KUBERNETES_VERSION", "")
+        if version and not VERSION.fullmatch(version):
             raise QuickstartError(
-                f"KUBERNETES_VERSION={version}: must be a tag of kindest/node, like v1.34.3."
+                f"KUBERNETES_VERSION={version}: must be a tag of kindest/node, in the form v1.MINOR.PATCH."
             )
         control_planes = _count(environment, "CONTROL_PLANE_MACHINE_COUNT")
         if control_planes not in (1, 3, 5, 7):

@@ -26,9 +26,11 @@ from captf_controllers.api.kinds import API_VERSION
 from captf_runtime.objects import name_of
 
 #: The upgrade needs a cluster without CAPTF. The outage follows the log check, because it causes logged errors.
+#: A control plane is Available only while no other cluster has simulated Nodes, so Flux comes before `demo`.
 #: The scenarios with real nodes follow the uninstall, so that the quick start installs CAPTF itself.
 ORDER = (
     "upgrade",
+    "flux",
     "lifecycle",
     "scaling",
     "move",

@@ -10,6 +10,7 @@ import sys
 from functools import cached_property
 from pathlib import Path
 
+import pytest
 import yaml
 from hack import release
 from tests.e2e.cluster import Cluster, is_true, run, status
@@ -21,8 +22,10 @@ from captf_runtime.objects import Object, name_of
 DOCKER_ENDPOINT = os.environ.get("DOCKER_ENDPOINT", "")
 #: Whether the quick start takes its default path instead: its own kind cluster, and the engine of the Docker client.
 ON_KIND = bool(os.environ.get("QUICKSTART_ON_KIND"))
-OLD_VERSION, NEW_VERSION = "v1.33.4", "v1.34.3"
-NEW_COREDNS_VERSION = "v1.12.1"
+#: Tags of kindest/node. Clusters start with the old version. Without one, the upgrade scenarios are skipped.
+NEW_VERSION = os.environ.get("NODE_VERSION") or "v1.34.3"
+OLD_VERSION = os.environ.get("OLD_NODE_VERSION") or NEW_VERSION
+needs_two_versions = pytest.mark.skipif(OLD_VERSION == NEW_VERSION, reason="OLD_NODE_VERSION is not set")
 #: The template's default is five minutes. One minute still lets CAPTF report a dead machine before it is replaced.
 TEMPLATE_VARIABLES = {"NODE_UNREACHABLE_TIMEOUT_SECONDS": "60"}
 OUTPUT = REPOSITORY / "dist" / "quickstart"

@@ -11,9 +11,9 @@ from hack.compat.releases import RELEASES, check_out
 from tests.e2e.cluster import run
 from tests.e2e.images import build, build_all
 
-_OLDEST, *_, _NEWEST = RELEASES
+*_, _NEWEST = RELEASES
 #: The releases from which the scenarios upgrade. Each costs minutes, and faster tests open the stored data of all.
-UPGRADED_RELEASES = [*RELEASES] if os.environ.get("ON_REQUEST") else [_OLDEST, _NEWEST]
+UPGRADED_RELEASES = [*RELEASES] if os.environ.get("ON_REQUEST") else [_NEWEST]
 
 
 def rebuild(version: str, folder: Path) -> Path:

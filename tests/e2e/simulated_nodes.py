@@ -134,11 +134,16 @@ class Workload(Cluster):
         finally:
             ended.set()
             thread.join()
-            self.kubectl("delete", "node,clusterrolebinding", "--selector", E2E_LABEL, "--wait=false")
+            self.remove_nodes()
+            self.kubectl("delete", "clusterrolebinding", "--selector", E2E_LABEL, "--wait=false")
             of_system = ["--namespace=kube-system", "--selector", E2E_LABEL]
-            self.kubectl("delete", "pod,configmap,serviceaccount", *of_system, "--force", "--wait=false")
+            self.kubectl("delete", "configmap,serviceaccount", *of_system, "--wait=false")
             for client in (*clients, workload_client):
                 client.close()
+
+    def remove_nodes(self) -> None:
+        """Delete all simulated Nodes and their static pods. Cluster API leaves those of a deleted Cluster."""
+        self.kubectl("delete", "node,pod", "--namespace=kube-system", "--selector", E2E_LABEL, "--force")
 
     def _prepare(self, workload_client: Client) -> None:
         """Create the kubeadm ConfigMap, which Cluster API expects in a running control plane."""

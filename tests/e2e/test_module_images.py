@@ -115,6 +115,7 @@ def build_image(folder: Path) -> str:
     return reference
 
 
+@pytest.mark.on_request
 @pytest.mark.skipif(
     not (os.environ.get("REGISTRY") or os.environ.get("IMAGE_COMMAND")),
     reason="captf module build needs a registry: set REGISTRY or IMAGE_COMMAND",

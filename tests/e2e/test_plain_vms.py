@@ -1,6 +1,6 @@
 """Follows the tutorial: nodes that boot with cloud-init, take their addresses from claims, and share a virtual IP.
 
-The cluster loses one of its three control plane nodes. With ON_REQUEST=1 it is also upgraded.
+The cluster loses one of its three control plane nodes. With OLD_NODE_VERSION it is also upgraded.
 """
 
 from __future__ import annotations
@@ -13,7 +13,15 @@ from tests.e2e.artifacts import Artifacts
 from tests.e2e.cluster import Cluster, Report, status
 from tests.e2e.conftest import make_namespace
 from tests.e2e.ipam import install_ipam
-from tests.e2e.real_cluster import CONTROL_PLANE, NEW_VERSION, OLD_VERSION, WORKERS, RealCluster, docker
+from tests.e2e.real_cluster import (
+    CONTROL_PLANE,
+    NEW_VERSION,
+    OLD_VERSION,
+    WORKERS,
+    RealCluster,
+    docker,
+    needs_two_versions,
+)
 from tests.e2e.test_logs import problems_in_logs
 from tests.e2e.tutorial import COMMANDS, NAME, PACKAGE_REPOSITORY, Reader
 
@@ -108,7 +116,7 @@ def test_cluster_survives_the_loss_of_the_node_with_the_virtual_ip(vms: RealClus
     report("the Machine was replaced")
 
 
-@pytest.mark.on_request
+@needs_two_versions
 def test_upgrade_replaces_every_vm(vms: RealCluster, reader: Reader, report: Report) -> None:
     before = vms.nodes()
     report(f"the cluster is upgraded to {NEW_VERSION}")

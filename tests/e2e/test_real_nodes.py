@@ -9,13 +9,13 @@ import pytest
 from tests.e2e.cluster import Report, condition, is_true, status
 from tests.e2e.real_cluster import (
     CONTROL_PLANE,
-    NEW_COREDNS_VERSION,
     NEW_VERSION,
     OLD_VERSION,
     POOL_MEMBERS,
     WORKERS,
     RealCluster,
     docker,
+    needs_two_versions,
     node_of,
 )
 from tests.e2e.workloads import NAMESPACE, call_service, protected_pod
@@ -36,11 +36,12 @@ def test_pod_reaches_a_service_on_another_node(real: RealCluster, pod_image: str
     )
 
 
+@needs_two_versions
 def test_rolling_upgrade_replaces_every_node(real: RealCluster, pod_image: str, report: Report) -> None:
     before = real.nodes()
     report(f"the control plane is upgraded to {NEW_VERSION}")
     # Cluster API upgrades CoreDNS only on request. The new node image contains only this version of it.
-    configuration = {"clusterConfiguration": {"dns": {"imageTag": NEW_COREDNS_VERSION}}}
+    configuration = {"clusterConfiguration": {"dns": {"imageTag": coredns_version()}}}
     real.patch(
         f"kubeadmcontrolplane/{real.name}-control-plane",
         {"spec": {"version": NEW_VERSION, "kubeadmConfigSpec": configuration}},
@@ -205,6 +206,14 @@ def test_failed_kubeadm_run_is_reported(real: RealCluster, report: Report) -> No
     real.kubectl("delete", "machine/broken", "--wait=false")
     real.management.until("the Machine is deleted", lambda: "broken" not in real.machines())
     assert "broken" not in real.containers()
+
+
+def coredns_version() -> str:
+    """Return the version of CoreDNS that the new version of kubeadm installs."""
+    kubeadm = ("run", "--rm", "--network=none", "--entrypoint=kubeadm", f"kindest/node:{NEW_VERSION}")
+    images = docker(*kubeadm, "config", "images", "list", f"--kubernetes-version={NEW_VERSION}").split()
+    (version,) = [image.rpartition(":")[2] for image in images if "/coredns:" in image]
+    return version
 
 
 def belongs_to_pool(obj: Object) -> bool:

@@ -11,12 +11,13 @@ case $call in
   "docker ps"*name=*--filter=label=*) ! grep -qF -- "--label=${call##*--filter=label=} " "$STUB/proxy-call" || show proxy ;;
   "docker ps"*name=*) show proxy ;;
   "docker ps"*label=*) show leftover ;;
+  "docker inspect"*-control-plane) echo kindest/node:v1.37.0@sha256:0123 ;;
   "docker port"*) echo 127.0.0.1:32768 ;;
   "kind get clusters") show kind ;;
   "kind create cluster"*) echo captf-quickstart >"$STUB/kind"; touch "${@: -1}" ;;
   "kind export kubeconfig"*) touch "${@: -1}" ;;
   "kind delete cluster"*) rm -f "$STUB/kind" ;;
-  "clusterctl version"*) echo "${CLUSTERCTL_VERSION:-v1.13.5}" ;;
+  "clusterctl version"*) echo "${CLUSTERCTL_VERSION:-v1.14.2}" ;;
   "clusterctl init"*) echo '{"metadata": {}}' >"$STUB/manager" ;;
   "clusterctl generate"*) echo '{kind: Cluster, metadata: {name: quickstart}}' ;;
   "clusterctl get kubeconfig"*) echo '{clusters: [{cluster: {server: "https://172.18.0.4:6443"}}]}' ;;

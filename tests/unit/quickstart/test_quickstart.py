@@ -117,6 +117,19 @@ def test_default_creates_a_kind_cluster_and_never_uses_the_default_kubeconfig(st
     assert not list(stubs.output.iterdir())
 
 
+@pytest.mark.parametrize(
+    ("on_kind", "given", "expected"),
+    [(True, "", "v1.37.0"), (True, "v1.36.1", "v1.36.1"), (False, "", "v1.34.3")],
+)
+def test_version_defaults_to_the_node_image_of_kind(
+    stubs: Stubs, on_kind: bool, given: str, expected: str
+) -> None:
+    stubs.set("manager", {"metadata": {}})
+    create((stubs.variables if on_kind else stubs.existing) | {"KUBERNETES_VERSION": given})
+    assert f"KUBERNETES_VERSION={expected}\n" in (stubs.output / "quickstart.env").read_text()
+    assert "--image" not in stubs.take_calls()
+
+
 def test_second_run_continues_after_a_failure_and_keeps_the_credentials(
     stubs: Stubs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
