@@ -15,6 +15,7 @@ from captf_controllers.api import kinds
 from captf_controllers.identity.usage import allowed_users
 from captf_controllers.webhooks.configuration import path_of
 from captf_controllers.webhooks.drain import check_machine_deletion
+from captf_controllers.webhooks.dropped_variables import check_dropped_variables
 from captf_controllers.webhooks.gitops import retain_warnings
 from captf_controllers.webhooks.identity import check_identity, read_check_due
 from captf_controllers.webhooks.plan import check_plan
@@ -74,12 +75,14 @@ def _validate(kind: Kind, client: Client, manager: str, request: AdmissionReques
         found += check_plan(new, old, requester=requester, by_manager=by_manager)
     elif kind in kinds.WORKLOAD_KINDS:
         found = check_workload(kinds.role_of(kind.kind), new, old, by_manager=by_manager)
+        found += check_dropped_variables(request, "spec")
         warnings = retain_warnings(new, old, requester)
         if not (found or is_deleting(new)):
             warnings += null_warnings(new.get("spec") or {}, (old or {}).get("spec") or {}, "spec")
     elif kind != kinds.TERRAFORM_MACHINE_POOL_MACHINE:
         role = kinds.role_of(kind.kind.removesuffix("Template"))
         found, warnings = check_template(role, new, old, dry_run=request.dry_run)
+        found += check_dropped_variables(request, "spec.template.spec")
     if lookup is not None:
         bounded = Context(
             stop=threading.Event(),
