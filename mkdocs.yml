@@ -69,6 +69,7 @@ nav:
       - module-commands.md
       - ip-addresses.md
       - plain-vms.md
+      - vms-class.md
       - libvirt.md
       - platforms.md
       - pools.md

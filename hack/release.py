@@ -30,7 +30,7 @@ VERSION: Final = re.compile(
     r"v(0|[1-9]\d*)\.(0|[1-9]\d*)\.(?:0|[1-9]\d*)(?:-[0-9A-Za-z-]+(?:\.[0-9A-Za-z-]+)*)?"
 )
 
-#: A line of a template that is replaced by a file in templates/, so that several templates can share a script.
+#: A line of a template that is replaced by a file in templates/, such as a script that several templates share.
 INCLUDE: Final = re.compile(r"^(?P<indentation> *)#include (?P<file>\S+)\n", re.MULTILINE)
 
 #: The MachineHealthChecks of a template whose workers are a MachineDeployment or a MachinePool.
@@ -58,6 +58,7 @@ TEMPLATES: Final = {
         *POOL_CHECKS,
     ),
     "clusterclass-terraform.yaml": ("clusterclass",),
+    "clusterclass-terraform-vms.yaml": ("vms/class-first-boot", "vms/class-templates", "vms/class"),
 }
 
 

@@ -118,6 +118,20 @@ spec:
         path: /spec/template/spec/variables
         valueFrom:
           variable: clusterVariables
+  # This is a patch because the KubeadmControlPlaneTemplate of an existing installation is immutable.
+  - name: certificates
+    definitions:
+    - selector:
+        apiVersion: controlplane.cluster.x-k8s.io/v1beta2
+        kind: KubeadmControlPlaneTemplate
+        matchResources:
+          controlPlane: true
+      jsonPatches:
+      - op: add
+        path: /spec/template/spec/rollout
+        value:
+          before:
+            certificatesExpiryDays: 30
   - name: machines
     definitions:
     - selector:

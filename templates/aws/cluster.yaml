@@ -50,6 +50,9 @@ metadata:
 spec:
   version: ${KUBERNETES_VERSION:=v1.34.0}
   replicas: ${CONTROL_PLANE_MACHINE_COUNT}
+  rollout:
+    before:
+      certificatesExpiryDays: 30
   kubeadmConfigSpec:
     clusterConfiguration:
       controllerManager:

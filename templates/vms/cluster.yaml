@@ -53,6 +53,9 @@ metadata:
 spec:
   version: ${KUBERNETES_VERSION:=v1.34.0}
   replicas: ${CONTROL_PLANE_MACHINE_COUNT}
+  rollout:
+    before:
+      certificatesExpiryDays: 30
   kubeadmConfigSpec:
     # cloud-init fills in the host name. The machine module must output the same provider ID.
     initConfiguration:

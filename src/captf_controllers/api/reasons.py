@@ -629,7 +629,7 @@ CAPACITY_NOT_DECLARED: Final = _reason(
     "CapacityNotDeclared", "neither spec.capacity nor an image label declares a capacity"
 )
 CAPACITY_LABEL_INVALID: Final = _reason(
-    "CapacityLabelInvalid", "the image label io.captf.capacity or io.captf.node-info is invalid"
+    "CapacityLabelInvalid", "the image label or annotation io.captf.capacity or io.captf.node-info is invalid"
 )
 IMAGE_INSPECT_FAILED: Final = _reason(
     "ImageInspectFailed", "the capacity is unknown because the image's labels cannot be read"

@@ -2,6 +2,8 @@
 
 `spec.capacity` and `spec.nodeInfo` take precedence over the labels of the module image. The labels are read once for
 each generation of the template, and only from the registries that the manager may query.
+
+A ClusterClass can patch only `spec.template`, so an annotation there also overrides the label of the same name.
 """
 
 from __future__ import annotations
@@ -59,7 +61,7 @@ def publish_capacity(
         registry = (
             registries.get(split_reference(query.image)[0]) if is_image_reference(query.image) else None
         )
-        needs_labels = not all(map(template["spec"].get, _FIELDS))
+        needs_labels = _declared(template)[0].keys() != _FIELDS.keys()
         if registry is not None and needs_labels and (labels := registry.read(query)) is None:
             return Result(delays.SHORT)
         condition = _update_status(client, template, labels, sink, now)
@@ -112,14 +114,33 @@ def _update_status(
     return wanted
 
 
+def _declared(template: Object) -> tuple[Object, list[str]]:
+    """Return the fields that the template sets in its spec or in annotations, and the errors in those annotations."""
+    annotations = mapping_at(template, "spec", "template", "metadata", "annotations")
+    values: Object = {}
+    problems = []
+    for name, (label, parse) in _FIELDS.items():
+        if template["spec"].get(name):
+            values[name] = template["spec"][name]
+        elif label in annotations:
+            try:
+                values[name] = parse(annotations[label])
+            except ValueError as error:
+                problems.append(
+                    f"The annotation {label} in spec.template.metadata {error}. Correct it, or set spec.{name}."
+                )
+    return values, problems
+
+
 def _resolve(template: Object, labels: ImageLabels | None) -> tuple[Object, Observation]:
     """Return the status fields to publish and the `CapacityResolved` condition. This function is pure.
 
     `labels` is None if the registry was not queried. While it fails, the values from an earlier lookup are kept.
     """
-    spec, before, image = template["spec"], mapping_at(template, "status"), _image_query(template).image
+    spec, problems = _declared(template)
+    before = mapping_at(template, "status")
+    image = _image_query(template).image
     values: Object = {}
-    problems = []
     if labels is not None and labels.failure:
         values = {"nodeInfo": before.get("nodeInfo")}
         if mapping_at(before, "capacitySource").get("source") == "Image" and before.get("capacity"):

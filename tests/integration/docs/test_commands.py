@@ -18,6 +18,7 @@ ELSEWHERE = (
     r"kubectl --kubeconfig ",
     r"kubectl (wait terraformcluster|patch machinepool|logs |-n blue get)",
     r"kubectl .*(token.yaml|tokens|port-forward)",
+    r"kubectl .*(terraform-vms|--server-side -f cluster.yaml|delete machine NAME)",
     r"kubectl create secret generic tutorial-credentials --from-file ",
 )
 HERE = ("kubectl ", "captf why ", "captf plan show ")

@@ -67,3 +67,26 @@ def test_missing_terminating_or_unwatched_template_is_ignored(api: MemoryApi) ->
     put(api, CAPACITY, labels={WATCH_FILTER: "others"})
     assert reconcile(api, watch_filter="mine") == {}
     assert reconcile(api, watch_filter="others")["capacity"] == CAPACITY
+
+
+@pytest.mark.parametrize(
+    ("capacity", "annotation", "published", "reason"),
+    [
+        (None, '{"cpu":8,"memory":"16Gi"}', {"cpu": "8", "memory": "16Gi"}, "CapacityResolved"),
+        (CAPACITY, '{"cpu":8}', CAPACITY, "CapacityResolved"),
+        (None, "cpu=8", None, "CapacityLabelInvalid"),
+    ],
+    ids=["annotation", "spec-first", "invalid"],
+)
+def test_annotations_of_a_cluster_class_are_published(
+    api: MemoryApi, capacity: Object | None, annotation: str, published: Object | None, reason: str
+) -> None:
+    put(api, capacity)
+    template = api.find(TERRAFORM_MACHINE_TEMPLATE, "workers", "ns") or {}
+    annotations = {"io.captf.capacity": annotation, "io.captf.node-info": '{"architecture":"arm64"}'}
+    template["spec"]["template"]["metadata"] = {"annotations": annotations}
+    api.put(TERRAFORM_MACHINE_TEMPLATE, template)
+    status = reconcile(api)
+    assert status.get("capacity") == published
+    assert status["nodeInfo"]["architecture"] == "arm64"
+    assert status["conditions"][0]["reason"] == reason

@@ -88,6 +88,7 @@ class Machine:
             self.write(file["path"][1:], self._relocate(content))
         done = subprocess.run(
             ["sh", "-c", self._relocate(config["preKubeadmCommands"][0]) + "\necho joined"],
+            cwd=self.root,
             env={"PATH": str(self.root / "bin"), "ROOT": str(self.root)},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -97,8 +98,8 @@ class Machine:
         return done.stdout.splitlines()[-1]
 
     def _relocate(self, text: str) -> str:
-        folders = {"/etc/": "etc", "/home/": "home", "/usr/lib/apt/": "bin", "/run/": "run"}
-        for folder, moved in folders.items():
+        text = text.replace("/run/", "run/")
+        for folder, moved in {"/etc/": "etc", "/home/": "home", "/usr/lib/apt/": "bin"}.items():
             text = text.replace(folder, f"{self.root}/{moved}/")
         return text
 
@@ -319,3 +320,38 @@ def test_token_that_kubeadm_prints_to_the_console_expires_at_once(
     machine.write("run/kubeadm/kubeadm.yaml", before)
     assert machine.boot() == "joined"
     assert machine.read("run/kubeadm/kubeadm.yaml") == before + added
+
+
+def test_proxy_and_mirrors_are_set_before_the_first_download(tmp_path: Path) -> None:
+    machine = Machine(
+        tmp_path, APT | KUBERNETES | {"apt-get": 'echo "$no_proxy" >"$ROOT/no_proxy"'}, services="containerd"
+    )
+    settings = (
+        "PROXY=http://proxy.test:3128\nNO_PROXY=.svc,mirror.test,10.0.0.0/8\n"
+        "REGISTRY_MIRROR=docker.io https://mirror.test/v2/hub\nREGISTRY_MIRROR=quay.io http://mirror.test:5000\n"
+    )
+    files = [
+        {"path": "/etc/captf/settings", "content": settings},
+        {
+            "path": "/etc/captf/first-boot.sh",
+            "content": (REPOSITORY / "templates/vms/first-boot.sh").read_text(),
+        },
+    ]
+    config = {"files": files, "preKubeadmCommands": ["sh /etc/captf/first-boot.sh keepalived || exit 1"]}
+    assert machine.run(config, []) == "joined"
+    direct = "localhost,127.0.0.1,.svc,mirror.test,10.0.0.0/8"
+    assert machine.read("no_proxy") == f"{direct}\n"
+    assert machine.read("etc/apt/apt.conf.d/90captf-proxy").splitlines()[4:] == [
+        'Acquire::https::Proxy "http://proxy.test:3128";',
+        *(f'Acquire::https::Proxy::{host} "DIRECT";' for host in ("localhost", "127.0.0.1", "mirror.test")),
+    ]
+    assert machine.read("etc/systemd/system/containerd.service.d/captf-proxy.conf").endswith(
+        f"HTTPS_PROXY=http://proxy.test:3128 NO_PROXY={direct}\n"
+    )
+    assert machine.calls("systemctl restart") == ["systemctl restart containerd"]
+    for registry, url, is_complete in (
+        ("docker.io", "https://mirror.test/v2/hub", True),
+        ("quay.io", "http://mirror.test:5000", False),
+    ):
+        hosts = tomllib.loads(machine.read(f"etc/containerd/certs.d/{registry}/hosts.toml"))
+        assert hosts == {"host": {url: {"capabilities": ["pull", "resolve"], "override_path": is_complete}}}

@@ -23,6 +23,7 @@ def read_templates(root: Path) -> Objects:
     return {
         (path.relative_to(root).as_posix(), obj["kind"], name_of(obj)): obj
         for path in root.glob("templates/**/*.yaml")
+        if path.stem not in ("class-variables", "class-patches")  # These are parts of another file.
         for obj in substitute(path.read_text(), {"CLUSTER_NAME": "demo", **IMAGES})
     }
 
@@ -63,6 +64,8 @@ def test_cluster_class_replaces_no_machine(released: Objects, current: Objects) 
             workers["bootstrap"],
             workers["infrastructure"],
         )
-        return [*map(template, parts), *(patch for patch in spec["patches"] if patch["name"] != "cluster")]
+        # The patch `certificates` sets a rollout policy, which is not part of a machine.
+        patches = [patch for patch in spec["patches"] if patch["name"] not in ("cluster", "certificates")]
+        return [*map(template, parts), *patches]
 
     assert machine_settings(current) == machine_settings(released)

@@ -11,6 +11,7 @@ from hack import manifests, release
 from captf_runtime.objects import Object
 
 FLAVORS = [name for name in release.TEMPLATES if name.startswith("cluster-template")]
+CLASSES = [name for name in release.TEMPLATES if name.startswith("clusterclass")]
 TIMEOUTS = {
     "NODE_STARTUP_TIMEOUT_SECONDS": "31",
     "NODE_UNREACHABLE_TIMEOUT_SECONDS": "32",
@@ -70,12 +71,14 @@ def test_control_plane_and_workers_have_health_checks_with_configurable_timeouts
     assert [check["checks"] for check in health_checks(generate(flavor, TIMEOUTS))] == [expected, expected]
 
 
-def test_cluster_class_has_the_default_health_checks_and_needs_no_substitution() -> None:
-    of_class = health_checks(list(yaml.safe_load_all(release.template("clusterclass-terraform.yaml"))))
+@pytest.mark.parametrize("name", CLASSES)
+def test_cluster_class_has_the_default_health_checks_and_needs_no_substitution(name: str) -> None:
+    assert "${" not in release.template(name)
+    of_class = health_checks(list(yaml.safe_load_all(release.template(name))))
     assert of_class == health_checks(generate("cluster-template-topology.yaml", {}))
 
 
-@pytest.mark.parametrize("name", [*FLAVORS, "clusterclass-terraform.yaml"])
+@pytest.mark.parametrize("name", [*FLAVORS, *CLASSES])
 def test_terminated_instances_are_replaced_without_the_node_timeout(name: str) -> None:
     kinds = {obj["kind"]: obj.get("spec", {}) for obj in generate(name, {})}
     if "topology" in kinds.get("Cluster", ()):
@@ -101,3 +104,16 @@ def test_autoscaler_can_read_the_size_of_a_worker(name: str) -> None:
             "capacity.cluster-autoscaler.kubernetes.io/cpu": "4",
             "capacity.cluster-autoscaler.kubernetes.io/memory": "16Gi",
         }
+
+
+@pytest.mark.parametrize("name", [name for name in release.TEMPLATES if "topology" not in name])
+def test_control_plane_is_replaced_before_its_certificates_expire(name: str) -> None:
+    specs = {obj["kind"]: obj.get("spec", {}) for obj in generate(name, {})}
+    spec = specs.get("KubeadmControlPlane") or specs["KubeadmControlPlaneTemplate"]["template"]["spec"]
+    patched = {
+        operation["path"]: operation.get("value")
+        for patch in specs.get("ClusterClass", {}).get("patches", ())
+        for operation in patch["definitions"][0]["jsonPatches"]
+    }
+    rollout = spec.get("rollout") or patched["/spec/template/spec/rollout"]
+    assert rollout == {"before": {"certificatesExpiryDays": 30}}

@@ -1,0 +1,236 @@
+# Defaults are in the patches. Cluster API would write a schema's default into the Cluster, which GitOps reports as drift.
+# Values reach shell commands, configuration files and cloud-init's Jinja, so the rules exclude their special characters.
+- name: clusterImage
+  required: true
+  schema:
+    openAPIV3Schema:
+      description: The image of the cluster module.
+      <<: &image
+        type: string
+        maxLength: 512
+        x-kubernetes-validations:
+        - rule: self.matches('^[][a-zA-Z0-9._:-]+(/[a-z0-9][a-z0-9._-]*)*(:[a-zA-Z0-9._-]+)?(@sha[0-9]+:[a-f0-9]+)?$')
+          message: must be an image reference, such as registry.example.com/module:v1
+- name: clusterVariables
+  required: false
+  schema:
+    openAPIV3Schema:
+      description: The variables of the cluster module.
+      <<: &module-variables
+        type: object
+        x-kubernetes-preserve-unknown-fields: true
+- name: machineImage
+  required: true
+  schema:
+    openAPIV3Schema:
+      description: The image of the machine module. The image of the VM is one of its variables.
+      <<: *image
+- name: machineVariables
+  required: false
+  schema:
+    openAPIV3Schema:
+      description: The variables of the machine module. An override replaces all of them.
+      <<: *module-variables
+- name: machineVariablesFrom
+  required: false
+  schema:
+    openAPIV3Schema:
+      description: ConfigMaps and Secrets with further variables of the machine module.
+      type: array
+      maxItems: 16
+      items:
+        type: object
+        properties:
+          configMapRef: &reference
+            type: object
+            required: [name]
+            properties:
+              name: &name
+                type: string
+                maxLength: 253
+                pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+          secretRef: *reference
+          format:
+            type: string
+            enum: [String, JSON]
+          optional:
+            type: boolean
+        x-kubernetes-validations:
+        - rule: has(self.configMapRef) != has(self.secretRef)
+          message: must have exactly one of configMapRef and secretRef
+- name: identityRef
+  required: false
+  schema:
+    openAPIV3Schema:
+      description: The credentials of the modules. The default is the Secret <cluster>-credentials.
+      type: object
+      required: [kind, name]
+      properties:
+        kind:
+          type: string
+          enum: [Secret, TerraformClusterIdentity]
+        name: *name
+- name: imagePullSecrets
+  required: false
+  schema:
+    openAPIV3Schema:
+      description: The Secrets for private module images.
+      type: array
+      maxItems: 10
+      items: *reference
+- name: addressesFromPools
+  required: true
+  schema:
+    openAPIV3Schema:
+      description: The pools from which each machine claims one address. An empty list selects DHCP.
+      type: array
+      maxItems: 16
+      items:
+        type: object
+        required: [name]
+        properties:
+          name: *name
+          apiGroup:
+            description: The default is ipam.cluster.x-k8s.io.
+            <<: *name
+          kind:
+            description: The default is InClusterIPPool.
+            type: string
+            maxLength: 63
+            pattern: ^[a-zA-Z]([-a-zA-Z0-9]*[a-zA-Z0-9])?$
+- name: virtualIP
+  required: true
+  schema:
+    openAPIV3Schema:
+      description: The address of the API server, which keepalived assigns to one control plane node.
+      type: object
+      properties:
+        address:
+          description: A free IPv4 address in the subnet of the control plane nodes. Immutable.
+          type: string
+          maxLength: 64
+          x-kubernetes-validations:
+          - rule: isIP(self) && ip(self).family() == 4 && ip(self).isGlobalUnicast()
+            message: must be an IPv4 address without a prefix or a port, such as 192.0.2.10
+        routerID:
+          description: A number that no other VRRP group on the network has. The default is the address's last number.
+          type: integer
+          minimum: 1
+          maximum: 255
+        enabled:
+          description: Set it to false if the cluster module creates a load balancer.
+          type: boolean
+      x-kubernetes-validations:
+      - rule: "has(self.enabled) && !self.enabled ? !has(self.address) && !has(self.routerID) : has(self.address)"
+        message: "must have an address, or only \"enabled: false\" if the cluster module creates a load balancer"
+      - rule: "!has(self.address) || !self.address.endsWith('.0') || has(self.routerID)"
+        message: must have a routerID from 1 to 255, because the address ends with 0
+      - rule: "has(oldSelf.address) ? has(self.address) && self.address == oldSelf.address : !has(self.address)"
+        message: the endpoint of a cluster cannot change; to use another one, create a new cluster
+- name: sshAuthorizedKeys
+  required: false
+  schema:
+    openAPIV3Schema:
+      description: The public keys for the user captf, who can use sudo.
+      type: array
+      maxItems: 32
+      items:
+        type: string
+        maxLength: 3000
+        x-kubernetes-validations:
+        - rule: self.matches(r'^(ssh|ecdsa|sk)-[a-z0-9@.-]+ AAAA[A-Za-z0-9+/]{64,}=*( [ -z|~\pL]*)?$')
+          message: must be the whole line of a .pub file, such as "ssh-ed25519 AAAA... comment", without braces
+        - rule: "!self.matches(' AAAA.* AAAA')"
+          message: must be one key; put each key into its own item of the list
+- name: nameServers
+  required: false
+  schema:
+    openAPIV3Schema:
+      description: The addresses of DNS servers. Address pools provide none.
+      type: array
+      maxItems: 8
+      items:
+        type: string
+        maxLength: 64
+        x-kubernetes-validations:
+        - rule: isIP(self)
+          message: must be one IP address
+- name: packageRepository
+  required: false
+  schema:
+    openAPIV3Schema:
+      description: A mirror of https://pkgs.k8s.io, with the same paths.
+      <<: &url
+        type: string
+        maxLength: 256
+        x-kubernetes-validations:
+        - rule: self.matches('^https?://[][a-zA-Z0-9.:_-]+(/[a-zA-Z0-9.:_~+/-]*)?$')
+          message: must be an http or https URL without credentials or a query
+- name: packageKeyURL
+  required: false
+  schema:
+    openAPIV3Schema:
+      description: The signing key of that repository. By default, the keys of later releases replace an expired key.
+      <<: *url
+- name: proxy
+  required: false
+  schema:
+    openAPIV3Schema:
+      description: The HTTP proxy for APT and containerd.
+      type: object
+      required: [url]
+      properties:
+        url: *url
+        noProxy:
+          description: Hosts, domains and subnets to reach directly, in addition to the cluster's own addresses.
+          type: array
+          maxItems: 32
+          items:
+            type: string
+            maxLength: 253
+            x-kubernetes-validations:
+            - rule: self.matches('^[a-zA-Z0-9.:_-]+$') || isCIDR(self)
+              message: must be one host, domain or subnet, such as .example.com or 10.0.0.0/8
+- name: imageRepository
+  required: false
+  schema:
+    openAPIV3Schema:
+      description: The repository of Kubernetes' images, in place of registry.k8s.io.
+      type: string
+      maxLength: 256
+      x-kubernetes-validations:
+      - rule: self.matches('^[a-zA-Z0-9][a-zA-Z0-9.-]*(:[0-9]+)?(/[a-z0-9][a-z0-9._-]*)*$')
+        message: must be a registry and a path without a scheme or a tag, such as registry.example.com/kubernetes
+- name: registryMirrors
+  required: false
+  schema:
+    openAPIV3Schema:
+      description: The URL of a mirror for each registry, such as registry.k8s.io or docker.io.
+      type: object
+      maxProperties: 16
+      additionalProperties: *url
+      x-kubernetes-validations:
+      - rule: self.all(registry, registry.matches('^[a-zA-Z0-9_][a-zA-Z0-9.:-]*$'))
+        message: must have host names as its keys, such as docker.io
+- name: capacity
+  required: false
+  schema:
+    openAPIV3Schema:
+      description: The resources of one worker, which the autoscaler needs to scale a group from zero.
+      type: object
+      maxProperties: 16
+      additionalProperties:
+        x-kubernetes-int-or-string: true
+        maxLength: 32
+        minimum: 0
+        pattern: ^[0-9]+([.][0-9]+)?([KMGTPE]i|[mkMGTPE])?$
+      x-kubernetes-validations:
+      - rule: "'cpu' in self && 'memory' in self"
+        message: "must have cpu and memory, such as {cpu: 4, memory: 16Gi}"
+- name: architecture
+  required: false
+  schema:
+    openAPIV3Schema:
+      description: The CPU architecture of a worker, if pods select it and the autoscaler scales a group from zero.
+      type: string
+      enum: [amd64, arm64, ppc64le, s390x]

@@ -1,0 +1,36 @@
+"""The ClusterClass `terraform-vms` shares its scripts with the flavor. tests/e2e checks its variables and patches."""
+
+from __future__ import annotations
+
+import re
+
+from tests.support.paths import REPOSITORY
+from tests.unit.project.test_templates import generate
+from tests.unit.project.test_vms_flavor import bootstrap_configs
+
+from captf_runtime.objects import Object
+
+
+def by_kind(name: str) -> dict[str, Object]:
+    return {obj["kind"]: obj for obj in generate(name, {})}
+
+
+def test_class_has_the_scripts_and_the_provider_ids_of_the_flavor() -> None:
+    of_class = by_kind("clusterclass-terraform-vms.yaml")
+    control_plane, workers = bootstrap_configs()
+    assert of_class["Secret"]["stringData"] == {
+        "script": by_kind("cluster-template-vms.yaml")["Secret"]["stringData"]["script"],
+        "virtual-ip": control_plane["files"][-1]["content"],
+    }
+    config = of_class["KubeadmControlPlaneTemplate"]["spec"]["template"]["spec"]["kubeadmConfigSpec"]
+    assert config["initConfiguration"] == control_plane["initConfiguration"]
+    assert config["joinConfiguration"] == control_plane["joinConfiguration"]
+    config = of_class["KubeadmConfigTemplate"]["spec"]["template"]["spec"]
+    assert config["joinConfiguration"] == workers["joinConfiguration"]
+
+
+def test_guide_lists_every_variable() -> None:
+    table = (REPOSITORY / "docs/vms-class.md").read_text().partition("## Variables")[2]
+    listed = re.findall(r"`(\w+)`", "".join(re.findall(r"^\|([^|]*)", table, re.MULTILINE)))
+    variables = by_kind("clusterclass-terraform-vms.yaml")["ClusterClass"]["spec"]["variables"]
+    assert sorted(listed) == sorted(variable["name"] for variable in variables)
