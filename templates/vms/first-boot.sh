@@ -86,7 +86,7 @@ set_proxy() {
 
 set_registry_mirrors() {
   setting REGISTRY_MIRROR | while read -r registry mirror; do
-    # containerd appends /v2 to the URL, unless it is told that the path is complete.
+    # containerd appends /v2 to the URL, unless override_path is true.
     case $mirror in
       */v2/*) is_complete=true ;;
       *) is_complete=false ;;
