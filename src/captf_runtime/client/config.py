@@ -32,7 +32,7 @@ def import_kubernetes(module: str) -> ModuleType:
     """Import a module of the official `kubernetes` package.
 
     Only kubeconfig files need the package. The import is deferred, because it would cost a program in a pod about
-    15 MiB. It is done by name so that type checkers do not analyze the package's generated models.
+    16 MiB. It is done by name so that type checkers do not analyze the package's generated models.
     """
     return importlib.import_module(f"kubernetes.{module}")
 
