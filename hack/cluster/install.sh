@@ -53,7 +53,7 @@ install_base_images() {
 }
 
 # Prints the folder with the source code of Cluster API's release.
-download_cluster_api() { go mod download -json "$capi_module@$capi_version" | jq --raw-output .Dir; }
+download_cluster_api() { download_go_module "$capi_module@$capi_version"; }
 
 # Prints the package of the core manager inside that folder. Before 1.14, it was the module's root.
 core_package() { [ ! -d "$(download_cluster_api)/core" ] || echo /core; }
@@ -123,7 +123,7 @@ install_ipam_provider() {
   local container=/spec/template/spec/containers/0
   local overlay=$home/roots/ipam-in-cluster-release
   local source
-  source=$(go mod download -json "$ipam_module@$ipam_version" | jq --raw-output .Dir)
+  source=$(download_go_module "$ipam_module@$ipam_version")
   compile_ipam_provider
   archive_manager ipam-in-cluster "$image"
   install -D --mode 644 "$source/metadata.yaml" "$release/metadata.yaml"

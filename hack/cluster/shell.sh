@@ -96,7 +96,7 @@ start_cert_manager() {
 # install_debian_packages ROOT PACKAGE...: ROOT is / or a folder that bootstrap_debian created.
 install_debian_packages() {
   chroot "$1" apt-get update -qq
-  DEBIAN_FRONTEND=noninteractive chroot "$1" apt-get install -qq --yes --no-install-recommends "${@:2}"
+  DEBIAN_FRONTEND=noninteractive chroot "$1" apt-get install -qq --yes --no-install-recommends --option DPkg::Lock::Timeout=600 "${@:2}"
 }
 
 # extract_debian_binary PACKAGE NAME: an installation of the package would also start its service, on all addresses.
@@ -152,7 +152,10 @@ enter_go_module() {
 }
 
 # print_go_mod MODULE@VERSION: prints the release's go.mod as JSON.
-print_go_mod() { go mod edit -json "$(go mod download -json "$1" | jq --raw-output .GoMod)"; }
+print_go_mod() { go mod edit -json "$(download_go_module "$1")/go.mod"; }
+
+# download_go_module MODULE@VERSION: prints the folder with the release's source code.
+download_go_module() { go mod download -json "$1" | jq --raw-output '.Dir // error(.Error)'; }
 
 # Runs Buildah with the test cluster's own image storage.
 run_buildah() { buildah --root "$home/storage" --runroot "$home/storage-run" --storage-driver overlay "$@"; }
