@@ -125,7 +125,8 @@ def why(connection: Connection, target: Target, output: str) -> None:
 
     A code is stable. It is a condition reason, or one of JobRunning, DestroyDue, RestoreDue, AdoptRetained,
     Destroyed, NoState, Abandoned, Retained, Released, RunLeaseLive, OtherFinalizers, ExternallyManaged,
-    NotReconciled, AwaitingRescue, NodeUnhealthy, WaitingForNode, OwnerUnhealthy, SharedInstance.
+    NotReconciled, AwaitingRescue, NodeUnhealthy, WaitingForNode, OwnerUnhealthy, SharedInstance,
+    MachinesUnhealthy, KubeletVersionMismatch.
     """
     from captf_controllers.cli.diagnosis import as_json, as_text
     from captf_controllers.cli.inspection import Inspection

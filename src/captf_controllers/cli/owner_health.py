@@ -1,4 +1,4 @@
-"""The findings of ``captf why`` about the Cluster API owner of a provisioned object.
+"""The findings of ``captf why`` about the Cluster API owner of an object.
 
 The infrastructure can be healthy according to its module while the Machine, MachinePool or Cluster does not work.
 """
@@ -12,6 +12,7 @@ from captf_controllers.api.conditions import FALSE, TRUE
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER, TERRAFORM_MACHINE
 from captf_controllers.cli.diagnosis import Finding, when
 from captf_controllers.cli.inspection import Inspection
+from captf_controllers.cli.why.first_boot import manual_replacement, missing_node_advice
 from captf_controllers.jobs.views import mapping_at
 from captf_controllers.observe.node_health import (
     CONNECTION_DOWN,
@@ -26,10 +27,37 @@ from captf_runtime.objects import Object, is_deleting, name_of, parse_time
 
 
 def owner_findings(inspection: Inspection) -> Iterator[Finding]:
-    """Yield the problems that Cluster API reports in the status of a provisioned object's owner."""
+    """Yield the problems that Cluster API reports in the status of an object's owner."""
     owner = inspection.owners.owner
-    if owner is None or not owner.get("status") or is_deleting(owner) or not inspection.provisioned:
+    if owner is None or is_deleting(owner):
         return
+    if owner.get("status") and inspection.provisioned:
+        yield from _provisioned(inspection, owner)
+    if inspection.kind == TERRAFORM_MACHINE and (
+        option := manual_replacement(inspection.obj, owner, inspection.owners.cluster or {})
+    ):
+        yield Finding(
+            "OwnerUnhealthy",
+            f"a change of the settings does not replace control plane Machine {name_of(owner)}",
+            "The control plane starts no rollout while one of its Machines has no Node.",
+            options=(option,),
+        )
+
+
+def kubelet_mismatch(machine: Object) -> str:
+    """Describe the difference between the versions of a Machine and its kubelet, if Cluster API objects to it."""
+    wanted = mapping_at(machine, "spec").get("version")
+    running = mapping_at(machine, "status", "nodeInfo").get("kubeletVersion")
+    if (
+        not (wanted and running)
+        or wanted == running
+        or owner_condition(machine, "UpToDate").get("status") != FALSE
+    ):
+        return ""
+    return legible(f"its kubelet has the version {running}, but the Machine's spec.version is {wanted}")
+
+
+def _provisioned(inspection: Inspection, owner: Object) -> Iterator[Finding]:
     if inspection.kind == TERRAFORM_MACHINE:
         yield from _machine(inspection, owner)
     elif inspection.kind == TERRAFORM_CLUSTER:
@@ -44,22 +72,14 @@ def _machine(inspection: Inspection, machine: Object) -> Iterator[Finding]:
     if node := unhealthy_node(machine):
         yield _unhealthy_node(inspection, machine, node, has_health_check=bool(check))
     elif not node_name(machine):
-        provider_id = inspection.obj["spec"].get("providerID", "")
         infrastructure = owner_condition(machine, "InfrastructureReady")
+        replaced = ", or a MachineHealthCheck replaces the Machine after its startup timeout" if check else ""
         yield Finding(
             "WaitingForNode",
             f"the instance is provisioned, but Machine {name} has no Node",
-            f"No Node with spec.providerID {provider_id} has joined the cluster.\n"
-            "If this lasts longer than a boot, run this command on the workload cluster:\n"
-            "  kubectl get nodes -o custom-columns=NAME:.metadata.name,ID:.spec.providerID\n"
-            "If the Node has no ID, set provider-id in the kubeletExtraArgs of the bootstrap configuration, "
-            "as the flavor vms does, or install a cloud controller manager.\n"
-            "If it has another ID, correct the module's output provider_id or the host name of the instance, "
-            "and replace the Machine.\n"
-            "If it is missing, read /var/log/cloud-init-output.log on the instance, "
-            "and check that the instance can reach the control plane endpoint.",
+            "\n".join(missing_node_advice(inspection.obj, inspection.owners.cluster or {})),
             since=_since(infrastructure) if infrastructure.get("status") == TRUE else None,
-            ends="the Node joins, or a MachineHealthCheck replaces the Machine after its startup timeout",
+            ends=f"the Node joins{replaced}",
             options=(describe,),
         )
     elif (unreachable := owner_condition(machine, "NodeReady")).get("reason") == CONNECTION_DOWN:
@@ -70,6 +90,18 @@ def _machine(inspection: Inspection, machine: Object) -> Iterator[Finding]:
             since=_since(unreachable),
             ends="the workload cluster's API server is reachable again",
             options=(_describe(inspection, "cluster", inspection.cluster_name),),
+        )
+    if mismatch := kubelet_mismatch(machine):
+        yield Finding(
+            "KubeletVersionMismatch",
+            f"Machine {name} is not up to date: {mismatch}",
+            "Cluster API 1.14 requires the same version, including the patch release. It does not replace the Machine, "
+            "but the health checks of Flux and Argo CD do not pass, and a topology's upgrade does not finish.\n"
+            "Use a machine image with that kubelet, or set the version of the control plane, the MachineDeployment or "
+            "the topology to the kubelet's.",
+            since=_since(owner_condition(machine, "UpToDate")),
+            ends="a Machine whose two versions are equal has replaced this one",
+            options=(describe,),
         )
     if check.get("status") == FALSE:
         remediation = owner_condition(machine, "OwnerRemediated")

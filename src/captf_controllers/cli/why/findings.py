@@ -21,6 +21,7 @@ from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.owner_health import owner_findings
 from captf_controllers.cli.problems import problem_conditions
 from captf_controllers.cli.why import activity, health
+from captf_controllers.cli.why.cluster_machines import failing_machines
 from captf_controllers.cli.why.explanation import HELD_CAUSES, explain, observed
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step, decide, decide_blocked
 from captf_controllers.inputs.rendering import user_variables
@@ -221,6 +222,7 @@ def _live(inspection: Inspection) -> Iterator[Finding]:
         yield health.with_unverified_health(inspection, finding) if failed_check else finding
     if inspection.conditions.status(types.DRIFT_JOB_SUCCEEDED) != FALSE:
         yield from health.earlier_failed_check(inspection)
+    yield from failing_machines(inspection)
     yield from owner_findings(inspection)
 
 

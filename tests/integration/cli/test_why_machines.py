@@ -1,0 +1,155 @@
+"""`captf why` leads from a cluster to its failing machines, and from a machine without a Node to its first boot."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from tests.integration.reconcile.test_unhealthy_nodes import KIND, NODE, condition, set_owner_status
+from tests.support.command_line import CommandLine
+from tests.support.environment import OUTPUTS, TEAM, Harness
+
+from captf_controllers.api.kinds import CLUSTER, MACHINE
+from captf_controllers.api.labels import CLUSTER_NAME, CONTROL_PLANE
+from captf_runtime.objects import Object
+
+BOOTING = {"phase": "Provisioned"}
+INITIALIZED = {"initialization": {"controlPlaneInitialized": True}}
+OUTDATED = {"conditions": [condition("UpToDate", "False", "NotUpToDate")]}
+DELETE = f"kubectl delete machine.cluster.x-k8s.io -n {TEAM} m1"
+
+
+def findings(captf: CommandLine, target: str = "tfm/m1") -> dict[str, Any]:
+    return {one["code"]: one for one in captf.run("why", target, "-o", "json").json["findings"]}
+
+
+def set_cluster_status(harness: Harness, status: Object) -> None:
+    harness.client.patch(CLUSTER, "prod", {"status": status}, TEAM, subresource="status")
+
+
+def add_machine(harness: Harness, name: str, *, control_plane: bool = False) -> None:
+    """Create a machine and start its first apply."""
+    harness.ensure_cluster()
+    harness.add(KIND, name)
+    labels = {CLUSTER_NAME: "prod", CONTROL_PLANE: "" if control_plane else None}
+    harness.client.patch(MACHINE, name, {"metadata": {"labels": labels}}, TEAM)
+    harness.settle(KIND, name)
+
+
+def finish(harness: Harness, name: str, *, error: str = "", **outputs: object) -> None:
+    job = harness.running_job(name)
+    if error:
+        harness.finish_job(job, "failed", tail=error, state=None)
+    else:
+        harness.finish_job(job, state=OUTPUTS[KIND] | {"provider_id": f"captf://{name}"} | outputs)
+    harness.settle(KIND, name)
+
+
+def test_machine_without_a_node_starts_with_the_ssh_command_and_the_console_log(
+    captf: CommandLine, harness: Harness
+) -> None:
+    add_machine(harness, "m1")
+    addresses = [
+        {"type": "Hostname", "address": "m1; reboot"},
+        {"type": "InternalIP", "address": "192.0.2.7"},
+    ]
+    health = {"state": "running", "healthy": True, "message": "The console log is /log/m1 on host kvm1."}
+    finish(harness, "m1", addresses=addresses, health=health)
+    set_owner_status(harness, KIND, "m1", BOOTING)
+    assert findings(captf)["WaitingForNode"]["message"].splitlines()[1:3] == [
+        "  ssh captf@192.0.2.7 sudo cat /var/log/cloud-init-output.log",
+        "The module reports: The console log is /log/m1 on host kvm1.",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("status", "can_ask"),
+    [
+        ({}, False),
+        (INITIALIZED, True),
+        (INITIALIZED | {"conditions": [condition("RemoteConnectionProbe", "False", "ProbeFailed")]}, False),
+        ({"conditions": [condition("RemoteConnectionProbe", "True", "ProbeSucceeded")]}, True),
+    ],
+)
+def test_advice_needs_an_address_or_an_api_server(
+    captf: CommandLine, harness: Harness, status: Object, can_ask: bool
+) -> None:
+    add_machine(harness, "m1")
+    finish(harness, "m1", addresses=[])
+    set_owner_status(harness, KIND, "m1", BOOTING)
+    set_cluster_status(harness, status)
+    text = str(findings(captf)["WaitingForNode"])
+    assert ("kubectl get nodes" in text) == can_ask
+    for omitted in ("ssh ", "The module reports: ", "MachineHealthCheck"):
+        assert omitted not in text
+
+
+def test_cluster_names_a_failing_machine_and_its_error_also_during_the_retry(
+    captf: CommandLine, harness: Harness
+) -> None:
+    add_machine(harness, "m1")
+    assert not findings(captf, "tfc/prod")
+    finish(harness, "m1", error="Error: no route to the hypervisor")
+    for _ in range(2):
+        found = findings(captf, "tfc/prod")["MachinesUnhealthy"]
+        assert found["message"].startswith("TerraformMachine m1: ")
+        assert "no route to the hypervisor" in found["message"]
+        assert [one["commands"] for one in found["exits"]] == [[f"captf why terraformmachine m1 -n {TEAM}"]]
+        harness.advance(600)
+        harness.settle(KIND, "m1")
+        assert harness.running_job("m1")
+
+
+def test_unavailable_cluster_also_names_waiting_machines_but_failures_first(
+    captf: CommandLine, harness: Harness
+) -> None:
+    for number in range(6):
+        add_machine(harness, name := f"m{number}")
+        finish(harness, name, error="Error: no space" if number == 5 else "")
+        set_owner_status(harness, KIND, name, BOOTING)
+    assert len(findings(captf, "tfc/prod")["MachinesUnhealthy"]["message"].splitlines()) == 1
+    set_cluster_status(harness, {"conditions": [condition("Available", "False", "NotAvailable")]})
+    first, second, *_, last = findings(captf, "tfc/prod")["MachinesUnhealthy"]["message"].splitlines()
+    assert first.startswith("TerraformMachine m5: ")
+    assert second == "TerraformMachine m0: its Node has not joined the cluster"
+    assert last == "1 more are not shown."
+
+
+@pytest.mark.parametrize(
+    ("error", "machine", "cluster", "is_offered"),
+    [
+        ("Error: no such image", BOOTING, INITIALIZED, True),
+        ("", OUTDATED, {}, True),
+        ("", BOOTING, {}, False),
+        ("", OUTDATED, INITIALIZED, False),  # The instance may be the only member of etcd.
+        ("", OUTDATED | NODE, {}, False),
+    ],
+)
+def test_replacement_of_a_control_plane_machine_is_offered_only_if_it_is_needed_and_safe(
+    captf: CommandLine, harness: Harness, error: str, machine: Object, cluster: Object, is_offered: bool
+) -> None:
+    add_machine(harness, "m1", control_plane=True)
+    finish(harness, "m1", error=error)
+    set_owner_status(harness, KIND, "m1", machine)
+    set_cluster_status(harness, cluster | {"conditions": [condition("Available", "False", "NotAvailable")]})
+    for target in ("tfm/m1", "tfc/prod"):
+        assert (DELETE in captf.run("why", target).text) == is_offered
+
+
+@pytest.mark.parametrize(
+    ("kubelet", "up_to_date", "is_reported"),
+    [("v1.36.1", "False", True), ("v1.36.3", "False", False), ("v1.36.1", "True", False)],
+)
+def test_kubelet_of_another_version_is_reported_if_cluster_api_objects(
+    captf: CommandLine, harness: Harness, kubelet: str, up_to_date: str, is_reported: bool
+) -> None:
+    add_machine(harness, "m1")
+    finish(harness, "m1")
+    harness.client.patch(MACHINE, "m1", {"spec": {"version": "v1.36.3"}}, TEAM)
+    conditions = [condition("NodeReady", "True", "NodeReady"), condition("UpToDate", up_to_date, "Updating")]
+    set_owner_status(
+        harness, KIND, "m1", NODE | {"nodeInfo": {"kubeletVersion": kubelet}, "conditions": conditions}
+    )
+    assert list(findings(captf)) == ["KubeletVersionMismatch"] * is_reported
+    text = "its kubelet has the version v1.36.1, but the Machine's spec.version is v1.36.3"
+    assert (text in str(findings(captf, "tfc/prod"))) == is_reported
