@@ -55,7 +55,9 @@ class NodeInfo(Wire, frozen=True):
     """The platform of the nodes that are created from the template."""
 
     architecture: Annotated[Architecture | None, doc("The CPU architecture of the node.")] = None
-    operating_system: Annotated[str | None, text("The operating system of the node.", 1, 64)] = None
+    operating_system: Annotated[
+        str | None, text("The operating system of the node. The default is linux.", 1, 64)
+    ] = None
 
 
 class TerraformMachineTemplateSpec(Wire, frozen=True):

@@ -39,6 +39,10 @@ _FIELDS: Final = {
     "nodeInfo": (NODE_INFO_LABEL, parse_node_info),
 }
 _NO_SCALING: Final = "so the autoscaler cannot scale machines of this template from zero"
+_NO_ARCHITECTURE: Final = (
+    "The architecture is not declared, so a pod that selects kubernetes.io/arch cannot scale machines of this "
+    "template from zero. If you have such pods, set spec.nodeInfo.architecture"
+)
 
 
 def publish_capacity(
@@ -86,7 +90,18 @@ def _is_resolved(template: Object) -> bool:
         status.get("observedGeneration") == generation_of(template)
         and "image" in mapping_at(status, "capacitySource")
         and Conditions.on(template).is_true(types.CAPACITY_RESOLVED)
+        and _with_default_system(status) == status  # Earlier releases published no default.
     )
+
+
+def _with_default_system(status: Object) -> Object:
+    """Add the operating system Linux to a capacity or platform that names none.
+
+    The autoscaler would otherwise give its simulated node an empty label `kubernetes.io/os`.
+    """
+    if not status.keys() & _FIELDS:
+        return status
+    return status | {"nodeInfo": {"operatingSystem": "linux", **mapping_at(status, "nodeInfo")}}
 
 
 def _update_status(
@@ -159,14 +174,15 @@ def _resolve(template: Object, labels: ImageLabels | None) -> tuple[Object, Obse
                 )
     if spec.get("capacity"):
         values["capacitySource"] = values.get("capacitySource", {}) | {"source": "Spec"}
-    values = {name: value for name, value in values.items() if value}
+    values = _with_default_system({name: value for name, value in values.items() if value})
     if problems:
         return values, _condition(types.FALSE, reasons.CAPACITY_LABEL_INVALID, " ".join(problems))
-    return values, _describe(image, labels, has_capacity="capacity" in values)
+    return values, _describe(image, labels, values)
 
 
-def _describe(image: str, labels: ImageLabels | None, *, has_capacity: bool) -> Observation:
+def _describe(image: str, labels: ImageLabels | None, values: Object) -> Observation:
     """Return the `CapacityResolved` condition of a template without invalid labels."""
+    has_capacity = "capacity" in values
     if labels is not None and labels.failure:
         text = (
             f"The labels of image {image} cannot be read ({labels.failure}). The controller keeps retrying. Check "
@@ -176,7 +192,8 @@ def _describe(image: str, labels: ImageLabels | None, *, has_capacity: bool) -> 
             return _condition(types.FALSE, reasons.IMAGE_INSPECT_FAILED, text)
         return _condition(types.TRUE, reasons.CAPACITY_RESOLVED, text)
     if has_capacity:
-        return _condition(types.TRUE, reasons.CAPACITY_RESOLVED, "")
+        text = "" if "architecture" in values["nodeInfo"] else _NO_ARCHITECTURE
+        return _condition(types.TRUE, reasons.CAPACITY_RESOLVED, text)
     cause = (
         "the image's registry is not in the manager's --image-inspect-allowed-registries"
         if labels is None

@@ -61,7 +61,24 @@ def test_labels_are_read_once_and_the_spec_takes_precedence(template: Template) 
     assert (status["capacity"], status["nodeInfo"]) == ({"cpu": "8"}, ARM)
     assert status["capacitySource"]["source"] == "Spec"
     status, _ = template.reconcile(capacity=None, nodeInfo={"architecture": "s390x"})
-    assert (status["capacity"], status["nodeInfo"]) == (CAPACITY, {"architecture": "s390x"})
+    assert (status["capacity"], status["nodeInfo"]) == (CAPACITY, ARM | {"architecture": "s390x"})
+
+
+def test_operating_system_defaults_to_linux_and_a_missing_architecture_is_reported(
+    template: Template,
+) -> None:
+    template.server.labels = {CAPACITY_LABEL: json.dumps(CAPACITY)}
+    status, condition = template.reconcile()
+    assert status["nodeInfo"] == {"operatingSystem": "linux"}
+    assert condition.startswith("True/CapacityResolved: The architecture is not declared")
+
+    stored_by_0_5_0 = {"status": {"nodeInfo": None}}
+    template.harness.client.patch(TEMPLATE, "t", stored_by_0_5_0, TEAM, subresource="status")
+    assert template.reconcile()[0]["nodeInfo"] == {"operatingSystem": "linux"}
+
+    windows = {"architecture": "amd64", "operatingSystem": "windows"}
+    status, condition = template.reconcile(nodeInfo=windows)
+    assert (status["nodeInfo"], condition) == (windows, "True/CapacityResolved: ")
 
 
 def test_registry_is_not_queried_unless_it_is_allowed_and_needed(template: Template) -> None:

@@ -48,6 +48,7 @@ def test_each_capacity_change_is_published_with_one_write(api: MemoryApi) -> Non
         status = reconcile(api, sink)
         (condition,) = status.pop("conditions")
         assert status.pop("observedGeneration") == 2
+        assert status.pop("nodeInfo", None) == ({"operatingSystem": "linux"} if capacity else None)
         assert status == ({"capacity": capacity, "capacitySource": {"source": "Spec"}} if capacity else {})
         assert (condition["type"], condition["status"], condition["observedGeneration"]) == (
             "CapacityResolved",
