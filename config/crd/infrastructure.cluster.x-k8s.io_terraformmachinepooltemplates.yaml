@@ -262,7 +262,8 @@ spec:
                             maximum: 100
                             minimum: 0
                           imagePullSecrets:
-                            description: The Secrets that are used to pull the module image.
+                            description: The Secrets that are used to pull the module image, and the manager's image
+                              for the sidecar.
                             type: array
                             items:
                               description: A reference to an object in the same namespace.

@@ -74,7 +74,7 @@ spec:
                     - ppc64le
                     - s390x
                   operatingSystem:
-                    description: The operating system of the node.
+                    description: The operating system of the node. The default is linux.
                     type: string
                     maxLength: 64
                     minLength: 1
@@ -317,7 +317,8 @@ spec:
                             maximum: 100
                             minimum: 0
                           imagePullSecrets:
-                            description: The Secrets that are used to pull the module image.
+                            description: The Secrets that are used to pull the module image, and the manager's image
+                              for the sidecar.
                             type: array
                             items:
                               description: A reference to an object in the same namespace.
@@ -958,7 +959,7 @@ spec:
                     - ppc64le
                     - s390x
                   operatingSystem:
-                    description: The operating system of the node.
+                    description: The operating system of the node. The default is linux.
                     type: string
                     maxLength: 64
                     minLength: 1

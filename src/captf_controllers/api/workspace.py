@@ -181,7 +181,10 @@ class JobPolicy(Wire, frozen=True):
         ),
     ] = None
     image_pull_secrets: Annotated[
-        tuple[LocalReference, ...] | None, items("The Secrets that are used to pull the module image.", 10)
+        tuple[LocalReference, ...] | None,
+        items(
+            "The Secrets that are used to pull the module image, and the manager's image for the sidecar.", 10
+        ),
     ] = None
     resources: Annotated[
         Object | None, core("The compute resources of the Job's whole pod.", "ResourceRequirements")

@@ -54,7 +54,9 @@ def apply_observation(job: FinishedJob) -> Observation | None:
         return cannot_start_observation(job.job.op, job.name, job.job.stop)
     # A Job that cannot pull its image also reaches its deadline. The pull failure is the more useful cause.
     if job.pull_failed:
-        reason, detail = reasons.IMAGE_PULL_FAILED, f"image {job.job.image} cannot be pulled"
+        pull = job.pod.pull_failure if job.pod else None  # It may be about the manager's image.
+        reason = reasons.IMAGE_PULL_FAILED
+        detail = f"image {(pull and pull.image) or job.job.image} cannot be pulled"
     elif job.deadline:
         reason, detail = reasons.JOB_DEADLINE_EXCEEDED, _DEADLINE_EXCEEDED
         if job.result is not None and job.result.error is not None and job.result.error.resources:

@@ -16,7 +16,7 @@ OWN_TEST = ("deletion-runbooks.md", "disaster-recovery.md", "first-controller.md
 ELSEWHERE = (
     r"kubectl .* -n tour ",
     r"kubectl --kubeconfig ",
-    r"kubectl (wait terraformcluster|patch machinepool|logs |-n blue get)",
+    r"kubectl (wait terraformcluster|patch machinepool|rollout status|logs |-n blue get)",
     r"kubectl .*(token.yaml|tokens|port-forward)",
     r"kubectl .*(terraform-vms|--server-side -f cluster.yaml|delete machine NAME)",
     r"kubectl create secret generic tutorial-credentials --from-file ",
@@ -27,11 +27,13 @@ COMMAND = re.compile(r".*<<(\w+)\n(?:.*\n)*?\1$|.+", re.MULTILINE)
 #: The variables and objects that the pages assume.
 GIVEN = f"""
 namespace=default name=demo plan=demo-plan job=demo-job CLOUD_TOKEN=token DB_PASSWORD=password
-AWS_ACCESS_KEY_ID=mock AWS_SECRET_ACCESS_KEY=mock
+AWS_ACCESS_KEY_ID=mock AWS_SECRET_ACCESS_KEY=mock REGISTRY_USER=user REGISTRY_PASSWORD=password
 kubectl create -f "{REPOSITORY}/config/samples/terraformcluster.yaml"
 kubectl create -f "{REPOSITORY}/config/samples/terraformplan.yaml"
 kubectl create secret generic demo-credentials -n team-a
 kubectl create job demo-job --image=example.com/module:v1
+kubectl get namespace captf-system || kubectl create namespace captf-system
+kubectl create deployment captf-controller-manager -n captf-system --image=example.com/manager:v1
 """
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.support.job_objects import at, job, job_object, pod, result
+from tests.support.job_objects import at, job, job_object, pod, pod_object, result
 from tests.support.memory_api import MemoryApi
 
 from captf_controllers.api import storage_keys
@@ -15,7 +15,8 @@ from captf_controllers.jobs.outcomes import (
     newest_finished,
     pinned_digest,
 )
-from captf_controllers.jobs.views import JobPhase, active_job, list_jobs, view_job
+from captf_controllers.jobs.summaries import apply_observation
+from captf_controllers.jobs.views import JobPhase, active_job, list_jobs, pod_facts, view_job
 from captf_runtime.objects import JOB, SECRET
 from captf_runtime.testing.clock import VirtualClock
 
@@ -134,6 +135,13 @@ def test_run_stopped_at_or_after_the_deadline_counts_as_deadline_exceeded(ended,
     raw = job_object(outcome="Failed", reason="BackoffLimitExceeded", finished=ended)
     raw.setdefault("spec", {})["activeDeadlineSeconds"] = 3600
     assert flags(classify(view_job(raw), [pod(**pod_fields)])) == expected
+
+
+def test_pull_failure_of_the_sidecar_names_its_image_and_not_the_module():
+    stuck = pod_object(waiting="ErrImagePull", waiting_in="runner")
+    stuck["status"]["initContainerStatuses"][0]["image"] = "private.example/manager:v1"
+    message = apply_observation(classify(job(**LATE), [pod_facts(stuck)])).message
+    assert "image private.example/manager:v1 cannot be pulled" in message
 
 
 def test_result_is_read_from_the_newest_pod():
