@@ -2,10 +2,7 @@ apiVersion: cluster.x-k8s.io/v1beta2
 kind: MachinePool
 metadata:
   name: ${CLUSTER_NAME}-workers
-  annotations:
-    # The size of one node, which the cluster autoscaler needs to scale from zero. It ignores the value 0.
-    capacity.cluster-autoscaler.kubernetes.io/cpu: "${WORKER_NODE_CPU:=0}"
-    capacity.cluster-autoscaler.kubernetes.io/memory: "${WORKER_NODE_MEMORY:=0}"
+  # This pool has no Machines, so the cluster autoscaler cannot scale it. See docs/pools.md.
 spec:
   clusterName: ${CLUSTER_NAME}
   replicas: ${WORKER_MACHINE_COUNT}

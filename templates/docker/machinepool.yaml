@@ -6,6 +6,8 @@ metadata:
     # The size of one node, which the cluster autoscaler needs to scale from zero. It ignores the value 0.
     capacity.cluster-autoscaler.kubernetes.io/cpu: "${WORKER_NODE_CPU:=0}"
     capacity.cluster-autoscaler.kubernetes.io/memory: "${WORKER_NODE_MEMORY:=0}"
+    # Without this, the node that the autoscaler simulates has an empty operating system.
+    capacity.cluster-autoscaler.kubernetes.io/labels: kubernetes.io/os=linux
 spec:
   clusterName: ${CLUSTER_NAME}
   replicas: ${WORKER_MACHINE_COUNT}

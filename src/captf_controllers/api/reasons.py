@@ -845,6 +845,12 @@ EVENT_MACHINE_DELETED: Final = _event(
     type="Normal",
     on="pool",
 )
+EVENT_REPLICAS_CHANGE_IGNORED: Final = _event(
+    "ReplicasChangeIgnored",
+    "Someone else changed the MachinePool's replicas, although the module autoscales the pool.",
+    type="Warning",
+    on="pool",
+)
 EVENT_REPLICAS_WRITTEN_BACK: Final = _event(
     "ReplicasWrittenBack",
     "The MachinePool's replicas were set to the desired capacity that the module reports.",

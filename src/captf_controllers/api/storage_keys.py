@@ -18,6 +18,12 @@ ADDRESSES: Final = _key(
     "captf.io/addresses", "For a machine: its addresses from pools, which no other machine may get."
 )
 
+_key = STORAGE_KEYS.section("On MachinePools")
+OBSERVED_REPLICAS: Final = _key(
+    "captf.io/observed-replicas",
+    "While the module autoscales: the spec.replicas that CAPTF last saw or wrote, to notice a change by someone else.",
+)
+
 _key = STORAGE_KEYS.section("On Secrets")
 INPUTS_HASH: Final = _key("captf.io/inputs-hash", "The hash of the module's inputs.")
 PROTECTED_UID: Final = _key(

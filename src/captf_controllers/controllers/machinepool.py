@@ -170,6 +170,14 @@ def _write_replicas(
         return
     before = (pool.get("spec") or {}).get("replicas")
     client.patch(MACHINE_POOL, name_of(pool), patch, namespace)
+    observed = annotations_of(pool).get(storage_keys.OBSERVED_REPLICAS)
+    if autoscaling and observed not in (None, str(before)) and before != replicas:
+        note = (
+            f"Someone else changed spec.replicas of MachinePool {name_of(pool)} to {before}. That does not scale the "
+            "pool, because its size annotations leave the size to the module. The cluster autoscaler needs a pool "
+            "with spec.machinePoolMachines. In Git, omit spec.replicas"
+        )
+        events.emit("Warning", reasons.EVENT_REPLICAS_CHANGE_IGNORED, note)
     if "spec" in patch:
         note = f"Wrote the desired replicas of MachinePool {name_of(pool)}: {before} → {replicas}"
         events.normal(reasons.EVENT_REPLICAS_WRITTEN_BACK, note)
@@ -179,14 +187,23 @@ def replicas_patch(pool: Object, *, autoscaling: bool, replicas: int | None) -> 
     """Return the patch for the MachinePool, or None if no change is needed. This function is pure.
 
     With autoscaling, the patch sets the replicas-managed-by annotation and `spec.replicas`, even outside the size
-    limits. Without autoscaling, it removes the annotation. Replicas that another controller manages are not changed.
+    limits, and records that size in a second annotation. Without autoscaling, it removes both annotations. Replicas
+    that another controller manages are not changed.
     """
     claim = annotations_of(pool).get(keys.REPLICAS_MANAGED_BY)
     if claim not in (None, "false", "captf"):
         return None
     patch: Object = {"metadata": {"resourceVersion": resource_version_of(pool)}}
+    size = (pool.get("spec") or {}).get("replicas")
+    if autoscaling and replicas not in (None, size):
+        size = replicas
+        patch["spec"] = {"replicas": size}
+    changes: dict[str, str | None] = {}
     if autoscaling != (claim == "captf"):
-        patch["metadata"]["annotations"] = {keys.REPLICAS_MANAGED_BY: "captf" if autoscaling else None}
-    if autoscaling and replicas not in (None, (pool.get("spec") or {}).get("replicas")):
-        patch["spec"] = {"replicas": replicas}
-    return patch if "spec" in patch or "annotations" in patch["metadata"] else None
+        changes[keys.REPLICAS_MANAGED_BY] = "captf" if autoscaling else None
+    observed = str(size) if autoscaling and size is not None else None
+    if observed != annotations_of(pool).get(storage_keys.OBSERVED_REPLICAS):
+        changes[storage_keys.OBSERVED_REPLICAS] = observed
+    if changes:
+        patch["metadata"]["annotations"] = changes
+    return patch if "spec" in patch or changes else None

@@ -214,6 +214,41 @@ def test_autoscaling_pool_writes_its_desired_capacity_to_the_machine_pool(harnes
     ]
 
 
+@pytest.mark.parametrize(("outputs", "size"), [({"desired_replicas": 2}, 2), ({}, 5)])
+def test_autoscaling_pool_warns_once_about_each_size_that_someone_else_sets(
+    harness: Harness, outputs: dict[str, int], size: int
+) -> None:
+    enable_autoscaling(harness, **outputs)
+    harness.settle("TerraformMachinePool", "p1")
+    assert not harness.events.of("ReplicasChangeIgnored")
+    harness.client.patch(MACHINE_POOL, "p1", {"spec": {"replicas": 5}}, TEAM)
+    for _ in range(2):
+        harness.settle("TerraformMachinePool", "p1")
+    (warning,) = harness.events.of("ReplicasChangeIgnored")
+    assert warning["type"] == "Warning"
+    assert "changed spec.replicas of MachinePool p1 to 5" in warning["note"]
+    assert harness.client.get(MACHINE_POOL, "p1", TEAM)["spec"]["replicas"] == size
+
+
+def test_size_from_the_module_causes_no_warning_and_its_record_ends_with_autoscaling(
+    harness: Harness,
+) -> None:
+    pool = "TerraformMachinePool", "p1"
+    enable_autoscaling(harness, desired_replicas=2)
+    harness.settle(*pool)
+    harness.finish_job(harness.running_job("p1"), state=OUTPUTS[pool[0]] | {"desired_replicas": 3})
+    harness.settle(*pool)
+    owner = harness.client.get(MACHINE_POOL, "p1", TEAM)
+    assert owner["spec"]["replicas"] == 3
+    sizes = {key: None for key in annotations_of(owner) if key.endswith("-size")}
+    harness.client.patch(
+        MACHINE_POOL, "p1", {"metadata": {"annotations": sizes}, "spec": {"replicas": 1}}, TEAM
+    )
+    harness.settle(*pool)
+    assert not harness.events.of("ReplicasChangeIgnored")
+    assert not annotations_of(harness.client.get(MACHINE_POOL, "p1", TEAM))
+
+
 @pytest.mark.parametrize(
     ("reports", "sizes"),
     [

@@ -99,8 +99,12 @@ def test_autoscaler_can_read_the_size_of_a_worker(name: str) -> None:
     (workers,) = [obj for obj in objects if obj["kind"] in ("MachineDeployment", "MachinePool")]
     (rule,) = manifests.AUTOSCALER_RULES
     assert f"{workers['spec']['template']['spec']['infrastructureRef']['kind'].lower()}s" in rule["resources"]
-    if workers["kind"] == "MachinePool":
+    pool = next((obj for obj in objects if obj["kind"] == "TerraformMachinePool"), None)
+    if pool and not pool["spec"].get("machinePoolMachines"):
+        assert "annotations" not in workers["metadata"], "the autoscaler cannot scale a pool without Machines"
+    elif pool:
         assert workers["metadata"]["annotations"] == {
+            "capacity.cluster-autoscaler.kubernetes.io/labels": "kubernetes.io/os=linux",
             "capacity.cluster-autoscaler.kubernetes.io/cpu": "4",
             "capacity.cluster-autoscaler.kubernetes.io/memory": "16Gi",
         }
