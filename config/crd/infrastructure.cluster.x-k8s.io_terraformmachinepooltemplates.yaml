@@ -97,7 +97,9 @@ spec:
                             - Remediate
                             - Report
                           intervalSeconds:
-                            description: The number of seconds between drift checks. Defaults to the manager's --drift-default-interval.
+                            description: The number of seconds between drift checks. A pool cannot disable them.
+                              It inherits its TerraformCluster's interval, unless that is 0. Defaults to the manager's
+                              --drift-default-interval.
                             type: integer
                             format: int32
                             minimum: 1

@@ -151,7 +151,8 @@ spec:
                         type: object
                         properties:
                           intervalSeconds:
-                            description: The number of seconds between drift checks. 0 disables drift checks. Defaults
+                            description: The number of seconds between drift checks. 0 disables them for clusters
+                              and machines. A pool that inherits 0 uses the manager's default instead. Defaults
                               to the manager's --drift-default-interval.
                             type: integer
                             format: int32

@@ -385,8 +385,8 @@ class DriftReporting(Wire, frozen=True):
     interval_seconds: Annotated[
         int | None,
         integer(
-            "The number of seconds between drift checks. 0 disables drift checks. Defaults to the manager's "
-            "--drift-default-interval.",
+            "The number of seconds between drift checks. 0 disables them for clusters and machines. A pool that "
+            "inherits 0 uses the manager's default instead. Defaults to the manager's --drift-default-interval.",
             0,
         ),
     ] = None
@@ -410,7 +410,8 @@ class PoolDriftPolicy(Wire, frozen=True):
     interval_seconds: Annotated[
         int | None,
         integer(
-            "The number of seconds between drift checks. Defaults to the manager's --drift-default-interval.",
+            "The number of seconds between drift checks. A pool cannot disable them. It inherits its "
+            "TerraformCluster's interval, unless that is 0. Defaults to the manager's --drift-default-interval.",
             1,
         ),
     ] = None

@@ -64,6 +64,15 @@ def test_each_failed_job_emits_one_event(harness: Harness) -> None:
     assert [event["note"].count("boom") for event in harness.events.of("JobFailed", "x")] == [0, 1]
 
 
+def test_pool_inherits_its_refresh_interval_but_not_a_drift_interval_of_zero(harness: Harness) -> None:
+    harness.provisioned("TerraformMachinePool", "x")
+    assert harness.settle("TerraformMachinePool", "x") < 70
+    defaults = {"drift": {"intervalSeconds": 0}, "membershipRefreshIntervalSeconds": 86400}
+    harness.patch("TerraformCluster", "prod", {"spec": {"defaults": defaults}})
+    assert 1700 < harness.settle("TerraformMachinePool", "x") < 1980
+    assert until_job(harness, "TerraformMachinePool", "x", "drift")
+
+
 def test_drift_is_checked_when_it_is_due_and_reported(harness: Harness) -> None:
     harness.provisioned("TerraformCluster", "prod")
     requeue = harness.settle("TerraformCluster", "prod")
