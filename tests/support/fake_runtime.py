@@ -139,7 +139,9 @@ class FakeImage:
 
     def stop_sidecar(self) -> None:
         if self.sidecar:
-            self.sidecar.kill()
+            # SIGKILL would end only the bootloader of the frozen runner, which forwards SIGTERM.
+            is_frozen = self.runner[0] != sys.executable
+            self.sidecar.send_signal(signal.SIGTERM if is_frozen else signal.SIGKILL)
             self.sidecar.wait()
 
     @contextmanager

@@ -11,6 +11,7 @@ import json
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -23,6 +24,7 @@ from hack.sidecar_api import BACKEND_FLAGS, NAMESPACE, api_access
 from tests.support.fake_runtime import FakeImage
 from tests.system.module_image import EXAMPLES, REPOSITORY, contract_inputs, render
 
+from captf_controllers.runner.sidecar.client import HOST, Sidecar
 from captf_runtime.objects import LEASE
 from captf_runtime.testing.fake import FakeApiServer
 from captf_runtime.testing.programs import require
@@ -176,6 +178,8 @@ def test_runtime_environment_has_no_bootstrap_variables(tmp_path: Path, runner: 
     image.runner = [str(runner)]
     image.environ |= {"LD_LIBRARY_PATH": "/mine", "A": "1"}
     assert image.run("refresh").exit == 0
+    with pytest.raises(ConnectionRefusedError):  # The sidecar must not outlive the test.
+        socket.create_connection((HOST, Sidecar.of(image.environ).port)).close()
     seen = image.environment_of("init")
     assert set(seen) - {"PWD", "SHLVL", "_", "OLDPWD"} == {
         *image.environ,
