@@ -1,15 +1,14 @@
-"""Compares the CPU time of a Job with that of the bare Terraform commands, with the real AWS provider and a mock.
+"""Compares the CPU time and memory of a Job with those of the bare commands, with the real AWS provider and a mock.
 
 The module is `examples/modules/aws/cluster`. A Job stores its state through its sidecar in a fake API server, and the
-bare commands use a local file. The CPU time includes the runner, the sidecar, the runtime and the provider, but not the
-servers. The exit status is 1 if a Job misses its target.
+bare commands use a local file. The results include the runner, the sidecar, the runtime and the provider, but not the
+servers. Memory is the highest sum of their resident sets. The exit status is 1 if a Job misses its target.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import resource
 import shutil
 import subprocess
 import sys
@@ -17,17 +16,24 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
+from typing import NamedTuple
 
 import click
 
 from captf_controllers.inputs.rendering import MAIN_FILE, TFVARS_FILE, render
 from captf_controllers.localenv.environment import MODULES, find_runtime
+from captf_controllers.runner.plan.verification import REQUEST_FILE
+from captf_runtime.testing.programs import require
 from hack.aws_provider import providers
+from hack.bench.process_tree import Usage, measure_descendants
 from hack.mock_aws import mock_aws
 from hack.sidecar_api import BACKEND_FLAGS, serve_state_file
 
 #: The most CPU time of a first apply and of a drift check that finds nothing, relative to the bare commands.
-TARGETS = {"apply": 1.6, "drift": 1.15}
+TARGETS = {"apply": 1.6, "drift": 0.65}
+#: The most peak memory of the runtime and the provider in such a drift check, relative to the bare commands. It must
+#: not grow, but the timing of Go's garbage collection moves each peak by about 5%.
+MEMORY_TARGET = 1.05
 
 _RUNNER = (sys.executable, "-m", "captf_controllers.runner")
 _INPUTS = {
@@ -45,12 +51,27 @@ _VARIABLES = {"region": "eu-west-1", "account": "123456789012"}
 _BARE = {"apply": ("apply", "-auto-approve"), "drift": ("plan",), "destroy": ("destroy", "-auto-approve")}
 
 
+class Pair(NamedTuple):
+    """One operation as a Job, and with the bare commands."""
+
+    job: Usage
+    steps: list[str]
+    bare: Usage
+
+
 class Module:
     """The module in the file layout of a Job's pod. Each run starts with an empty working directory, as a pod does."""
 
-    def __init__(self, folder: Path, mirror: Path, credentials: Mapping[str, str]) -> None:
-        self._folder, self._mirror, self._runtime = folder, mirror, find_runtime()
-        self._config, self._work = folder / "config", folder / "work"
+    def __init__(
+        self, folder: Path, mirror: Path, credentials: Mapping[str, str], runtime: Path, runner: Sequence[str]
+    ) -> None:
+        self._folder = folder
+        self._mirror = mirror
+        self._runtime = runtime
+        self._runner = runner
+        self._config = folder / "config"
+        self._work = folder / "work"
+        self._fingerprint = ""
         self._environment = {
             "PATH": os.environ["PATH"],
             "HOME": str(folder),
@@ -66,8 +87,8 @@ class Module:
         (self._config / TFVARS_FILE).write_bytes(files.tfvars)
         (folder / "key").write_bytes(os.urandom(32))
 
-    def run_job(self, operation: str) -> tuple[float, list[str]]:
-        """Run the runner as a TerraformCluster's Job does. Return its CPU seconds and its steps."""
+    def run_job(self, operation: str) -> tuple[Usage, list[str]]:
+        """Run the runner as a TerraformCluster's Job does. Return its usage and its steps."""
         shutil.rmtree(self._work, ignore_errors=True)
         result = self._folder / "result"
         flags = {
@@ -84,28 +105,33 @@ class Module:
         state = self._folder / "state"
         if state.exists():
             flags["state-lineage"] = json.loads(state.read_bytes())["lineage"]
+        request = {"salt": "bench", "credentials": self._fingerprint, "allowMissing": operation == "apply"}
+        (self._config / REQUEST_FILE).write_text(json.dumps(request))
         arguments = [*BACKEND_FLAGS, *(f"--{name}={value}" for name, value in flags.items())]
         Path(self._environment["CAPTF_SIDECAR"]).unlink(missing_ok=True)
-        with serve_state_file(state) as access:
-            before = _children_cpu_seconds()
-            with subprocess.Popen(
-                [*_RUNNER, "sidecar", *arguments], env=self._environment | access
-            ) as sidecar:
-                try:
-                    self._run([*_RUNNER, "run", *arguments], self._folder)
-                finally:
-                    sidecar.terminate()
-            seconds = _children_cpu_seconds() - before
-        return seconds, [step["name"] for step in json.loads(result.read_bytes())["steps"]]
+        with (
+            serve_state_file(state) as access,
+            measure_descendants(self._runtime.name, "terraform-provider-") as usage,
+            subprocess.Popen(
+                [*self._runner, "sidecar", *arguments], env=self._environment | access
+            ) as sidecar,
+        ):
+            try:
+                self._run([*self._runner, "run", *arguments], self._folder)
+            finally:
+                sidecar.terminate()
+        document = json.loads(result.read_bytes())
+        self._fingerprint = document["verification"]["credentials"]
+        return usage, [step["name"] for step in document["steps"]]
 
-    def run_bare(self, operation: str) -> float:
-        """Run `init` and the one command that corresponds to a Job's operation. Return their CPU seconds."""
+    def run_bare(self, operation: str) -> Usage:
+        """Run `init` and the one command that corresponds to a Job's operation."""
         shutil.rmtree(self._work, ignore_errors=True)
         root = shutil.copytree(self._config, self._work / "root")
-        before = _children_cpu_seconds()
-        for words in (("init", f"-plugin-dir={self._mirror}"), _BARE[operation]):
-            self._run([str(self._runtime), *words, "-input=false"], root)
-        return _children_cpu_seconds() - before
+        with measure_descendants() as usage:
+            for words in (("init", f"-plugin-dir={self._mirror}"), _BARE[operation]):
+                self._run([str(self._runtime), *words, "-input=false"], root)
+        return usage
 
     def _run(self, command: Sequence[str], directory: Path) -> None:
         done = subprocess.run(command, cwd=directory, env=self._environment, capture_output=True, text=True)
@@ -113,45 +139,78 @@ class Module:
             raise click.ClickException(f"{' '.join(command)} failed:\n{done.stderr}")
 
 
-def _children_cpu_seconds() -> float:
-    """Return the CPU time of the child processes that have exited."""
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return usage.ru_utime + usage.ru_stime
+def _measure(module: Module, repeat: int, only_drift: bool) -> dict[str, list[Pair]]:
+    """Return the pairs of each operation. The drift checks alternate, so that other load affects both sides."""
+    pairs: dict[str, list[Pair]] = {operation: [] for operation in (["drift"] if only_drift else _BARE)}
+    for _ in range(1 if only_drift else repeat):
+        applied = module.run_job("apply")
+        for _ in range(repeat if only_drift else 1):
+            pairs["drift"].append(Pair(*module.run_job("drift"), module.run_bare("drift")))
+        destroyed = module.run_job("destroy")
+        if not only_drift:
+            pairs["apply"].append(Pair(*applied, module.run_bare("apply")))
+            pairs["destroy"].append(Pair(*destroyed, module.run_bare("destroy")))
+    return pairs
 
 
-def _measure(mirror: Path, credentials: Mapping[str, str]) -> dict[str, tuple[float, list[str], float]]:
-    """Run each operation as a Job and bare. Return the Job's CPU seconds and steps, and the bare CPU seconds."""
-    with TemporaryDirectory() as folder:
-        module = Module(Path(folder), mirror, credentials)
-        jobs = {operation: module.run_job(operation) for operation in _BARE}
-        return {operation: (*jobs[operation], module.run_bare(operation)) for operation in _BARE}
+def _report(runtime: Path, operation: str, pairs: Sequence[Pair]) -> list[tuple[str, float, float]]:
+    """Print the medians as a row of the table. Return the name, the ratio and the limit of each target."""
+    job, steps, bare = zip(*pairs, strict=True)
+    seconds = [median(usage.seconds for usage in side) for side in (job, bare)]
+    memory = [median(usage.memory for usage in side) for side in (job, bare)]
+    without_runner = median(usage.selected_memory for usage in job)
+    ratio = seconds[0] / seconds[1]
+    click.echo(
+        f"| {runtime.name} | {operation} | {', '.join(max(steps, key=len))} | {seconds[0]:.1f} | {seconds[1]:.1f} "
+        f"| {ratio:.2f} | {memory[0]:.0f} | {without_runner:.0f} | {memory[1]:.0f} |"
+    )
+    name = f"{runtime.name} {operation}"
+    targets = [(f"{name} CPU", ratio, TARGETS[operation])] if operation in TARGETS else []
+    if operation == "drift":
+        targets.append((f"{name} memory without the runner", without_runner / memory[1], MEMORY_TARGET))
+    return targets
 
 
 @click.command(help=__doc__, context_settings={"show_default": True})
 @click.option(
     "--repeat", type=click.IntRange(1), default=3, help="Runs of each operation. The medians count."
 )
-def main(repeat: int) -> None:
+@click.option("--only-drift", is_flag=True, help="Compare only the drift checks.")
+@click.option(
+    "--runtime",
+    "names",
+    multiple=True,
+    help="A binary to measure. Repeatable.  [default: terraform and tofu]",
+)
+@click.option(
+    "--runner",
+    type=click.Path(exists=True, dir_okay=False, resolve_path=True),
+    help="The static runner from `make runner`, to measure instead of the source.",
+)
+def main(repeat: int, only_drift: bool, names: Sequence[str], runner: str | None) -> None:
     mirror = providers()
     if mirror is None:
         raise click.ClickException(
             "The benchmark needs Linux on x86-64, for which the AWS provider is pinned."
         )
+    runtimes = [*map(find_runtime, names)] or dict.fromkeys([find_runtime(), require("tofu")])
     click.echo(
-        "| Operation | Steps of the Job | Job (CPU s) | Bare (CPU s) | Ratio |\n| --- | --- | ---: | ---: | ---: |"
+        "| Runtime | Operation | Steps of the Job | Job (CPU s) | Bare (CPU s) | Ratio "
+        "| Job (MiB) | Without the runner (MiB) | Bare (MiB) |"
     )
+    click.echo("| --- | --- | --- | ---: | ---: | ---: | ---: | ---: | ---: |")
+    targets = []
     with mock_aws() as credentials:
-        runs = [_measure(mirror, credentials) for _ in range(repeat)]
-    ratios = {}
-    for operation in _BARE:
-        job, steps, bare = zip(*(run[operation] for run in runs), strict=True)
-        ratios[operation] = ratio = median(job) / median(bare)
-        names = ", ".join(max(steps, key=len))
-        click.echo(f"| {operation} | {names} | {median(job):.1f} | {median(bare):.1f} | {ratio:.2f} |")
-    for operation, target in TARGETS.items():
-        verdict = "met" if ratios[operation] <= target else "MISSED"
-        click.echo(f"{verdict}: {operation} ratio {ratios[operation]:.2f}, target: at most {target}")
-    sys.exit(any(ratios[operation] > target for operation, target in TARGETS.items()))
+        for runtime in runtimes:
+            with TemporaryDirectory() as folder:
+                module = Module(Path(folder), mirror, credentials, runtime, [runner] if runner else _RUNNER)
+                for operation, pairs in _measure(module, repeat, only_drift).items():
+                    targets += _report(runtime, operation, pairs)
+    for name, ratio, limit in targets:
+        click.echo(
+            f"{'met' if ratio <= limit else 'MISSED'}: {name} ratio {ratio:.2f}, target: at most {limit}"
+        )
+    sys.exit(any(ratio > limit for _, ratio, limit in targets))
 
 
 if __name__ == "__main__":

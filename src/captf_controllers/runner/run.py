@@ -25,6 +25,7 @@ from captf_controllers.runner.operations.checks import check_drift, refresh
 from captf_controllers.runner.operations.commands import LIST_BYTES, Run, StateEditedError
 from captf_controllers.runner.operations.destroy import destroy, drop_rejected_variables
 from captf_controllers.runner.operations.restore import restore
+from captf_controllers.runner.operations.shared_provider import check_with_shared_provider
 from captf_controllers.runner.redaction import MountedSecrets, Redactor, add_environment, add_inputs
 from captf_controllers.runner.report.attachments import save_debug_log, save_report
 from captf_controllers.runner.report.document import Failure, Result, Step, round_seconds, write_result
@@ -93,6 +94,8 @@ def _operate(run: Run) -> None:
     run.result.verification = run.verification.report()
     try:
         run.backend.configure()
+        if check_with_shared_provider(run, _run_operation):
+            return
         _initialise(run)
         if run.settings.op == "destroy" and run.settings.store_edit:
             restore(run)

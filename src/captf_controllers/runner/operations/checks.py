@@ -6,6 +6,12 @@ from captf_controllers.runner.operations.commands import VARIABLES, Run
 from captf_controllers.runner.report.document import Failure
 
 _STATE_LOCKED = "Error acquiring the state lock"
+_COMMANDS = ("init", "plan", "show-json", "apply-refresh-only")
+
+
+def is_command_error(failure: Failure) -> bool:
+    """Return whether a check's Terraform command failed, and neither because of a signal nor of a locked state."""
+    return failure.kind == "step" and failure.step in _COMMANDS and _STATE_LOCKED not in failure.tail
 
 
 def check_drift(run: Run) -> None:
@@ -14,7 +20,8 @@ def check_drift(run: Run) -> None:
         plan = run.plan()
     except Failure as failure:
         # A module may be unable to plan the replacement of a deleted server, but it must still report its health.
-        if failure.kind == "step" and _STATE_LOCKED not in failure.tail:
+        # With a shared provider, the repeated check does that.
+        if is_command_error(failure) and not run.runtime.shared_provider:
             refresh(run)
         raise
     outdated = any(one.effective for one in (*plan.without_job_files().resources, *plan.outputs))

@@ -57,6 +57,10 @@ class StateEditedError(Exception):
     """The runner has edited the stored state, so the operation must start again with a new plan."""
 
 
+class UnconfirmedError(Exception):
+    """A check with a shared provider process must start again without one. The message gives the reason."""
+
+
 class Run:
     """Runs the Terraform commands of one Job, such as an apply or a destroy. A step that fails raises `Failure`."""
 
@@ -89,13 +93,20 @@ class Run:
         post(self.settings, reason, self.redact(note), self.environ, self.log)
 
     def observe(self) -> RefreshResult:
-        """Return the result of the refresh in the saved plan. Only a Job that must verify needs a readable plan."""
+        """Return the result of the refresh in the saved plan. Only a Job that must verify needs a readable plan.
+
+        Raises:
+            UnconfirmedError: a shared provider process has newly missed a resource.
+        """
         try:
-            return observe(self.saved_plan)
+            refreshed = observe(self.saved_plan)
         except PlanError as error:
             if self.verification.wanted:
                 self.runtime.reject(str(error))
             return RefreshResult({}, {}, {}, {})
+        if self.runtime.shared_provider and (refreshed.newly_missing or refreshed.reused):
+            raise UnconfirmedError("a resource was not found")
+        return refreshed
 
     def judge(self, refreshed: RefreshResult) -> None:
         """Set the `verdict` and the report. Unless the Job must stop, call `remove_reused`."""

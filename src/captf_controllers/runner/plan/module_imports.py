@@ -12,7 +12,7 @@ from pathlib import Path
 
 from captf_controllers.runner.plan.summary import Plan
 from captf_controllers.runner.terraform.layout import LayoutError
-from captf_controllers.runner.terraform.workspace import Workspace
+from captf_controllers.runner.terraform.workspace import Workspace, installed_modules
 from captf_controllers.runner.text import join_limited
 
 _CONFIGURATION = re.compile(r"[^.].*\.(tf|tofu)(\.json)?")
@@ -26,9 +26,7 @@ def may_import(module: str, workspace: Workspace) -> bool:
 
     The runner has no HCL parser. A match only means that the plan has to be checked.
     """
-    manifest = Path(workspace.environment["TF_DATA_DIR"], "modules", "modules.json")
-    installed = json.loads(manifest.read_bytes())["Modules"] if manifest.exists() else []
-    directories = {Path(module), *(workspace.root / entry["Dir"] for entry in installed if entry["Key"])}
+    directories = {Path(module), *installed_modules(workspace).values()}
     return any(
         _CONFIGURATION.fullmatch(file.name) and file.is_file() and _IMPORT.search(file.read_bytes())
         for directory in directories

@@ -85,6 +85,46 @@ class Exit:
         return f"failed with exit code {self.code}"
 
 
+class Companion:
+    """A process that serves one command, and whose output is discarded. Call `close` after the command.
+
+    It is killed at its `deadline`, a value of `time.monotonic`, and on Linux when the runner dies.
+
+    Raises:
+        OSError, ValueError: the process cannot be started.
+    """
+
+    def __init__(self, argv: Sequence[str], *, cwd: str, env: Mapping[str, str], deadline: float) -> None:
+        self._child = _start(argv, cwd, env)
+        self.pid = self._child.pid
+        self.deadline = deadline
+
+    def first_line(self, interruption: Interruption) -> str:
+        """Wait for the first line of standard output. Return "" after an exit, an interruption or the deadline."""
+        output = bytearray()
+        with selectors.DefaultSelector() as selector:
+            _watch(selector, self._child, output.extend, _discard)
+            _watch_signals(selector, interruption)
+            while b"\n" not in output:
+                remaining = self.deadline - time.monotonic()
+                if interruption or remaining <= 0 or len(output) > _CHUNK or self._child.poll() is not None:
+                    return ""
+                _forward_ready(selector, min(_POLL_SECONDS, remaining))
+        return output.partition(b"\n")[0].decode(errors="replace")
+
+    def discard_output(self, selector: selectors.BaseSelector) -> None:
+        """Have the selector read the output, because the process would block on a full pipe."""
+        _watch(selector, self._child, _discard, _discard)
+
+    def kill(self) -> None:
+        """Kill the process with its process group."""
+        _kill_group(self._child)
+
+    def close(self) -> None:
+        with self._child:
+            self.kill()
+
+
 def run_child(
     argv: Sequence[str],
     *,
@@ -95,6 +135,7 @@ def run_child(
     interruption: Interruption,
     stop_timeout: float,
     limit: float = float("inf"),
+    companion: Companion | None = None,
 ) -> Exit:
     """Run a command until it exits, and forward its output as it arrives. Its descendants are not waited for.
 
@@ -102,35 +143,20 @@ def run_child(
         interruption: when it begins, the child receives one SIGTERM.
         stop_timeout: the seconds between the interruption and SIGKILL.
         limit: the seconds after which the child is killed even without an interruption.
+        companion: a process that the command uses. Its deadline does not stop the command.
     """
     started = time.monotonic()
-    # Standard input is an empty pipe, because the image may have no /dev/null.
-    stdin, unused_end = os.pipe()
-    os.close(unused_end)
     try:
-        child = subprocess.Popen(
-            list(argv),
-            cwd=cwd,
-            env=dict(env),
-            stdin=stdin,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            process_group=0,
-            preexec_fn=_die_with_parent,  # safe: the runner has one thread
-        )
+        child = _start(argv, cwd, env)
     except OSError as error:
         return Exit(1, 0.0, error)
     except ValueError as error:  # a NUL byte in an argument or in the environment
         return Exit(1, 0.0, OSError(0, str(error)))
-    finally:
-        os.close(stdin)
     with child, selectors.DefaultSelector() as selector:
-        for stream, sink in ((child.stdout, on_stdout), (child.stderr, on_stderr)):
-            assert stream is not None
-            os.set_blocking(stream.fileno(), False)
-            selector.register(stream, selectors.EVENT_READ, sink)
-        if interruption.wakeup is not None:
-            selector.register(interruption.wakeup, selectors.EVENT_READ, lambda _signals: None)
+        _watch(selector, child, on_stdout, on_stderr)
+        _watch_signals(selector, interruption)
+        if companion:
+            companion.discard_output(selector)
         terminated = killed = False
         while child.poll() is None:
             kill_at = started + limit
@@ -142,14 +168,60 @@ def run_child(
             if not killed and kill_at <= time.monotonic():
                 _kill_group(child)
                 killed = True
+            if companion and companion.deadline <= time.monotonic():
+                companion.kill()
             wait = _POLL_SECONDS if killed else min(_POLL_SECONDS, kill_at - time.monotonic())
-            for key, _events in selector.select(wait):
-                if not _forward(key.fd, key.data):
-                    selector.unregister(key.fileobj)
+            _forward_ready(selector, wait)
         for key in list(selector.get_map().values()):
-            while _forward(key.fd, key.data, at_end=True):
+            while key.data is not _discard and _forward(key.fd, key.data, at_end=True):
                 pass
     return Exit(child.returncode, time.monotonic() - started)
+
+
+def _start(argv: Sequence[str], cwd: str, env: Mapping[str, str]) -> subprocess.Popen[bytes]:
+    # Standard input is an empty pipe, because the image may have no /dev/null.
+    stdin, unused_end = os.pipe()
+    os.close(unused_end)
+    try:
+        return subprocess.Popen(
+            list(argv),
+            cwd=cwd,
+            env=dict(env),
+            stdin=stdin,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            process_group=0,
+            preexec_fn=_die_with_parent,  # safe: the runner has one thread
+        )
+    finally:
+        os.close(stdin)
+
+
+def _watch(
+    selector: selectors.BaseSelector,
+    child: subprocess.Popen[bytes],
+    on_stdout: Callable[[bytes], None],
+    on_stderr: Callable[[bytes], None],
+) -> None:
+    for stream, sink in ((child.stdout, on_stdout), (child.stderr, on_stderr)):
+        assert stream is not None
+        os.set_blocking(stream.fileno(), False)
+        selector.register(stream, selectors.EVENT_READ, sink)
+
+
+def _watch_signals(selector: selectors.BaseSelector, interruption: Interruption) -> None:
+    if interruption.wakeup is not None:
+        selector.register(interruption.wakeup, selectors.EVENT_READ, _discard)
+
+
+def _discard(_data: bytes) -> None:
+    pass
+
+
+def _forward_ready(selector: selectors.BaseSelector, timeout: float) -> None:
+    for key, _events in selector.select(timeout):
+        if not _forward(key.fd, key.data):
+            selector.unregister(key.fileobj)
 
 
 def _die_with_parent() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn
@@ -18,7 +18,7 @@ from captf_controllers.runner.terraform import diagnostics
 from captf_controllers.runner.terraform.diagnostics import Diagnostic, UiReader
 from captf_controllers.runner.terraform.layout import check_role, exec_error, explain_unreadable
 from captf_controllers.runner.terraform.lines import Capture, LineSplitter, Tail
-from captf_controllers.runner.terraform.process import Exit, Interruption, run_child
+from captf_controllers.runner.terraform.process import Companion, Exit, Interruption, run_child
 from captf_controllers.runner.terraform.workspace import Workspace
 from captf_controllers.runner.text import json_object, text_at, truncate
 
@@ -32,6 +32,7 @@ class Runtime:
     """Runs the Terraform or OpenTofu commands of one Job.
 
     Each step is appended to `steps`. `current` is the name of the latest step, and `ended` is its outcome.
+    If `shared_provider` is set, each step runs in its context. See `operations.shared_provider`.
     """
 
     settings: Settings
@@ -43,6 +44,7 @@ class Runtime:
     mounted_secrets: MountedSecrets
     current: str = "prepare"
     ended: Exit | None = None
+    shared_provider: Callable[[], AbstractContextManager[Companion]] | None = None
 
     @property
     def crashed(self) -> bool:
@@ -128,7 +130,8 @@ class Runtime:
             errors.feed(data)
             stderr.feed(data)
 
-        self.ended = ended = self._spawn(arguments, on_stdout, on_stderr)
+        with self.shared_provider() if self.shared_provider else nullcontext() as provider:
+            self.ended = ended = self._spawn(arguments, on_stdout, on_stderr, companion=provider)
         stdout.close()
         stderr.close()
         self.steps.append(Step(name, ended.recorded, ended.seconds))
@@ -194,6 +197,7 @@ class Runtime:
         on_stderr: Callable[[bytes], None] = lambda _data: None,
         *,
         limit: float = float("inf"),
+        companion: Companion | None = None,
     ) -> Exit:
         program, *rest = self.settings.command
         return run_child(
@@ -205,4 +209,5 @@ class Runtime:
             interruption=self.interruption,
             stop_timeout=self.settings.stop_timeout,
             limit=limit,
+            companion=companion,
         )

@@ -123,6 +123,13 @@ def _drop_imports(path: Path) -> None:
         )
 
 
+def installed_modules(workspace: Workspace) -> dict[str, Path]:
+    """Return the directory of each module call that `init` has found, by its key, such as `role.network`."""
+    manifest = Path(workspace.environment["TF_DATA_DIR"], "modules", "modules.json")
+    entries = json.loads(manifest.read_bytes())["Modules"] if manifest.exists() else []
+    return {entry["Key"]: workspace.root / entry["Dir"] for entry in entries if entry["Key"]}
+
+
 def drop_checksums(root: Path) -> None:
     """Remove the checksums from the lock file that `init` wrote, and keep the versions.
 

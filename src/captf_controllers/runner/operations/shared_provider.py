@@ -1,0 +1,189 @@
+"""Saves most of a check's CPU time by starting a large provider once per command, instead of letting Terraform do it.
+
+Terraform hashes a provider in `init`, and starts it three times in `plan`. With `TF_REATTACH_PROVIDERS` it neither
+installs nor starts the provider, and connects to the runner's process each time. All configurations of the provider
+would then share that process, and the last one would win. A check could read another region.
+
+Guarantees:
+
+- Only a refresh or a drift check with verified settings and credentials shares a process.
+- The provider has one configuration in the module tree and in the state. Each command gets a new process, so no
+  process is configured twice.
+- The process has the environment and the working directory that Terraform would give it, and ends with its command.
+  Its output is discarded. Terraform would show that output only after a crash or in a debug log.
+- After an error or a newly missing resource, the check starts again in the ordinary way, and only that result counts.
+"""
+
+from __future__ import annotations
+
+import json
+import mmap
+import re
+import shutil
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from captf_controllers.runner.operations.checks import is_command_error
+from captf_controllers.runner.operations.commands import Run, UnconfirmedError
+from captf_controllers.runner.plan.refresh_result import State
+from captf_controllers.runner.report.document import Failure
+from captf_controllers.runner.service_account import ApiError
+from captf_controllers.runner.terraform.process import Companion
+from captf_controllers.runner.terraform.provider_blocks import configuring_module
+from captf_controllers.runner.terraform.runtime import Runtime
+from captf_controllers.runner.terraform.workspace import installed_modules
+from captf_controllers.runner.text import list_at, text_at
+
+#: A smaller provider starts too quickly to gain.
+MIN_PROVIDER_BYTES = 64 << 20
+#: The seconds after which a check stops sharing. This ends a hang, and limits the time that a repetition can waste.
+#: It is generous, because a repetition on an overloaded node would add to the load.
+MAX_SECONDS = 300.0
+
+_REATTACH = "TF_REATTACH_PROVIDERS"
+# Source: `Handshake` in Terraform's internal/plugin/serve.go, and `Client.Start` and `Serve` in hashicorp/go-plugin.
+_HANDSHAKE = {
+    "TF_PLUGIN_MAGIC_COOKIE": "d602bf8f470bc67ca7faa0386276bbdd4330efaf76d1a219cb4d6991ca9872b2",
+    "PLUGIN_PROTOCOL_VERSIONS": "5,6",
+}
+# Terraform attaches without TLS, so a TCP port would be open to the other containers of the pod.
+_LISTENING = re.compile(r"1\|(?P<protocol>[56])\|unix\|(?P<socket>[^|]+)\|grpc\|?")
+# The line of Go's build information that names the main package. It is near the end of the binary.
+_MAIN_PACKAGES = (b"path\tgithub.com/hashicorp/terraform\n", b"path\tgithub.com/opentofu/opentofu/cmd/tofu\n")
+_SEARCHED_BYTES = 32 << 20
+
+
+class _Provider(NamedTuple):
+    """A provider of the image, and the address of its only configuration in the state."""
+
+    source: str
+    program: Path
+    configuration: str
+
+
+def check_with_shared_provider(run: Run, check: Callable[[Run], None]) -> bool:
+    """Run `init` and `check` with a shared provider process. Return False if both must run in the ordinary way.
+
+    Raises:
+        Failure: the check was interrupted, or failed for a reason that does not involve the provider.
+    """
+    if (provider := _choose(run)) is None:
+        return False
+    runtime, deadline = run.runtime, time.monotonic() + MAX_SECONDS
+    environment = runtime.workspace.environment
+    try:
+        # `init` does not connect to providers. It lists the modules, so the proof comes after it.
+        environment[_REATTACH] = _reattach(provider, str(run.root / "not-started"))
+        run.backend.initialise()
+        if provider.configuration != _proven_configuration(run, provider):
+            raise UnconfirmedError("the provider might have several configurations")
+        run.log.info("sharing one provider process per command", provider=provider.source)
+        runtime.shared_provider = partial(_serve, runtime, provider, deadline)
+        check(run)
+        return True
+    except UnconfirmedError as error:
+        reason = str(error)
+    except Failure as failure:
+        if not is_command_error(failure) or run.result.unsaved_state:
+            raise
+        reason = f"{failure.step} failed"
+    finally:
+        runtime.shared_provider = None
+        environment.pop(_REATTACH, None)
+    run.log.info("starting the check again without a shared provider process", reason=reason)
+    run.result.steps.clear()
+    return False
+
+
+def _choose(run: Run) -> _Provider | None:
+    """Return the largest provider that has one configuration in the state, or None if this Job must not share."""
+    settings, verification = run.settings, run.verification
+    if settings.op not in ("refresh", "drift") or not verification.wanted or verification.changed:
+        return None
+    if "TF_LOG" in run.runtime.workspace.environment:  # Terraform logs only the providers that it starts.
+        return None
+    try:
+        programs = _large_providers(Path(settings.providers).absolute())
+        if not programs or not _is_plain_runtime(settings.command):
+            return None
+        in_state = _configurations(run.backend.read())
+    except (OSError, ValueError, ApiError):
+        return None
+    for source, program in programs:
+        # OpenTofu takes the same name in both registries for one provider.
+        own = [address for address in in_state if f'/{source.partition("/")[2]}"]' in address]
+        if len(own) == 1 and own[0].endswith(f'provider["{source}"]'):
+            return _Provider(source, program, own[0])
+    return None
+
+
+def _large_providers(mirror: Path) -> list[tuple[str, Path]]:
+    """Return the source address and the program of each large provider, the largest first.
+
+    `init` selects no version of a shared provider, so the mirror must have exactly one, and that one unpacked.
+    """
+    found = []
+    for directory in mirror.glob("*/*/*/"):
+        programs = [*directory.glob(f"*/*/terraform-provider-{directory.name}*")]
+        if len(programs) == 1 and len([*directory.iterdir()]) == 1:
+            found.append((programs[0].stat().st_size, directory.relative_to(mirror).as_posix(), programs[0]))
+    return [
+        (source, path) for size, source, path in sorted(found, reverse=True) if size >= MIN_PROVIDER_BYTES
+    ]
+
+
+def _is_plain_runtime(command: list[str]) -> bool:
+    """Return whether the command is Terraform or OpenTofu itself. A wrapper may give providers other credentials."""
+    if len(command) != 1:
+        return False
+    with (
+        open(shutil.which(command[0]) or command[0], "rb") as file,
+        mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as binary,
+    ):
+        start = max(len(binary) - _SEARCHED_BYTES, 0)
+        return binary[:4] == b"\x7fELF" and any(binary.rfind(line, start) >= 0 for line in _MAIN_PACKAGES)
+
+
+def _configurations(state: State) -> set[str]:
+    """Return the provider configurations in a state. With `for_each`, OpenTofu records them on the instances."""
+    resources = list_at(state, "resources")
+    return {text_at(one, "provider") for each in resources for one in (each, *list_at(each, "instances"))}
+
+
+def _proven_configuration(run: Run, provider: _Provider) -> str | None:
+    """Return the address of the only configuration that the module tree can give the provider, or None."""
+    modules = installed_modules(run.runtime.workspace)
+    if not modules or (key := configuring_module(modules)) is None:
+        return None
+    return "".join(f"module.{name}." for name in key.split(".") if name) + f'provider["{provider.source}"]'
+
+
+@contextmanager
+def _serve(runtime: Runtime, provider: _Provider, deadline: float) -> Iterator[Companion]:
+    """Run the provider for one command. Raise `UnconfirmedError` if it does not listen before the deadline."""
+    root, environment = runtime.workspace.root, runtime.workspace.environment
+    variables = {name: value for name, value in environment.items() if name != _REATTACH} | _HANDSHAKE
+    try:
+        process = Companion([str(provider.program)], cwd=str(root), env=variables, deadline=deadline)
+    except (OSError, ValueError):
+        raise UnconfirmedError("the provider cannot be executed") from None
+    try:
+        if not (listening := _LISTENING.fullmatch(process.first_line(runtime.interruption))):
+            raise UnconfirmedError("the provider did not start")
+        environment[_REATTACH] = _reattach(
+            provider, listening["socket"], int(listening["protocol"]), process.pid
+        )
+        yield process
+    finally:
+        process.close()
+
+
+def _reattach(provider: _Provider, socket: str, protocol: int = 0, pid: int = 0) -> str:
+    """Return the value of `TF_REATTACH_PROVIDERS`. `Test` keeps Terraform from stopping the process after a phase."""
+    address = {"Network": "unix", "String": socket}
+    entry = {"Protocol": "grpc", "ProtocolVersion": protocol, "Pid": pid, "Test": True, "Addr": address}
+    return json.dumps({provider.source: entry})

@@ -1,0 +1,280 @@
+"""A check starts a large provider itself, and falls back to the ordinary way whenever that is not safe.
+
+The provider is the real hashicorp/local. A large script in front of it records each start, and injects the faults.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from tests.support.fake_runtime import RunnerResult
+from tests.support.processes import is_alive
+from tests.system.module_image import ModuleImage
+from tests.system.places import write_mirror
+
+from captf_controllers.localenv.environment import find_runtime, write_runtime
+from captf_controllers.runner.flags import LOG_LEVEL_VARIABLE
+from captf_controllers.runner.operations.shared_provider import MIN_PROVIDER_BYTES
+from captf_controllers.runner.plan.verification import REQUEST_FILE
+from captf_runtime.testing.programs import require
+from captf_runtime.testing.waiting import eventually
+
+SERVER = "module.role.local_file.server"
+CLEAN = [("init", 0), ("plan", 0)]
+MODULE = """
+terraform {
+  required_providers {
+    cloud = { source = "example.com/test/cloud" }
+  }
+}
+provider "cloud" {}
+resource "local_file" "server" {
+  provider = cloud
+  filename = "../../cloud/server"
+  content  = "server"
+}
+data "local_file" "api" {
+  provider = cloud
+  filename = "api"
+}
+"""
+# Only Terraform passes a certificate.
+PROGRAM = """#!/bin/sh
+starter=${{PLUGIN_CLIENT_CERT:+terraform}}
+echo "${{starter:-runner}} $$" >>{folder}/starts
+{{ pwd; env; }} >{folder}/environment-${{starter:-runner}}
+rm -f api
+if [ -z "$starter" ] && [ -f {folder}/fault ]; then . {folder}/fault; fi
+[ -e api ] || echo response >api
+exec {binary}
+"""
+#: Shell code that lets a request of the provider block, and then runs a command.
+DURING_REQUEST = "mkfifo api; (exec 3>api >&- 2>&-; {command}) &"
+SHORT_LIMIT = """
+import sys
+from captf_controllers.runner import cli
+from captf_controllers.runner.operations import shared_provider
+shared_provider.MAX_SECONDS = 4
+sys.exit(cli.main(sys.argv[1:]))
+"""
+
+
+class LargeImage(ModuleImage):
+    """A machine module with one server. Its runtime is the binary itself."""
+
+    def __init__(self, folder: Path, binary: Path) -> None:
+        super().__init__(folder, "machine", binary)
+        self.binary = binary
+        self.runtime.unlink()
+        self.runtime.symlink_to(binary)
+        self.environ |= {name: os.environ[name] for name in os.environ.keys() & {"GOGC", "GOMAXPROCS"}}
+        write_mirror(folder / "providers")
+        [self.program] = folder.glob("providers/example.com/*/*/*/*/*")
+        script = PROGRAM.format(folder=folder, binary=self.program.readlink())
+        self.program.unlink()
+        self.program.write_text(script)
+        self.program.chmod(0o755)
+        os.truncate(self.program, MIN_PROVIDER_BYTES)
+        (self.module / "server.tf").write_text(MODULE)
+
+    def request(self, **members: object) -> None:
+        """Add to the manager's instructions."""
+        path = self.config / REQUEST_FILE
+        request = json.loads(path.read_text()) if path.exists() else {"salt": "s"}
+        path.write_text(json.dumps(request | members))
+
+    def inject(self, fault: str) -> None:
+        """Set the shell code that runs before a provider that the runner starts."""
+        (self.directory / "fault").write_text(fault)
+
+    def check(self, op: str = "drift") -> RunnerResult:
+        return self.run(op, self.existing_state())
+
+    def started_by(self, starter: str) -> list[int]:
+        lines = map(str.split, (self.directory / "starts").read_text().splitlines())
+        return [int(pid) for name, pid in lines if name == starter]
+
+    def provider_environment(self, starter: str) -> set[str]:
+        """Return the working directory and the variables, without those of the handshake and of the test."""
+        lines = (self.directory / f"environment-{starter}").read_text().splitlines()
+        return {lines[0]} | {
+            line for line in lines if line.partition("=")[2].strip("=") and "PLUGIN_" not in line
+        }
+
+
+@pytest.fixture(scope="module")
+def applied(tmp_path_factory: pytest.TempPathFactory) -> LargeImage:
+    image = LargeImage(tmp_path_factory.mktemp("applied"), find_runtime())
+    image.request(allowMissing=True)
+    image.request(allowMissing=False, credentials=image.run("apply").result["verification"]["credentials"])
+    return image
+
+
+@pytest.fixture
+def image(
+    tmp_path_factory: pytest.TempPathFactory, applied: LargeImage, request: pytest.FixtureRequest
+) -> LargeImage:
+    # The path of the provider's socket is limited to about 100 bytes, which `tmp_path` can exceed.
+    folder = tmp_path_factory.mktemp("job")
+    image = LargeImage(folder, require("tofu") if getattr(request, "param", "") == "tofu" else find_runtime())
+    shutil.copy(applied.state_file, image.state_file)
+    shutil.copy(applied.config / REQUEST_FILE, image.config)
+    shutil.copytree(applied.directory / "cloud", folder / "cloud")
+    return image
+
+
+both_runtimes = pytest.mark.parametrize("image", ["default", "tofu"], indirect=True)
+
+
+@both_runtimes
+def test_clean_check_starts_the_provider_once_and_discards_its_output(image: LargeImage) -> None:
+    image.inject("(yes provider-secret | head -c 1000000 >&2; echo response >api) & mkfifo api")
+    checked = image.check()
+    assert (checked.exit, checked.steps) == (0, CLEAN)
+    assert checked.result["verification"]["witnessed"] == ["test/cloud"]
+    [pid] = image.started_by("runner")
+    assert (is_alive(pid), image.started_by("terraform")) == (False, [])
+    assert "provider-secret" not in checked.log
+
+
+@both_runtimes
+def test_refresh_stores_a_change_with_one_process_per_command(image: LargeImage) -> None:
+    output = 'output "interruptible" { value = data.local_file.api.content == "changed" }'
+    (image.module / "override.tf").write_text(output)
+    image.inject("printf changed >api")
+    assert image.check("refresh").steps == [("init", 0), ("plan", 2), ("apply-refresh-only", 0)]
+    assert image.outputs()["interruptible"] is True
+    assert (len(image.started_by("runner")), image.started_by("terraform")) == (2, [])
+
+
+def test_missing_resource_is_confirmed_once(image: LargeImage) -> None:
+    (image.directory / "cloud" / "server").unlink()
+    assert image.check("refresh").result["verification"]["notFound"] == SERVER
+    assert image.outputs()["captf_missing"]["addresses"] == [SERVER]
+    confirmations = image.started_by("terraform")
+    assert len(image.started_by("runner")) == 1 <= len(confirmations)
+    assert image.provider_environment("runner") == image.provider_environment("terraform")
+
+    assert image.check("refresh").result["verification"]["notFound"] == SERVER
+    assert image.started_by("terraform") == confirmations
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        pytest.param("mkdir -p ../a/b/c; cd ../a/b/c", id="looks in the wrong place"),
+        pytest.param("exit 1", id="does not start"),
+        pytest.param("echo '1|5|unix|/nonexistent|grpc|'; exec sleep 600", id="does not attach"),
+        pytest.param(DURING_REQUEST.format(command="kill -KILL $$"), id="crashes"),
+    ],
+)
+def test_fault_of_the_shared_process_is_neither_reported_nor_stored(image: LargeImage, fault: str) -> None:
+    image.inject(fault)
+    state = image.state_file.read_bytes()
+    checked = image.check()
+    assert (checked.exit, checked.steps, checked.result["verification"]["missing"]) == (0, CLEAN, 0)
+    assert image.state_file.read_bytes() == state
+    assert image.started_by("terraform")
+    assert not any(map(is_alive, image.started_by("runner")))
+
+
+@pytest.mark.parametrize(
+    "fault",
+    ["exec sleep 600", DURING_REQUEST.format(command="sleep 600")],
+    ids=["at its start", "in a request"],
+)
+def test_hanging_process_is_killed_and_the_check_runs_again(image: LargeImage, fault: str) -> None:
+    image.runner = (sys.executable, "-Sc", SHORT_LIMIT)
+    image.inject(fault)
+    checked = image.check()
+    assert (checked.exit, checked.steps) == (0, CLEAN)
+    assert image.started_by("terraform")
+    assert not any(map(is_alive, image.started_by("runner")))
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=["stopped", "killed"])
+def test_provider_ends_with_the_pod(image: LargeImage, number: int) -> None:
+    blocked = image.directory / "blocked"
+    image.inject(DURING_REQUEST.format(command=f"touch {blocked}; while kill -0 $$; do sleep 0.2; done"))
+    with image.api_server():
+        runner = image.start("drift", image.existing_state(), "--stop-timeout=1s")
+        eventually(blocked.exists, timeout=120)
+        runner.send_signal(number)
+        runner.communicate(timeout=120)
+    [pid] = image.started_by("runner")
+    eventually(lambda: not is_alive(pid))
+    assert image.started_by("terraform") == []
+    if number == signal.SIGTERM:
+        assert image.ran(1, "", "").error["kind"] == "interrupted"
+
+
+def test_error_of_both_attempts_is_reported_once(image: LargeImage) -> None:
+    (image.module / "server.tf").write_text(MODULE.replace('filename = "api"', 'filename = "unknown"'))
+    failed = image.check("refresh")
+    assert (failed.steps, failed.error["step"]) == ([("init", 0), ("plan", 1)], "plan")
+    assert image.started_by("runner")
+    assert image.started_by("terraform")
+
+
+def unused_alias(image: LargeImage) -> None:
+    (image.module / "alias.tf").write_text('provider "cloud" { alias = "west" }')
+
+
+def second_configuration_in_the_state(image: LargeImage) -> None:
+    state = json.loads(image.state_file.read_bytes())
+    server = next(one for one in state["resources"] if one["name"] == "server")
+    state["resources"].append(server | {"name": "old", "provider": 'provider["example.com/test/cloud"]'})
+    image.state_file.write_text(json.dumps(state))
+
+
+def wrapped_runtime(image: LargeImage) -> None:
+    image.runtime.unlink()
+    write_runtime(image.runtime, image.binary)
+
+
+def second_version(image: LargeImage) -> None:
+    version = image.program.parents[1]
+    version.with_name("0.9.0").symlink_to(version)
+
+
+def small_provider(image: LargeImage) -> None:
+    os.truncate(image.program, MIN_PROVIDER_BYTES - 1)
+
+
+def debug_log(image: LargeImage) -> None:
+    image.environ[LOG_LEVEL_VARIABLE] = "debug"
+
+
+def new_credentials(image: LargeImage) -> None:
+    image.request(credentials="earlier")
+
+
+@pytest.mark.parametrize(
+    "cause",
+    [
+        unused_alias,
+        second_configuration_in_the_state,
+        wrapped_runtime,
+        second_version,
+        small_provider,
+        debug_log,
+        new_credentials,
+    ],
+)
+def test_check_does_not_share(image: LargeImage, cause: Callable[[LargeImage], None]) -> None:
+    cause(image)
+    assert image.check("refresh").exit == 0
+    assert image.started_by("runner") == []
+
+
+@pytest.mark.parametrize("op", ["apply", "destroy"])
+def test_other_operations_do_not_share(image: LargeImage, op: str) -> None:
+    assert image.check(op).exit == 0
+    assert image.started_by("runner") == []
