@@ -25,7 +25,7 @@ from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.ledger.exports import machine_apply_blocked, machine_exports_released
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.observe.evidence import Evidence
-from captf_controllers.observe.node_health import is_node_down, is_node_ready, unhealthy_node
+from captf_controllers.observe.node_health import is_node_down, is_node_ready, node_name, unhealthy_node
 from captf_controllers.reconcile.remediation import (
     UNHEALTHY_REASONS,
     annotate_machine,
@@ -148,6 +148,12 @@ class MachineAdapter(Adapter):
         if node is None:
             return None
         return node.since + _NOT_READY_GRACE if node.kubelet_reports else node.since
+
+    def awaits_address(self, evidence: Evidence) -> bool:
+        if not evidence.provisioned or node_name(evidence.owners.owner or {}):
+            return False
+        addresses = narrow(evidence.status, TerraformMachineStatus).addresses or ()
+        return all(address.type == "Hostname" for address in addresses)
 
     def after_reconcile(self, scope: Scope) -> None:
         """Request or withdraw remediation of the owning Machine, according to the instance's health."""

@@ -24,6 +24,8 @@ PlanReason = Literal["Manual", "Destructive", "ExportsChange"]
 APPROVAL_RECHECK_SECONDS = 600.0
 PENDING_REFRESH_SECONDS = 30.0
 PENDING_REFRESH_CEILING_SECONDS = 300.0
+#: How long after its apply a machine is refreshed early, while it has neither an address nor a Node.
+ADDRESS_WAIT_SECONDS = 900.0
 MEMBERSHIP_CONVERGING_SECONDS = 30.0
 #: The shortest time between a machine's last refresh and a refresh that its unhealthy Node causes.
 UNHEALTHY_NODE_REFRESH_SECONDS = 120.0
@@ -86,6 +88,7 @@ class Schedule:
     converging: bool = False
     health_pending: bool = False
     pending_refreshes: int = 0
+    awaits_address: bool = False
     node_unhealthy_since: datetime | None = None
     membership_interval: float = 0.0
     health_interval: float = 0.0
@@ -322,6 +325,8 @@ def _checks(snapshot: Snapshot) -> list[_ScheduledCheck]:
     elif schedule.health_pending:
         at = _after(schedule.last_refresh, pending_refresh_delay(schedule.pending_refreshes), now)
         checks.append(_ScheduledCheck("refresh", "HealthPending", at))
+    elif schedule.awaits_address and (early := _address_refresh_time(schedule, now)):
+        checks.append(_ScheduledCheck("refresh", "AddressPending", early))
     if schedule.node_unhealthy_since is not None:
         at = unhealthy_node_refresh_time(schedule.node_unhealthy_since, schedule.last_refresh)
         checks.append(_ScheduledCheck("refresh", "NodeUnhealthy", at))
@@ -365,6 +370,21 @@ def unhealthy_node_refresh_time(since: datetime, last_refresh: datetime | None) 
         return since
     interval = max(last_refresh - since, timedelta(seconds=UNHEALTHY_NODE_REFRESH_SECONDS))
     return max(since, last_refresh + interval)
+
+
+def _address_refresh_time(schedule: Schedule, now: datetime) -> datetime | None:
+    """Return when to refresh a machine that has no address yet, or None if the wait has ended.
+
+    The intervals are the same as for pending health, but follow from stored times instead of a count. The wait is
+    limited, because some modules never report an address.
+    """
+    applied = schedule.newest_successful_apply
+    if applied is None:
+        return None
+    last = max(schedule.last_refresh or applied, applied)
+    interval = max((last - applied).total_seconds(), PENDING_REFRESH_SECONDS)
+    at = last + timedelta(seconds=min(interval, PENDING_REFRESH_CEILING_SECONDS))
+    return at if (max(at, now) - applied).total_seconds() <= ADDRESS_WAIT_SECONDS else None
 
 
 def pending_refresh_delay(pending_refreshes: int) -> float:

@@ -210,6 +210,7 @@ def _schedule(
         converging=adapter.is_converging(evidence),
         health_pending=pending,
         pending_refreshes=evidence.status.pending_refreshes or 0,
+        awaits_address=health != reasons.INSTANCE_TERMINATED and adapter.awaits_address(evidence),
         node_unhealthy_since=adapter.node_unhealthy_since(evidence, health),
         membership_interval=config.membership_refresh_interval,
         health_interval=config.health_check_interval if evidence.provisioned else 0.0,

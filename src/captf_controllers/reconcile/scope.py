@@ -194,6 +194,10 @@ class Adapter:
         """Return the time from which the state of the Node is a reason to refresh, or None if it is no reason."""
         return None
 
+    def awaits_address(self, evidence: Evidence) -> bool:
+        """Return whether the instance has neither an address nor a Node, as it does until DHCP has responded."""
+        return False
+
     def is_converging(self, evidence: Evidence) -> bool:
         """Return whether the number of instances still differs from the number of replicas."""
         return False

@@ -26,7 +26,7 @@ OUTPUTS: dict[str, dict[str, Any]] = {
     },
     "TerraformMachine": {
         "provider_id": "noop:///m1",
-        "addresses": [],
+        "addresses": [{"type": "InternalIP", "address": "192.0.2.200"}],
         "failure_domain": None,
         "interruptible": False,
         "health": HEALTHY,

@@ -233,6 +233,30 @@ class TestSchedule:
         schedule = Schedule(health_pending=True, pending_refreshes=count, last_refresh=NOW)
         assert decide(snapshot(schedule=schedule)).requeue_after == seconds
 
+    @pytest.mark.parametrize(
+        ("refreshed", "elapsed", "wait"),
+        [
+            (0, 0, 30),
+            (30, 30, 30),
+            (60, 60, 60),
+            (240, 250, 230),
+            (480, 480, 300),
+            (780, 780, 0),
+            (0, 901, 0),
+        ],
+    )
+    def test_missing_address_is_refreshed_early_for_a_limited_time(
+        self, refreshed: int, elapsed: int, wait: int
+    ) -> None:
+        applied = NOW - timedelta(seconds=elapsed)
+        schedule = Schedule(
+            awaits_address=True,
+            newest_successful_apply=applied,
+            last_refresh=applied + timedelta(seconds=refreshed),
+        )
+        decision = decide(snapshot(schedule=schedule))
+        assert (decision.operation, decision.requeue_after or 0) == (None, wait)
+
     def test_drift_is_due_after_interval_and_jitter(self) -> None:
         jitter = delays.jitter_ns("uid-1", 1800 * 10**9) / 1e9
         last = NOW - timedelta(seconds=1800)
