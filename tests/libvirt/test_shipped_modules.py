@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 from collections.abc import Iterator
+from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
 import yaml
+from hack.compat.releases import check_out
 from tests.libvirt.checks import check_drift, running_tenant
 from tests.support.ipam import Allocator
 from tests.support.libvirt_host import Host, current_provider_mirror, remote_uris
+from tests.system.module_image import ModuleImage
 from tests.system.tenant import Tenant, Workload
 
 from captf_controllers.api.kinds import MACHINE
@@ -79,6 +83,12 @@ def test_vm_with_two_networks_over_tls_has_no_drift_and_leaves_nothing(tenant: T
         matched = [each["match"]["macaddress"] for each in network["ethernets"].values()]
         assert matched == [mac.get("address") for mac in macs]
 
+        log = "/var/log/libvirt/qemu/team_static-console.log"
+        assert (
+            f"The console log is {log} on host tls" in machine.condition("InfrastructureHealthy")["message"]
+        )
+        assert (host.folder / "log" / log.removeprefix("/var/log/")).exists()
+
         check_drift(machine)
         machine.wait_condition("DriftDetected", "False/NoDrift")
         delete(machine, host)
@@ -107,3 +117,29 @@ def test_interface_without_an_address_is_rejected_before_anything_is_created(
         )
         assert "The VM has 2 interfaces" in tenant.log_of(job.name)
         assert (host.domains(), host.volumes()) == ([], [])
+
+
+def test_vm_of_a_release_has_no_drift_with_the_current_module(host: Host, tmp_path: Path) -> None:
+    subprocess.run(["qemu-img", "create", "-qf", "qcow2", host.folder / "old.qcow2", "1M"], check=True)
+    check_out("v0.5.0", tmp_path / "release", "examples/modules/libvirt")
+    (tmp_path / "image").mkdir()
+    image = ModuleImage(tmp_path / "image", "machine")
+    if mirror := current_provider_mirror():
+        (image.directory / "providers").symlink_to(mirror)
+    image.configure(
+        captf_cluster_outputs={"hosts": {"fd1": host.local_uri}},
+        image=f"{host.folder}/old.qcow2",
+        domain_type="qemu",
+        memory_mib=64,
+    )
+    for op, modules in (
+        ("apply", tmp_path / "release/examples/modules"),
+        ("drift", MODULES),
+        ("destroy", MODULES),
+    ):
+        shutil.rmtree(image.module)
+        shutil.copytree(modules / "libvirt/machine", image.module)
+        ran = image.run(op, image.existing_state())
+        assert ran.exit == 0, ran.log
+        assert op != "drift" or not ran.result["drift"]["detected"], ran.log
+    assert (host.domains(), host.volumes()) == ([], [])

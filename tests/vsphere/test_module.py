@@ -132,6 +132,7 @@ def test_vm_with_dhcp_that_is_deleted_by_hand_is_terminated(image: ModuleImage, 
     run(image, "apply")
     [interface] = yaml.safe_load(guestinfo(vcenter.run()["web"], "metadata"))["network"]["ethernets"].values()
     assert interface["dhcp4"]
+    assert [interface["match"]["macaddress"]] == vcenter.run()["web"]["macAddresses"]
 
     vcenter.run("stop web")
     vcenter.run("delete web")

@@ -54,8 +54,8 @@ _ID = PLACEHOLDER_ID_PREFIX + "${var.captf_object.namespace}/${var.captf_object.
 _OUTPUTS: Mapping[Role, Mapping[str, tuple[str, str]]] = {
     "cluster": {
         "control_plane_endpoint": (
-            "Replace the placeholder with the host and port of the API server's load balancer.",
-            'coalesce(var.control_plane_endpoint, { host = "${var.captf_cluster.name}.invalid", port = 6443 })',
+            "If the module creates a load balancer for the API server, output its host and port instead.",
+            "var.control_plane_endpoint",
         ),
         "failure_domains": ('The zones for machines, such as [{ name = "zone-a" }].', "[]"),
         "exports": (

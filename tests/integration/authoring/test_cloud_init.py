@@ -9,10 +9,8 @@ import pytest
 from tests.support.cloud_init import ADDRESSES, cloud_init_values
 from tests.support.modules import captf_module, write_files
 
+from captf_controllers.authoring.cloud_init import CLOUD_INIT_FILE, cloud_init_file
 from captf_controllers.authoring.runtime import Runtime
-
-ROUTE_4 = {"to": "0.0.0.0/0", "via": "192.0.2.1"}
-ROUTE_6 = {"to": "::/0", "via": "2001:db8::1"}
 
 
 @pytest.fixture
@@ -28,7 +26,7 @@ def test_machine_without_addresses_uses_dhcp(runtime: Runtime, module: Path) -> 
         "local-hostname": "a-1",
         "kubernetes_version": "",
     }
-    interface = {"match": {"name": "e*"}, "dhcp4": True, "nameservers": {"addresses": []}}
+    interface = {"match": {"name": "e*"}, "dhcp4": True}
     assert network == {"version": 2, "ethernets": {"eth0": interface}}
     assert macs == []
 
@@ -46,10 +44,22 @@ def test_dual_stack_addresses_share_an_interface(runtime: Runtime, module: Path)
         "eth0": {
             "match": {"name": "e*"},
             "addresses": ["192.0.2.5/24", "2001:db8::5/64"],
-            "routes": [ROUTE_4, ROUTE_6],
+            "gateway4": "192.0.2.1",
+            "gateway6": "2001:db8::1",
             "nameservers": {"addresses": ["192.0.2.53"]},
         }
     }
+
+
+@pytest.mark.parametrize(("addresses", "interfaces"), [("DHCP", 2), ("one network", 1)])
+def test_module_that_sets_mac_addresses_matches_every_interface_by_them(
+    runtime: Runtime, module: Path, addresses: str, interfaces: int
+) -> None:
+    (module / CLOUD_INIT_FILE).write_text(cloud_init_file(interfaces=str(interfaces)))
+    _, network, macs = cloud_init_values(runtime, module, captf_addresses=ADDRESSES[addresses])
+    assert len(set(macs)) == interfaces
+    found = [(each["match"], each.get("dhcp4", False)) for each in network["ethernets"].values()]
+    assert found == [({"macaddress": mac}, addresses == "DHCP") for mac in macs]
 
 
 @pytest.mark.parametrize("first_gateway", ["192.0.2.1", None])
@@ -64,8 +74,8 @@ def test_two_networks_are_matched_by_mac_address_and_have_one_default_route(
     assert len({mac for mac in macs if re.fullmatch("02(:[0-9a-f]{2}){5}", mac)}) == 2
     assert [each["match"] for each in interfaces] == [{"macaddress": mac} for mac in macs]
     assert [each["addresses"] for each in interfaces] == [["192.0.2.5/24"], ["198.51.100.5/25"]]
-    routes = [[ROUTE_4], []] if first_gateway else [[], [ROUTE_4 | {"via": "198.51.100.1"}]]
-    assert [each["routes"] for each in interfaces] == routes
+    gateways = [first_gateway, None if first_gateway else "198.51.100.1"]
+    assert [each.get("gateway4") for each in interfaces] == gateways
 
 
 @pytest.mark.parametrize(
@@ -81,4 +91,4 @@ def test_wrapper_connects_the_values_and_shares_a_variable_of_the_same_name(
     assert result.exit_code == 0, result.stderr
     assert captf_module("check --strict --ignore unused-input new").exit_code == 0
     _, network, _ = cloud_init_values(runtime, Path("new"))
-    assert network["ethernets"]["eth0"]["nameservers"] == {"addresses": expected}
+    assert network["ethernets"]["eth0"].get("nameservers") == ({"addresses": expected} if expected else None)

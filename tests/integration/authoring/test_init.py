@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import shutil
 from pathlib import Path
 
 import pytest
 from tests.support.modules import build, captf_module, git_source, image_config, write_files
+from tests.system.module_image import ModuleImage
 
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.inputs.contract import CONTRACT_INPUTS
@@ -49,6 +51,16 @@ def test_new_module_is_formatted_and_passes_the_strict_check(runtime: Runtime, r
     assert result == f"new: no errors as a {role} module"
     assert [note.split()[-1] for note in notes] == (["[placeholder]"] if role == "machinepool" else [])
     runtime.run(Path("new"), Path("data"), "fmt", "-check")
+
+
+def test_new_cluster_module_leaves_the_endpoint_to_the_control_plane(
+    tmp_path_factory: pytest.TempPathFactory,
+) -> None:
+    image = ModuleImage(tmp_path_factory.mktemp("image"), "cluster")
+    shutil.rmtree(image.module)
+    assert captf_module(f"init --role cluster {image.module}").exit_code == 0
+    assert image.run("apply").exit == 0
+    assert image.outputs().get("control_plane_endpoint") is None
 
 
 @pytest.mark.parametrize("remote", [False, True], ids=["directory", "git"])

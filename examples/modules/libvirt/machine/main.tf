@@ -17,6 +17,11 @@ locals {
   name  = "${var.captf_object.namespace}_${var.machine_name}"
   hosts = var.captf_cluster_outputs.hosts
 
+  provider_id = "${var.provider_id_prefix}${var.machine_name}"
+
+  # Talos's cloud controller manager takes the Node's provider ID from the metadata.
+  metadata = yamlencode(merge(yamldecode(local.cloud_init_metadata), { provider-id = local.provider_id }))
+
   # Machines without a failure domain are spread over the hosts by their name.
   host = coalesce(
     var.failure_domain,
@@ -28,13 +33,16 @@ locals {
     ? [for name in var.networks : { bridge = null, network = { network = name } }]
     : [for name in var.bridges : { bridge = { bridge = name }, network = null }]
   )
+  interface_count = length(local.sources)
+
+  console_log = var.console_log_directory == "" ? null : { file = "${var.console_log_directory}/${local.name}-console.log", append = "on" }
 }
 
 # This is a file in the Job. libvirt_volume.seed uploads it to the host.
 resource "libvirt_cloudinit_disk" "seed" {
   name           = local.name
-  user_data      = base64decode(var.bootstrap_data)
-  meta_data      = local.cloud_init_metadata
+  user_data      = local.user_data
+  meta_data      = local.metadata
   network_config = local.cloud_init_network_config
 
   lifecycle {
@@ -44,13 +52,13 @@ resource "libvirt_cloudinit_disk" "seed" {
     }
 
     precondition {
-      condition     = contains([0, length(local.sources)], length(local.cloud_init_mac_addresses))
-      error_message = "The VM has ${length(local.sources)} interfaces, and addresses for ${length(local.cloud_init_mac_addresses)}. List one of bridges or networks for each network in addressesFromPools."
+      condition     = local.interface_count == length(local.cloud_init_mac_addresses)
+      error_message = "The VM has ${local.interface_count} interfaces, and addresses for ${length(local.cloud_init_mac_addresses)}. List one of bridges or networks for each network in addressesFromPools."
     }
 
     precondition {
-      condition     = var.bootstrap_format == "cloud-config"
-      error_message = "This module needs bootstrap data in the format cloud-config."
+      condition     = var.bootstrap_format != "ignition"
+      error_message = "This module passes the bootstrap data as user data, which Ignition does not read. Use the format cloud-config."
     }
   }
 }
@@ -120,9 +128,14 @@ resource "libvirt_domain" "vm" {
     ]
 
     # Some cloud images do not boot without a serial console and a display adapter.
-    consoles = [{ target = { type = "serial" } }]
+    consoles = [{ target = { type = "serial" }, log = local.console_log }]
     videos   = [{ model = { type = "vga", vram = 16384, heads = 1, primary = "yes" } }]
     channels = [{ source = { unix = {} }, target = { virt_io = { name = "org.qemu.guest_agent.0" } } }]
+  }
+
+  lifecycle {
+    # A VM keeps the MAC addresses and the console that it was created with, also under another version of this module.
+    ignore_changes = [devices.interfaces, devices.consoles]
   }
 }
 

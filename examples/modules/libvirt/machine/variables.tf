@@ -51,3 +51,20 @@ variable "domain_type" {
   type        = string
   default     = "kvm"
 }
+
+variable "console_log_directory" {
+  description = "The directory on the host for the log of the VM's console. An empty string turns the log off."
+  type        = string
+  default     = "/var/log/libvirt/qemu"
+
+  validation {
+    condition     = can(regex("^(/|$)", var.console_log_directory))
+    error_message = "Set console_log_directory to an absolute path on the host, or to an empty string."
+  }
+}
+
+variable "provider_id_prefix" {
+  description = "The Node's provider ID is this text and the machine's name. k3s sets k3s://, and RKE2 sets rke2://."
+  type        = string
+  default     = "captf://"
+}

@@ -39,13 +39,11 @@ data "vsphere_virtual_machine" "template" {
 }
 
 locals {
-  template = data.vsphere_virtual_machine.template
+  template        = data.vsphere_virtual_machine.template
+  interface_count = length(var.networks)
 
   # cloud-init's VMware data source expects the network configuration inside the metadata.
   metadata = merge(yamldecode(local.cloud_init_metadata), { network = yamldecode(local.cloud_init_network_config) })
-
-  # A single interface keeps the MAC address that vCenter assigns.
-  mac_addresses = length(local.cloud_init_mac_addresses) > 1 ? local.cloud_init_mac_addresses : []
 }
 
 # With count, the outputs can detect that the VM was deleted.
@@ -76,8 +74,8 @@ resource "vsphere_virtual_machine" "vm" {
 
     content {
       network_id     = network_interface.value.id
-      use_static_mac = length(local.mac_addresses) > 0
-      mac_address    = try(local.mac_addresses[network_interface.key], null)
+      use_static_mac = true
+      mac_address    = try(local.cloud_init_mac_addresses[network_interface.key], null)
     }
   }
 
@@ -96,22 +94,26 @@ resource "vsphere_virtual_machine" "vm" {
     "guestinfo.metadata"          = base64encode(yamlencode(local.metadata))
     "guestinfo.metadata.encoding" = "base64"
     "guestinfo.userdata"          = var.bootstrap_data
-    "guestinfo.userdata.encoding" = "base64"
+    "guestinfo.userdata.encoding" = startswith(var.bootstrap_data, "H4sI") ? "gzip+base64" : "base64"
   }
 
   lifecycle {
     # A template that is rebuilt under the same name, and disks that a CSI driver attaches, are no drift of this VM.
-    # Neither is the swap placement, which this module does not set.
-    ignore_changes = [clone, disk, guest_id, firmware, efi_secure_boot_enabled, scsi_type, swap_placement_policy]
+    # Neither is the swap placement, which this module does not set. A VM also keeps the MAC addresses and the
+    # cloud-init data that it was created with, under another version of this module.
+    ignore_changes = [
+      clone, disk, guest_id, firmware, efi_secure_boot_enabled, scsi_type, swap_placement_policy,
+      network_interface, extra_config["guestinfo.metadata"], extra_config["guestinfo.userdata.encoding"],
+    ]
 
     precondition {
-      condition     = contains([0, length(var.networks)], length(local.cloud_init_mac_addresses))
+      condition     = local.interface_count == length(local.cloud_init_mac_addresses)
       error_message = "The VM has ${length(var.networks)} interfaces, and addresses for ${length(local.cloud_init_mac_addresses)}. List one of networks for each network in addressesFromPools."
     }
 
     precondition {
-      condition     = var.bootstrap_format == "cloud-config"
-      error_message = "This module needs bootstrap data in the format cloud-config."
+      condition     = var.bootstrap_format != "ignition"
+      error_message = "This module passes the bootstrap data as user data, which Ignition does not read. Use the format cloud-config."
     }
   }
 }

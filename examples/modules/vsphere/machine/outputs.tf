@@ -3,7 +3,7 @@
 locals {
   power_state = try(vsphere_virtual_machine.vm[0].power_state, null)
 
-  # VMware Tools reports an address from DHCP some time after the boot, so it appears with the next check.
+  # VMware Tools reports an address from DHCP some time after the boot, so it appears with a later refresh.
   addresses = (
     length(var.captf_addresses) > 0
     ? var.captf_addresses[*].address
@@ -12,7 +12,7 @@ locals {
 }
 
 output "provider_id" {
-  value = local.power_state == null ? null : "captf://${var.machine_name}"
+  value = local.power_state == null ? null : "${var.provider_id_prefix}${var.machine_name}"
 }
 
 output "addresses" {

@@ -49,3 +49,9 @@ variable "disk_gib" {
   type        = number
   default     = 20
 }
+
+variable "provider_id_prefix" {
+  description = "The Node's provider ID is this text and the machine's name. k3s sets k3s://, and RKE2 sets rke2://."
+  type        = string
+  default     = "captf://"
+}
