@@ -443,6 +443,12 @@ def _machine_labels(capacity: tuple[str, ...], node_platform: str | None) -> dic
     metavar="NAME",
     help="Pass environment variables to the modules, such as 'AWS_*' or TF_VAR_password.",
 )
+@click.option(
+    "--from-file",
+    multiple=True,
+    metavar="[KEY=]FILE",
+    help="Add a text file to the credentials, such as known_hosts or an SSH key. KEY defaults to the file's name.",
+)
 @click.option("--bootstrap-data", type=FILE, help="Use this cloud-config instead of an empty one.")
 @click.option("--control-plane", is_flag=True, help="Make the machine a control plane machine.")
 @click.option(
@@ -463,6 +469,7 @@ def try_(
     var: tuple[str, ...],
     var_file: Path | None,
     env: tuple[str, ...],
+    from_file: tuple[str, ...],
     bootstrap_data: Path | None,
     control_plane: bool,
     address: tuple[str, ...],
@@ -479,6 +486,7 @@ def try_(
     """
     from captf_controllers.authoring.addresses import parse_addresses
     from captf_controllers.authoring.check import detect_role
+    from captf_controllers.authoring.credential_files import read_credential_files
     from captf_controllers.authoring.findings import parse_rules
     from captf_controllers.authoring.runtime import Runtime
     from captf_controllers.authoring.trial import trial
@@ -488,7 +496,8 @@ def try_(
 
     if not all("=" in each for each in var):
         raise click.UsageError("--var must be NAME=VALUE.")
-    environment, data = _select_environment(env), _read_bootstrap_data(bootstrap_data)
+    environment = _select_environment(env) | read_credential_files(from_file)
+    data = _read_bootstrap_data(bootstrap_data)
     try:
         chosen, modules = Runtime(find_runtime(runtime)), {}
         for directory in directories:

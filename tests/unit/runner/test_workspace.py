@@ -71,6 +71,17 @@ def test_working_files_are_added_without_changing_the_root_module(
     } == expected
 
 
+def test_host_keys_of_the_credentials_are_copied_to_the_home_directory(tmp_path: Path) -> None:
+    config = tmp_path / "captf/config"
+    config.mkdir(parents=True)
+    home = Path(prepared(config).environment["HOME"])
+    assert not (home / ".ssh").exists()
+    write_files(tmp_path / "var/run/captf/credentials", {"known_hosts": "pve1 ssh-ed25519 AAAA\n"})
+    prepared(config)
+    assert (home / ".ssh/known_hosts").read_text() == "pve1 ssh-ed25519 AAAA\n"
+    assert not (home / ".ssh/known_hosts").is_symlink()
+
+
 def test_environment_is_forced_and_filtered(tmp_path: Path) -> None:
     kept = ["TMPDIR", "TF_IN_AUTOMATION", "TF_INPUT", "KUBE_NAMESPACE", "KUBERNETES_PORT", "AWS_REGION"]
     others = ["HOME", "TF_VAR_x", "TF_CLI_CONFIG_FILE", "TF_DATA_DIR", "KUBE_CONFIG_PATH"]

@@ -93,6 +93,7 @@ def prepare(settings: Settings, environ: Mapping[str, str], log: Log) -> Workspa
             if not source.name.startswith(".") and source.is_file():
                 write_private(root / source.name, source.read_bytes())
         copy_working_files(Path(settings.module), root)
+        _install_known_hosts(credentials / "known_hosts", directory)
         if settings.op not in ("apply", "plan"):
             _drop_imports(root / "main.tf.json")
         if not environment.get("TMPDIR"):
@@ -110,6 +111,16 @@ def prepare(settings: Settings, environ: Mapping[str, str], log: Log) -> Workspa
             f"the working directory cannot be prepared: {error.filename or directory}: {error.strerror}"
         ) from None
     return Workspace(root, environment, tuple(name for name in keys if name in dropped), variable_keys)
+
+
+def _install_known_hosts(source: Path, home: Path) -> None:
+    """Copy the SSH host keys of the credentials to their usual place, which is the only one that some providers read.
+
+    It is not a link, because such providers also append to the file.
+    """
+    if os.path.isfile(source):
+        (home / ".ssh").mkdir(mode=0o700, exist_ok=True)
+        write_private(home / ".ssh/known_hosts", source.read_bytes())
 
 
 def _drop_imports(path: Path) -> None:
