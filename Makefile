@@ -46,6 +46,13 @@ $(VENV)/.aws: $(STAMP) hack/aws-requirements.txt
 vsphere: $(STAMP) ## Test the vSphere module with the real provider against a simulator (needs Go; CAPTF_PROVIDER_MIRROR=FOLDER avoids the registry)
 	@$(BIN)/python -m pytest tests/vsphere $(ARGS)
 
+proxmox: $(VENV)/.proxmox ## Test the Proxmox modules with the real provider against a simulator (CAPTF_PROVIDER_MIRROR=FOLDER avoids the registry)
+	@$(BIN)/python -m pytest tests/proxmox $(ARGS)
+
+$(VENV)/.proxmox: $(STAMP) hack/proxmox-requirements.txt
+	@$(call INSTALL,--require-hashes -r hack/proxmox-requirements.txt)
+	@touch $@
+
 libvirt: $(STAMP) ## Create and destroy VMs on a real libvirtd (needs root, Debian 12 and Go; CAPTF_PROVIDER_MIRROR=FOLDER avoids the registry)
 	@$(BIN)/python -m pytest --timeout=1800 --exitfirst tests/libvirt $(ARGS)
 
@@ -119,6 +126,7 @@ lock: $(STAMP) ## Update the locked Python requirements (needs uv) and the locke
 	uv pip compile pyproject.toml --constraint requirements.txt --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header --quiet -o hack/manager-requirements.txt
 	uv pip compile hack/build-requirements.in --constraint requirements.txt --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header --quiet -o hack/build-requirements.txt
 	uv pip compile hack/aws-requirements.in --constraint requirements.txt --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header --quiet -o hack/aws-requirements.txt
+	uv pip compile hack/proxmox-requirements.in --constraint requirements.txt --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header --quiet -o hack/proxmox-requirements.txt
 	uv pip compile hack/docs-requirements.in --constraint requirements.txt --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header --quiet -o hack/docs-requirements.txt
 	uv pip compile hack/lowest-requirements.in --constraint requirements.txt --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header --quiet -o hack/lowest-requirements.txt
 	uv pip compile hack/runner-requirements.in --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header --quiet -o hack/runner-requirements.txt

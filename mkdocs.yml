@@ -71,7 +71,9 @@ nav:
       - plain-vms.md
       - vms-class.md
       - libvirt.md
+      - proxmox.md
       - platforms.md
+      - control-planes.md
       - pools.md
       - identities.md
       - monitoring.md

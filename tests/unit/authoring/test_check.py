@@ -287,5 +287,6 @@ def test_missing_extra_is_reported_with_the_install_command(monkeypatch: pytest.
 
 
 @pytest.mark.parametrize("role", ["cluster", "machine"])
-def test_libvirt_modules_follow_the_contract(role: str) -> None:
-    assert check(EXAMPLES / "libvirt" / role, "--strict --ignore stored-bootstrap-data")[0] == 0
+@pytest.mark.parametrize("platform", ["libvirt", "proxmox"])
+def test_ready_modules_follow_the_contract(platform: str, role: str) -> None:
+    assert check(EXAMPLES / platform / role, "--strict --ignore stored-bootstrap-data")[0] == 0

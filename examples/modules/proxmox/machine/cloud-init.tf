@@ -1,0 +1,76 @@
+# Pass local.cloud_init_metadata and local.cloud_init_network_config to the VM, next to its user data.
+
+variable "name_servers" {
+  description = "The addresses of DNS servers, for the network configuration."
+  type        = list(string)
+  default     = []
+}
+
+locals {
+  # The number of the VM's interfaces, if it takes their MAC addresses from local.cloud_init_mac_addresses.
+  # With 0, a single interface can have any MAC address, but the image needs Netplan or must name it eth0.
+  cloud_init_interfaces = local.interface_count
+
+  # The flavor vms derives the provider ID from the host name, and installs this version of Kubernetes.
+  cloud_init_metadata = yamlencode({
+    instance-id        = var.machine_name
+    local-hostname     = var.machine_name
+    kubernetes_version = var.kubernetes_version == null ? "" : var.kubernetes_version
+  })
+
+  # Without static addresses, every interface uses DHCP.
+  cloud_init_network_config = yamlencode({
+    version = 2
+    ethernets = {
+      for index, match in local.cloud_init_matches : "eth${index}" => merge(
+        { match = match },
+        try(local.cloud_init_static[index], { dhcp4 = true }),
+        length(var.name_servers) == 0 ? {} : { nameservers = { addresses = var.name_servers } },
+      )
+    }
+  })
+
+  # The VM needs one interface for each of these MAC addresses, in this order.
+  cloud_init_mac_addresses = [
+    for index in range(local.cloud_init_networks > 0 ? local.cloud_init_networks : local.cloud_init_interfaces) :
+    join(":", regexall("..", "02${substr(sha256("${local.cloud_init_machine}/${index}"), 0, 10)}"))
+  ]
+}
+
+locals {
+  cloud_init_machine = "${var.captf_object.namespace}/${var.machine_name}"
+
+  # The first interface gets the first IPv4 and the first IPv6 address, and so on.
+  cloud_init_families = {
+    gateway4 = [for each in var.captf_addresses : each if replace(each.address, ":", "") == each.address]
+    gateway6 = [for each in var.captf_addresses : each if replace(each.address, ":", "") != each.address]
+  }
+  cloud_init_networks = max([for family in local.cloud_init_families : length(family)]...)
+
+  # The first gateway of each address family is its default route. Netplan prefers routes to these keys, but Talos on
+  # vSphere ignores routes, and the other renderers of Debian 12's cloud-init turn ::/0 into ::/64.
+  cloud_init_gateways = flatten([
+    for key, family in local.cloud_init_families : try([
+      for index, each in family : { index = index, key = key, address = each.gateway } if each.gateway != null
+    ][0], [])
+  ])
+
+  # Netplan is the only one of cloud-init's renderers that matches a name.
+  cloud_init_matches = (
+    local.cloud_init_interfaces == 0 && local.cloud_init_networks < 2
+    ? [tomap({ name = "e*" })]
+    : [for mac in local.cloud_init_mac_addresses : tomap({ macaddress = mac })]
+  )
+
+  cloud_init_static = [
+    for index in range(local.cloud_init_networks) : merge(
+      {
+        addresses = [
+          for family in local.cloud_init_families :
+          "${family[index].address}/${family[index].prefix}" if index < length(family)
+        ]
+      },
+      { for each in local.cloud_init_gateways : each.key => each.address if each.index == index },
+    )
+  ]
+}

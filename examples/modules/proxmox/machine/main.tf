@@ -1,0 +1,120 @@
+# One VM, with a disk that is imported from a cloud image. snippets.tf uploads its cloud-init data.
+
+terraform {
+  required_providers {
+    proxmox = {
+      source  = "registry.terraform.io/bpg/proxmox"
+      version = "~> 0.111.1"
+    }
+  }
+}
+
+# The credentials have PROXMOX_VE_ENDPOINT, PROXMOX_VE_API_TOKEN, PROXMOX_VE_SSH_USERNAME and PROXMOX_VE_SSH_PRIVATE_KEY.
+provider "proxmox" {
+  # The provider's lock on the next free ID does not reach across Jobs.
+  random_vm_ids = true
+
+  # Without these blocks, the provider would connect to an address whose host key is not checked.
+  ssh {
+    dynamic "node" {
+      for_each = toset([local.host, local.any_node])
+
+      content {
+        name    = node.value
+        address = local.ssh_host
+        port    = local.ssh_port
+      }
+    }
+  }
+}
+
+locals {
+  name            = "${var.captf_object.namespace}_${var.machine_name}"
+  hosts           = var.captf_cluster_outputs.hosts
+  interface_count = length(var.bridges)
+
+  provider_id = "${var.provider_id_prefix}${var.machine_name}"
+
+  # Talos's cloud controller manager takes the Node's provider ID from the metadata.
+  metadata = yamlencode(merge(yamldecode(local.cloud_init_metadata), { provider-id = local.provider_id }))
+
+  # Machines without a failure domain are spread over the nodes by their name.
+  host = coalesce(
+    var.failure_domain,
+    element(keys(local.hosts), parseint(substr(sha256(local.name), 0, 6), 16)),
+  )
+}
+
+# With count, the outputs can detect that the VM was deleted.
+resource "proxmox_virtual_environment_vm" "vm" {
+  count = 1
+
+  # Proxmox reuses IDs. CAPTF recognizes another VM with this ID by its name.
+  name            = var.machine_name
+  description     = trimspace(yamlencode(var.captf_tags))
+  node_name       = local.host
+  scsi_hardware   = "virtio-scsi-single"
+  boot_order      = ["scsi0"]
+  stop_on_destroy = true
+
+  operating_system {
+    type = "l26"
+  }
+
+  cpu {
+    cores = var.cpus
+    type  = var.cpu_type
+  }
+
+  memory {
+    dedicated = var.memory_mib
+  }
+
+  disk {
+    interface    = "scsi0"
+    datastore_id = var.pool
+    import_from  = var.image
+    size         = var.disk_gib
+    discard      = "on"
+    iothread     = true
+  }
+
+  dynamic "network_device" {
+    for_each = var.bridges
+
+    content {
+      bridge      = network_device.value
+      vlan_id     = try(var.vlan_ids[network_device.key], 0)
+      mac_address = try(upper(local.cloud_init_mac_addresses[network_device.key]), null)
+    }
+  }
+
+  # Some cloud images do not boot without a serial console.
+  serial_device {}
+
+  # By default, every Job would wait 15 minutes for an agent that does not respond. A later refresh reads the addresses.
+  agent {
+    enabled = var.guest_agent
+    timeout = "5s"
+
+    wait_for_ip {
+      disabled = length(var.captf_addresses) > 0
+    }
+  }
+
+  initialization {
+    # The kernels of some cloud images have no driver for an IDE drive.
+    interface            = "scsi1"
+    datastore_id         = var.pool
+    user_data_file_id    = local.snippet_ids.user
+    meta_data_file_id    = local.snippet_ids.meta
+    network_data_file_id = local.snippet_ids.network
+  }
+
+  depends_on = [proxmox_virtual_environment_file.snippet]
+
+  lifecycle {
+    # A migration changes the node, and may change the storage. A CSI driver attaches more disks.
+    ignore_changes = [node_name, disk, initialization[0].datastore_id, initialization[0].file_format]
+  }
+}

@@ -1,0 +1,152 @@
+"""The Jobs of the machine module, with the real runner."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import Any
+
+import asyncssh
+import pytest
+import yaml
+from tests.proxmox.simulator import IMAGE, Simulator
+from tests.support.fake_runtime import RunnerResult
+from tests.support.modules import write_files
+from tests.system.module_image import BOOTSTRAP, EXAMPLES, ModuleImage
+
+from captf_controllers.runner.redaction import credentials_directory
+from captf_runtime.testing.programs import require
+
+FIRST = {"address": "192.0.2.10", "prefix": 24, "gateway": "192.0.2.1"}
+SECOND = {"address": "198.51.100.10", "prefix": 24, "gateway": None}
+each_runtime = pytest.mark.parametrize("runtime", ["terraform", "tofu"])
+
+
+class Machine:
+    """The image and the credentials of one machine on the node `pve1`."""
+
+    def __init__(self, folder: Path, proxmox: Simulator, mirror: Path | None, runtime: Path | None) -> None:
+        folder.mkdir()
+        self.image = ModuleImage(folder, "machine", runtime)
+        shutil.rmtree(self.image.module)
+        shutil.copytree(EXAMPLES / "proxmox" / "machine", self.image.module)
+        if mirror:
+            (folder / "providers").symlink_to(mirror)
+        self.credentials = credentials_directory(self.image.config)
+        write_files(self.credentials, proxmox.credentials)
+        self.image.environ |= proxmox.credentials | {"SSL_CERT_FILE": f"{self.credentials}/pve-root-ca.pem"}
+        self._hosts = proxmox.hosts
+        self.configure()
+
+    def configure(self, **values: Any) -> None:
+        defaults = {"image": IMAGE, "failure_domain": "pve1", "captf_cluster_outputs": {"hosts": self._hosts}}
+        self.image.configure(**defaults | values)
+
+    def run(self, op: str, *, succeeds: bool = True) -> RunnerResult:
+        ran = self.image.run(op, self.image.existing_state())
+        assert (ran.exit == 0) == succeeds, ran.log
+        return ran
+
+    def assert_no_drift(self) -> None:
+        checked = self.run("drift")
+        assert not checked.result["drift"]["detected"], checked.log
+
+    def health(self) -> tuple[str, bool]:
+        self.run("refresh")
+        health = self.image.outputs()["health"]
+        return health["state"], health["healthy"]
+
+
+@pytest.fixture
+def runtime() -> str:
+    return ""
+
+
+@pytest.fixture
+def machine(tmp_path: Path, proxmox: Simulator, mirror: Path | None, runtime: str) -> Machine:
+    return Machine(tmp_path / "image", proxmox, mirror, require(runtime) if runtime else None)
+
+
+@each_runtime
+def test_migrated_vm_has_no_drift_and_is_destroyed_while_its_first_node_is_down(
+    machine: Machine, proxmox: Simulator
+) -> None:
+    machine.configure(
+        snippet_pool="nfs", bridges=["vmbr0", "vmbr1"], vlan_ids=[0, 7], captf_addresses=[FIRST, SECOND]
+    )
+    machine.run("apply")
+    vm = proxmox.vm
+    assert (vm.name, vm.node, vm.status) == ("web", "pve1", "running")
+    assert "size=20G" in vm.config["scsi0"]
+    assert ["tag=" in vm.config["net0"], "tag=7" in vm.config["net1"]] == [False, True]
+    assert proxmox.snippet("user").read_text() == BOOTSTRAP
+    assert proxmox.snippet("user").stat().st_mode & 0o777 == 0o600
+    metadata = yaml.safe_load(proxmox.snippet("meta").read_text())
+    assert (metadata["local-hostname"], metadata["kubernetes_version"]) == ("web", "v1.33.0")
+    ethernets = yaml.safe_load(proxmox.snippet("network").read_text())["ethernets"]
+    for index, address in enumerate(["192.0.2.10/24", "198.51.100.10/24"]):
+        assert ethernets[f"eth{index}"]["addresses"] == [address]
+        assert ethernets[f"eth{index}"]["match"]["macaddress"] in vm.config[f"net{index}"].lower()
+    created = machine.image.outputs()
+    assert (created["provider_id"], created["health"]["healthy"]) == ("captf://web", True)
+
+    vm.node = "pve2"
+    proxmox.api.set_node_offline("pve1")
+    machine.assert_no_drift()
+    assert {name: machine.image.outputs()[name] for name in created} == created
+    machine.run("destroy")
+    assert (proxmox.api.vms, proxmox.volumes()) == ([], [])
+
+
+@each_runtime
+def test_vm_with_dhcp_reports_a_late_address_a_stop_and_its_deletion(
+    machine: Machine, proxmox: Simulator
+) -> None:
+    machine.configure(failure_domain=None, guest_agent=True, provider_id_prefix="k3s://")
+    machine.run("apply")
+    vm = proxmox.vm
+    assert machine.image.outputs()["failure_domain"] == vm.node
+    assert machine.image.outputs()["provider_id"] == "k3s://web"
+    assert yaml.safe_load(proxmox.snippet("meta").read_text())["provider-id"] == "k3s://web"
+    assert machine.image.outputs()["addresses"] == [{"type": "Hostname", "address": "web"}]
+
+    mac = yaml.safe_load(proxmox.snippet("network").read_text())["ethernets"]["eth0"]["match"]["macaddress"]
+    pod = interface("cni0", "0a:58:0a:f4:00:01", "10.244.0.1")
+    vm.agent = {"interfaces": [pod, interface("ens18", mac, "192.0.2.50", "192.0.2.99")]}
+    machine.assert_no_drift()
+    assert [each["address"] for each in machine.image.outputs()["addresses"]] == ["192.0.2.50", "web"]
+
+    vm.status = vm.qmpstatus = "stopped"
+    assert machine.health() == ("stopped", False)
+    proxmox.api.vms.remove(vm)
+    proxmox.api.storages["local-lvm"]["volumes"].clear()
+    assert machine.health() == ("terminated", False)
+    assert machine.image.outputs().get("provider_id") is None
+    machine.run("destroy")
+    assert proxmox.volumes() == []
+
+
+def interface(name: str, mac: str, *addresses: str) -> dict[str, Any]:
+    entries = [{"ip-address": each, "ip-address-type": "ipv4", "prefix": 24} for each in addresses]
+    return {"name": name, "hardware-address": mac, "ip-addresses": entries}
+
+
+def test_nothing_is_uploaded_to_a_node_whose_key_is_unknown_or_wrong(
+    machine: Machine, proxmox: Simulator
+) -> None:
+    name, _, key = proxmox.credentials["known_hosts"].partition(" ")
+    (machine.credentials / "known_hosts").write_text(f"# {name} {key}pve1.example.com {key}")
+    assert "known_hosts of the credentials has no line" in machine.run("apply", succeeds=False).log
+
+    other = asyncssh.generate_private_key("ssh-ed25519").export_public_key().decode()
+    (machine.credentials / "known_hosts").write_text(f"pve1,{name} {other}")
+    assert "failed to open SSH client" in machine.run("apply", succeeds=False).log
+    assert (proxmox.api.vms, proxmox.volumes()) == ([], [])
+
+
+def test_storage_of_a_new_installation_is_rejected_before_anything_is_created(
+    machine: Machine, proxmox: Simulator
+) -> None:
+    proxmox.api.storages["local"]["content"] = "iso,vztmpl,backup"
+    assert "does not have the content type snippets" in machine.run("apply", succeeds=False).log
+    assert (proxmox.api.vms, proxmox.volumes()) == ([], [])
