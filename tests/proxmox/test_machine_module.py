@@ -99,7 +99,7 @@ def test_migrated_vm_has_no_drift_and_is_destroyed_while_its_first_node_is_down(
 
 
 @each_runtime
-def test_vm_with_dhcp_reports_a_late_address_a_stop_and_its_deletion(
+def test_vm_with_dhcp_reports_a_late_address_a_lost_snippet_a_stop_and_its_deletion(
     machine: Machine, proxmox: Simulator
 ) -> None:
     machine.configure(failure_domain=None, guest_agent=True, provider_id_prefix="k3s://")
@@ -116,6 +116,8 @@ def test_vm_with_dhcp_reports_a_late_address_a_stop_and_its_deletion(
     machine.assert_no_drift()
     assert [each["address"] for each in machine.image.outputs()["addresses"]] == ["192.0.2.50", "web"]
 
+    del proxmox.api.storages["local"]["volumes"][f"snippets/{proxmox.snippet('user').name}"]
+    assert machine.health() == ("degraded", False)
     vm.status = vm.qmpstatus = "stopped"
     assert machine.health() == ("stopped", False)
     proxmox.api.vms.remove(vm)
