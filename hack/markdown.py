@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+_INCLUDE = re.compile(r"^(<!-- include: (\S+) -->\n```\w*\n).*?^```$", re.MULTILINE | re.DOTALL)
 
 
 def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -14,3 +18,11 @@ def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 def code(text: str) -> str:
     """Return `text` as inline code, or "" if it is empty."""
     return f"`{text}`" if text else ""
+
+
+def include_files(page: str, root: Path) -> str:
+    """Return `page` with the file `root/PATH` in each code block that follows a line `<!-- include: PATH -->`.
+
+    The content is stored in the page, so that it is also shown where the Markdown is read without the site.
+    """
+    return _INCLUDE.sub(lambda found: f"{found[1]}{(root / found[2]).read_text(encoding='utf-8')}```", page)

@@ -1,7 +1,7 @@
 """Generate docs/reference from the code: CRD fields, commands, flags, conditions, events, metrics and annotations.
 
 `python -m hack.reference` writes the pages. With `--check` it writes nothing, and exits with status 1 if a page is
-out of date.
+out of date. The same applies to the files that hand-written pages include, such as those of config/samples.
 """
 
 from __future__ import annotations
@@ -23,9 +23,10 @@ from captf_controllers.manager.main import SECTIONS, SectionedOption
 from captf_controllers.manager.main import main as manager_command
 from captf_runtime import metrics as runtime_metrics
 from hack import api_reference, command_reference
-from hack.markdown import code, table
+from hack.markdown import code, include_files, table
 
-DIRECTORY: Final = Path(__file__).resolve().parent.parent / "docs" / "reference"
+REPOSITORY: Final = Path(__file__).resolve().parent.parent
+DIRECTORY: Final = REPOSITORY / "docs" / "reference"
 
 _KINDS: Final = (
     "In the column On, cluster, machine and pool stand for TerraformCluster, TerraformMachine and "
@@ -170,12 +171,18 @@ def pages() -> Mapping[Path, str]:
     return {DIRECTORY / f"{name}.md": text + note for name, text in content.items()}
 
 
+def hand_written_pages() -> Mapping[Path, str]:
+    """Return every hand-written page by its path, with the current content of the files that it includes."""
+    paths = sorted(REPOSITORY.glob("docs/*.md"))
+    return {path: include_files(path.read_text(encoding="utf-8"), REPOSITORY) for path in paths}
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Write or check the pages, and return the exit status."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--check", action="store_true", help="write nothing; fail if a page is out of date")
     check = parser.parse_args(arguments).check
-    expected = pages()
+    expected = {**pages(), **hand_written_pages()}
     differing = [
         path
         for path, text in expected.items()

@@ -55,6 +55,19 @@ def test_check_reports_an_outdated_page(
     assert "events.md is out of date" in capsys.readouterr().err
 
 
+def test_included_file_is_checked_and_updated(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(reference, "REPOSITORY", tmp_path)
+    monkeypatch.setattr(reference, "pages", dict)
+    layout = "<!-- include: sample.yaml -->\n```yaml\n{}```\n\n```yaml\nnot: included\n```\n"
+    page = tmp_path / "docs" / "kind.md"
+    page.parent.mkdir()
+    page.write_text(layout.format("size: small\n"))
+    (tmp_path / "sample.yaml").write_text("size: large\n")
+    assert reference.main(["--check"]) == 1
+    assert reference.main([]) == 0
+    assert page.read_text() == layout.format("size: large\n")
+
+
 @pytest.mark.parametrize(
     "catalog", [conditions.TYPES, reasons.REASONS, reasons.EVENTS], ids=["types", "reasons", "events"]
 )
