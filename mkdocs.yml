@@ -7,7 +7,7 @@ hooks: [hack/docs_site.py]
 theme:
   name: material
   font: false
-  features: [content.code.copy, navigation.sections, navigation.top, navigation.footer]
+  features: [content.code.copy, navigation.tabs, navigation.sections, navigation.top, navigation.footer]
   palette:
     - media: "(prefers-color-scheme: light)"
       scheme: default
@@ -25,11 +25,7 @@ markdown_extensions:
       permalink: true
       toc_depth: 3
   - pymdownx.highlight
-  - pymdownx.superfences:
-      custom_fences:
-        - name: mermaid
-          class: mermaid
-          format: !!python/name:pymdownx.superfences.fence_code_format
+  - pymdownx.superfences
 
 plugins:
   - search
@@ -52,45 +48,57 @@ plugins:
 # hack/docs_site.py generates the pages below api/ and repository/.
 not_in_nav: repository/
 nav:
-  - Getting started:
+  - Start:
       - Overview: index.md
       - getting-started.md
-      - install.md
-      - tutorial-module.md
-  - Concepts:
-      - deletion.md
-      - applied-values.md
-      - state-storage.md
-      - security.md
-      - glossary.md
-  - How-to guides:
-      - operate.md
-      - cli.md
+      - Tutorial: tutorial-module.md
+      - Concepts:
+          - lifecycle.md
+          - deletion.md
+          - applied-values.md
+          - state-storage.md
+          - security.md
+          - glossary.md
+  - Clusters:
+      - Install and upgrade:
+          - install.md
+          - upgrade.md
+          - uninstall.md
+      - Describe a cluster:
+          - terraformcluster.md
+          - terraformmachine.md
+          - pools.md
+          - TerraformClusterIdentity: identities.md
+          - ClusterClass for VMs: vms-class.md
+          - ip-addresses.md
+          - gitops.md
+      - Operate:
+          - approvals.md
+          - rotation.md
+          - machine-health.md
+          - Jobs and large fleets: operate.md
+          - monitoring.md
+      - Troubleshoot:
+          - cli.md
+          - first-apply.md
+          - deletion-runbooks.md
+          - disaster-recovery.md
+  - Modules:
       - module-commands.md
-      - ip-addresses.md
+      - module-contract.md
+      - existing-infrastructure.md
+      - captf-io.md
+      - Example VM: repository/examples/vm/README.md
+  - Platforms:
       - plain-vms.md
-      - vms-class.md
       - libvirt.md
       - proxmox.md
       - platforms.md
       - control-planes.md
-      - pools.md
-      - identities.md
-      - monitoring.md
-      - machine-health.md
-      - gitops.md
-      - existing-infrastructure.md
-      - captf-io.md
-      - Example VM: repository/examples/vm/README.md
       - Docker modules: repository/examples/modules/docker/README.md
       - AWS modules: repository/examples/modules/aws/README.md
-  - Runbooks:
-      - first-apply.md
-      - deletion-runbooks.md
-      - disaster-recovery.md
   - Reference:
       - reference/api.md
-      - module-contract.md
       - reference/commands.md
       - reference/conditions.md
       - reference/events.md

@@ -38,8 +38,8 @@ _INTRODUCTION: Final = f"""# API reference
 All kinds have the API version `{API_VERSION}`. `kubectl explain` shows the same descriptions.
 
 A nested field is required only if its parent is set. `[]` marks the items of a list. Defaults are applied by the
-controller and are not written to the object. A machine or pool first inherits unset fields from its
-TerraformCluster's `spec.defaults`, and then, for some fields, from the TerraformCluster's own `spec`.
+controller and are not written to the object. A machine or pool first
+[inherits some unset fields](../terraformcluster.md#inherited-fields) from its TerraformCluster.
 """
 
 

@@ -10,13 +10,12 @@ spec:
   identityRef:
     name: team-cloud
   variables:
-    region: north-1
-    zones: [a, b]
-  variablesFrom:
-  - configMapRef:
-      name: demo-network
+    hosts:
+      kvm1: qemu+tls://kvm1.example.com/system?pkipath=/var/run/captf/credentials
   drift:
     intervalSeconds: 1800
   jobs:
     automountServiceAccountToken: false
-    activeDeadlineSeconds: 3600
+  defaults:
+    drift:
+      intervalSeconds: 3600

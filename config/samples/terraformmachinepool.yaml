@@ -9,3 +9,5 @@ spec:
     image: example.com/modules/machinepool:v1
   variables:
     size: large
+  machinePoolMachines: true
+  membershipRefreshIntervalSeconds: 300

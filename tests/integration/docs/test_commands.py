@@ -11,12 +11,18 @@ from tests.support.kubectl import Shell
 from tests.support.paths import REPOSITORY
 
 #: Pages whose commands another test runs.
-OWN_TEST = ("deletion-runbooks.md", "disaster-recovery.md", "first-controller.md", "tutorial-module.md")
+OWN_TEST = (
+    "deletion-runbooks.md",
+    "disaster-recovery.md",
+    "first-controller.md",
+    "tutorial-module.md",
+    "uninstall.md",
+)
 #: Commands that need nodes, a running manager or the reader's own objects.
 ELSEWHERE = (
     r"kubectl .* -n tour ",
     r"kubectl --kubeconfig ",
-    r"kubectl (wait terraformcluster|patch machinepool|rollout status|logs |-n blue get)",
+    r"kubectl (wait terraformcluster|patch machine(pool|deployment)|rollout status|logs |-n blue get)",
     r"kubectl .*(token.yaml|tokens|port-forward)",
     r"kubectl .*(terraform-vms|--server-side -f cluster.yaml|delete machine NAME)",
     r"kubectl create secret generic tutorial-credentials --from-file ",

@@ -1,4 +1,4 @@
-"""The kubectl and restore commands of docs/disaster-recovery.md work as printed, on a real API server."""
+"""The commands of docs/disaster-recovery.md and docs/uninstall.md work as printed, on a real API server."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ from captf_controllers.api.ledger_keys import APPLIED_AS
 from captf_runtime.objects import JOB, POD, SECRET, Object, annotations_of, name_of, uid_of
 from captf_runtime.testing.programs import require
 
-PAGE = REPOSITORY / "docs" / "disaster-recovery.md"
-RUNBOOKS = runbooks_of(PAGE)
+PAGES = [REPOSITORY / "docs" / name for name in ("disaster-recovery.md", "uninstall.md")]
+RUNBOOKS = {name: commands for page in PAGES for name, commands in runbooks_of(page).items()}
 OBJECTS = (("TerraformCluster", "prod"), ("TerraformMachine", "m1"))
 #: The blocks that are not run here, by their first words.
 NOT_RUN_HERE = {
@@ -108,7 +108,8 @@ def components(harness: Harness, tmp_path: Path) -> Iterator[None]:
 
 
 def test_every_command_of_the_page_is_accounted_for() -> None:
-    blocks = re.findall(r"^```sh\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)
+    text = "".join(page.read_text() for page in PAGES)
+    blocks = re.findall(r"^```sh\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
     others = [block for block in blocks if block not in RUNBOOKS.values()]
     assert [block for block in others if not block.startswith(tuple(NOT_RUN_HERE))] == []
     calls = re.findall(r"operator\.(?:run|restore_with_velero)\((.*?)\)", Path(__file__).read_text())
