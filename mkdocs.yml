@@ -95,6 +95,7 @@ nav:
       - libvirt.md
       - proxmox.md
       - platforms.md
+      - host-maintenance.md
       - control-planes.md
       - Docker modules: repository/examples/modules/docker/README.md
       - AWS modules: repository/examples/modules/aws/README.md

@@ -10,6 +10,9 @@ from tests.support.environment import TEAM, Harness
 from tests.support.kubectl import Shell
 from tests.support.paths import REPOSITORY
 
+from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_MACHINE
+from captf_controllers.localenv import manifests
+
 #: Pages whose commands another test runs.
 OWN_TEST = (
     "deletion-runbooks.md",
@@ -32,7 +35,7 @@ HERE = ("kubectl ", "captf why ", "captf plan show ")
 COMMAND = re.compile(r".*<<(\w+)\n(?:.*\n)*?\1$|.+", re.MULTILINE)
 #: The variables and objects that the pages assume.
 GIVEN = f"""
-namespace=default name=demo plan=demo-plan job=demo-job CLOUD_TOKEN=token DB_PASSWORD=password
+namespace=default cluster=demo name=demo plan=demo-plan job=demo-job CLOUD_TOKEN=token DB_PASSWORD=password
 AWS_ACCESS_KEY_ID=mock AWS_SECRET_ACCESS_KEY=mock REGISTRY_USER=user REGISTRY_PASSWORD=password
 kubectl create -f "{REPOSITORY}/config/samples/terraformcluster.yaml"
 kubectl create -f "{REPOSITORY}/config/samples/terraformplan.yaml"
@@ -57,6 +60,11 @@ def commands() -> list[str]:
 @pytest.mark.real_apiserver
 def test_kubectl_and_captf_commands_run_as_printed(harness: Harness, tmp_path: Path) -> None:
     harness.add("TerraformCluster", "prod", namespace=TEAM)
+    owner = harness.create(MACHINE, manifests.machine("demo", namespace="default"), "default")
+    machine = manifests.terraform_machine(owner, "default")
+    del machine["metadata"]["ownerReferences"]  # One command deletes the Machine.
+    harness.create(TERRAFORM_MACHINE, machine, "default")
+    harness.create(CLUSTER, manifests.cluster("demo", "default"), "default")
     script = "\n".join(["set -x", GIVEN, *(line for line in commands() if line.startswith(HERE))])
     ran = Shell(harness, tmp_path).run(script, timeout=600)
     assert ran.code == 0, ran.text
