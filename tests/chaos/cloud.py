@@ -5,7 +5,7 @@ removes it. The checks in `invariants.py` compare CAPTF's view with this record.
 in its own account and region.
 
 By default, each `Module` has one server. A test can add other resources, a data source that fails, false "not found"
-responses, outages, reused IDs and Nodes.
+responses, outages, reused IDs, Nodes, and servers that are migrated, renamed or stopped.
 
 A resource is *waived* when a user has accepted, or caused, that CAPTF no longer tracks it. Examples are abandon,
 Retain, external management, a finalizer removed by hand, a wrong confirmation, and a restore of a state that does
@@ -60,11 +60,13 @@ class Module(NamedTuple):
         types: the types of its resources in one account and region. The invariants cover these resources.
         parts: the keys of `PARTS` that it also has.
         reads_health: whether its outputs depend on the server. Those that `captf module init` generates do not.
+        reads_disk: whether it reports a missing disk as degraded, as the libvirt module does.
     """
 
     types: tuple[str, ...] = ("server",)
     parts: tuple[str, ...] = ()
     reads_health: bool = True
+    reads_disk: bool = False
 
 
 def address_of(type_: str) -> str:
@@ -104,7 +106,12 @@ PlannedAction = Literal["no-op", "update", "replace", "create"]
 
 
 class Values(NamedTuple):
-    """The inputs of a run. A change of zone replaces the resource. `identity` is the name of the mounted Secret."""
+    """The inputs of a run. A change of zone replaces the resource.
+
+    Attributes:
+        identity: the name of the mounted Secret.
+        uri: `<transport>://<host>` from the cluster's exports, or "" if they name no host.
+    """
 
     region: str | None
     zone: str | None
@@ -112,6 +119,7 @@ class Values(NamedTuple):
     password: str | None
     identity: str
     key: str
+    uri: str = ""
 
     @property
     def account(self) -> str:
@@ -119,9 +127,9 @@ class Values(NamedTuple):
         return self.key.partition(":")[0]
 
     @property
-    def place(self) -> tuple[str, str | None]:
-        """The account and the region. A key that ends in `@<region>` overrides the variable."""
-        return self.account, self.key.partition("@")[2] or self.region
+    def place(self) -> tuple[str, str | None, str]:
+        """The account, the region and the host. A key that ends in `@<region>` overrides the variable."""
+        return self.account, self.key.partition("@")[2] or self.region, self.uri.partition("://")[2]
 
     @property
     def attributes(self) -> tuple[object, ...]:
@@ -203,6 +211,15 @@ class Cloud:
     reused_ids: set[str] = field(default_factory=set)
     #: The IDs of the resources that exist but are not found, because their host or storage pool is down.
     offline: set[str] = field(default_factory=set)
+    #: The IDs of the servers that run on another host, where no Job finds them. Their disks are on shared storage.
+    migrated: set[str] = field(default_factory=set)
+    #: The IDs of the servers that are found but do not run, as during a reboot.
+    stopped: set[str] = field(default_factory=set)
+    #: The attribute `name` of the servers that were restored under another name, by ID.
+    new_names: dict[str, str] = field(default_factory=dict)
+    #: The URI that the next apply of the cluster exports for its machines, and the URIs that no longer respond.
+    exported_uri: str = ""
+    retired_uris: set[str] = field(default_factory=set)
     #: Whether every request to the cloud fails.
     api_down: bool = False
     #: The machines whose server runs a Node.
@@ -242,7 +259,7 @@ class Cloud:
         ]
 
     def is_running(self, ref: ObjectRef) -> bool:
-        return not self.offline.issuperset(self.tracked(ref, "server"))
+        return not (self.offline | self.stopped).issuperset(self.tracked(ref, "server"))
 
     def waive(self, ref: ObjectRef, reason: str, *, except_for: Sequence[str] = ()) -> None:
         for resource in self.tracked(ref):
@@ -266,7 +283,8 @@ class Cloud:
     def visible(self, run: Run) -> tuple[str, ...]:
         """Return the resources of the run's state that exist in its account and region."""
         assert run.values is not None
-        listed = () if run.false_response else (one for one in self._listed(run) if one not in self.offline)
+        hidden = self.offline | self.migrated
+        listed = () if run.false_response else (one for one in self._listed(run) if one not in hidden)
         return tuple(name for name in listed if self.existing[name].values.place == run.values.place)
 
     def finds(self, run: Run, resource: Object) -> bool:
@@ -316,6 +334,10 @@ class Cloud:
         missed_before = run.observation.missed_before if run.observation else ()
         for name in sorted({*self._listed(run)} - {*self.visible(run)}):
             resource = self.existing[name]
+            if name in self.migrated and not run.approved:
+                if run.op in ("apply", "destroy"):
+                    self.misplaced.append(f"Job {run.name} treats the migrated server {name} as deleted")
+                continue
             # The documented limits: a check with the applied values has falsely missed the same resource, or it is
             # offline during a destroy without a Ready Node.
             is_offline = name in self.offline and resource.values.place == run.values.place

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, ObjectRef
+from tests.chaos.fleet import SHAPES, Fleet, Shape
 
 
 @pytest.fixture(scope="module")
@@ -26,3 +27,13 @@ def env(module_env: CheckedEnvironment) -> CheckedEnvironment:
 def ref(request: pytest.FixtureRequest) -> ObjectRef:
     """The cluster, the machine and the pool in turn."""
     return request.param
+
+
+@pytest.fixture(params=SHAPES, ids=lambda shape: shape.name)
+def shape(request: pytest.FixtureRequest) -> Shape:
+    return request.param
+
+
+@pytest.fixture
+def fleet(module_env: CheckedEnvironment, shape: Shape) -> Fleet:
+    return Fleet(module_env, shape)

@@ -67,6 +67,8 @@ class Fleet:
         self.failing: set[ObjectRef] = set()
         #: The seconds after which an operator replaces each key, or 0 if keys do not expire.
         self.key_lifetime = 0
+        #: The seconds after which Cluster API reports a change of a Node.
+        self.node_seconds = NODE_SECONDS
         self._timers: dict[object, float] = {}
         self._draining: dict[ObjectRef, int] = {}
         self._requeues: dict[ObjectRef, float] = {}
@@ -97,10 +99,10 @@ class Fleet:
 
     # Cluster API
 
-    def add_machine(self, *, joins: bool = True) -> ObjectRef:
+    def add_machine(self, *, joins: bool = True, module: Module | None = None) -> ObjectRef:
         cloud = self.env.cloud
         ref = ObjectRef("TerraformMachine", f"m{len(cloud.modules)}")
-        cloud.modules[ref] = self.shape.machine
+        cloud.modules[ref] = module or self.shape.machine
         if joins:
             cloud.nodes.add(ref)
         self.env.add(*ref)
@@ -186,7 +188,7 @@ class Fleet:
         for machine in env.stored(MACHINE):
             ref = ObjectRef("TerraformMachine", name_of(machine))
             if change := actions.node_change(env, ref):
-                yield (ref, change), NODE_SECONDS, partial(actions.update_node, env, ref)
+                yield (ref, change), self.node_seconds, partial(actions.update_node, env, ref)
             if is_deleting(machine) and (obj := env.object_of(ref)) is None:
                 yield (ref, "release"), 0, partial(self._set_machine_finalizers, ref, [])
             elif is_deleting(machine) and not is_deleting(obj):

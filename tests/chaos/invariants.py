@@ -170,15 +170,18 @@ def check_no_job_in_the_wrong_place(env: CloudEnvironment, reconcile: Reconcile 
     assert not env.cloud.misplaced, env.cloud.misplaced
 
 
-def check_ready_node_is_not_terminated(env: CloudEnvironment, reconcile: Reconcile | None) -> None:
-    """A machine whose Node is Ready does not become terminated."""
-    if reconcile and env.node_status(reconcile.ref) == "True" and env.cloud.is_running(reconcile.ref):
+def check_existing_instance_is_not_terminated(env: CloudEnvironment, reconcile: Reconcile | None) -> None:
+    """A machine does not become terminated while its Node is Ready, or while its server only reboots."""
+    if reconcile is None:
+        return
+    is_in_use = env.node_status(reconcile.ref) == "True" and env.cloud.is_running(reconcile.ref)
+    if is_in_use or env.cloud.stopped.intersection(env.cloud.tracked(reconcile.ref)):
         before, after = (
             conditions_of(obj or {}).get("InfrastructureHealthy", {}).get("reason")
             for obj in (reconcile.before, reconcile.after)
         )
         assert after == before or after != "InstanceTerminated", (
-            "a running instance is reported as terminated"
+            "an existing instance is reported as terminated"
         )
 
 
@@ -228,7 +231,7 @@ SAFETY_INVARIANTS = [
     check_no_unintended_destroy,
     check_no_second_creation,
     check_no_unapproved_values,
-    check_ready_node_is_not_terminated,
+    check_existing_instance_is_not_terminated,
     check_no_silent_wait,
     check_no_leaked_secret,
 ]

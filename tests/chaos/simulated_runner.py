@@ -60,6 +60,7 @@ OUTPUT_MARKER = "0utput-s3cret"
 
 ADDRESS = address_of("server")
 TERMINATED = HEALTHY | {"state": "terminated", "healthy": False}
+DEGRADED = HEALTHY | {"state": "degraded", "healthy": False}
 
 
 def pod_name(job: Object) -> str:
@@ -151,7 +152,8 @@ class SimulatedRunner:
             return None
         variables = json.loads(inputs.get(TFVARS_FILE, "{}"))
         given = (variables.get(name) for name in ("region", "zone", "size", "password"))
-        return Values(*given, credentials_of(job), credentials["TOKEN"])
+        uri = (variables.get("captf_cluster_outputs") or {}).get("uri", "")
+        return Values(*given, credentials_of(job), credentials["TOKEN"], uri)
 
     # The phases of a run
 
@@ -207,13 +209,14 @@ class SimulatedRunner:
         if run.verification.rejected & providers:
             run.rejected_in = "init"
             return
-        if cloud.api_down and providers:
+        assert run.values is not None
+        if providers and (cloud.api_down or run.values.uri in cloud.retired_uris):
             run.rejected_in = "plan"
             return
         if run.ref in cloud.failing_lookups:
             if run.op == "destroy" and run.state.readable:
                 assumed = run.verification.without_refresh(
-                    RefreshResult.of(run.state.document, run.state.document)
+                    RefreshResult.of(run.state.document, run.state.document, run.verification.history)
                 )
                 run.report = run.verification.report_without_refresh(assumed)
                 if run.verification.may_skip_refresh(assumed):
@@ -255,13 +258,17 @@ class SimulatedRunner:
             return []
         found = [self._refreshed(one) for one in run.state.document["resources"] if cloud.finds(run, one)]
         outputs = self._outputs(run)
+        if cloud.modules[run.ref].reads_disk and not any(one["type"] == "disk" for one in found):
+            outputs["health"] = DEGRADED
         if cloud.modules[run.ref].reads_health and not any(one["type"] == "server" for one in found):
             outputs["health"] = TERMINATED
         refreshed = {
             "resources": found,
             "outputs": json.loads(state_secrets.document(outputs=outputs))["outputs"],
         }
-        observation = RefreshResult.of(run.state.document, run.state.document | refreshed)
+        observation = RefreshResult.of(
+            run.state.document, run.state.document | refreshed, run.verification.history
+        )
         run.observation = observation if run.op == "apply" else observation.with_outputs(NO_CHANGES)
         run.report = run.verification.report(run.observation)
         missing = list(run.verification.judge(run.observation).addresses)
@@ -279,14 +286,17 @@ class SimulatedRunner:
         return True
 
     def _refreshed(self, resource: Object) -> Object:
-        """Return a resource as the provider reads it. The server behind a reused ID has another name."""
+        """Return a resource as the provider reads it. A restored server, or one with a reused ID, has another name."""
         (instance,) = resource["instances"]
-        attributes = instance["attributes"]
-        if attributes["id"] not in self.env.cloud.reused_ids:
+        attributes, cloud = instance["attributes"], self.env.cloud
+        name = (
+            "another-customer"
+            if attributes["id"] in cloud.reused_ids
+            else cloud.new_names.get(attributes["id"])
+        )
+        if name is None:
             return resource
-        return resource | {
-            "instances": [instance | {"attributes": attributes | {"name": "another-customer"}}]
-        }
+        return resource | {"instances": [instance | {"attributes": attributes | {"name": name}}]}
 
     def _check_approval(self, run: Run, job: Object, missing: Sequence[str]) -> bool:
         """Set `run.blocked` if the plan may not be applied. Return whether the Job has a guard at all."""
@@ -360,10 +370,10 @@ class SimulatedRunner:
     def _store_observation(self, run: Run, chunks: int) -> bool:
         """Write the state after a refresh or drift check."""
         seen = run.observation
-        if seen is None or not (seen.lost or seen.missed_before):
+        if seen is None or not (seen.lost or seen.missed_before or seen.has_new_names):
             return True
         state = seen.state_with_missing()
-        if state["outputs"] == seen.before["outputs"]:
+        if state["outputs"] == seen.before["outputs"] and not seen.has_new_names:
             return True
         return self._write_chunks(run.ref, json.dumps(state).encode(), chunks)
 
@@ -399,7 +409,8 @@ class SimulatedRunner:
         }
         if run.ref.kind == "TerraformMachine":
             outputs["provider_id"] = f"noop:///{run.ref.name}"
-        return outputs | ({"exports": {"network_id": OUTPUT_MARKER}} if "exports" in outputs else {})
+        host = {"uri": uri} if (uri := self.env.cloud.exported_uri) else {}
+        return outputs | ({"exports": {"network_id": OUTPUT_MARKER, **host}} if "exports" in outputs else {})
 
     # The progress record on the durable inputs Secret
 

@@ -14,7 +14,7 @@ from tests.chaos import actions
 from tests.chaos.actions import OTHER_ACCOUNT
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, ObjectRef, address_of
-from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, SHAPES, Fleet, Shape
+from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, Fleet, Shape
 from tests.chaos.profile import chaos_profile
 from tests.support.cluster_backup import RestoreOptions, Tool
 from tests.support.environment import TEAM
@@ -26,16 +26,6 @@ from captf_runtime.objects import SECRET, annotations_of
 WITNESS_SECONDS = 120
 #: The longest backoff after a failed Job, with its jitter.
 BACKOFF_SECONDS = 660
-
-
-@pytest.fixture(params=SHAPES, ids=lambda shape: shape.name)
-def shape(request: pytest.FixtureRequest) -> Shape:
-    return request.param
-
-
-@pytest.fixture
-def fleet(module_env: CheckedEnvironment, shape: Shape) -> Fleet:
-    return Fleet(module_env, shape)
 
 
 def check(fleet: Fleet, *refs: ObjectRef) -> None:

@@ -1,4 +1,4 @@
-"""No Job acts on a VM that got the ID of a deleted one."""
+"""No Job acts on a VM that got the ID of a deleted one, and no Job forgets a VM that was renamed or moved."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import pytest
 from tests.system.test_runner_provider_faults import VmImage, address
 
 from captf_controllers.localenv.environment import find_runtime
+from captf_controllers.runner.plan.loss_history import loss_id
 from captf_controllers.runner.plan.verification import REQUEST_FILE
 from captf_runtime.testing.programs import require
 
@@ -59,6 +60,35 @@ def image(tmp_path: Path, runtime: str, original: VmImage) -> VmImage:
     shutil.copy(original.config / REQUEST_FILE, image.config)
     shutil.copy(original.hypervisor.folder / "100.vm", image.hypervisor.folder)
     return image
+
+
+def pass_history(image: VmImage, *conclusions: str, ready: bool = False) -> None:
+    """Tell the runner what the manager has concluded about the loss of `web`."""
+    request = json.loads((image.config / REQUEST_FILE).read_text())
+    request["losses"] = {name: [loss_id(WEB)] for name in ("missed", *conclusions)}
+    (image.config / REQUEST_FILE).write_text(json.dumps(request | {"ready": ["web"] * ready}))
+
+
+def test_new_name_is_accepted_only_after_the_node_has_shown_that_the_vm_exists(image: VmImage) -> None:
+    state = image.state_file.read_bytes()
+    pass_history(image, ready=True)
+    held = image.run("refresh")
+    assert "returned with another name" in held.error["tail"]
+    assert held.result["verification"]["losses"] == {loss_id(WEB): True}
+    assert image.state_file.read_bytes() == state
+    pass_history(image, "renamable", ready=True)
+    assert (image.run("destroy", image.existing_state()).exit, image.hypervisor.vms()) == (0, {})
+
+
+def test_destroy_without_a_refresh_waits_for_a_vm_that_has_moved(image: VmImage) -> None:
+    (image.hypervisor.folder / "100.vm").unlink()
+    (image.module / "retired.tf").write_text(RETIRED_IMAGE)
+    state = image.state_file.read_bytes()
+    pass_history(image, "outlived", "contradicted")
+    held = image.run("destroy", image.existing_state())
+    assert (held.error["kind"], held.result["verification"]["blocked"]) == ("blocked", True)
+    assert "moved to another host" in held.error["tail"]
+    assert image.state_file.read_bytes() == state
 
 
 def test_destroy_spares_the_other_vm(image: VmImage) -> None:

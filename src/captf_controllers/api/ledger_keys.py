@@ -37,6 +37,10 @@ FAILED_CREATIONS: Final = _key(
     "captf.io/failed-creations",
     "The resources whose creation began and failed, and that may exist outside the state. Remove it after a check.",
 )
+LOSSES: Final = _key(
+    "captf.io/losses",
+    "For a machine: the resources that its last Job did not find, and whether its Node has outlived their loss.",
+)
 
 _key = LEDGER_KEYS.section("The ledger on the durable and applied inputs Secrets")
 IMAGE: Final = _key("captf.io/image", "The module image that the Job ran.")

@@ -25,7 +25,13 @@ from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.ledger.exports import machine_apply_blocked, machine_exports_released
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.observe.evidence import Evidence
-from captf_controllers.observe.node_health import is_node_down, is_node_ready, node_name, unhealthy_node
+from captf_controllers.observe.node_health import (
+    is_node_down,
+    is_node_ready,
+    node_became_ready,
+    node_name,
+    unhealthy_node,
+)
 from captf_controllers.reconcile.remediation import (
     UNHEALTHY_REASONS,
     annotate_machine,
@@ -33,6 +39,7 @@ from captf_controllers.reconcile.remediation import (
 )
 from captf_controllers.reconcile.results import Children
 from captf_controllers.reconcile.scope import Adapter, Publication, Scope
+from captf_controllers.runner.plan.loss_history import among
 from captf_controllers.state.missing import missing_in
 from captf_controllers.state.outputs import Health, OutputFacts, OutputsResult, health_observation
 from captf_controllers.status.observation import Observation
@@ -97,6 +104,8 @@ class MachineAdapter(Adapter):
         If two consecutive readings of the outputs have no provider ID, the instance is reported as terminated.
         """
         machine = outputs.machine
+        if moved := _health_if_moved(evidence, outputs):
+            return moved
         if machine is None or machine.provider_id != "":
             return _health_with_missing(evidence, health_observation(outputs.health), previous)
         type_ = types.INFRASTRUCTURE_HEALTHY
@@ -140,6 +149,8 @@ class MachineAdapter(Adapter):
 
     def node_unhealthy_since(self, evidence: Evidence, health: str) -> datetime | None:
         machine = evidence.owners.owner or {}
+        if evidence.ledger.losses.node_has_returned(became_ready := node_became_ready(machine)):
+            return became_ready
         if health == reasons.INSTANCE_TERMINATED:
             # A Ready Node contradicts the last check, for example after an outage of the host.
             has_returned = is_node_ready(machine) and missing_in(evidence.state).addresses
@@ -173,6 +184,20 @@ class MachineAdapter(Adapter):
             remediate(scope.client.get(MACHINE, name_of(machine), scope.namespace))
 
 
+def _health_if_moved(evidence: Evidence, outputs: OutputsResult) -> Observation | None:
+    """Return the health of a machine whose Node has outlived the loss of its instance. It is never terminated."""
+    if not evidence.ledger.losses.history().moved:
+        return None
+    # The outputs are complete unless a check ran while the Node was down.
+    is_complete = outputs.machine is not None and outputs.machine.provider_id
+    if is_complete and is_node_ready(evidence.owners.owner or {}):
+        reported = health_observation(outputs.health)
+        if reported.reason != reasons.INSTANCE_TERMINATED:
+            return reported
+    text = "The instance is not found, but its Node has outlived that loss, so it has probably moved to another host"
+    return health_observation(Health("degraded", False, text))
+
+
 def _health_with_missing(evidence: Evidence, reported: Observation, previous: str) -> Observation:
     """Return the health of a machine whose outputs may not reflect its missing resources, as generated ones do not."""
     missing = missing_in(evidence.state)
@@ -183,7 +208,8 @@ def _health_with_missing(evidence: Evidence, reported: Observation, previous: st
     node = unhealthy_node(machine) if is_node_down(machine) else None
     checked = evidence.status.last_refresh
     confirmed = node is not None and checked is not None and checked >= node.since
-    if missing.may_include_instance and (confirmed or previous == reasons.INSTANCE_TERMINATED):
+    recent = missing.addresses - among(missing.addresses, evidence.ledger.losses.history().outlived)
+    if recent and missing.may_include_instance and (confirmed or previous == reasons.INSTANCE_TERMINATED):
         return health_observation(Health("terminated", False, f"{text} down"))
     degraded = health_observation(Health("degraded", False, f"{text} not Ready"))
     return reported if reported.status == types.FALSE else degraded

@@ -44,6 +44,7 @@ _MARK_KEYS: Final = {
     "inherited_deletion_policy": ledger_keys.INHERITED_DELETION_POLICY,
     "destroy_baseline": ledger_keys.DESTROY_BASELINE,
     "failed_creations": ledger_keys.FAILED_CREATIONS,
+    "losses": ledger_keys.LOSSES,
 }
 
 

@@ -8,6 +8,7 @@ from enum import IntEnum
 from captf_controllers.api import names
 from captf_controllers.api.kinds import MUTABLE_KINDS
 from captf_controllers.api.owner import Owner
+from captf_controllers.ledger.losses import Losses
 from captf_controllers.ledger.marks import FailedCreations, Marks, StartedApply, StateVersion
 from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs, StoredInputs, VerifiedValues
 from captf_controllers.ledger.unfinished import Progress, Unfinished, parse_progress
@@ -186,6 +187,11 @@ class Ledger:
     def verified(self) -> VerifiedValues | None:
         """The values that last saw the resources, if a Job has reported them since the last apply."""
         return self.durable.verified if self.durable is not None else None
+
+    @property
+    def losses(self) -> Losses:
+        """The resources that the last Job of a machine did not find."""
+        return Losses.parse(self.marks.losses, self.owner.suffix)
 
     @property
     def pinned_digest(self) -> str:

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES, Files
 from captf_controllers.ledger.encoding import encode_earlier
+from captf_controllers.ledger.losses import Losses
 from captf_controllers.ledger.marks import FailedCreations, StartedApply, StateVersion
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs, StoredInputs
@@ -162,6 +163,11 @@ def creations_failed(ledger: Ledger, addresses: Sequence[str]) -> Ledger:
     """Record on the object, which outlives its Secrets, that an apply failed to create these resources."""
     known = tuple(dict.fromkeys((*addresses, *ledger.failed_creations)))
     return with_marks(ledger, failed_creations=str(FailedCreations(ledger.owner.suffix, known)))
+
+
+def losses_changed(ledger: Ledger, losses: Losses) -> Ledger:
+    """Record a machine's losses on the object, so that they survive a move and a restore."""
+    return with_marks(ledger, losses=losses.encode())
 
 
 def state_unsaved(ledger: Ledger, job: str, cause: str) -> Ledger:

@@ -72,6 +72,12 @@ def is_node_ready(machine: Object) -> bool:
     return owner_condition(machine, "NodeReady").get("status") == TRUE
 
 
+def node_became_ready(machine: Object) -> datetime | None:
+    """Return the time of the transition of a Machine's Node to Ready, or None if it is not Ready."""
+    since = owner_condition(machine, "NodeReady").get("lastTransitionTime")
+    return parse_time(since) if since and is_node_ready(machine) else None
+
+
 def is_node_down(machine: Object) -> bool:
     """Return whether Cluster API has seen that a Machine's kubelet stopped reporting, or that its Node was deleted."""
     node = unhealthy_node(machine)
@@ -115,7 +121,10 @@ def is_deleted_in_foreground(machine: Object) -> bool:
 
 def trim_machine(machine: Object) -> Object:
     """Drop the parts of a Machine's status that this module does not need."""
-    conditions: list[Object] = [{"type": "NodeReady", "status": TRUE}] if is_node_ready(machine) else []
+    conditions: list[Object] = []
+    if is_node_ready(machine):
+        since = owner_condition(machine, "NodeReady").get("lastTransitionTime")
+        conditions.append({"type": "NodeReady", "status": TRUE, "lastTransitionTime": since})
     status: Object = {}
     if is_deleted_in_foreground(machine):
         conditions.append(owner_condition(machine, "Deleting"))

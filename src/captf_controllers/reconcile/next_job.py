@@ -74,7 +74,7 @@ class Schedule:
     """The facts that schedule refreshes and drift checks. Intervals are in seconds, and 0 disables the check.
 
     Attributes:
-        node_unhealthy_since: set while the machine's Node is unhealthy, or is Ready although the instance was not
+        node_unhealthy_since: set while the machine's Node is unhealthy, or is Ready again after a resource was not
             found. No refresh for that reason starts before it.
         fleet_size: the number of objects that take turns with overdue checks. It is 0 if the object has had its turn,
             and now waits for a Job slot or retries a failed check.

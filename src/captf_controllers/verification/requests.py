@@ -62,6 +62,7 @@ def _for_every_job(facts: JobFacts) -> VerificationRequest:
         variables=referenced_variables(facts.values.access.environment),
         accepted=read_accepted_access(facts.cache, cluster, compared.source) if cluster else (),
         ready=ready,
+        losses={name: sorted(ids) for name, ids in facts.loss_history._asdict().items() if ids},
         early_attempt=is_destroy and not evidence.jobs.failures(facts.op).n,
     )
 

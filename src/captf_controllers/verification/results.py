@@ -9,7 +9,7 @@ import msgspec
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import TestedAccess, VerifiedValues
 from captf_controllers.ledger.transitions import with_durable
-from captf_controllers.verification import older_runners
+from captf_controllers.verification import older_reports
 from captf_controllers.verification.account_groups import oldest_group, providers_in
 from captf_controllers.verification.protocol import VerificationReport, VerificationRequest
 
@@ -33,7 +33,7 @@ def values_verified(
         unchanged = set(before.providers or ()) - {*report.unproven} if not request.allow_missing else set()
         first_use = (providers - unchanged - {*report.witnessed}) & providers_in(group, request.accepted)
         unconfirmed = first_use.union(report.unproven) - providers_in(group, matching)
-        if unconfirmed or older_runners.changed_account(before, report):
+        if unconfirmed or older_reports.changed_account(before, report):
             group = now
     if providers and (apply_job or providers == {*report.witnessed}):
         same = (one.group for one in matching if providers <= providers_in(one.group, matching))
@@ -47,7 +47,7 @@ def values_verified(
         apply_job=apply_job or before.apply_job,
         group=group,
         rejected=None if is_withdrawn else before.rejected,
-        seen=older_runners.seen_after(before, report, ledger.owner.role),
+        seen=older_reports.seen_after(before, report, ledger.owner.role),
     )
     return with_durable(ledger, verified=verified)
 

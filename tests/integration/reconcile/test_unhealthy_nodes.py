@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+import json
 from dataclasses import replace
 
 import pytest
@@ -9,13 +11,20 @@ from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import OUTPUTS, TEAM, Harness
 
+from captf_controllers.api import names
 from captf_controllers.api.kinds import MACHINE, OWNER_KINDS, WORKLOAD_KINDS
 from captf_controllers.api.labels import CONTROL_PLANE
 from captf_controllers.controllers.setup import Caches, workload_controllers
-from captf_controllers.observe.node_health import is_node_down, is_node_ready, trim_machine, unhealthy_node
+from captf_controllers.observe.node_health import (
+    is_node_down,
+    is_node_ready,
+    node_became_ready,
+    trim_machine,
+    unhealthy_node,
+)
 from captf_runtime.cache import Cache
 from captf_runtime.manager import Group
-from captf_runtime.objects import Object, annotations_of, format_time, owner_references
+from captf_runtime.objects import SECRET, Object, annotations_of, format_time, name_of, owner_references
 from captf_runtime.testing.running_manager import RunningManager
 from captf_runtime.testing.waiting import eventually
 
@@ -121,6 +130,37 @@ def test_dead_worker_with_generated_outputs_is_replaced_after_one_refresh(harnes
     assert health(harness) == "False/InstanceTerminated"
 
 
+def test_node_outlives_a_loss_that_an_earlier_release_has_recorded_in_the_state(machine: Harness) -> None:
+    miss_a_resource(machine, may_be_instance=True)
+    machine.advance(machine.settle(KIND, "m"))
+    assert machine.settle(KIND, "m") == 0
+    report_node(machine, "Unknown", "NodeReadyUnknown")
+    machine.settle(KIND, "m")
+    machine.finish_job(*refreshes(machine))
+    assert health(machine) == "False/InstanceDegraded"
+
+
+@pytest.mark.parametrize("blocked", [True, False], ids=["instance", "other resource"])
+def test_runner_of_v0_5_0_treats_a_moved_instance_like_one_with_a_ready_node(
+    machine: Harness, blocked: bool
+) -> None:
+    machine.patch(KIND, "m", {"metadata": {"annotations": {"captf.io/refresh-requested-at": "1"}}})
+    machine.settle(KIND, "m")
+    report = {"credentials": "aa", "providers": ["a/b"], "notFound": "module.role.vm.a", "blocked": blocked}
+    machine.finish_job(*refreshes(machine), "blocked" if blocked else "succeeded", verification=report)
+    machine.settle(KIND, "m")
+    machine.advance(600)
+    machine.settle(KIND, "m")
+    report_node(machine, "Unknown", "NodeReadyUnknown")
+    for job in refreshes(machine):
+        machine.finish_job(job, "interrupted")
+    machine.settle(KIND, "m")
+    (job,) = refreshes(machine)
+    files = machine.client.get(SECRET, names.per_run_secret(name_of(job)), TEAM)["data"]
+    request = json.loads(base64.b64decode(files["verify.json"]))
+    assert (request.get("ready"), request.get("nodeDown")) == ((["m"], None) if blocked else (None, True))
+
+
 def test_manager_sees_an_unhealthy_node_through_its_watch_and_cache(machine: Harness) -> None:
     with RunningManager(machine.client) as manager:
         caches = Caches(manager.cache, Cache(machine.client))
@@ -194,6 +234,7 @@ def test_cache_keeps_a_machine_status_only_for_an_unhealthy_node(
     assert (unhealthy_node(full) is not None) is unhealthy
     assert unhealthy_node(trim_machine(full)) == unhealthy_node(full)
     assert is_node_ready(trim_machine(full)) == is_node_ready(full)
+    assert node_became_ready(trim_machine(full)) == node_became_ready(full)
     assert ("nodeRef" in trim_machine(full)["status"]) is unhealthy
     assert unhealthy_node(full | {"status": conditions}) is None, "a Machine without a Node is still starting"
 

@@ -2,12 +2,16 @@ from __future__ import annotations
 
 import hmac
 import json
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 from tests.support.fake_runtime import FakeImage
 
+from captf_controllers.authoring.provider_table import PROVIDERS
+from captf_controllers.runner.plan.loss_history import LossHistory, loss_id
+from captf_controllers.runner.plan.provider_table import is_instance_type
 from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.plan.summary import EMPTY_PLAN_HASH, Plan, PlanError
 from captf_controllers.runner.plan.verification import (
@@ -116,6 +120,43 @@ def test_only_a_missed_resource_with_another_name_belongs_to_someone_else(
     refreshed = RefreshResult.of(state("vm.a", missed_before, name="own"), state("vm.a", name=name))
     assert refreshed.reused == refreshed.missing.keys() == ({"vm.a"} if reused else set())
     assert bool(refreshed.witnessed) is not reused
+
+
+def test_instance_types_agree_with_the_table_for_module_authors() -> None:
+    types = {name: facts.is_vm for provider in PROVIDERS for name, facts in provider.resources.items()}
+    assert {name: is_instance_type(name) for name in types} == types
+
+
+@pytest.mark.parametrize(
+    ("found", "lost", "health", "instances"),
+    [
+        ("disk.a record.a", "vm.a", "running", "vm.a"),
+        ("", "vm.a disk.a", "terminated", "vm.a"),
+        ("vm.a", "record.a", "running", ""),
+        ("vm.a", "record.a", "terminated", "record.a"),
+        ("box.a", "record.a", "running", "record.a"),
+        ("box.a", "disk.a", "degraded", ""),
+        ("box.a", "disk.a", "terminated", "disk.a"),
+    ],
+)
+def test_types_outputs_and_dependencies_show_which_loss_may_be_the_instance(
+    found: str, lost: str, health: str, instances: str
+) -> None:
+    before = state(f"{lost} {found}")
+    before["resources"][-1]["instances"][0]["dependencies"] = ["disk.a"]
+    outputs = {"health": {"value": {"state": health}}, "provider_id": {"value": "id"}}
+    refreshed = replace(RefreshResult.of(before, state(found)), outputs=outputs)
+    assert pod("old").report(refreshed)["losses"] == {loss_id(one): one in instances for one in lost.split()}
+
+
+@pytest.mark.parametrize(("outlived", "may_include_instance"), [("", True), ("record.a", False)])
+def test_outlived_loss_is_no_sign_that_an_instance_of_an_unknown_type_has_ended(
+    outlived: str, may_include_instance: bool
+) -> None:
+    history = LossHistory(outlived=frozenset(map(loss_id, outlived.split())))
+    refreshed = RefreshResult.of(state("box.a record.a"), state("box.a") | {"serial": 1}, history)
+    missing = refreshed.state_with_missing()["outputs"]["captf_missing"]["value"]
+    assert missing["mayIncludeInstance"] is may_include_instance
 
 
 def test_removed_resource_stays_missing_in_later_checks() -> None:

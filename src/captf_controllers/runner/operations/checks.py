@@ -48,7 +48,7 @@ def refresh(run: Run) -> None:
         # not count an outdated list of missing resources as a difference.
         if refreshed.lost or (refreshed.missed_before and not differs):
             state = refreshed.state_with_missing()
-            if state["outputs"] != refreshed.before.get("outputs"):
+            if state["outputs"] != refreshed.before.get("outputs") or refreshed.has_new_names:
                 run.backend.stage(state)
                 run.save_state()
         elif differs:

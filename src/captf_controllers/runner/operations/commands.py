@@ -99,7 +99,7 @@ class Run:
             UnconfirmedError: a shared provider process has newly missed a resource.
         """
         try:
-            refreshed = observe(self.saved_plan)
+            refreshed = observe(self.saved_plan, self.verification.history)
         except PlanError as error:
             if self.verification.wanted:
                 self.runtime.reject(str(error))

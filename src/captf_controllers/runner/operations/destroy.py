@@ -110,6 +110,8 @@ def _verify_without_refresh(run: Run) -> bool:
     if assumed.reused:
         assumed = run.verification.without_refresh(planned, _found_by_partial_refresh(run))
     run.result.verification = run.verification.report_without_refresh(assumed)
+    run.verdict = run.verification.judge_without_refresh(assumed)
+    run.stop_if_missing()
     if allowed := run.verification.may_skip_refresh(assumed):
         run.remove_reused(assumed)
     return allowed
@@ -129,7 +131,7 @@ def _found_by_partial_refresh(run: Run) -> set[str]:
             if not _fails_on_refreshed_values(failure, ui):
                 raise
         try:
-            refreshed = observe(run.saved_plan)
+            refreshed = observe(run.saved_plan, run.verification.history)
         except PlanError:
             return set()
     # Terraform reports the refresh of a deposed object under the address of the current one.

@@ -55,3 +55,13 @@ def is_job_file(provider: str, type_: str, attributes: Container[str]) -> bool:
     if type_ in _JOB_FILES:
         return _JOB_FILES[type_] in attributes
     return provider.split("/")[-2:] in (["hashicorp", "local"], ["opentofu", "local"])
+
+
+#: The resource types that are a VM or a server, by the last word of their name.
+#: Source: the types with `is_vm` in `authoring.provider_table`, which a test compares with this pattern.
+_INSTANCE_TYPE = re.compile(r"libvirt_domain|(.*_)?(vm|vm_qemu|virtual_machine|server|instance(_v2)?)")
+
+
+def is_instance_type(type_: str) -> bool:
+    """Return whether a resource of this type can run a Node. False also means that the type is unknown."""
+    return _INSTANCE_TYPE.fullmatch(type_) is not None

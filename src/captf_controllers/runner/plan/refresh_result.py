@@ -8,13 +8,14 @@ from __future__ import annotations
 import re
 import zipfile
 import zlib
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from captf_controllers.runner.plan.provider_table import WITHOUT_ACCOUNT, is_job_file
-from captf_controllers.runner.plan.resource_types import without_keys
+from captf_controllers.runner.plan.loss_history import NO_HISTORY, LossHistory, among
+from captf_controllers.runner.plan.provider_table import WITHOUT_ACCOUNT, is_instance_type, is_job_file
+from captf_controllers.runner.plan.resource_types import block_of, without_keys
 from captf_controllers.runner.plan.summary import MISSING_OUTPUT, Number, Plan, PlanError
 from captf_controllers.runner.text import at, json_object, list_at, quoted, text_at
 
@@ -59,20 +60,22 @@ class RefreshResult:
     missing: Mapping[str, ResourceType]
     reused: frozenset[str] = frozenset()
     outputs: Mapping[str, Any] | None = field(default=None, repr=False)
+    history: LossHistory = NO_HISTORY
 
     @classmethod
-    def of(cls, before: State, after: State) -> RefreshResult:
+    def of(cls, before: State, after: State, history: LossHistory = NO_HISTORY) -> RefreshResult:
         """Compare two states. Raise `PlanError` if one has an unknown layout.
 
-        Some platforms reuse IDs. A resource that a check has missed, and that returns with another name, is not found.
+        Some platforms reuse IDs. A resource that a Job has missed, and that returns with another name, is not found,
+        unless the history of the Node shows that it was renamed.
         """
         listed = resource_types(before)
         remaining = resource_types(after)
         found = {address: type_ for address, type_ in listed.items() if address in remaining}
         missing = {address: type_ for address, type_ in listed.items() if address not in remaining}
-        returned = _recorded(before, "addresses").intersection(found)
-        renamed = {address for address, _ in _names(before, returned) - _names(after, returned)}
-        return cls(before, after, found, missing).with_reused(renamed)
+        returned = _recorded(before, "addresses").intersection(found) | among(found, history.missed)
+        reused = _renamed(before, after, returned - among(returned, history.renamable))
+        return cls(before, after, found, missing, history=history).with_reused(reused)
 
     def with_reused(self, addresses: Collection[str]) -> RefreshResult:
         """Count those of the addresses that were found as missing, because their IDs may belong to other resources."""
@@ -118,6 +121,32 @@ class RefreshResult:
         unseen = {self.missing[address] for address in self.newly_missing} - set(self.found.values())
         return self.found_providers - {type_.provider for type_ in unseen}
 
+    @property
+    def has_new_names(self) -> bool:
+        return bool(_renamed(self.before, self.after, self.found))
+
+    @property
+    def likely_instances(self) -> set[str]:
+        """The lost resources that may be a machine's instance, judged by their types or else by their dependents."""
+        if (typed := _instance_types(self.lost)) or _instance_types(self.found):
+            return typed
+        # An instance depends on its disks and networks, so a resource that a found one depends on is probably not one.
+        found = (instance for address, _, instance in _instances(self.before) if address in self.found)
+        needed = {block for instance in found for block in list_at(instance, "dependencies")}
+        return {address for address in self.lost if without_keys(address) not in needed}
+
+    @property
+    def possible_instances(self) -> set[str]:
+        """The `likely_instances`, or all lost resources if only the outputs show that the instance is among them."""
+        if self.outputs is None or self._outputs_show_instance or _instance_types(self.lost):
+            return self.likely_instances
+        return set(self.lost)
+
+    @property
+    def _outputs_show_instance(self) -> bool:
+        has_health = at(self.outputs, "health", "value", "state") not in (None, "terminated")
+        return bool(self.found and has_health and at(self.outputs, "provider_id", "value"))
+
     def lost_instances(self, names: Collection[str]) -> list[str]:
         """Return which of a pool's members, or whether the one machine, has lost its instance. This needs `outputs`."""
         if self.found and at(self.before, "outputs", "instances") is not None:
@@ -125,8 +154,9 @@ class RefreshResult:
                 return []
             lost = _members(self.before["outputs"]) - _members(self.outputs)
             return sorted(lost.intersection(names))
-        has_health = at(self.outputs, "health", "value", "state") not in (None, "terminated")
-        return [] if self.found and has_health and at(self.outputs, "provider_id", "value") else sorted(names)
+        # Generated outputs do not depend on the instance.
+        has_none_left = _instance_types(self.lost) and not _instance_types(self.found)
+        return [] if self._outputs_show_instance and not has_none_left else sorted(names)
 
     def state_with_missing(self) -> dict[str, Any]:
         """Return the next serial of the refreshed state, with the missing resources put back. This needs `outputs`."""
@@ -136,7 +166,6 @@ class RefreshResult:
                 "outputs": {name: one for name, one in state["outputs"].items() if name != MISSING_OUTPUT}
             }
         resources = {_block(one): one | {"instances": [*one["instances"]]} for one in self.after["resources"]}
-        remaining = sum(one["mode"] == "managed" and bool(one["instances"]) for one in resources.values())
         for address, resource, instance in _instances(self.before):
             if address in self.missing:
                 kept = resources.setdefault(_block(resource), resource | {"instances": []})
@@ -144,14 +173,12 @@ class RefreshResult:
         outputs = dict(self.before.get("outputs") or {}) | {"health": _DEGRADED}
         outputs.pop("provider_id", None)
         outputs |= {name: one for name in _OBSERVED_OUTPUTS if (one := at(self.outputs, name))}
-        # An instance depends on its disks and networks, so a resource that a found one depends on is probably not one.
-        found = (instance for address, _, instance in _instances(self.before) if address in self.found)
-        needed = {block for instance in found for block in list_at(instance, "dependencies")}
+        likely = self.likely_instances
         value = {
             "addresses": self.lost,
             "removed": sorted(_recorded(self.before, "removed")),
-            "remaining": remaining,
-            "mayIncludeInstance": not needed.issuperset(map(without_keys, self.lost)),
+            "remaining": _count_managed(self.after["resources"]),
+            "mayIncludeInstance": bool(likely - among(likely, self.history.outlived)),
         }
         outputs[MISSING_OUTPUT] = {"value": value, "type": ["object", _MISSING_TYPES]}
         return state | {"outputs": outputs, "resources": [*resources.values()]}
@@ -163,8 +190,10 @@ class RefreshResult:
             for one in stored["resources"]
             if (kept := [each for each in one["instances"] if _block(one) + _index(each) not in self.reused])
         ]
-        # The checks of v0.4.1 did not record `mayIncludeInstance`.
-        value = {"mayIncludeInstance": False} | stored["outputs"][MISSING_OUTPUT]["value"]
+        # A Job that was blocked has recorded nothing, and the checks of v0.4.1 did not record `mayIncludeInstance`.
+        value: dict[str, Any] = {"remaining": _count_managed(resources), "mayIncludeInstance": False}
+        value |= at(stored, "outputs", MISSING_OUTPUT, "value") or {}
+        value["addresses"] = sorted(_recorded(stored, "addresses") | self.reused)
         value["removed"] = sorted(_recorded(stored, "removed") | self.reused)
         outputs = stored["outputs"] | {MISSING_OUTPUT: {"value": value, "type": ["object", _MISSING_TYPES]}}
         return {**stored, "serial": stored["serial"] + 1, "outputs": outputs, "resources": resources}
@@ -176,7 +205,7 @@ class RefreshResult:
         return replace(self, after=state, missing=dropped).state_with_missing() if dropped else None
 
 
-def observe(saved_plan: str) -> RefreshResult:
+def observe(saved_plan: str, history: LossHistory = NO_HISTORY) -> RefreshResult:
     """Read the result of the refresh from a plan file.
 
     A plan file is a ZIP archive that contains both states, with `moved` blocks already applied. That format is not a
@@ -188,7 +217,9 @@ def observe(saved_plan: str) -> RefreshResult:
     """
     try:
         with zipfile.ZipFile(saved_plan) as archive:
-            return RefreshResult.of(_read_state(archive, "tfstate-prev"), _read_state(archive, "tfstate"))
+            return RefreshResult.of(
+                _read_state(archive, "tfstate-prev"), _read_state(archive, "tfstate"), history
+            )
     except (OSError, KeyError, zipfile.BadZipFile, zlib.error):
         raise PlanError("the saved plan cannot be read, so the resources could not be verified") from None
 
@@ -236,6 +267,18 @@ def _instances(state: State) -> Iterator[tuple[str, dict[str, Any], object]]:
 def _recorded(state: State, name: str) -> frozenset[str]:
     """Return a list of addresses from `MISSING_OUTPUT`."""
     return frozenset(map(str, list_at(state, "outputs", MISSING_OUTPUT, "value", name)))
+
+
+def _count_managed(resources: Iterable[Mapping[str, Any]]) -> int:
+    return sum(one["mode"] == "managed" and bool(one["instances"]) for one in resources)
+
+
+def _instance_types(addresses: Iterable[str]) -> set[str]:
+    return {address for address in addresses if is_instance_type(block_of(address)[0])}
+
+
+def _renamed(before: State, after: State, addresses: Collection[str]) -> set[str]:
+    return {address for address, _ in _names(before, addresses) - _names(after, addresses)}
 
 
 def _names(state: State, addresses: Collection[str]) -> set[tuple[str, str]]:

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from captf_controllers.runner.plan.loss_history import MAX_LOSSES, NO_HISTORY, LossHistory, among, loss_id
 from captf_controllers.runner.plan.provider_table import WITHOUT_ACCOUNT
 from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.redaction import credentials_directory
@@ -95,6 +96,7 @@ class Verification:
     rejected: frozenset[str] = frozenset()
     ready: tuple[str, ...] = ()
     early_attempt: bool = False
+    history: LossHistory = NO_HISTORY
 
     @property
     def wanted(self) -> bool:
@@ -113,6 +115,11 @@ class Verification:
             if UNKNOWN in self.changed:
                 cause = "with values that were never verified and"
             return Verdict(tuple(doubtful), f"{cause} may select another cloud account or region")
+        if moved := among(refreshed.possible_instances, self.history.moved):
+            return _moved(moved)
+        # Cluster API may not have noticed yet that the Node is down.
+        if self.ready and (undecided := among(refreshed.reused, self.history.missed)):
+            return _other_name(undecided)
         # Without outputs, only a later check can show whether these resources are instances.
         if refreshed.outputs is None or (self.early_attempt and refreshed.newly_missing):
             return _contradiction(refreshed.newly_missing, list(self.ready))
@@ -137,12 +144,26 @@ class Verification:
     def without_refresh(self, planned: RefreshResult, returned: Collection[str] = ()) -> RefreshResult:
         """Return what a destroy without a refresh assumes. Every resource exists, apart from the known losses.
 
-        It deletes a known loss by its ID only if it has `returned` with its name, or a Ready Node contradicts the loss.
+        It deletes a loss by its ID only if it has `returned` with its name, or if the Node is Ready and has not
+        contradicted the loss. See `judge_without_refresh` for the contradicted ones.
         """
-        return planned if self.ready else planned.with_reused(planned.missed_before.difference(returned))
+        lost = among(planned.found, self.history.contradicted) | (
+            set() if self.ready else planned.missed_before
+        )
+        return planned.with_reused(lost.difference(returned))
+
+    def judge_without_refresh(self, assumed: RefreshResult) -> Verdict:
+        """Return the losses for which a destroy without a refresh must wait, because the instance may still run."""
+        if self.allow_missing:
+            return Verdict()
+        if moved := among(assumed.lost, self.history.moved):
+            return _moved(moved)
+        return _contradiction(sorted(among(assumed.lost, self.history.contradicted)), list(self.ready))
 
     def may_skip_refresh(self, assumed: RefreshResult) -> bool:
         """Return whether a destroy may run although it cannot observe the resources."""
+        if self.judge_without_refresh(assumed).addresses:
+            return False
         if self.allow_missing or not self.changed or (assumed.lost and not assumed.found):
             return True
         return self.changed == (CREDENTIALS,) and self.accepted.issuperset(assumed.found_providers)
@@ -154,6 +175,8 @@ class Verification:
         report: dict[str, Any] = {"credentials": self.credentials, "matches": self.matches}
         if refreshed is None:
             return report
+        if refreshed.lost:
+            report["losses"] = _losses(refreshed)
         return report | {
             "providers": provider_list(refreshed.providers),
             "witnessed": provider_list(refreshed.witnessed),
@@ -168,7 +191,7 @@ class Verification:
         """Return the report of a destroy without a refresh."""
         if self.may_skip_refresh(assumed):
             return self.report() | ({"resources": assumed.lost} if assumed.lost else {})
-        unproven = provider_list(assumed.found_providers - self.accepted)
+        unproven = provider_list(assumed.found_providers - self.accepted if self.changed else ())
         return self.report() | {"unproven": unproven, "blocked": True}
 
     @property
@@ -188,6 +211,29 @@ def _contradiction(addresses: list[str], running: list[str]) -> Verdict:
         f"although the Node of {join_limited(running, 100)} is Ready. CAPTF retries until the instance is found "
         "or the Node is no longer Ready",
     )
+
+
+def _moved(addresses: Iterable[str]) -> Verdict:
+    return Verdict(
+        tuple(sorted(addresses)),
+        "although the Node has outlived its loss, so the instance has probably moved to another host. Move it back, "
+        "or delete it there and annotate the object with captf.io/destroy-infrastructure=<UID>/allow-missing",
+    )
+
+
+def _other_name(addresses: Iterable[str]) -> Verdict:
+    return Verdict(
+        tuple(sorted(addresses)),
+        "with its name. Its ID returned with another name and may have been reused. CAPTF retries, and accepts the "
+        "new name if the Node stays Ready for ten minutes",
+    )
+
+
+def _losses(refreshed: RefreshResult) -> dict[str, bool]:
+    """Return whether each lost resource may be the instance, by its `loss_id`."""
+    instances = refreshed.possible_instances
+    reported = sorted(refreshed.lost, key=lambda address: address not in instances)[:MAX_LOSSES]
+    return {loss_id(address): address in instances for address in reported}
 
 
 def provider_list(providers: Iterable[str]) -> list[str]:
@@ -246,6 +292,7 @@ def parse_verification(request: Mapping[str, Any], credentials: PodCredentials) 
         rejected=providers(filter(matches, list_at(request, "rejected"))) - accepted,
         ready=_texts(request, "ready"),
         early_attempt=request.get("earlyAttempt") is True,
+        history=LossHistory.parse(request.get("losses")),
     )
 
 

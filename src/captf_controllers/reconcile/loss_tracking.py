@@ -1,0 +1,53 @@
+"""Keeps `ledger.losses` of a machine up to date with its Jobs, its state and its Node."""
+
+from __future__ import annotations
+
+from captf_controllers.api.kinds import TERRAFORM_MACHINE
+from captf_controllers.jobs.operations import BACKGROUND
+from captf_controllers.ledger import transitions
+from captf_controllers.ledger.losses import Losses
+from captf_controllers.observe.evidence import Evidence
+from captf_controllers.observe.node_health import is_node_ready
+from captf_controllers.reconcile.scope import Scope
+from captf_controllers.runner.plan.loss_history import loss_id
+from captf_controllers.state.missing import missing_in
+from captf_controllers.verification import older_reports
+
+
+def record_losses_of_job(scope: Scope) -> None:
+    """Record what a newly finished Job missed, and whether the Node has outlived a loss."""
+    if scope.kind == TERRAFORM_MACHINE:
+        _record(scope, _after_newest_job(scope))
+
+
+def record_losses_of_state(scope: Scope) -> None:
+    """Record the losses that only the state lists."""
+    if scope.kind == TERRAFORM_MACHINE and (addresses := missing_in(scope.state).addresses):
+        checked = scope.status.last_refresh
+        _record(scope, scope.ledger.losses.including(map(loss_id, addresses), checked, scope.now))
+
+
+def _after_newest_job(evidence: Evidence) -> Losses:
+    losses = evidence.ledger.losses
+    if not evidence.jobs.finished or not (job := evidence.jobs.finished[0]).is_new:
+        return losses
+    if job.op == "apply":
+        return Losses(losses.suffix) if job.succeeded else losses
+    if (report := job.verification) is not None and report.providers is not None:
+        is_older_runner = report.not_found and not report.losses
+        if not is_older_runner:
+            return losses.after_job(report.losses, job.job.created, evidence.now)
+        if job.op in BACKGROUND:
+            return losses.after_job(older_reports.losses_of_check(report), job.job.created, evidence.now)
+    if job.op in BACKGROUND and job.succeeded:  # Its report is lost, so the losses stay until the next check.
+        return Losses(losses.suffix, job.job.created, losses.items)
+    return losses
+
+
+def _record(scope: Scope, losses: Losses) -> None:
+    # Cluster API does not update the conditions of a Machine whose Cluster is paused or gone.
+    if losses.items and not scope.paused:
+        is_ready = scope.owners.cluster is not None and is_node_ready(scope.owners.owner or {})
+        losses = losses.with_node(is_ready=is_ready, now=scope.now)
+    if (ledger := transitions.losses_changed(scope.ledger, losses)) is not scope.ledger:
+        scope.record(ledger)

@@ -1,0 +1,29 @@
+"""Interprets the reports of the runners that `older_runners` describes. All functions are pure."""
+
+from __future__ import annotations
+
+from captf_controllers.ledger.stored_inputs import VerifiedValues
+from captf_controllers.runner.plan.loss_history import loss_id
+from captf_controllers.verification.protocol import VerificationReport
+
+
+def losses_of_check(report: VerificationReport) -> dict[str, bool | None]:
+    """Return `VerificationReport.losses` from the text for users. A blocked check may have missed the instance.
+
+    A destroy gives no such evidence, because any missing resource blocks it while the Node is Ready.
+    """
+    return {loss_id(one): report.blocked or None for one in report.not_found.split(", ") if one}
+
+
+def changed_account(before: VerifiedValues, report: VerificationReport) -> bool:
+    """Return whether an apply ran with a new key although it missed resources, which needs a user's approval."""
+    return report.blocked and report.providers is None and report.credentials != before.credentials
+
+
+def seen_after(before: VerifiedValues, report: VerificationReport, role: str) -> tuple[str, ...]:
+    """Return `VerifiedValues.seen` after a Job.
+
+    A machine or pool may have been created with a wrong key, so it confirms only a key that replaced another one.
+    """
+    confirms = report.credentials != before.credentials or (report.seen and role == "cluster")
+    return (report.seen or ()) if confirms else before.seen

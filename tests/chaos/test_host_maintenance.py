@@ -1,0 +1,335 @@
+"""Migrations, restores, reboots and new hosts cost no VM, and a VM that was deleted is still replaced without a person.
+
+The checks in `invariants.py` run after every reconcile.
+"""
+
+from __future__ import annotations
+
+import pytest
+from tests.chaos import actions
+from tests.chaos.checked_environment import CheckedEnvironment
+from tests.chaos.cloud import CLUSTER_REF, Module, ObjectRef
+from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, Fleet, Shape
+from tests.chaos.profile import chaos_profile
+from tests.chaos.test_workflows import (
+    BACKOFF_SECONDS,
+    Event,
+    add_machine_whose_apply_fails,
+    check,
+    clean_up_disks,
+    crash,
+    delete_cluster,
+    delete_server,
+    health,
+    play,
+    reboot_host,
+    roll_out,
+    rotate_key,
+    scale_down,
+    scale_up,
+)
+from tests.support.cluster_backup import RestoreOptions
+from tests.support.environment import TEAM
+
+from captf_controllers.api import annotations as keys
+from captf_controllers.api.kinds import MACHINE
+from captf_controllers.api.labels import CONTROL_PLANE
+
+#: The time for which a Node must stay Ready to outlive a loss.
+OUTLIVE_SECONDS = 600
+#: The time within which a change of the Node leads to a finished refresh, even right after another check.
+REFRESH_SECONDS = 120 + JOB_SECONDS + 5
+
+
+def servers(fleet: Fleet, ref: ObjectRef) -> list[str]:
+    return fleet.env.cloud.tracked(ref, "server")
+
+
+def migrate(fleet: Fleet, ref: ObjectRef) -> None:
+    """Move the server to another host, and let its Node outlive the loss."""
+    fleet.env.cloud.migrated.update(servers(fleet, ref))
+    check(fleet, ref)
+    fleet.run(OUTLIVE_SECONDS)
+
+
+def stop(fleet: Fleet, ref: ObjectRef) -> None:
+    fleet.env.cloud.stopped.update(servers(fleet, ref))
+    fleet.run(NODE_SECONDS + REFRESH_SECONDS)
+
+
+def reboot(fleet: Fleet, ref: ObjectRef) -> None:
+    stop(fleet, ref)
+    fleet.env.cloud.stopped.clear()
+    fleet.run(NODE_SECONDS)
+
+
+def rename(fleet: Fleet, ref: ObjectRef) -> None:
+    cloud = fleet.env.cloud
+    cloud.new_names |= dict.fromkeys(servers(fleet, ref), f"restored-{cloud.next_number()}")
+
+
+def restore_under_another_name(fleet: Fleet, ref: ObjectRef) -> None:
+    """The server is missed while its Node is down. It returns with its ID, and its Node is Ready before a check."""
+    cloud = fleet.env.cloud
+    cloud.offline.update(servers(fleet, ref))
+    fleet.run(NODE_SECONDS + REFRESH_SECONDS)
+    cloud.offline.clear()
+    rename(fleet, ref)
+    actions.update_node(fleet.env, ref)
+
+
+def joined_machine(fleet: Fleet, module: Module) -> ObjectRef:
+    ref = fleet.add_machine(module=module)
+    fleet.wait_until_ready(ref)
+    fleet.run(NODE_SECONDS + 1)
+    return ref
+
+
+def machine_without_its_record(fleet: Fleet) -> ObjectRef:
+    ref = joined_machine(fleet, fleet.shape.machine._replace(parts=("record",)))
+    actions.delete_record(fleet.env, ref)
+    check(fleet, ref)
+    return ref
+
+
+def wait_until_terminated(fleet: Fleet, ref: ObjectRef, within: float) -> None:
+    fleet.wait_for("the loss is reported", lambda: health(fleet, ref) == "False/InstanceTerminated", within)
+
+
+# Migrations
+
+
+@pytest.mark.parametrize("storage", ["shared", "local"])
+def test_migrated_server_survives_a_reboot(fleet: Fleet, storage: str) -> None:
+    cloud, ref = fleet.env.cloud, fleet.machines[0]
+    if storage == "local":
+        cloud.migrated.update(cloud.tracked(ref, "disk"))
+    migrate(fleet, ref)
+    stop(fleet, ref)
+    assert health(fleet, ref) == "False/InstanceDegraded"
+    cloud.stopped.clear()
+    fleet.wait_until_ready(ref, within=NODE_SECONDS + 5)
+    assert "moved to another host" in fleet.env.condition(*ref, "DriftJobSucceeded")["message"]
+
+
+@pytest.mark.parametrize("end", ["moves back", "moves back with another name", "is deleted by hand"])
+def test_destroy_waits_for_a_migrated_server_while_its_node_is_down(fleet: Fleet, end: str) -> None:
+    cloud, ref = fleet.env.cloud, fleet.machines[0]
+    migrate(fleet, ref)
+    stop(fleet, ref)
+    fleet.delete_machine(ref)
+    fleet.run(120)
+    assert len(cloud.tracked(ref)) == 2
+    assert "moved to another host" in fleet.env.condition(*ref, "ApplyJobSucceeded")["message"]
+    if end == "is deleted by hand":
+        cloud.reused_ids.update(servers(fleet, ref))
+        actions.delete_by_hand(fleet.env, ref, "server")
+        actions.confirm_destroy(fleet.env, ref, allow_missing=True)
+    elif end.endswith("another name"):
+        rename(fleet, ref)
+    cloud.migrated.clear()
+    fleet.wait_until_destroyed(ref, within=300)
+
+
+def test_destroy_right_after_a_migration_keeps_the_disks(fleet: Fleet) -> None:
+    cloud, ref = fleet.env.cloud, fleet.machines[0]
+    cloud.migrated.update(servers(fleet, ref))
+    fleet.delete_machine(ref)
+    fleet.run(OUTLIVE_SECONDS + JOB_SECONDS + 5)
+    cloud.stopped.update(servers(fleet, ref))
+    fleet.run(BACKOFF_SECONDS)
+    assert len(cloud.tracked(ref)) == 2
+
+
+def test_destroy_without_a_refresh_waits_for_a_migrated_server(fleet: Fleet) -> None:
+    ref = fleet.machines[0]
+    migrate(fleet, ref)
+    actions.retire_image(fleet.env, ref)
+    stop(fleet, ref)
+    fleet.delete_machine(ref)
+    fleet.run(120)
+    assert len(fleet.env.cloud.tracked(ref)) == 2
+
+
+def test_migration_is_remembered_after_a_restore_of_the_management_cluster(fleet: Fleet) -> None:
+    ref = fleet.machines[0]
+    migrate(fleet, ref)
+    actions.restore_backup(fleet.env, CLUSTER_REF, RestoreOptions())
+    stop(fleet, ref)
+    fleet.delete_machine(ref)
+    fleet.run(120)
+    assert len(fleet.env.cloud.tracked(ref)) == 2
+
+
+def test_server_that_has_moved_back_is_replaced_when_it_is_deleted(fleet: Fleet) -> None:
+    ref = fleet.machines[0]
+    migrate(fleet, ref)
+    fleet.env.cloud.migrated.clear()
+    check(fleet, ref)
+    actions.delete_by_hand(fleet.env, ref, "server")
+    wait_until_terminated(fleet, ref, within=REFRESH_SECONDS)
+
+
+# Reboots
+
+
+@pytest.mark.parametrize("age", [0, OUTLIVE_SECONDS], ids=["recent", "old"])
+def test_lost_record_does_not_make_a_reboot_fatal(fleet: Fleet, age: int) -> None:
+    ref = machine_without_its_record(fleet)
+    fleet.run(age)
+    reboot(fleet, ref)
+    assert fleet.is_ready(ref)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref, within=300)
+
+
+def test_machine_recovers_after_an_outage_of_its_storage(fleet: Fleet) -> None:
+    cloud = fleet.env.cloud
+    ref = joined_machine(fleet, fleet.shape.machine._replace(reads_disk=True))
+    cloud.offline.update(cloud.tracked(ref, "disk"))
+    stop(fleet, ref)
+    check(fleet, ref)  # The next refresh for the unhealthy Node is then minutes away.
+    assert health(fleet, ref) == "False/InstanceDegraded"
+    cloud.offline.clear()
+    cloud.stopped.clear()
+    fleet.wait_until_ready(ref, within=NODE_SECONDS + REFRESH_SECONDS)
+    fleet.run(REFRESH_SECONDS)
+    known = len(cloud.runs)
+    fleet.run(300)
+    assert len(cloud.runs) == known, "the refreshes have not ended"
+
+
+# Restores
+
+
+def test_server_that_is_restored_under_another_name_stays_tracked(fleet: Fleet) -> None:
+    ref = fleet.machines[0]
+    restore_under_another_name(fleet, ref)
+    fleet.wait_until_ready(ref, within=REFRESH_SECONDS)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref, within=JOB_SECONDS + 5)
+
+
+def test_server_that_is_registered_again_while_it_runs_stays_tracked(fleet: Fleet) -> None:
+    cloud, ref = fleet.env.cloud, fleet.machines[0]
+    cloud.migrated.update(servers(fleet, ref))
+    check(fleet, ref)
+    cloud.migrated.clear()
+    rename(fleet, ref)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref, within=OUTLIVE_SECONDS + BACKOFF_SECONDS)
+
+
+# Changing hosts
+
+
+def export_uri(fleet: Fleet, uri: str) -> None:
+    """Apply the cluster, so that it exports another URI for its machines."""
+    fleet.env.cloud.exported_uri = uri
+    actions.change_size(fleet.env, CLUSTER_REF, fleet.env.cloud.next_number())
+    fleet.run(2 * JOB_SECONDS + 5)
+
+
+def add_host(fleet: Fleet, ref: ObjectRef) -> None:
+    """Add a host, which the machine module now prefers."""
+    export_uri(fleet, f"ssh://kvm{fleet.env.cloud.next_number()}")
+
+
+def test_failed_machine_is_retried_on_its_host_after_another_host_was_added(fleet: Fleet) -> None:
+    cloud = fleet.env.cloud
+    ref = add_machine_whose_apply_fails(fleet)
+    created = cloud.tracked(ref)
+    add_host(fleet, ref)
+    fleet.wait_until_ready(ref)
+    assert cloud.tracked(ref) == created
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref, within=JOB_SECONDS + 5)
+
+
+@pytest.mark.parametrize("new_uri", ["tls://kvm1", "tls://kvm2"], ids=["same host", "wrong host"])
+def test_machine_is_destroyed_through_a_new_uri_only_on_its_own_host(fleet: Fleet, new_uri: str) -> None:
+    cloud = fleet.env.cloud
+    export_uri(fleet, "ssh://kvm1")
+    ref = fleet.add_machine(joins=False)
+    fleet.wait_until_ready(ref)
+    cloud.retired_uris.add("ssh://kvm1")
+    export_uri(fleet, new_uri)
+    fleet.delete_machine(ref)
+    fleet.run(JOB_SECONDS + 5)
+    actions.annotate(fleet.env, ref, keys.USE_CURRENT, "exports")
+    cloud.approve(ref, uri=new_uri)
+    fleet.run(120)
+    assert len(cloud.tracked(ref)) == (0 if new_uri.endswith("kvm1") else 2)
+    assert fleet.env.has_finalizer(ref) == bool(cloud.tracked(ref))
+
+
+# Deleted servers
+
+
+@pytest.mark.parametrize("old_loss", ["record", "disk"])
+def test_deleted_server_is_replaced_despite_an_old_loss(fleet: Fleet, old_loss: str) -> None:
+    ref = machine_without_its_record(fleet) if old_loss == "record" else fleet.machines[0]
+    if old_loss == "disk":
+        clean_up_disks(fleet, ref)
+        check(fleet, ref)
+    fleet.run(OUTLIVE_SECONDS)
+    actions.delete_by_hand(fleet.env, ref, "server")
+    wait_until_terminated(fleet, ref, within=NODE_SECONDS + JOB_SECONDS + 5)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref, within=JOB_SECONDS + 5)
+
+
+@pytest.mark.parametrize("id_", ["unused", "reused"])
+@pytest.mark.parametrize("node", ["worker", "only control plane node"])
+def test_server_that_is_missed_before_its_node_is_down_is_replaced(fleet: Fleet, node: str, id_: str) -> None:
+    cloud, ref = fleet.env.cloud, fleet.machines[0]
+    if node != "worker":
+        fleet.env.client.patch(MACHINE, ref.name, {"metadata": {"labels": {CONTROL_PLANE: ""}}}, TEAM)
+        fleet.node_seconds, cloud.connection_down = 300, True
+    deleted = servers(fleet, ref)
+    cloud.remove(deleted)
+    check(fleet, ref)
+    if id_ == "reused":
+        cloud.reused_ids.update(deleted)
+    fleet.run(fleet.node_seconds + 5)
+    if node == "worker":
+        assert health(fleet, ref) == "False/InstanceTerminated"
+    else:  # Without a connection, only the module's outputs can show a termination.
+        assert not fleet.is_ready(ref)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref, within=JOB_SECONDS + 5)
+
+
+def test_destroy_spares_a_reused_id_while_the_node_still_counts_as_ready(fleet: Fleet) -> None:
+    cloud, ref = fleet.env.cloud, fleet.machines[0]
+    fleet.node_seconds = 300
+    deleted = servers(fleet, ref)
+    cloud.remove(deleted)
+    check(fleet, ref)
+    cloud.reused_ids.update(deleted)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref, within=fleet.node_seconds + BACKOFF_SECONDS)
+
+
+# Random sequences
+
+
+def migrate_for_a_while(fleet: Fleet, ref: ObjectRef) -> None:
+    if fleet.env.cloud.is_running(ref):
+        fleet.wait_for("the Node is Ready", lambda: fleet.env.node_status(ref) == "True", NODE_SECONDS + 1)
+        fleet.wait_for("no Job runs", lambda: not fleet.env.unfinished_jobs(ref), JOB_SECONDS + 1)
+        migrate(fleet, ref)
+        reboot(fleet, ref)
+        fleet.env.cloud.migrated.clear()
+
+
+MAINTENANCE: list[Event] = [add_host, migrate_for_a_while, reboot, reboot_host, restore_under_another_name]
+
+
+@pytest.mark.parametrize("seed", range(chaos_profile(2).max_examples))
+def test_random_maintenance_needs_no_person(module_env: CheckedEnvironment, shape: Shape, seed: int) -> None:
+    fleet = Fleet(module_env, shape)
+    others: list[Event] = [check, clean_up_disks, crash, delete_server, rotate_key, scale_down, scale_up]
+    play(fleet, [*MAINTENANCE, *MAINTENANCE, *others], seed)
+    roll_out(fleet, within=3 * BACKOFF_SECONDS)
+    delete_cluster(fleet)

@@ -1,0 +1,87 @@
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from captf_controllers.ledger.losses import Losses
+from captf_controllers.runner.plan.loss_history import MAX_LOSSES
+
+NONE = Losses("suffix")
+
+
+def minute(number: float) -> datetime:
+    return datetime(2026, 1, 1, tzinfo=UTC) + timedelta(minutes=number)
+
+
+def after(*events: tuple[float, str], clock_offset: float = 0) -> Losses:
+    """Return the losses after Jobs that miss the instance, and observations of a Node that is ready or down."""
+    losses = NONE
+    for time, event in events:
+        now = minute(time + clock_offset)
+        if event == "miss":
+            losses = losses.after_job({"vm": True}, minute(time), now)
+        else:
+            losses = losses.with_node(is_ready=event == "ready", now=now)
+        losses = Losses.parse(losses.encode(), "suffix")
+    return losses
+
+
+@pytest.mark.parametrize("clock_offset", [-20, 0, 20])
+@pytest.mark.parametrize(
+    ("events", "moved"),
+    [
+        ([(9.9, "ready")], False),
+        ([(10, "ready")], True),
+        ([(7, "miss"), (10, "ready")], True),
+        ([(10, "ready"), (11, "down"), (12, "miss"), (12, "down")], True),
+        ([(11, "down")], False),
+        ([(5, "down"), (60, "ready")], False),
+        ([(5, "down"), (60, "miss"), (69, "ready")], False),
+        ([(5, "down"), (60, "miss"), (70, "ready")], True),
+    ],
+)
+def test_node_outlives_a_loss_after_ten_minutes_without_an_interruption(
+    events: list[tuple[float, str]], moved: bool, clock_offset: float
+) -> None:
+    assert bool(after((0, "miss"), *events, clock_offset=clock_offset).history().moved) is moved
+
+
+def test_loss_ends_when_a_job_finds_the_resource() -> None:
+    assert after((0, "miss"), (10, "ready")).after_job({}, minute(11), minute(11)).encode() is None
+
+
+def test_resource_without_which_the_instance_was_found_never_becomes_the_instance() -> None:
+    losses = NONE.after_job({"disk": False}, minute(0), minute(0)).with_node(is_ready=True, now=minute(10))
+    history = losses.after_job({"disk": True, "vm": True}, minute(11), minute(11)).history()
+    assert (history.outlived, history.moved) == ({"disk"}, set())
+
+
+@pytest.mark.parametrize(("became_ready", "renamable"), [(None, False), (-1, False), (1, False), (3, True)])
+def test_new_name_is_accepted_if_the_node_became_ready_after_the_last_miss(
+    became_ready: int | None, renamable: bool
+) -> None:
+    losses = after((0, "miss"), (2, "miss"))
+    assert bool(losses.history(minute(became_ready) if became_ready else None).renamable) is renamable
+
+
+def test_largest_record_can_be_read() -> None:
+    keys = [f"{number:08x}" for number in range(2 * MAX_LOSSES)]
+    losses = NONE.after_job(dict.fromkeys(keys, False), minute(0.001), minute(0.001))
+    losses = losses.including(keys, None, minute(1))
+    assert len(losses.items) == MAX_LOSSES
+    assert Losses.parse(losses.encode(), "suffix") == losses
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "[",
+        '{"suffix":"copied","items":{"vm":{"outlived":true}}}',
+        '{"suffix":"suffix","items":{"vm":{"readySince":"2026-01-01T00:00:00"}}}',
+        '{"suffix":"suffix","items":{"vm":{}}}' + " " * 4096,
+    ],
+    ids=["malformed", "copied", "no time zone", "oversized"],
+)
+def test_unusable_annotation_has_no_losses(text: str) -> None:
+    assert Losses.parse(text, "suffix") == NONE
