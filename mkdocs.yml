@@ -77,6 +77,7 @@ nav:
           - approvals.md
           - rotation.md
           - machine-health.md
+          - host-maintenance.md
           - Jobs and large fleets: operate.md
           - monitoring.md
       - Troubleshoot:
@@ -95,7 +96,6 @@ nav:
       - libvirt.md
       - proxmox.md
       - platforms.md
-      - host-maintenance.md
       - control-planes.md
       - Docker modules: repository/examples/modules/docker/README.md
       - AWS modules: repository/examples/modules/aws/README.md
