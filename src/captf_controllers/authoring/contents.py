@@ -134,8 +134,15 @@ def remove_ignored_files(source: Path, directory: Path, include: Sequence[str] =
 
     This is for downloaded modules. The files that they use are known only once their calls are local.
     """
+    if not directory.is_dir():
+        return []
     ignored = _IgnoredPaths(source, include)
-    removed = set(filter(ignored.contains, directory.rglob("*")))
+    called = {module.directory for module in module_tree(read_module(source))}
+    removed = {
+        path
+        for path in directory.rglob("*")
+        if ignored.contains(path, called=next((each for each in path.parents if each in called), None))
+    }
     outermost = sorted(path for path in removed if removed.isdisjoint(path.parents))
     for path in outermost:
         if path.is_dir():
@@ -159,15 +166,16 @@ class _IgnoredPaths:
         self._files = cache(TerraformIgnoreFiles)
         self._real_directories = cache(lambda directory: repository_directories(directory.resolve()))
 
-    def contains(self, path: Path, top: Path | None = None) -> bool:
+    def contains(self, path: Path, top: Path | None = None, *, called: Path | None = None) -> bool:
         """Return whether a path is excluded with all of its content.
 
         Args:
             top: The real path of the nearest linked directory that contains it, or else of the module. If it is
                 given, the files in the parents of the real path apply too.
+            called: The nearest called module that contains it. Patterns that exclude that whole module are skipped.
         """
         relative = path.relative_to(self._source)
-        views = [(self._files(None), path, [self._source / parent for parent in relative.parents])]
+        views = [(self._files(called), path, [self._source / parent for parent in relative.parents])]
         if top:
             real = self._real_directories(path.parent)
             views.append((self._files(top), real[0] / path.name, real))

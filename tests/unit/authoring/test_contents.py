@@ -8,7 +8,7 @@ import pytest
 from tests.support.modules import STATE_HEADER, write_files
 
 from captf_controllers.authoring import AuthoringError
-from captf_controllers.authoring.contents import select_files
+from captf_controllers.authoring.contents import remove_ignored_files, select_files
 from captf_controllers.authoring.ignore_files import MAX_IGNORE_FILE_BYTES
 from captf_controllers.authoring.packed_secrets import packed_secret_findings
 
@@ -117,6 +117,19 @@ def test_terraformignore_of_the_repository_applies(
         (tmp_path / "wrapper/wrapped").symlink_to(module)
     selection = select_files(tmp_path / "wrapper" if through_link else module)
     assert [path.name for path in selection.packed if path.is_file()] == kept
+
+
+def test_pattern_that_excludes_a_whole_downloaded_module_is_skipped(tmp_path: Path) -> None:
+    files = {
+        "main.tf": 'module "vm" { source = "./vendor/repository/envs/prod" }',
+        "vendor/repository/.terraformignore": "envs/\n*.token",
+        "vendor/repository/envs/dev/main.tf": "",
+        "vendor/repository/envs/prod/main.tf": 'locals { a = fileset(path.module, "*.yaml") }',
+        "vendor/repository/envs/prod/a.yaml": "",
+        "vendor/repository/envs/prod/api.token": "",
+    }
+    removed = remove_ignored_files(write_files(tmp_path, files), tmp_path / "vendor")
+    assert [path.name for path in removed] == ["dev", "api.token"]
 
 
 def test_terraformignore_keeps_the_files_that_the_module_uses(tmp_path: Path) -> None:
