@@ -38,7 +38,7 @@ from captf_controllers.runner.terraform.runtime import Runtime
 from captf_controllers.runner.terraform.workspace import installed_modules
 from captf_controllers.runner.text import list_at, text_at
 
-#: A smaller provider starts too quickly to gain.
+#: A smaller provider gains too little. The checks of the libvirt module, whose provider has 23 MiB, did not gain.
 MIN_PROVIDER_BYTES = 64 << 20
 #: The seconds after which a check stops sharing. This ends a hang, and limits the time that a repetition can waste.
 #: It is generous, because a repetition on an overloaded node would add to the load.
