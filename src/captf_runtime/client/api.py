@@ -176,8 +176,8 @@ class Client(Verbs):
     def server_time(self) -> tuple[datetime, datetime] | None:
         """Return the earliest and the latest time that the API server's clock can show now.
 
-        The result comes from the `Date` header of the latest response, so this sends no request. It is None before the
-        first response, and if that header is missing or invalid.
+        The result comes from the `Date` header of the latest successful response, so this sends no request. It is None
+        before the first such response, and if that header is missing or invalid.
         """
         return self._transport.server_time()
 

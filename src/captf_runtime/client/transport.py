@@ -226,7 +226,7 @@ class Transport:
         }
         # Almost all requests have one of a few sets of headers, so each set is validated and serialized once.
         self._cached_header_lines = lru_cache(32)(self._header_lines)
-        #: The headers of the latest response, and the monotonic times of its request and of its arrival.
+        #: The headers of the latest successful response, and the monotonic times of its request and of its arrival.
         self._latest: tuple[Mapping[str, str], float, float] = {}, 0.0, 0.0
         self._all = Cancellation()
         self.stop = self._all._cancelled
@@ -324,7 +324,8 @@ class Transport:
             if connection.has_warning:
                 report_warnings(connection.headers["Warning"], self.on_warning)
             code = str(connection.status)
-            self._latest = connection.headers, started, self.clock.monotonic()
+            if connection.status < 300:  # An error may come from a proxy, which has another clock.
+                self._latest = connection.headers, started, self.clock.monotonic()
             return connection, body
         except ConfigError as error:
             raise ConnectionFailed(str(error), **request.error_context) from error

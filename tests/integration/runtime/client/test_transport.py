@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -449,3 +450,18 @@ def test_close_just_before_sending_aborts_the_request(harness: Harness) -> None:
     client = harness.client(OK)
     checks = iter([lambda: None, client.close])
     fails(Stopped, get, client.bind(context(check=lambda: next(checks)())))
+
+
+@pytest.mark.parametrize("code", [403, 502])
+def test_server_time_ignores_an_error_response_that_a_proxy_may_have_sent(
+    harness: Harness, code: int
+) -> None:
+    from_server = (*OK, {"Date": "Mon, 02 Mar 2026 10:00:00 GMT"})
+    from_proxy = (code, b"error page", {"Date": "Mon, 02 Mar 2026 18:00:00 GMT"})
+    client = harness.client(from_server, from_proxy)
+    assert client.server_time() is None
+    get(client)
+    fails(ApiError, client.create, CONFIG_MAP, MAP)
+    harness.advance(60)
+    earliest = datetime(2026, 3, 2, 10, 1, tzinfo=UTC)
+    assert client.server_time() == (earliest, earliest + timedelta(seconds=1))
