@@ -6,17 +6,16 @@ clock that is ahead, a new Job would be overdue at once. With one that is behind
 
 from __future__ import annotations
 
-import math
 import threading
 from collections.abc import Callable
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from captf_runtime.clock import Clock
 
 #: A smaller difference is ignored, so that the rounding of the server's time does not make this clock jump.
 _TOLERANCE: Final = timedelta(seconds=3)
-_COMPARISON_PERIOD_SECONDS: Final = 1.0
+_COMPARISON_PERIOD: Final = timedelta(seconds=1)
 
 
 class ServerClock:
@@ -37,14 +36,14 @@ class ServerClock:
         self._server_time = server_time
         self._on_change = on_change
         self._ahead = timedelta()
-        self._compared_at = -math.inf
+        self._compared_at = datetime.min.replace(tzinfo=UTC)
 
     def now(self) -> datetime:
         local = self._local.now()
-        elapsed = self._local.monotonic() - self._compared_at
-        if elapsed >= _COMPARISON_PERIOD_SECONDS and (bounds := self._server_time()):
+        # The period is measured in wall time, so that a step of the local clock causes a comparison at once.
+        if abs(local - self._compared_at) >= _COMPARISON_PERIOD and (bounds := self._server_time()):
             self._correct(local, *bounds)
-            self._compared_at = self._local.monotonic()
+            self._compared_at = local
         return local - self._ahead
 
     def _correct(self, local: datetime, earliest: datetime, latest: datetime) -> None:

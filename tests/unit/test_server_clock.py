@@ -31,3 +31,13 @@ def test_time_is_corrected_only_if_a_response_contradicts_it(
         local.advance(1)
         bounds.append(response and tuple(local.now() + timedelta(seconds=each) for each in response))
         assert clock.now() - local.now() == timedelta(seconds=correction)
+
+
+@pytest.mark.parametrize("step", [1200, -1200])
+def test_step_of_the_local_clock_is_never_visible(step: int) -> None:
+    local = VirtualClock()
+    server = local.now() + timedelta(seconds=step)
+    clock = ServerClock(local, lambda: (server, server))
+    assert clock.now() == server
+    local.set(server)
+    assert clock.now() == server
