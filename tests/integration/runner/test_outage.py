@@ -27,7 +27,7 @@ from tests.support.fake_runtime import Process, change
 from captf_controllers.api import ledger_keys, storage_keys
 from captf_controllers.runner.sidecar.client import Sidecar
 from captf_runtime.objects import LEASE, SECRET, uid_of
-from captf_runtime.testing.faults import Match, forbidden, unavailable
+from captf_runtime.testing.faults import Match, forbidden, internal_error, unavailable
 from captf_runtime.testing.waiting import eventually
 
 __all__ = ["pod"]
@@ -142,6 +142,18 @@ def test_state_of_a_crashed_runtime_is_uploaded_with_the_next_serial(
     expected = json.loads(gzip.decompress(state(8))) if foreign_write else partial | {"serial": serial}
     assert stored_state(pod) == expected
     assert set(recorded_progress(pod).untracked(())) == {"aws_a.started"}
+
+
+def test_upload_after_a_crash_succeeds_if_its_first_response_is_lost(pod: Pod) -> None:
+    partial = NEW_STATE | {"serial": 7}
+    process = start(pod, f"echo '{json.dumps(partial)}' >errored.tfstate; exit 11")
+    Sidecar.of(pod.image.environ).call("GET", "/state", timeout=120)
+    lost = pod.server.faults.add(Match(verb="update", name=BASE), internal_error(after_commit=True), times=1)
+    proceed(pod)
+    ran = finish(pod, process)
+    assert lost.hits == 1
+    assert "unsavedState" not in ran.result
+    assert stored_state(pod) == NEW_STATE
 
 
 def test_upload_repairs_a_state_that_was_written_in_part(pod: Pod) -> None:

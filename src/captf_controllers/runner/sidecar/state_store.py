@@ -141,10 +141,11 @@ class StateStore:
         seen = self._seen
         if ours and seen and ours.lineage == seen.lineage and ours.serial <= seen.serial and ours != seen:
             self.lock.acquire()
-            if _Version.of(self.secrets.document(self._present())) not in (seen, None):
+            successor = ours._replace(serial=seen.serial + 1)  # An attempt that failed may have stored it.
+            if _Version.of(self.secrets.document(self._present())) not in (seen, successor, None):
                 raise _conflict("another process wrote the state during the run")
             # Encoding the document again would round its numbers. The serial precedes all values of the module.
-            content = _SERIAL.sub(b'"serial": %d' % (seen.serial + 1), content, count=1)
+            content = _SERIAL.sub(b'"serial": %d' % successor.serial, content, count=1)
         self.write(content)
 
     def _present(self) -> list[dict[str, Any]]:
