@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
+from tests.support.cluster_backup import RestoreOptions, Tool, lose_namespace, restore_backup, take_backup
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import OUTPUTS, TEAM
@@ -106,6 +107,21 @@ class TestRetryOfAFirstApply:
         assert next_job(case) == ("net-2", ["exports"])
         miss_resources(case)
         assert "pendingPlanRef" in case.status
+
+    @pytest.mark.parametrize("tool", [Tool.ETCD, Tool.VELERO])
+    def test_earlier_exports_are_kept_after_a_restore(self, case: Case, tool: Tool) -> None:
+        miss_resources(case)
+        backup = take_backup(case.harness)
+        lose_namespace(case.harness)
+        restore_backup(case.harness, backup, RestoreOptions(tool))
+        case.harness.restart()
+        case.settle()
+        assert next_job(case) == ("net-1", [])
+
+    def test_new_exports_stay_unverified_if_their_job_has_no_result(self, case: Case) -> None:
+        case.end("no-result", steps=("init", "plan"))
+        case.settle()
+        assert next_job(case) == ("net-2", ["exports"])
 
     def test_destroy_uses_the_exports_that_created_the_resources(self, case: Case) -> None:
         miss_resources(case)
