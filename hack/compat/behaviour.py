@@ -1,7 +1,7 @@
 """Runs the examples and the public behaviour tests of every release against the current source.
 
-`python -m hack.compat.behaviour [VERSION ...]` takes the files unchanged from the Git history. All releases run in one
-process, so that they share one API server.
+`python -m hack.compat.behaviour [VERSION ...]` takes the files from the Git history. All releases run in one process,
+so that they share one API server.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ class Suite:
     Attributes:
         tests: Paths in the release. `guides` contains the programs and tests from its docs.
         excluded: The tests that no longer apply, each with the reason. A key is a part of a test's node ID.
+        replaced: For a file, an expression that contradicts a later release's test, and the one to use instead.
     """
 
     tests: tuple[str, ...] = (
@@ -39,6 +40,7 @@ class Suite:
         "tests/unit/runtime/operator",
     )
     excluded: dict[str, str] = field(default_factory=dict)
+    replaced: dict[str, tuple[str, str]] = field(default_factory=dict)
 
 
 #: The releases whose suite differs from the default.
@@ -69,9 +71,12 @@ SUITES = {
         ),
     ),
     "v0.4.1": Suite(
-        excluded={
-            "test_only_the_condition_that_the_handler_returned_is_removed_after_a_restart": (
-                "It expects the record of conditions in a place that version 0.4.0 cannot decode for a strict type."
+        replaced={
+            # For this strict type, 0.5.0 tests that the record of conditions is in the Ready condition instead.
+            "tests/integration/runtime/operator/test_results.py": (
+                'client.get(REPORT, "a", "default")["status"]["returnedConditions"]',
+                '[each["returnedConditions"] for each in client.get(REPORT, "a", "default")["status"]["conditions"] '
+                'if each["type"] == "Ready"][0]',
             ),
         },
     ),
@@ -95,6 +100,11 @@ class _Exclusions:
 def extract(version: str, folder: Path) -> None:
     """Write the tests, examples and documented programs of a release to a folder, but not its source."""
     check_out(version, folder, "tests", "examples", "docs")
+    for path, (old, new) in SUITES.get(version, Suite()).replaced.items():
+        text = (folder / path).read_text(encoding="utf-8")
+        if text.count(old) != 1:
+            raise LookupError(f"{path} of {version} must contain this exactly once: {old}")
+        (folder / path).write_text(text.replace(old, new), encoding="utf-8")
     (folder / "guides").mkdir()
     for page in (folder / "docs" / f"{name}.md" for name in _GUIDES):
         for name, text in _DOCUMENTED_FILE.findall(page.read_text(encoding="utf-8") if page.exists() else ""):

@@ -1,7 +1,7 @@
 """The record of the condition types that each operator's reconcile handler has returned. No I/O.
 
-The record is the field `RETURNED_CONDITIONS` of the status. If the status type forbids unknown fields, it is a field of
-the Ready condition instead, because a replica that runs version 0.4.0 could not decode the status otherwise.
+The record is the field `RETURNED_CONDITIONS` of the status. If the status type forbids unknown fields and its condition
+type does not, it is a field of the Ready condition instead, so that a replica of version 0.4.0 can decode the status.
 """
 
 from __future__ import annotations
@@ -24,27 +24,24 @@ SCHEMA: Final = {
 
 def record_of(status: Object) -> Object:
     """Return the condition types of each operator."""
-    ready = [entry for entry in status.get("conditions") or () if entry.get("type") == READY]
-    records = (fields.get(RETURNED_CONDITIONS) for fields in (status, *ready))
+    records = (fields.get(RETURNED_CONDITIONS) for fields in (status, *(status.get("conditions") or ())))
     return next(filter(None, records), {})
 
 
 def with_record(status: Object, record: Object, status_type: type[Any]) -> Object:
-    """Return the status with this record, or without any if the type accepts it in neither place."""
+    """Return the status with this record."""
     record = {operator: types for operator, types in record.items() if types}
     if record == record_of(status):
         return status
     conditions = [_without_record(entry) for entry in status.get("conditions") or ()]
     plain = _without_record(status) | {"conditions": conditions}
-    if not record:
-        return plain
-    field = {RETURNED_CONDITIONS: record}
+    field = {RETURNED_CONDITIONS: record} if record else {}
     in_ready = [entry | field if entry.get("type") == READY else entry for entry in conditions]
     for candidate in (plain | field, plain | {"conditions": in_ready}):
         with suppress(ObjectShapeError):
             model_of(candidate, status_type)
             return candidate
-    return plain
+    return plain | field
 
 
 def _without_record(fields: Object) -> Object:

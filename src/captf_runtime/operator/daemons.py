@@ -18,13 +18,13 @@ from captf_runtime.backoff import exponential
 from captf_runtime.client import ApiError, NotFound
 from captf_runtime.controller import Context, NotLeader, Request, Stopping, TerminalError
 from captf_runtime.log import bound, get_logger
-from captf_runtime.objects import Object, generation_of, uid_of
+from captf_runtime.objects import Object, uid_of
 from captf_runtime.operator.dependencies import Dependencies
 from captf_runtime.operator.event_loop import Cancellation
-from captf_runtime.operator.invocation import Invocation, Target
-from captf_runtime.operator.object_state import UnsavedStatus
+from captf_runtime.operator.invocation import Invocation
 from captf_runtime.operator.registration import Daemon
 from captf_runtime.operator.run import Run
+from captf_runtime.operator.target import Target
 from captf_runtime.queue import WorkQueue
 from captf_runtime.threads import ManagedThread, start_thread
 
@@ -46,7 +46,7 @@ class _Instance:
     def __init__(
         self, target: Target, daemon: Daemon, obj: Object, on_end: Callable[[_Instance, float | None], None]
     ) -> None:
-        self.target, self.identity = target, (uid_of(obj), generation_of(obj))
+        self.target, self.identity = target, (uid_of(obj), target.state.spec_generation(obj))
         self.cancellation = Cancellation()
         self.thread: ManagedThread | None = None
         self._daemon, self._on_end, self._clock = daemon, on_end, target.dependencies.clock
@@ -77,10 +77,9 @@ class _Instance:
     def _begin(self) -> None:
         invocation, restart_at = None, None
         try:
-            unsaved = self.target.state.unsaved
             if self.target.wait_for_cache(self._daemon.name):
                 with suppress(NotFound):
-                    invocation = self._prepare(unsaved)
+                    invocation = self._prepare()
             else:
                 restart_at = self._clock.monotonic()
         finally:
@@ -102,7 +101,7 @@ class _Instance:
                 outcome.set_result(returned)
         self._end(invocation, outcome)
 
-    def _prepare(self, unsaved: UnsavedStatus | None) -> Invocation | None:
+    def _prepare(self) -> Invocation | None:
         """Return the invocation of the next run, or None if the object is gone or the daemon must stop."""
         target, name, stop = self.target, self._daemon.name, self.cancellation.event
         obj = target.read()
@@ -116,7 +115,7 @@ class _Instance:
         context = Context(
             stop=stop, fence=target.dependencies.fence, clock=self._clock, logger=get_logger(name)
         )
-        return Invocation(target, context, obj, name, unsaved, is_daemon=True)
+        return Invocation(target, context, obj, name, is_daemon=True)
 
     def _end(self, invocation: Invocation, outcome: Future[object]) -> None:
         ended, delay = self._clock.monotonic(), None
@@ -130,7 +129,8 @@ class _Instance:
     def _report(self, invocation: Invocation, outcome: Future[object], seconds: float) -> float | None:
         """Write the result of a run. Return the delay until the restart, or None for no restart."""
         try:
-            invocation.store(partial(invocation.update_status, invocation.finish(outcome.result())))
+            status = invocation.finish(outcome.result())
+            invocation.store(partial(invocation.update_status, status, is_result=True))
         except BaseException as error:  # noqa: BLE001 - reported, and the daemon is restarted
             if self.cancelled or isinstance(error, NotLeader):
                 return None
@@ -179,7 +179,7 @@ class Daemons:
     def stop_outdated(self, request: Request, obj: Object) -> None:
         """Signal the daemons to stop that were started for another UID or `metadata.generation` of the object."""
         for instance in self._instances.get(request, {}).values():
-            if instance.identity != (uid_of(obj), generation_of(obj)):
+            if instance.identity != (uid_of(obj), instance.target.state.spec_generation(obj)):
                 with self._changed:
                     instance.cancellation.cancel()
 

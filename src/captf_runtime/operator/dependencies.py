@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
 
 from captf_runtime.client import Client
 from captf_runtime.clock import Clock
+from captf_runtime.controller import Request
 from captf_runtime.election import Fence
 from captf_runtime.events import Recorder
 from captf_runtime.metrics import Metrics
-from captf_runtime.objects import Selector
+from captf_runtime.objects import Kind, Selector
 from captf_runtime.operator.caches import Caches
 from captf_runtime.operator.event_loop import EventLoop
 from captf_runtime.operator.watchdog import Watchdog
@@ -24,6 +27,7 @@ class Dependencies:
         selector: The operator ignores the objects of its reconciled kinds that do not match it.
         clock: The clock of requeues, timers and condition timestamps.
         grace_period: The time limit of the manager's shutdown, in seconds.
+        targets: The `Target` of each object that the operator handles, for each kind whose status it writes.
     """
 
     name: str
@@ -37,3 +41,4 @@ class Dependencies:
     clock: Clock
     watchdog: Watchdog
     grace_period: float
+    targets: dict[Kind, Mapping[Request, Any]] = field(default_factory=dict)

@@ -7,7 +7,6 @@ import inspect
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -21,52 +20,18 @@ from captf_runtime.controller import (
     TerminalError,
 )
 from captf_runtime.controller.outcome import outcome_of
-from captf_runtime.objects import Object, generation_of, uid_of
+from captf_runtime.objects import Object, uid_of
 from captf_runtime.operator.children import Children
 from captf_runtime.operator.condition_record import READY
-from captf_runtime.operator.dependencies import Dependencies
-from captf_runtime.operator.exclusion import Exclusion
+from captf_runtime.operator.conditions import FAILED, ConditionValue, SetConditions
 from captf_runtime.operator.failures import failure_message, is_temporary, rbac_hint
 from captf_runtime.operator.in_flight import InFlight
-from captf_runtime.operator.object_state import RECONCILE, Failure, ObjectState, UnsavedStatus
+from captf_runtime.operator.object_state import RECONCILE, Failure
 from captf_runtime.operator.read_tracker import Query
-from captf_runtime.operator.registration import HandlerFunction, Registration, handler_argument
-from captf_runtime.operator.status import FAILED, ConditionValue, StatusWriter
-from captf_runtime.resources.encoding import FieldPath
+from captf_runtime.operator.registration import HandlerFunction, handler_argument
+from captf_runtime.operator.status import StatusWriter
+from captf_runtime.operator.target import Target
 from captf_runtime.threads import stack_of
-
-
-@dataclass(frozen=True, slots=True)
-class Target:
-    """The Kubernetes object for which an operator calls its reconcile, finalize, timer and daemon functions.
-
-    Attributes:
-        exclusion: Held while the reconcile handler, the finalize handler or a timer runs.
-        enqueue: Requests a reconcile of the object after a delay in seconds.
-        repeat_write: Repeats a write that failed with a temporary error.
-    """
-
-    dependencies: Dependencies
-    registration: Registration
-    namespace: str
-    name: str
-    state: ObjectState
-    exclusion: Exclusion
-    enqueue: Callable[[float], None]
-    repeat_write: Callable[[Callable[[], None]], None]
-
-    def wait_for_cache(self, handler: str) -> bool:
-        """Wait until the cache reflects the operator's last writes for this object.
-
-        See `ObjectState.wait_for_cache`.
-        """
-        address = (self.registration.kind, self.namespace, self.name)
-        return self.state.wait_for_cache(self.dependencies.caches, address, handler)
-
-    def read(self) -> Object:
-        """Return the object from the cache. Raises NotFound."""
-        kind = self.registration.kind
-        return self.dependencies.caches.of(kind, self.namespace).get(kind, self.name, self.namespace)
 
 
 class Invocation:
@@ -74,7 +39,6 @@ class Invocation:
 
     Args:
         handler: The name of the handler, under which its failures and children are recorded.
-        unsaved: The value of `ObjectState.unsaved` before `obj` was read.
         track: Called with each cache query of the handler.
 
     Attributes:
@@ -92,7 +56,6 @@ class Invocation:
         context: Context,
         obj: Object,
         handler: str,
-        unsaved: UnsavedStatus | None,
         track: Callable[[Query], None] = lambda _: None,
         *,
         is_daemon: bool = False,
@@ -105,24 +68,12 @@ class Invocation:
         self.conditions: dict[str, ConditionValue] = {}
         self.in_flight: InFlight | None = None
         self.timeout: float | None = None
-        self._worker_context = context
+        self.worker_context = context
         self._is_running = False
         self._target, self._state, self._handler = target, target.state, handler
         kind = self.registration.kind
-        own_fields = self._state.daemon_fields.setdefault(handler, set()) if is_daemon else set()
-        self.status = StatusWriter(
-            self.client,
-            self.dependencies.name,
-            self.dependencies.clock,
-            kind,
-            obj,
-            self._state,
-            unsaved=unsaved,
-            own_fields=own_fields,
-            on_unsaved=target.repeat_write,
-            # A method would form a reference cycle, which keeps the decoded objects until a garbage collection.
-            on_overwritten=partial(_report_overwritten, self.dependencies, obj),
-        )
+        published = self._state.daemon_fields.setdefault(handler, set()) if is_daemon else set()
+        self.status = StatusWriter(target, self.client, obj, published)
         previous = self._state.applied.get(handler, {})
         self.children = Children(
             self.client, self.dependencies.name, kind, obj, previous, self.dependencies.caches.child_labels
@@ -160,7 +111,7 @@ class Invocation:
             raise
         finally:
             self.drain()
-            self._worker_context.timed_out = self.is_overdue  # The controller counts the timeouts.
+            self.worker_context.timed_out = self.is_overdue  # The controller counts the timeouts.
             self._is_running = False
             self.dependencies.watchdog.forget(self)
         return self.finish(returned)
@@ -219,11 +170,16 @@ class Invocation:
             return False
         return True
 
+    def store_result(self, status: object, ready: ConditionValue) -> None:
+        """Write the result of a reconcile or finalize handler. `ready` applies unless the handler has set Ready."""
+        self.store(partial(self.status.write, status, SetConditions(self.conditions, ready), keep=True))
+
     def begin(self, function: HandlerFunction, run: object) -> Any:
         """Call the user's function. Return its result, which the caller must await if it is awaitable."""
+        obj = self.status.start()
         self._state.applied[self._handler] = self.children.applied
         self.handler_failed = True
-        returned = function(handler_argument(self.registration.kind, self.status.given), run)
+        returned = function(handler_argument(self.registration.kind, obj), run)
         if inspect.isawaitable(returned):
             self.in_flight = InFlight()
         return returned
@@ -239,25 +195,37 @@ class Invocation:
             if returned.requeue or returned.requeue_after:
                 self.requeue_after(returned.requeue_after)
             returned = None
-        self.status.check(returned)
+        self._check(returned)
         self.handler_failed = False
         return returned
 
-    def update_status(self, status: object) -> None:
+    def _check(self, status: object) -> None:
+        """Raise TerminalError unless `status` is None or an instance of the status type."""
+        kind = self.registration.kind
+        expected = getattr(kind, "status", None)
+        if status is not None and not (expected and isinstance(status, expected)):
+            allowed = (
+                f"a {expected.__name__} or None" if expected else "None, because the kind has no status type"
+            )
+            raise TerminalError(
+                f"a handler of {kind.kind} must return {allowed}, but it returned a {type(status).__name__}"
+            )
+
+    def update_status(self, status: object, *, is_result: bool = False) -> None:
         """Merge the status and conditions from the user's handler function into the object's stored status.
 
-        This also clears the recorded failure of a timer or daemon.
+        This also clears the recorded failure of a timer or daemon. `is_result` means that it has returned the status.
         """
-        self.status.check(status)
+        self._check(status)
         if self._handler == RECONCILE:
-            self.status.merge(status, self.conditions.copy())
+            self.status.write(status, SetConditions(self.conditions.copy()))
             return
         self._catch_up()
         with self._state.lock:
             try:
-                self.status.merge(status, self.conditions.copy())
+                self.status.write(status, SetConditions(self.conditions.copy()), keep=is_result)
             except Exception as error:
-                if is_temporary(error):  # The write is repeated.
+                if is_result and is_temporary(error):  # The write is repeated.
                     self._clear_failure()
                 raise
             self._clear_failure()
@@ -285,7 +253,8 @@ class Invocation:
         with self._state.lock:
             if self._state.uid != uid_of(self.obj):
                 return  # A daemon outlived its object, and the state belongs to a new object of the same name.
-            self._state.failures[self._handler] = Failure(message, generation_of(self.obj), delayed)
+            generation = self._state.spec_generation(self.obj)
+            self._state.failures[self._handler] = Failure(message, generation, delayed)
         self.event(FAILED.reason, message, warning=True)
         failed = {READY: FAILED._replace(message=message)}
         reported = {
@@ -297,9 +266,9 @@ class Invocation:
             if self._handler != RECONCILE:
                 self._catch_up()
             try:
-                self.status.merge(None, failed | reported)
+                self.status.write(None, SetConditions(failed | reported))
             except (Invalid, BadRequest):  # The conditions of the handler may be what the API server rejects.
-                self.status.merge(None, failed)
+                self.status.write(None, SetConditions(failed))
 
     def retries_after_delay(self, error: BaseException) -> bool:
         """Return whether the user's function raised an expected error after choosing a delay with `requeue_after`."""
@@ -317,11 +286,3 @@ class Invocation:
         if self._target.wait_for_cache(handler=""):
             with self._state.lock:
                 self.status.advance(self._target.read())
-
-
-def _report_overwritten(dependencies: Dependencies, obj: Object, paths: set[FieldPath]) -> None:
-    fields = ", ".join(sorted(".".join(("status", *path)) for path in paths))
-    note = (
-        f"Another writer changed {fields} at the same time. The operator stored the value of its own handler."
-    )
-    dependencies.recorder.emit(obj, "Warning", "StatusOverwritten", "Reconcile", note)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import math
 import threading
+import weakref
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Any, Final
 
 from captf_runtime.cache import StoredObject
-from captf_runtime.objects import Kind, Object, ObjectKey, uid_of
+from captf_runtime.objects import Kind, Object, ObjectKey, generation_of
 from captf_runtime.operator.caches import Caches
-from captf_runtime.operator.status_merge import Merge
 from captf_runtime.resources.encoding import FieldPath
 
 Address = tuple[Kind, str, str]
@@ -35,7 +36,7 @@ class Failure:
     The Ready condition stays False until the function succeeds or the failure expires.
 
     Attributes:
-        generation: The `metadata.generation` that the function read.
+        generation: The `ObjectState.spec_generation` of the object that the function read.
         delayed: Whether the function reported a temporary error and chose the time of its retry.
     """
 
@@ -45,31 +46,12 @@ class Failure:
     expires: float = math.inf
 
 
-class UnsavedStatus(NamedTuple):
-    """The changes of an object's status whose writes failed with a temporary error.
-
-    Attributes:
-        before: The stored status at the last attempt.
-        after: That status with all the changes.
-    """
-
-    uid: str
-    before: Object
-    after: Object
-
-    def applied_to(self, obj: Object, merge: Merge | None = None) -> Object:
-        """Return a version of the object as it would be with the changes stored."""
-        if uid_of(obj) != self.uid:
-            return obj
-        return obj | {"status": (merge or Merge()).of(self.before, self.after, obj.get("status") or {})}
-
-
 @dataclass(slots=True)
 class ObjectState:
     """The in-memory data that an operator keeps about one object.
 
     Attributes:
-        lock: Serializes the status writes, and protects `failures` and `unsaved`. It is not held while a handler runs.
+        lock: Serializes the status writes, and protects their data and `failures`. It is not held while a handler runs.
         uid: The UID of the object that the state belongs to.
         written: The resourceVersion that the cache must reach before the next handler runs.
         finalized: Whether the operator has tried to remove its finalizer. If that write deletes the object, the
@@ -82,8 +64,12 @@ class ObjectState:
         timers_due: The next run of each timer, on the monotonic clock. Empty while timers are stopped.
         returned_conditions: The types of the conditions that the reconcile handler put into its last returned status.
         record_is_pruned: Whether the installed CRD lacks the status field that stores `returned_conditions`.
-        unsaved: The status changes that are not stored yet. Read it before `wait_for_cache`: a change is then either in
-            this value or in the cache, even if another thread stores it meanwhile.
+        unsaved: The stored status, and that status with the results of handlers that are not stored yet.
+        unconfirmed: A failed status write that may have been stored: the resourceVersion and the status before it, and
+            the JSON that it sent, or None for a request of `run.client`.
+        writers: The `StatusWriter` of each running handler.
+        inline_status: None, unless the CRD has no status subresource, so that a status write raises the generation.
+            Then it is the spec at the last status write, and the generation that introduced that spec.
         daemon_fields: The status fields that each daemon has changed.
     """
 
@@ -98,7 +84,10 @@ class ObjectState:
     timers_due: dict[str, float] = field(default_factory=dict)
     returned_conditions: tuple[str, ...] = ()
     record_is_pruned: bool = False
-    unsaved: UnsavedStatus | None = None
+    unsaved: tuple[Object, Object] | None = None
+    unconfirmed: tuple[str, Object, Object | None] | None = None
+    writers: Sequence[weakref.ref[Any]] = ()
+    inline_status: tuple[object, int] | None = None
     daemon_fields: dict[str, set[FieldPath]] = field(default_factory=dict)
 
     def reset(self, uid: str) -> None:
@@ -106,8 +95,17 @@ class ObjectState:
         with self.lock:
             self.uid, self.finalized, self.conflicts, self.returned_conditions = uid, False, 0, ()
             self.applied, self.failures, self.timers_due, self.daemon_fields = {}, {}, {}, {}
-            self.unsaved = None
+            self.unsaved, self.unconfirmed, self.writers, self.inline_status = None, None, (), None
             self.repeats_removal = False
+
+    def running_writers(self) -> list[Any]:
+        """Return the status writers that are still in use."""
+        return [writer for reference in self.writers if (writer := reference())]
+
+    def spec_generation(self, obj: Object) -> int:
+        """Return the generation of an object, without the increases that status writes have caused."""
+        inline = self.inline_status
+        return inline[1] if inline and inline[0] == obj.get("spec") else generation_of(obj)
 
     def has_applied(self, child: StoredObject) -> bool:
         """Return whether the last reconcile produced this version of an owned object."""

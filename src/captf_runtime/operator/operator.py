@@ -25,6 +25,7 @@ from captf_runtime.objects import NAMESPACE, Kind, Object, check_kind, parse_lab
 from captf_runtime.operator import manifests
 from captf_runtime.operator.admission import DEFAULT_OPERATIONS, Hook, Operation
 from captf_runtime.operator.caches import Caches
+from captf_runtime.operator.conditions import check_conditions_field
 from captf_runtime.operator.dependencies import Dependencies
 from captf_runtime.operator.event_loop import EventLoop
 from captf_runtime.operator.handler_types import (
@@ -43,7 +44,6 @@ from captf_runtime.operator.handler_types import (
 from captf_runtime.operator.manifests import Installation
 from captf_runtime.operator.reconciler import KindReconciler
 from captf_runtime.operator.registration import Daemon, Finalizer, Registration, Timer, check_finalizer
-from captf_runtime.operator.status import check_conditions_field
 from captf_runtime.operator.versions import AnyResource, Versions
 from captf_runtime.operator.watchdog import Watchdog
 from captf_runtime.queue.workqueue import check_fairness_key

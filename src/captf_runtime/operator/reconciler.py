@@ -24,17 +24,18 @@ from captf_runtime.controller import (
     Request,
     Result,
     Watch,
+    all_of,
     annotations_changed,
     any_of,
     enqueue_own,
     enqueue_owner,
     generation_changed,
     labels_changed,
+    negate,
 )
 from captf_runtime.manager import Runnable
 from captf_runtime.objects import (
     Object,
-    generation_of,
     has_finalizer,
     is_deleting,
     labels_of,
@@ -42,16 +43,17 @@ from captf_runtime.objects import (
     uid_of,
 )
 from captf_runtime.operator.condition_record import READY
+from captf_runtime.operator.conditions import DELETING, RECONCILED, SetConditions
 from captf_runtime.operator.daemons import Daemons
 from captf_runtime.operator.dependencies import Dependencies
 from captf_runtime.operator.exclusion import Exclusion, keep_backoff
-from captf_runtime.operator.invocation import Invocation, Target
+from captf_runtime.operator.invocation import Invocation
 from captf_runtime.operator.live_reads import read_live
 from captf_runtime.operator.object_state import RECONCILE, ObjectState
 from captf_runtime.operator.read_tracker import ReadTracker
 from captf_runtime.operator.registration import HandlerFunction, Registration, handler_argument
 from captf_runtime.operator.run import Run
-from captf_runtime.operator.status import DELETING, RECONCILED
+from captf_runtime.operator.target import Target
 from captf_runtime.operator.timers import TimerReconciler
 from captf_runtime.operator.unsaved import FailedWrites
 from captf_runtime.queue import LOW
@@ -76,6 +78,8 @@ class KindReconciler:
     def __init__(self, dependencies: Dependencies, registration: Registration, name: str) -> None:
         self._dependencies, self._registration, self._kind = dependencies, registration, registration.kind
         self._targets: dict[Request, Target] = {}
+        if registration.has_status:
+            dependencies.targets[self._kind] = self._targets
         self._reads = ReadTracker(dependencies.caches.indexes)
         self._owners_of = enqueue_owner(self._kind)
         self._daemons = Daemons(dependencies)
@@ -96,8 +100,9 @@ class KindReconciler:
 
     def _build_controller(self, name: str) -> Controller:
         registration, covering = self._registration, self._dependencies.caches.covering
+        spec_changed = all_of(generation_changed(resyncs=True), negate(self._changes_only_inline_status))
         # Without this predicate, a status that contains a timestamp would trigger its own reconcile forever.
-        ignore_status = any_of(generation_changed(resyncs=True), labels_changed(), annotations_changed())
+        ignore_status = any_of(spec_changed, labels_changed(), annotations_changed())
         if registration.finalizer:
             ignore_status = any_of(ignore_status, partial(self._lost_finalizer, registration.finalizer.name))
         predicates = [ignore_status] if registration.has_status else []
@@ -117,6 +122,14 @@ class KindReconciler:
             fairness_key=self._fairness_key if registration.fairness_key else None,
             clock=self._dependencies.clock,
         )
+
+    def _changes_only_inline_status(self, event: Event) -> bool:
+        """Return whether the generation has increased only because the CRD has no status subresource."""
+        target = self._targets.get(Request(*event.obj.key))
+        if not (target and target.state.inline_status and isinstance(event, Updated)) or event.resync:
+            return False
+        old, new = event.old.decode(), event.new.decode()
+        return all(part(old) == part(new) for part in (uid_of, is_deleting, lambda obj: obj.get("spec")))
 
     def _lost_finalizer(self, finalizer: str, event: Event) -> bool:
         """Return whether an update, such as `kubectl replace`, has removed the finalizer from a handled object."""
@@ -171,7 +184,6 @@ class KindReconciler:
             target.exclusion.release()
 
     def _reconcile_exclusively(self, ctx: Context, request: Request, target: Target) -> Result | None:
-        unsaved = target.state.unsaved
         if not target.wait_for_cache(RECONCILE):
             ctx.logger.info("waiting for the cache to catch up with the previous reconcile")
             target.enqueue(0)
@@ -184,7 +196,7 @@ class KindReconciler:
         self._daemons.stop_outdated(request, obj)
         if uid_of(obj) != target.state.uid:
             target.state.reset(uid_of(obj))
-        invocation = Invocation(target, ctx, obj, RECONCILE, unsaved, partial(self._reads.record, request))
+        invocation = Invocation(target, ctx, obj, RECONCILE, partial(self._reads.record, request))
         handled = False
         try:
             if not self._dependencies.selector.matches(labels_of(obj)):
@@ -225,7 +237,6 @@ class KindReconciler:
         if finalizer and not has_finalizer(obj, finalizer.name):
             with target.state.lock:
                 invocation.status.advance(add_finalizer(invocation.client, self._kind, obj, finalizer.name))
-                target.state.written = resource_version_of(invocation.status.obj)
 
     def _reconcile_normal(self, request: Request, target: Target, invocation: Invocation) -> Result | None:
         # Schedule the timers now, so that their delays start before the status is visible. They wait for the exclusion.
@@ -233,8 +244,8 @@ class KindReconciler:
             timer.start(request, target)
         status = self._call(target, invocation, self._registration.function, self._registration.timeout)
         if target.state.failures:
-            self._review_failures(request, target, generation_of(invocation.obj))
-        invocation.store(partial(invocation.status.replace, status, invocation.conditions, RECONCILED))
+            self._review_failures(request, target, target.state.spec_generation(invocation.obj))
+        invocation.store_result(status, RECONCILED)
         if invocation.status.contested:
             return Result(requeue=True)  # With backoff, in case the other writer never stops.
         return invocation.result
@@ -252,10 +263,7 @@ class KindReconciler:
         state.timers_due.clear()
         if running := self._daemons.stop(request):
             waiting = DELETING._replace(message=f"Waiting for {', '.join(running)} to stop.")
-            invocation.status.merge(None, {READY: waiting})
-            return None
-        if invocation.status.lacks_results():
-            target.enqueue(0)  # A daemon has just ended, and the cleanup needs its result.
+            invocation.status.write(None, SetConditions({READY: waiting}))
             return None
         status = self._call(target, invocation, finalizer.function, finalizer.timeout)
         if invocation.result is None:
@@ -266,7 +274,7 @@ class KindReconciler:
                     state.repeats_removal = True
                     target.repeat_write(remove)
         else:
-            invocation.store(partial(invocation.status.replace, status, invocation.conditions, DELETING))
+            invocation.store_result(status, DELETING)
         return invocation.result
 
     def _remove_finalizer(self, target: Target, invocation: Invocation, finalizer: str) -> None:

@@ -11,15 +11,16 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, TypeVar, overload
 
-from captf_runtime.client import NotFound
+from captf_runtime.client import ContextClient, NotFound
 from captf_runtime.client.protocols import PropagationPolicy
 from captf_runtime.controller import Result, TerminalError
 from captf_runtime.deprecation import warn_deprecated
 from captf_runtime.objects import Kind, Object, namespace_of, parse_label_selector, uid_of
+from captf_runtime.operator.conditions import ConditionValue
+from captf_runtime.operator.handler_client import HandlerClient
 from captf_runtime.operator.invocation import Invocation
 from captf_runtime.operator.object_state import Address
 from captf_runtime.operator.read_tracker import Query
-from captf_runtime.operator.status import ConditionValue
 from captf_runtime.resources import model_of
 from captf_runtime.resources.conditions import REASON, TYPE, Status
 
@@ -51,7 +52,8 @@ class Run:
     def __init__(self, invocation: Invocation) -> None:
         self._invocation, self._registration = invocation, invocation.registration
         self._caches = invocation.dependencies.caches
-        self.client, self.context, self.log = invocation.client, invocation.context, invocation.context.logger
+        self.client: ContextClient = HandlerClient(invocation.dependencies, invocation.worker_context)
+        self.context, self.log = invocation.context, invocation.context.logger
         self.clock = invocation.dependencies.clock
         self.conditions = invocation.conditions
 
@@ -263,6 +265,7 @@ class Run:
         handler has overwritten is restored. None writes only the conditions.
 
         Raises:
+            ApiError: The write failed. The operator does not repeat it.
             NotFound: The object was deleted.
         """
         if self._invocation.is_daemon and _is_on_event_loop():

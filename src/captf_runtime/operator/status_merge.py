@@ -1,15 +1,92 @@
-"""Combine two concurrent changes of a status. No I/O."""
+"""Compute the status to store from the change of a handler and the changes of other writers. No I/O.
+
+A status is a dict as `read` returns it, so that values are compared as the status type reads them.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Hashable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
-from captf_runtime.resources.encoding import FieldPath
+from captf_runtime.objects import Object
+from captf_runtime.resources import ObjectShapeError, status_of
+from captf_runtime.resources.conversion import RETURNED_CONDITIONS
+from captf_runtime.resources.encoding import FieldPath, all_fields, changed_paths, value_at, with_paths
+
+Paths = set[FieldPath]
+_CONDITION_KEYS: Final = ("conditions", RETURNED_CONDITIONS)
+_encode: Final = msgspec.json.Encoder(order="sorted").encode
+
+
+def next_status(
+    wanted: Object, changed: Paths, published: Paths, expected: Object, current: Object, merge: Merge
+) -> Any:
+    """Return the current status with the `wanted` values of the fields that a handler has changed or published.
+
+    `current` differs from `expected` only in the changes of other writers. Those are merged with the handler's. In a
+    published field, the handler's value is restored instead, unless the other writer has only added entries to a list.
+    """
+    restored = [at for at in published if not _only_adds(value_at(expected, at), value_at(current, at))]
+    base = with_paths(expected, current, restored) if restored else expected
+    return merge.of(base, with_paths(expected, wanted, changed | published), current)
+
+
+def read(kind: Any, obj: Object) -> Object:
+    """Return the declared fields of a status with their defaults, and its conditions. An invalid one stays as it is."""
+    status: Object = obj.get("status") or {}
+    try:
+        return fields_of(all_fields(instance_of(kind, status))) | _conditions_of(status)
+    except ObjectShapeError:
+        return status
+
+
+def written(kind: Any, obj: Object, stored: Object, status: Object, instance: object = None) -> Object:
+    """Return the JSON that changes the status of `obj` from `stored` to `status`, and keeps undeclared fields."""
+    if fields_of(status) != fields_of(stored):
+        is_instance = instance is not None and fields_of(all_fields(instance)) == fields_of(status)
+        obj = kind.changed(obj, status=instance if is_instance else instance_of(kind, status))
+    return fields_of(obj.get("status") or {}) | _conditions_of(status)
+
+
+def undone(kind: Any, obj: Object, before: Object, sent: Object | None) -> Any:
+    """Return the status of `obj` without the effect, if any, of a write that sent this JSON or an unknown one."""
+    if sent is None:
+        return before
+    stored = obj.get("status") or {}
+    # The CRD may add defaults that the type lacks, or prune fields that it has.
+    same = [at for at in changed_paths(sent, stored) if _resemble(value_at(sent, at), value_at(stored, at))]
+    return Merge().of(read(kind, {"status": with_paths(sent, stored, same)}), read(kind, obj), before)
+
+
+def instance_of(kind: Any, status: Object) -> Any:
+    """Convert a status to the status type of a `Resource`. Raises ObjectShapeError."""
+    return status_of({"status": status if kind.declares_conditions else fields_of(status)}, kind.status)
+
+
+def fields_of(status: Object) -> Object:
+    """Return a status without its conditions and their record."""
+    return {key: value for key, value in status.items() if key not in _CONDITION_KEYS}
+
+
+def _conditions_of(status: Object) -> Object:
+    return {key: status[key] for key in _CONDITION_KEYS if key in status}
+
+
+def _resemble(one: Any, other: Any) -> bool:
+    """Return whether two values differ only in keys that one of them lacks."""
+    if isinstance(one, dict) and isinstance(other, dict):
+        return all(_resemble(one[key], other[key]) for key in one.keys() & other.keys())
+    if isinstance(one, list) and isinstance(other, list):
+        return len(one) == len(other) and all(map(_resemble, one, other))
+    return bool(one == other)
+
+
+def _only_adds(old: object, new: object) -> bool:
+    return isinstance(old, list) and isinstance(new, list) and {*map(_encode, old)} <= {*map(_encode, new)}
 
 
 @dataclass(slots=True)
@@ -36,56 +113,37 @@ class Merge:
         if theirs == base:
             return ours
         if isinstance(ours, dict) and isinstance(theirs, dict):
-            merged = self._entries(base if isinstance(base, dict) else {}, ours, theirs, path)
+            old = base if isinstance(base, dict) else {}
+            merged = {k: self.of(old.get(k), ours.get(k), theirs.get(k), (*path, k)) for k in ours | theirs}
             return {key: value for key, value in merged.items() if value is not None}
-        if all(isinstance(each, list | None) for each in (base, ours, theirs)):
+        are_lists = all(isinstance(each, list | None) for each in (base, ours, theirs))
+        if are_lists and (path == ("conditions",) or self.atomic.isdisjoint(path[:1])):
             return self._list(base or [], ours or [], theirs or [], path)
-        self.overwrite(path)
-        return ours
-
-    def overwrite(self, path: FieldPath) -> None:
-        """Record that our value replaces a value that the other side changed."""
         self.contested = True
         self.overwritten.add(path)
-
-    def _entries(
-        self, base: dict[Any, Any], ours: dict[Any, Any], theirs: dict[Any, Any], path: FieldPath
-    ) -> dict[Any, Any]:
-        return {
-            key: self.of(base.get(key), ours.get(key), theirs.get(key), (*path, str(key)))
-            for key in ours | theirs
-        }
+        return ours
 
     def _list(self, base: list[Any], ours: list[Any], theirs: list[Any], path: FieldPath) -> list[Any]:
         """Return our entries without those that the other side removed, followed by those that it added."""
         if path == ("conditions",):
-            by_type = [{entry.get("type"): entry for entry in each} for each in (base, ours, theirs)]
-            old, own, other = by_type
+            old, own, other = ({entry.get("type"): entry for entry in each} for each in (base, ours, theirs))
             # A condition is one value: its reason and its message belong to its status.
             merged = {key: (other if own.get(key) == old.get(key) else own).get(key) for key in other | own}
-        elif path and path[0] in self.atomic:
-            self.overwrite(path)
-            return ours
         else:
             self.contested = True
-            names = Counter(map(_name_of, base))
-            unique = {name for name, count in names.items() if name is not None and count == 1}
-            old, own, other = (_by_identity(each, unique) for each in (base, ours, theirs))
+            old, own, other = (_by_identity(each, base) for each in (base, ours, theirs))
             merged = {key: self.of(old.get(key), own.get(key), other.get(key), path) for key in own | other}
         return [entry for entry in merged.values() if entry is not None]
 
 
-def _name_of(entry: Any) -> bytes | None:
-    return msgspec.json.encode(entry["name"]) if isinstance(entry, dict) and "name" in entry else None
-
-
-def _by_identity(entries: list[Any], names: set[bytes]) -> dict[Hashable, Any]:
-    """Identify each entry by its `name` if that is in `names`, and otherwise by its content. Repeats are numbered."""
+def _by_identity(entries: list[Any], base: list[Any]) -> dict[Hashable, Any]:
+    """Identify each entry by a `name` that is unique in `base`, and otherwise by its content. Repeats are numbered."""
+    names = Counter(_encode(entry["name"]) for entry in base if isinstance(entry, dict) and "name" in entry)
     seen: Counter[Hashable] = Counter()
     found: dict[Hashable, Any] = {}
     for entry in entries:
-        name = _name_of(entry)
-        identity = ("name", name) if name in names else msgspec.json.encode(entry, order="sorted")
+        name = _encode(value_at(entry, ("name",)))
+        identity = ("name", name) if names[name] == 1 else _encode(entry)
         seen[identity] += 1
         found[identity, seen[identity]] = entry
     return found

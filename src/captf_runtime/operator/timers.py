@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 
-from captf_runtime.client import NotFound
+from captf_runtime.client import ApiError, NotFound
 from captf_runtime.controller import Context, Controller, Request, Result, TerminalError
 from captf_runtime.objects import is_deleting, uid_of
 from captf_runtime.operator.dependencies import Dependencies
 from captf_runtime.operator.exclusion import keep_backoff
-from captf_runtime.operator.invocation import Invocation, Target
+from captf_runtime.operator.invocation import Invocation
 from captf_runtime.operator.registration import Registration, Timer
 from captf_runtime.operator.run import Run
+from captf_runtime.operator.target import Target
 
 
 class TimerReconciler:
@@ -66,7 +67,6 @@ class TimerReconciler:
         due = target.state.timers_due.get(self._timer.name)
         if due is None:
             return
-        unsaved = target.state.unsaved
         remaining = due - self._clock.monotonic()
         if remaining > 0 or not target.wait_for_cache(self._timer.name):
             self._enqueue(request, remaining)
@@ -76,19 +76,23 @@ class TimerReconciler:
         except NotFound:
             return
         if not is_deleting(obj) and uid_of(obj) == target.state.uid:
-            self._run(request, target, Invocation(target, ctx, obj, self._timer.name, unsaved))
+            self._run(request, target, Invocation(target, ctx, obj, self._timer.name))
 
     def _run(self, request: Request, target: Target, invocation: Invocation) -> None:
         try:
             status = invocation.call(self._timer.function, Run, self._timer.timeout)
             self.schedule(request, target, invocation.delay or self._timer.interval)
-            invocation.store(partial(invocation.update_status, status))
+            invocation.store(partial(invocation.update_status, status, is_result=True))
         except BaseException as error:
             backoff = not (invocation.retries_after_delay(error) or isinstance(error, TerminalError))
             self.schedule(request, target, invocation.delay or self._timer.interval)
             if backoff:
                 target.state.timers_due[self._timer.name] = self._clock.monotonic()
-            invocation.report_failure(error)
+            try:
+                invocation.report_failure(error)
+            except ApiError:
+                target.enqueue(0)  # The reconciler writes the recorded failure, with retries.
+                raise
             if backoff:
                 raise
             invocation.log_failure(self.controller.name, error)

@@ -1,8 +1,6 @@
 """Repeat the write of a finished handler's result until the API server has stored it.
 
-A handler may have ordered something whose ID is only in its result. After a temporary error, the operator therefore
-repeats the write instead of the handler. Handlers that start meanwhile get the result from `ObjectState.unsaved`, so
-neither the children nor a deletion depend on the write.
+A handler may have ordered something whose ID is only in its result. Handlers that start meanwhile see that result.
 """
 
 from __future__ import annotations

@@ -1,0 +1,46 @@
+"""`run.client`, whose writes to the status of a reconciled object count as the operator's own."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import deepcopy
+from functools import partial
+from typing import Any
+
+from captf_runtime.client import ContextClient
+from captf_runtime.controller import Context, Request
+from captf_runtime.objects import Kind, Object, key_of, uid_of
+from captf_runtime.operator.dependencies import Dependencies
+from captf_runtime.operator.live_reads import read_live
+from captf_runtime.operator.status import StatusWriter
+from captf_runtime.resources.encoding import unstructured
+
+
+class HandlerClient(ContextClient):
+    """A client that reads an object before it writes its status, to learn what the request changes."""
+
+    def __init__(self, dependencies: Dependencies, context: Context) -> None:
+        super().__init__(dependencies.client, context)
+        self._targets = dependencies.targets
+
+    def patch(self, kind: Kind, name: str, patch: Any, namespace: str = "", **options: Any) -> Object:
+        """See `Verbs.patch`."""
+        send = partial(super().patch, kind, name, patch, namespace, **options)
+        return self._track(send, kind, Request(namespace if kind.namespaced else "", name), patch, options)
+
+    def update(self, kind: Kind, obj: Object, **options: Any) -> Object:
+        """See `Verbs.update`."""
+        send = partial(super().update, kind, obj, **options)
+        plain = unstructured(obj) if kind in self._targets else {}
+        return self._track(send, kind, Request(*key_of(plain)), plain, options)
+
+    def _track(self, send: Callable[[], Object], kind: Kind, key: Request, body: Any, options: Any) -> Object:
+        target = self._targets.get(kind, {}).get(key)
+        is_status = options["subresource"] == "status" if options.get("subresource") else "status" in body
+        if target and is_status and not options.get("dry_run"):
+            with target.state.lock:
+                if target.state.unsaved or target.state.running_writers():
+                    obj = read_live(self, kind, key.name, key.namespace)
+                    if uid_of(obj) == target.state.uid:
+                        return deepcopy(StatusWriter(target, self, obj, set()).write_through_client(send))
+        return send()
