@@ -1,0 +1,91 @@
+"""The API server of one source, and the operations that its worker process calls."""
+
+from __future__ import annotations
+
+import threading
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Any
+
+from captf_runtime.objects import EVENTS_V1, Kind, Object, name_of
+from captf_runtime.testing.fake import FakeApiServer
+from captf_runtime.testing.fake.store import Change
+from captf_runtime.testing.faults import Match, internal_error, reset
+
+_NAMESPACE = "default"
+_STEP_TIMEOUT = 60.0
+
+
+class Server:
+    """A `FakeApiServer` that also applies the defaults of a status, as a real one does."""
+
+    def __init__(self, fake: FakeApiServer) -> None:
+        self._fake = fake
+        self._schemas: dict[str, Object] = {}
+        self._kinds: dict[str, Kind] = {}
+        self._changed: dict[str, threading.Condition] = defaultdict(
+            lambda: threading.Condition(fake.objects.lock)
+        )
+        fake.objects.validators.append(self._apply_defaults)
+        fake.objects.listeners.append(self._notify)
+
+    def install(self, crds: list[Object]) -> str:
+        """Serve the CRDs, and return the path of a kubeconfig."""
+        for crd in crds:
+            self._fake.apply_definition(crd)
+            schema = crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
+            self._schemas[crd["spec"]["names"]["plural"]] = schema["properties"]["status"]
+        return str(self._fake.kubeconfig())
+
+    def create(self, plural: str, name: str) -> None:
+        """Create the object of a program."""
+        self._kinds[name] = self._fake.objects.kinds["example.com", "v1", plural]
+        self._fake.objects.create(self._kinds[name], _NAMESPACE, {"metadata": {"name": name}, "spec": {}})
+
+    def trigger(self, name: str, text: str) -> None:
+        """Cause a reconcile, which reads the text from the annotation `trigger`."""
+        patch = {"metadata": {"annotations": {"trigger": text}}}
+        self._fake.objects.patch(self._kinds[name], _NAMESPACE, name, patch)
+
+    def break_next_write(self, name: str, fault: str) -> None:
+        """Apply the fault of a `Step` to the next status write."""
+        action = reset(after_commit=True) if fault == "lost" else internal_error()
+        self._fake.faults.add(Match(verb="patch", subresource="status", name=name), action, times=1)
+
+    def wait(self, name: str, step: int, probe: str) -> Object | None:
+        """Return the object once it is Ready and has this step and, unless it is "", probe. None after a timeout."""
+
+        def finished() -> Object | None:
+            obj = self._fake.objects.require(self._kinds[name], _NAMESPACE, name)
+            status = obj.get("status", {})
+            conditions = {each["type"]: each for each in status.get("conditions", ())}
+            is_probed = probe in ("", conditions.get("Probed", {}).get("message"))
+            is_ready = conditions.get("Ready", {}).get("status") == "True"
+            return obj if status.get("step", 0) == step and is_probed and is_ready else None
+
+        with self._fake.objects.lock:
+            return self._changed[name].wait_for(finished, _STEP_TIMEOUT)
+
+    def overwritten(self) -> set[str]:
+        """Return the names of the objects that have the event `StatusOverwritten`."""
+        events = self._fake.objects.items(EVENTS_V1)
+        return {event["regarding"]["name"] for event in events if event["reason"] == "StatusOverwritten"}
+
+    def _notify(self, change: Change) -> None:
+        if change.after and change.kind.plural in self._schemas:
+            self._changed[name_of(change.after)].notify_all()
+
+    def _apply_defaults(self, kind: Kind, new: Object, _: Object | None) -> Iterator[tuple[str, str]]:
+        if kind.plural in self._schemas and "status" in new:
+            new["status"] = _with_defaults(new["status"], self._schemas[kind.plural])
+        return iter(())
+
+
+def _with_defaults(value: Any, schema: Object) -> Any:
+    if isinstance(value, list):
+        return [_with_defaults(item, schema["items"]) for item in value]
+    if not (isinstance(value, dict) and "properties" in schema):
+        return value
+    fields = schema["properties"]
+    defaults = {key: each["default"] for key, each in fields.items() if "default" in each}
+    return {key: _with_defaults(inner, fields[key]) for key, inner in (defaults | value).items()}
