@@ -37,11 +37,12 @@ ssh_keys() {
 authorize_ssh_keys() {
   keys=$(ssh_keys)
   [ -n "$keys" ] || return 0
-  usable=$(printf '%s\n' "$keys" | grep -E "(^|[[:blank:]])$public_key") || true
-  [ -z "$usable" ] || create_user "$usable"
-  # The message omits the value, which could be a private key.
-  if [ "$usable" != "$keys" ] || printf '%s\n' "$keys" | grep -Eq "$public_key.*$public_key"; then
+  # The messages omit the value, which could be a private key.
+  usable=$(printf '%s\n' "$keys" | grep -E "(^|[[:blank:]])$public_key") ||
     fail "SSH_AUTHORIZED_KEY is not a list of public keys. Set it to the contents of .pub files, separated by commas."
+  create_user "$usable"
+  if [ "$usable" != "$keys" ] || printf '%s\n' "$keys" | grep -Eq "$public_key.*$public_key"; then
+    echo "Ignoring a part of SSH_AUTHORIZED_KEY. Set it to the contents of .pub files, separated by commas." >&2
   fi
 }
 

@@ -242,14 +242,16 @@ def test_each_ssh_key_gets_its_own_line(tmp_path: Path, value: str, expected: li
 
 @pytest.mark.parametrize(
     "value",
-    [
-        "~/.ssh/id_ed25519.pub",
-        "AAAAC3first",
-        f"{FIRST_KEY} {SECOND_KEY}",
-        f"{FIRST_KEY}, no-pty {SECOND_KEY}",
-    ],
-    ids=["path", "no-type", "no-comma", "options-of-second-key"],
+    [f"{FIRST_KEY} {SECOND_KEY}", f"{FIRST_KEY} ann@laptop, no-pty {SECOND_KEY}"],
+    ids=["no-comma", "options-of-second-key"],
 )
+def test_text_after_a_usable_ssh_key_does_not_stop_the_first_boot(tmp_path: Path, value: str) -> None:
+    machine = Machine(tmp_path, KUBERNETES)
+    assert machine.boot(worker=True, SSH_AUTHORIZED_KEY=value) == "joined"
+    assert machine.read("home/captf/.ssh/authorized_keys") == f"{value}\n"
+
+
+@pytest.mark.parametrize("value", ["~/.ssh/id_ed25519.pub", "AAAAC3first"], ids=["path", "no-type"])
 def test_value_that_is_not_a_list_of_ssh_keys_is_reported_without_its_text(
     tmp_path: Path, value: str
 ) -> None:
