@@ -2,7 +2,13 @@ apiVersion: cluster.x-k8s.io/v1beta2
 kind: MachinePool
 metadata:
   name: ${CLUSTER_NAME}-workers
-  # This pool has no Machines, so the cluster autoscaler cannot scale it. See docs/pools.md.
+  # The cluster autoscaler cannot scale this pool unless you add "machinePoolMachines: true" to the spec of the
+  # TerraformMachinePool. See docs/pools.md.
+  annotations:
+    # With that setting, these describe one node for scaling from zero. The autoscaler ignores the value 0.
+    capacity.cluster-autoscaler.kubernetes.io/cpu: "${WORKER_NODE_CPU:=0}"
+    capacity.cluster-autoscaler.kubernetes.io/memory: "${WORKER_NODE_MEMORY:=0}"
+    capacity.cluster-autoscaler.kubernetes.io/labels: kubernetes.io/os=linux
 spec:
   clusterName: ${CLUSTER_NAME}
   replicas: ${WORKER_MACHINE_COUNT}

@@ -99,10 +99,9 @@ def test_autoscaler_can_read_the_size_of_a_worker(name: str) -> None:
     (workers,) = [obj for obj in objects if obj["kind"] in ("MachineDeployment", "MachinePool")]
     (rule,) = manifests.AUTOSCALER_RULES
     assert f"{workers['spec']['template']['spec']['infrastructureRef']['kind'].lower()}s" in rule["resources"]
-    pool = next((obj for obj in objects if obj["kind"] == "TerraformMachinePool"), None)
-    if pool and not pool["spec"].get("machinePoolMachines"):
-        assert "annotations" not in workers["metadata"], "the autoscaler cannot scale a pool without Machines"
-    elif pool:
+    if name == "cluster-template-aws-machinepool.yaml":
+        assert "annotations" not in workers["metadata"], "the module does not support a pool with Machines"
+    elif workers["kind"] == "MachinePool":
         assert workers["metadata"]["annotations"] == {
             "capacity.cluster-autoscaler.kubernetes.io/labels": "kubernetes.io/os=linux",
             "capacity.cluster-autoscaler.kubernetes.io/cpu": "4",
