@@ -12,7 +12,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Literal, TypeVar
 
-from captf_controllers.api import names
+from captf_controllers.api import labels, names
 from captf_controllers.cli.connection import Connection, permission
 from captf_controllers.cli.target import Target
 from captf_controllers.jobs.leases import Leases
@@ -28,8 +28,8 @@ from captf_controllers.state.lock import read_lock
 from captf_controllers.state.parsing import StateReading
 from captf_controllers.status.conditions import Conditions, legible
 from captf_controllers.status.observation import stored_observations
-from captf_runtime.client.errors import Forbidden
-from captf_runtime.objects import EVENTS_V1, LEASE, Object, has_finalizer, parse_time
+from captf_runtime.client.errors import Forbidden, NotFound
+from captf_runtime.objects import EVENTS_V1, LEASE, Kind, Object, has_finalizer, parse_time
 
 T = TypeVar("T")
 
@@ -145,6 +145,14 @@ class Inspection(Evidence):
                 if event.get("reason") == "RunWaiting" and event.get("eventTime"):
                     lines.append((parse_time(event["eventTime"]), str(event.get("note", ""))))
         return legible(max(lines)[1])
+
+    def objects_of_cluster(self, kind: Kind) -> list[Object]:
+        """Return the cluster's objects of a kind, or none if its CRD was deleted or the user may not list them."""
+        selector = f"{labels.CLUSTER_NAME}={names.label_value(self.cluster_name)}"
+        with suppress(NotFound):
+            found = self._attempt(lambda: self.client.list(kind, self.namespace, label_selector=selector))
+            return found.items if found else []
+        return []
 
     def election_leases(self) -> Iterable[Object] | None:
         """Return the leader election Leases of all managers, or None if the user may not list them."""

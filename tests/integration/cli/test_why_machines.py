@@ -12,6 +12,7 @@ from tests.support.environment import OUTPUTS, TEAM, Harness
 from captf_controllers.api.kinds import CLUSTER, MACHINE
 from captf_controllers.api.labels import CLUSTER_NAME, CONTROL_PLANE
 from captf_runtime.objects import Object
+from captf_runtime.testing.faults import Action, Match, error, forbidden
 
 BOOTING = {"phase": "Provisioned"}
 INITIALIZED = {"initialization": {"controlPlaneInitialized": True}}
@@ -98,6 +99,23 @@ def test_cluster_names_a_failing_machine_and_its_error_also_during_the_retry(
         harness.advance(600)
         harness.settle(KIND, "m1")
         assert harness.running_job("m1")
+
+
+@pytest.mark.parametrize(
+    ("fault", "not_read"),
+    [(error(404, "NotFound"), []), (forbidden(), [f"list machines.cluster.x-k8s.io in namespace {TEAM}"])],
+    ids=["deleted-crd", "forbidden"],
+)
+def test_cluster_names_a_failing_machine_if_machines_cannot_be_listed(
+    captf: CommandLine, harness: Harness, fault: Action, not_read: list[str]
+) -> None:
+    add_machine(harness, "m1")
+    finish(harness, "m1", error="Error: no route to the hypervisor")
+    harness.server.faults.add(Match(resource="machines"), fault)
+    answer = captf.run("why", "tfc/prod", "-o", "json")
+    assert answer.code == 0
+    assert [one["code"] for one in answer.json["findings"]] == ["MachinesUnhealthy"]
+    assert answer.json["notRead"] == not_read
 
 
 def test_unavailable_cluster_also_names_waiting_machines_but_failures_first(

@@ -6,11 +6,10 @@ A user knows the name of the cluster, but not the generated names of its machine
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from captf_controllers.api import conditions as types
-from captf_controllers.api import labels, names, reasons
+from captf_controllers.api import labels, reasons
 from captf_controllers.api.catalog import Is
 from captf_controllers.api.kinds import MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL
 from captf_controllers.cli.connection import one_line
@@ -25,7 +24,6 @@ from captf_controllers.observe.owners import owner_reference
 from captf_controllers.observe.recovery import RecoveryOption
 from captf_controllers.status.conditions import CONSEQUENCES, Conditions, clamp, legible
 from captf_controllers.status.transitions import is_abnormal
-from captf_runtime.client.errors import Forbidden
 from captf_runtime.objects import Kind, Object, is_deleting, labels_of, name_of
 
 _MAX_NAMED: Final = 5
@@ -86,21 +84,14 @@ def failing_machines(inspection: Inspection) -> Iterator[Finding]:
 
 
 def _entries(inspection: Inspection) -> Iterator[_Entry]:
-    machines = {name_of(one): one for one in _list(inspection, MACHINE)}
+    machines = {name_of(one): one for one in inspection.objects_of_cluster(MACHINE)}
     for kind in (TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL):
-        for obj in _list(inspection, kind):
+        for obj in inspection.objects_of_cluster(kind):
             reference = owner_reference(obj, MACHINE)
             machine = machines.get(reference.name, {}) if reference else {}
             problems = [*_own_problems(obj), *_node_problems(machine)]
             if problems:
                 yield _Entry(kind, obj, machine, min(problems, key=lambda one: one.is_wait))
-
-
-def _list(inspection: Inspection, kind: Kind) -> list[Object]:
-    selector = f"{labels.CLUSTER_NAME}={names.label_value(inspection.cluster_name)}"
-    with suppress(Forbidden):
-        return inspection.client.list(kind, inspection.namespace, label_selector=selector).items
-    return []
 
 
 def _own_problems(obj: Object) -> Iterator[_Problem]:
