@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [simulated-nodes, upgrades, long-scenarios, newest-kubernetes, previous-cluster-api]
+        stage: [simulated-nodes, upgrades, long-scenarios, newest-kubernetes, previous-cluster-api, newest-python]
     steps:
       - uses: actions/checkout@v4
         with:

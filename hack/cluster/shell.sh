@@ -93,10 +93,13 @@ start_cert_manager() {
   start_service "$1-certificates" python3 "$here/certificates.py" "$2" "$3"
 }
 
+# run_apt ROOT ARGUMENT...: stages run in parallel, and APT fails at once if another process holds its locks.
+run_apt() { DEBIAN_FRONTEND=noninteractive flock --close /run/lock/captf-apt chroot "$1" apt-get -qq "${@:2}"; }
+
 # install_debian_packages ROOT PACKAGE...: ROOT is / or a folder that bootstrap_debian created.
 install_debian_packages() {
-  chroot "$1" apt-get update -qq
-  DEBIAN_FRONTEND=noninteractive chroot "$1" apt-get install -qq --yes --no-install-recommends --option DPkg::Lock::Timeout=600 "${@:2}"
+  run_apt "$1" update
+  run_apt "$1" install --yes --no-install-recommends "${@:2}"
 }
 
 # extract_debian_binary PACKAGE NAME: an installation of the package would also start its service, on all addresses.
@@ -104,7 +107,7 @@ extract_debian_binary() (
   folder=$(mktemp --directory)
   trap 'rm -rf "$folder"' EXIT
   cd "$folder"
-  apt-get update -qq
+  run_apt / update
   apt-get download -qq "$1"
   dpkg-deb --extract ./*.deb .
   install "usr/bin/$2" "$home/go"

@@ -18,7 +18,7 @@ from hack.quickstart import QuickstartError, prerequisites
 from hack.quickstart.kind import Kind
 from hack.quickstart.management import Management
 from hack.quickstart.module_images import build_modules
-from hack.quickstart.settings import DEFAULT_NAME, DEFAULT_VERSION, Files, Settings, existing_file
+from hack.quickstart.settings import DEFAULT_NAME, FALLBACK_VERSION, Files, Settings, existing_file
 from hack.quickstart.workload import Workload, template_variables, with_server
 from hack.release import REPOSITORY, ReleaseError
 
@@ -52,7 +52,7 @@ def create(environment: Mapping[str, str]) -> None:
         credentials = {"DOCKER_HOST": settings.docker_endpoint, **tls}
     if not settings.kubernetes_version:
         settings = replace(
-            settings, kubernetes_version=kind.kubernetes_version() if kind else DEFAULT_VERSION
+            settings, kubernetes_version=kind.kubernetes_version() if kind else FALLBACK_VERSION
         )
     management = Management(settings.management_kubeconfig or files.management_kubeconfig)
     architecture = management.architecture()

@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 import trustme
 
 from hack.commands import run
-from hack.quickstart.settings import Files
+from hack.quickstart.settings import FALLBACK_VERSION, Files
 
 PROXY_PORT = 2376
 #: Records the socket that a proxy mounts. A proxy for another socket is replaced.
@@ -46,7 +46,11 @@ class Kind:
 
     def create(self) -> None:
         """Create the cluster unless it exists, and write its kubeconfig."""
-        command = ("export", "kubeconfig") if self.exists() else ("create", "cluster", "--wait=5m")
+        command = (
+            ("export", "kubeconfig")
+            if self.exists()
+            else ("create", "cluster", "--wait=5m", *_image_options())
+        )
         # Without --kubeconfig, kind changes the current context of the user.
         self._kind(*command, "--name", self.name, "--kubeconfig", self._files.management_kubeconfig)
 
@@ -113,3 +117,9 @@ class Kind:
     def _remove(self, *filters: str) -> None:
         if containers := self._containers(*filters):
             run("docker", "rm", "--force", "--volumes", *containers)
+
+
+def _image_options() -> list[str]:
+    """Return the options that replace kind's default image, whose kubelet does not start with cgroup v1."""
+    is_supported = run("docker", "info", "--format={{.CgroupVersion}}").strip() != "1"
+    return [] if is_supported else [f"--image=kindest/node:{FALLBACK_VERSION}"]

@@ -13,8 +13,8 @@ from hack.quickstart import QuickstartError
 from hack.release import DIST, VERSION
 
 DEFAULT_NAME = "quickstart"
-#: The default for an existing management cluster, whose own version may not be a tag of kindest/node.
-DEFAULT_VERSION = "v1.34.3"
+#: The last release that runs with cgroup v1. It is used where the default of the installed kind does not apply.
+FALLBACK_VERSION = "v1.34.3"
 
 
 @dataclass(frozen=True)

@@ -6,6 +6,7 @@ echo "$call" >>"$STUB/calls"
 show() { [ ! -e "$STUB/$1" ] || cat "$STUB/$1"; }
 owned='{"metadata": {"labels": {"quickstart.captf.io/created": "true"}}}'
 case $call in
+  "docker info"*CgroupVersion*) echo "${CGROUP_VERSION:-2}" ;;
   "docker info"*) echo "[\"${SECURITY_OPTION:-name=seccomp}\"]" ;;
   "docker create"*) echo proxy-id >"$STUB/proxy"; echo "$call" >"$STUB/proxy-call" ;;
   "docker ps"*name=*--filter=label=*) ! grep -qF -- "--label=${call##*--filter=label=} " "$STUB/proxy-call" || show proxy ;;

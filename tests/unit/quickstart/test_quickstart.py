@@ -130,6 +130,15 @@ def test_version_defaults_to_the_node_image_of_kind(
     assert "--image" not in stubs.take_calls()
 
 
+def test_host_with_cgroup_v1_gets_the_last_release_that_supports_it(
+    stubs: Stubs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("CGROUP_VERSION", "1")
+    stubs.set("manager", {"metadata": {}})
+    create(stubs.variables)
+    assert re.search("^kind create .*--image=kindest/node:v1.34.3 ", stubs.take_calls(), re.MULTILINE)
+
+
 def test_second_run_continues_after_a_failure_and_keeps_the_credentials(
     stubs: Stubs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
