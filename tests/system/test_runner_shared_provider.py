@@ -45,6 +45,7 @@ data "local_file" "api" {
   filename = "api"
 }
 """
+SMALL_PROVIDER = 'data "local_file" "root" { filename = "verify.json" }'
 # Only Terraform passes a certificate.
 PROGRAM = """#!/bin/sh
 starter=${{PLUGIN_CLIENT_CERT:+terraform}}
@@ -213,6 +214,26 @@ def test_provider_ends_with_the_pod(image: LargeImage, number: int) -> None:
     assert image.started_by("terraform") == []
     if number == signal.SIGTERM:
         assert image.ran(1, "", "").error["kind"] == "interrupted"
+
+
+@both_runtimes
+def test_second_init_accepts_the_providers_that_the_first_one_installed(image: LargeImage) -> None:
+    (image.module / "small.tf").write_text(SMALL_PROVIDER)
+    image.inject("exit 1")
+    checked = image.check("refresh")
+    assert (checked.exit, checked.steps[0]) == (0, ("init", 0))
+    assert image.started_by("runner")
+    assert image.started_by("terraform")
+
+
+def test_failed_repetition_reports_nothing_that_the_first_attempt_found(image: LargeImage) -> None:
+    output = 'output "interruptible" { value = data.local_file.api.content == "changed" }'
+    (image.module / "override.tf").write_text(output)
+    break_init = f"echo invalid >{image.module}/invalid.tf"
+    image.inject(f"if [ -e planned ]; then {break_init}; exit 1; fi; touch planned; printf changed >api")
+    failed = image.check("refresh")
+    assert (failed.steps, len(image.started_by("runner"))) == ([("init", 1)], 2)
+    assert "witnessed" not in failed.result["verification"]
 
 
 def test_error_of_both_attempts_is_reported_once(image: LargeImage) -> None:

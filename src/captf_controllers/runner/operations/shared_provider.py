@@ -96,6 +96,7 @@ def check_with_shared_provider(run: Run, check: Callable[[Run], None]) -> bool:
         environment.pop(_REATTACH, None)
     run.log.info("starting the check again without a shared provider process", reason=reason)
     run.result.steps.clear()
+    run.result.verification = run.verification.report()
     return False
 
 
