@@ -31,9 +31,8 @@ from hack.sidecar_api import BACKEND_FLAGS, serve_state_file
 
 #: The most CPU time of a first apply and of a drift check that finds nothing, relative to the bare commands.
 TARGETS = {"apply": 1.6, "drift": 0.65}
-#: The most peak memory of the runtime and the provider in such a drift check, relative to the bare commands. It must
-#: not grow, but the timing of Go's garbage collection moves each peak by about 5%.
-MEMORY_TARGET = 1.05
+#: The most peak memory of all the processes of such a drift check, relative to the bare commands.
+MEMORY_TARGET = 1.0
 
 _RUNNER = (sys.executable, "-m", "captf_controllers.runner")
 _INPUTS = {
@@ -167,7 +166,7 @@ def _report(runtime: Path, operation: str, pairs: Sequence[Pair]) -> list[tuple[
     name = f"{runtime.name} {operation}"
     targets = [(f"{name} CPU", ratio, TARGETS[operation])] if operation in TARGETS else []
     if operation == "drift":
-        targets.append((f"{name} memory without the runner", without_runner / memory[1], MEMORY_TARGET))
+        targets.append((f"{name} memory", memory[0] / memory[1], MEMORY_TARGET))
     return targets
 
 
