@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
-from typing import Final
+from typing import Any, Final
 
 from captf_controllers import delays
 from captf_controllers.api import conditions as types
@@ -94,14 +94,14 @@ def _is_resolved(template: Object) -> bool:
     )
 
 
-def _with_default_system(status: Object) -> Object:
+def _with_default_system(status: Mapping[str, Any]) -> Object:
     """Add the operating system Linux to a capacity or platform that names none.
 
     The autoscaler would otherwise give its simulated node an empty label `kubernetes.io/os`.
     """
     if not status.keys() & _FIELDS:
-        return status
-    return status | {"nodeInfo": {"operatingSystem": "linux", **mapping_at(status, "nodeInfo")}}
+        return dict(status)
+    return {**status, "nodeInfo": {"operatingSystem": "linux", **mapping_at(status, "nodeInfo")}}
 
 
 def _update_status(
