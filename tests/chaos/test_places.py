@@ -255,6 +255,13 @@ def check_with_false_response(env: CheckedEnvironment, ref: ObjectRef) -> None:
     request_refresh(env, ref)
 
 
+def check_again_after_false_response(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    """A machine's check is retried within minutes. A miss that no later Job corrects looks like a migration."""
+    check_with_false_response(env, ref)
+    if ref == MACHINE_REF:
+        run_normally(env, 4)
+
+
 def retire_machine_image(env: CheckedEnvironment, ref: ObjectRef) -> None:
     if (env.object_of(MACHINE_REF) or {}).get("status", {}).get("initialization", {}).get("provisioned"):
         actions.retire_image(env, MACHINE_REF)
@@ -268,6 +275,12 @@ def update_node(env: CheckedEnvironment, ref: ObjectRef) -> None:
     actions.update_node(env, MACHINE_REF)
 
 
+def wait_ten_minutes(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    """Cluster API reports a stopped kubelet within five minutes, so no Node outlives a deleted server."""
+    update_node(env, ref)
+    actions.advance_time(env, ref, 601)
+
+
 def crash(env: CheckedEnvironment, ref: ObjectRef) -> None:
     env.checked_reconcile(ref, crash_after=env.cloud.next_number() % 4 + 1)
 
@@ -277,7 +290,7 @@ ORDINARY: list[Event] = [
     resize,
     replace_machine,
     request_refresh,
-    check_with_false_response,
+    check_again_after_false_response,
     retire_machine_image,
     delete_machine_record,
     update_node,
@@ -286,7 +299,7 @@ ORDINARY: list[Event] = [
     partial(actions.finish_job, outcome="succeeded"),
     partial(actions.finish_job, outcome="failed", effect="recorded"),
     partial(actions.finish_job, outcome="interrupted", effect="recorded"),
-    partial(actions.advance_time, seconds=601),
+    wait_ten_minutes,
 ]
 
 
@@ -300,6 +313,7 @@ MISTAKES: list[Event] = [
     partial(actions.delete_secrets, group="inputs"),
     actions.delete,
     actions.delete_by_hand,
+    check_with_false_response,
     actions.approve_plans,
     change_key,
 ]
