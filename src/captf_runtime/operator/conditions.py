@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from captf_runtime.controller import TerminalError
 from captf_runtime.objects import Object, format_time
@@ -63,7 +63,7 @@ class ConditionEdit:
     ) -> None:
         self._state, self._clock = target.state, target.dependencies.clock
         self._name = target.dependencies.name
-        self._kind: Any = target.registration.kind
+        self._kind = cast("Resource[Any, Any]", target.registration.kind)
         self._values, ready = conditions
         has_list = status is not None and self._kind.declares_conditions
         returned = _by_type(status) if has_list else {}
@@ -100,7 +100,7 @@ class ConditionEdit:
             entries[READY] = entry_of(READY, FAILED._replace(message=failure.message))
         own = {} if self._own is None or self._state.record_is_pruned else {self._name: self._own}
         changed = status | {"conditions": [*entries.values()]} if entries else status
-        return with_record(changed, record_of(status) | own, self._kind.status)
+        return with_record(changed, record_of(status) | own, cast(Any, self._kind.status))
 
     def remember(self, status: Object) -> None:
         """Keep the returned types in memory, because the CRD may have pruned their record from the new status."""
