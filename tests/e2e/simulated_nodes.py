@@ -278,7 +278,7 @@ def _node(name: str, provider_id: str, version: str, *, control_plane: bool) -> 
         # If the management cluster is also the workload cluster, real pods must not be scheduled here.
         {"key": E2E_LABEL, "effect": "NoSchedule"},
     ]
-    labels = {E2E_LABEL: "true", "kubernetes.io/hostname": name}
+    labels = {E2E_LABEL: "true", "kubernetes.io/hostname": name[-63:].lstrip("-.")}
     if control_plane:
         labels[CONTROL_PLANE] = ""
         taints.append({"key": CONTROL_PLANE, "effect": "NoSchedule"})
