@@ -149,6 +149,26 @@ def test_types_outputs_and_dependencies_show_which_loss_may_be_the_instance(
     assert pod("old").report(refreshed)["losses"] == {loss_id(one): one in instances for one in lost.split()}
 
 
+@pytest.mark.parametrize(
+    ("found", "lost", "provider_id", "may_be_instance"),
+    [
+        ("droplet.a", "record.a", "cloud://zone/42", False),
+        ("vm.a", "haproxy_server.a", "cloud://zone/42", False),
+        ("droplet.a", "record.a", "cloud://zone/142", True),
+        ("key_pair.a", "vm.a", "cloud://zone/42", True),
+        ("haproxy_server.a", "vm.a", "cloud://zone/other", True),
+    ],
+)
+def test_no_loss_is_the_instance_if_the_provider_id_names_a_found_resource(
+    found: str, lost: str, provider_id: str, may_be_instance: bool
+) -> None:
+    outputs = {"health": {"value": {"state": "running"}}, "provider_id": {"value": provider_id}}
+    before = state(f"{lost} {found}", id="42") | {"outputs": outputs}
+    before["resources"][0]["instances"] = [{"attributes": {"id": "other"}}]
+    refreshed = replace(RefreshResult.of(before, state(found, id="42")), outputs=outputs)
+    assert pod("old").report(refreshed)["losses"] == {loss_id(lost): may_be_instance}
+
+
 @pytest.mark.parametrize(("outlived", "may_include_instance"), [("", True), ("record.a", False)])
 def test_outlived_loss_is_no_sign_that_an_instance_of_an_unknown_type_has_ended(
     outlived: str, may_include_instance: bool

@@ -128,6 +128,8 @@ class RefreshResult:
     @property
     def likely_instances(self) -> set[str]:
         """The lost resources that may be a machine's instance, judged by their types or else by their dependents."""
+        if self._provider_id_is_found and not self._has_no_instance_type_left:
+            return set()
         if (typed := _instance_types(self.lost)) or _instance_types(self.found):
             return typed
         # An instance depends on its disks and networks, so a resource that a found one depends on is probably not one.
@@ -143,6 +145,17 @@ class RefreshResult:
         return set(self.lost)
 
     @property
+    def _provider_id_is_found(self) -> bool:
+        """Whether the stored provider ID ends with the ID of a resource that was found."""
+        id_ = text_at(self.before, "outputs", "provider_id", "value").rpartition("/")[2]
+        found = (instance for address, _, instance in _instances(self.before) if address in self.found)
+        return bool(id_) and any(text_at(instance, "attributes", "id") == id_ for instance in found)
+
+    @property
+    def _has_no_instance_type_left(self) -> bool:
+        return bool(_instance_types(self.lost)) and not _instance_types(self.found)
+
+    @property
     def _outputs_show_instance(self) -> bool:
         has_health = at(self.outputs, "health", "value", "state") not in (None, "terminated")
         return bool(self.found and has_health and at(self.outputs, "provider_id", "value"))
@@ -155,8 +168,7 @@ class RefreshResult:
             lost = _members(self.before["outputs"]) - _members(self.outputs)
             return sorted(lost.intersection(names))
         # Generated outputs do not depend on the instance.
-        has_none_left = _instance_types(self.lost) and not _instance_types(self.found)
-        return [] if self._outputs_show_instance and not has_none_left else sorted(names)
+        return [] if self._outputs_show_instance and not self._has_no_instance_type_left else sorted(names)
 
     def state_with_missing(self) -> dict[str, Any]:
         """Return the next serial of the refreshed state, with the missing resources put back. This needs `outputs`."""
