@@ -161,6 +161,17 @@ def test_migration_is_remembered_after_a_restore_of_the_management_cluster(fleet
     assert len(fleet.env.cloud.tracked(ref)) == 2
 
 
+def test_node_outlives_a_migration_after_a_restart_of_the_manager(fleet: Fleet) -> None:
+    ref = fleet.machines[0]
+    fleet.env.cloud.migrated.update(servers(fleet, ref))
+    check(fleet, ref)
+    fleet.env.restart_manager()
+    fleet.env.checked_reconcile(ref)
+    fleet.run(OUTLIVE_SECONDS + JOB_SECONDS)
+    stop(fleet, ref)
+    assert health(fleet, ref) == "False/InstanceDegraded"
+
+
 def test_server_that_has_moved_back_is_replaced_when_it_is_deleted(fleet: Fleet) -> None:
     ref = fleet.machines[0]
     migrate(fleet, ref)
@@ -309,6 +320,43 @@ def test_destroy_spares_a_reused_id_while_the_node_still_counts_as_ready(fleet: 
     cloud.reused_ids.update(deleted)
     fleet.delete_machine(ref)
     fleet.wait_until_destroyed(ref, within=fleet.node_seconds + BACKOFF_SECONDS)
+
+
+@pytest.mark.parametrize("cause", ["outage", "paused Cluster", "paused Machine"])
+def test_frozen_node_does_not_outlive_a_deleted_server(fleet: Fleet, cause: str) -> None:
+    env, ref = fleet.env, fleet.machines[0]
+    deleted = servers(fleet, ref)
+    env.cloud.remove(deleted)
+    fleet.node_seconds = OUTLIVE_SECONDS + 120  # Cluster API reports the Node only after the interruption.
+    check(fleet, ref)
+    if cause == "outage":
+        env.advance(OUTLIVE_SECONDS + 30)
+        env.restart_manager()
+    else:
+        for paused in (True, False):
+            if cause == "paused Cluster":
+                actions.pause_cluster(env, ref, paused)
+            else:
+                change = {"metadata": {"annotations": {keys.PAUSED: "" if paused else None}}}
+                env.client.patch(MACHINE, ref.name, change, TEAM)
+            env.checked_reconcile(ref)
+            fleet.run(OUTLIVE_SECONDS + 30 if paused else 0)
+    env.cloud.reused_ids.update(deleted)
+    wait_until_terminated(fleet, ref, within=120 + BACKOFF_SECONDS)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref, within=JOB_SECONDS + 5)
+
+
+def test_server_that_is_deleted_while_the_key_is_wrong_is_replaced(fleet: Fleet) -> None:
+    ref = fleet.machines[0]
+    actions.replace_key(fleet.env, CLUSTER_REF, actions.OTHER_ACCOUNT)
+    check(fleet, ref)
+    fleet.run(OUTLIVE_SECONDS)
+    actions.delete_by_hand(fleet.env, ref, "server")
+    fleet.run(NODE_SECONDS + 1)
+    fleet.rotate_key()
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref, within=BACKOFF_SECONDS)
 
 
 # Random sequences

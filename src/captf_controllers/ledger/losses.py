@@ -78,6 +78,10 @@ class Losses(msgspec.Struct, frozen=True, omit_defaults=True):
             )
         return Losses(self.suffix, created, items)
 
+    def after_unproven_job(self, missed: Iterable[str], created: datetime) -> Losses:
+        """Return the losses after a Job that found nothing with an unproven key. Such a miss starts no wait."""
+        return Losses(self.suffix, created, {key: self.items.get(key, Loss()) for key in missed})
+
     def including(self, keys: Iterable[str], checked: datetime | None, now: datetime) -> Losses:
         """Add the losses that only the state lists, because an earlier release recorded them or a result was lost."""
         unknown = islice(sorted(set(keys) - self.items.keys()), max(MAX_LOSSES - len(self.items), 0))
@@ -98,6 +102,14 @@ class Losses(msgspec.Struct, frozen=True, omit_defaults=True):
             return Loss(loss.instance, outlived=loss.outlived or is_ready)
 
         return replace(self, items={key: observed(loss) for key, loss in self.items.items()})
+
+    def counting_from(self, start: datetime) -> Losses:
+        """Restart each wait that began before `start`, because the Node's earlier condition may be outdated."""
+        items = {
+            key: replace(loss, ready_since=max(loss.ready_since, start)) if loss.ready_since else loss
+            for key, loss in self.items.items()
+        }
+        return replace(self, items=items)
 
     def seconds_until_outlived(self, now: datetime) -> float:
         """Return the seconds until a Ready Node outlives the next loss, or 0 if no loss waits for that."""

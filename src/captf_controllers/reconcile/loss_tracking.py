@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+
+from captf_controllers.api import annotations as keys
+from captf_controllers.api import conditions as types
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.ledger import transitions
@@ -12,6 +16,7 @@ from captf_controllers.reconcile.scope import Scope
 from captf_controllers.runner.plan.loss_history import loss_id
 from captf_controllers.state.missing import missing_in
 from captf_controllers.verification import older_reports
+from captf_runtime.objects import annotations_of
 
 
 def record_losses_of_job(scope: Scope) -> None:
@@ -35,6 +40,8 @@ def _after_newest_job(evidence: Evidence) -> Losses:
         return Losses(losses.suffix) if job.succeeded else losses
     if (report := job.verification) is not None and report.providers is not None:
         is_older_runner = report.not_found and not report.losses
+        if report.unproven and report.found == () and not is_older_runner:
+            return losses.after_unproven_job(report.losses, job.job.created)
         if not is_older_runner:
             return losses.after_job(report.losses, job.job.created, evidence.now)
         if job.op in BACKGROUND:
@@ -45,9 +52,17 @@ def _after_newest_job(evidence: Evidence) -> Losses:
 
 
 def _record(scope: Scope, losses: Losses) -> None:
-    # Cluster API does not update the conditions of a Machine whose Cluster is paused or gone.
+    # Cluster API does not update the conditions of a Machine that is paused, or whose Cluster is paused or gone.
     if losses.items and not scope.paused:
-        is_ready = scope.owners.cluster is not None and is_node_ready(scope.owners.owner or {})
-        losses = losses.with_node(is_ready=is_ready, now=scope.now)
+        machine = scope.owners.owner or {}
+        is_updated = scope.owners.cluster is not None and keys.PAUSED not in annotations_of(machine)
+        losses = losses.counting_from(_observing_since(scope))
+        losses = losses.with_node(is_ready=is_updated and is_node_ready(machine), now=scope.now)
     if (ledger := transitions.losses_changed(scope.ledger, losses)) is not scope.ledger:
         scope.record(ledger)
+
+
+def _observing_since(scope: Scope) -> datetime:
+    """Return when the last pause or outage ended. Right after it, a Machine still has its earlier conditions."""
+    changes = (one.last_transition_time for one in scope.status.conditions or () if one.type == types.PAUSED)
+    return max([scope.reconciling_since, *changes])
