@@ -144,7 +144,7 @@ class Invocation:
                     name=self._target.name,
                     stack=stack_of(worker),
                 )
-                self.report_failure(self._timeout_error())
+                self.report_failure(self._timeout_error(), keep=True)
 
     def report_stuck(self, seconds: float) -> None:
         """Record a warning event for a handler that has no timeout. The controller logs its stack."""
@@ -240,8 +240,11 @@ class Invocation:
             self.obj, "Warning" if warning else "Normal", reason, "Reconcile", note
         )
 
-    def report_failure(self, error: BaseException) -> None:
-        """Record a warning event and set Ready to False, unless the error only means that the operator is stopping."""
+    def report_failure(self, error: BaseException, *, keep: bool = False) -> None:
+        """Record a warning event and set Ready to False, unless the error only means that the operator is stopping.
+
+        `keep` repeats a failed write. No reconcile can do that while a handler is still running.
+        """
         if outcome_of(error, stopping=self.context.stopping, conflicts=0).label is None:
             return
         if isinstance(error, Forbidden):
@@ -266,9 +269,9 @@ class Invocation:
             if self._handler != RECONCILE:
                 self._catch_up()
             try:
-                self.status.write(None, SetConditions(failed | reported))
+                self.status.write(None, SetConditions(failed | reported), keep=keep)
             except (Invalid, BadRequest):  # The conditions of the handler may be what the API server rejects.
-                self.status.write(None, SetConditions(failed))
+                self.status.write(None, SetConditions(failed), keep=keep)
 
     def retries_after_delay(self, error: BaseException) -> bool:
         """Return whether the user's function raised an expected error after choosing a delay with `requeue_after`."""

@@ -8,7 +8,9 @@ from tests.support.notes import NOTE, Note, NoteStatus, StartOperator, create_no
 
 from captf_runtime import Client, Operator, Run
 from captf_runtime.objects import EVENTS_V1
+from captf_runtime.testing.apiserver import ApiServer
 from captf_runtime.testing.clock import VirtualClock
+from captf_runtime.testing.faults import Match, internal_error
 from captf_runtime.testing.waiting import eventually
 
 pytestmark = pytest.mark.api_server(controllers=False)
@@ -46,6 +48,29 @@ def test_overdue_function_blocks_only_its_object_and_its_late_result_is_stored(
     assert NOTE.get(client, "hung", "default").status.server == "hung"
     assert [name for name, _ in orders] == ["hung", "other"]
     eventually(lambda: not worker.is_alive())
+
+
+def test_timeout_is_reported_although_the_first_status_write_fails(
+    api_server: ApiServer, client: Client, start_operator: StartOperator
+) -> None:
+    operator, clock = Operator("notes"), VirtualClock()
+    started, may_end = threading.Event(), threading.Event()
+
+    @operator.reconcile(NOTE, timeout=30)
+    def hang(note: Note, run: Run) -> None:
+        started.set()
+        assert may_end.wait(120)
+
+    start_operator(operator, clock=clock)
+    fault = api_server.faults.add(Match(verb="patch", subresource="status"), internal_error(), times=1)
+    try:
+        create_note(client, "hung")
+        assert started.wait(60)
+        clock.advance(30)
+        assert wait_for_ready(client, "hung", "exceeded its timeout of 30 s").startswith("False")
+        assert fault.hits == 1
+    finally:
+        may_end.set()
 
 
 def test_finalize_handler_waits_for_an_overdue_function(
