@@ -11,9 +11,10 @@ from captf_runtime.client import ContextClient
 from captf_runtime.controller import Context, Request
 from captf_runtime.objects import Kind, Object, key_of, uid_of
 from captf_runtime.operator.dependencies import Dependencies
+from captf_runtime.operator.initial_fields import leaf_paths
 from captf_runtime.operator.live_reads import read_live
 from captf_runtime.operator.status import StatusWriter
-from captf_runtime.resources.encoding import unstructured
+from captf_runtime.resources.encoding import unstructured, with_paths
 
 
 class HandlerClient(ContextClient):
@@ -26,7 +27,8 @@ class HandlerClient(ContextClient):
     def patch(self, kind: Kind, name: str, patch: Any, namespace: str = "", **options: Any) -> Object:
         """See `Verbs.patch`."""
         send = partial(super().patch, kind, name, patch, namespace, **options)
-        return self._track(send, kind, Request(namespace if kind.namespaced else "", name), patch, options)
+        key = Request(namespace if kind.namespaced else "", name)
+        return self._track(send, kind, key, patch, {"patch_type": "merge", **options})
 
     def update(self, kind: Kind, obj: Object, **options: Any) -> Object:
         """See `Verbs.update`."""
@@ -42,5 +44,15 @@ class HandlerClient(ContextClient):
                 if target.state.unsaved or target.state.running_writers():
                     obj = read_live(self, kind, key.name, key.namespace)
                     if uid_of(obj) == target.state.uid:
-                        return deepcopy(StatusWriter(target, self, obj, set()).write_through_client(send))
+                        status = _status_after(obj, body, options.get("patch_type"))
+                        writer = StatusWriter(target, self, obj, set())
+                        return deepcopy(writer.write_through_client(send, status))
         return send()
+
+
+def _status_after(obj: Object, body: Any, patch_type: str | None) -> Object | None:
+    """Return the status that an update or a merge patch stores. Return None for any other patch."""
+    if patch_type not in (None, "merge") or not isinstance(body, dict):
+        return None
+    after = with_paths(obj, unstructured(body), leaf_paths(body)) if patch_type else body
+    return after.get("status") or {}

@@ -66,7 +66,7 @@ class ObjectState:
         record_is_pruned: Whether the installed CRD lacks the status field that stores `returned_conditions`.
         unsaved: The stored status, and that status with the results of handlers that are not stored yet.
         unconfirmed: A failed status write that may have been stored: the resourceVersion and the status before it, and
-            the JSON that it sent, or None for a request of `run.client`.
+            the JSON that it would store, or None if that is unknown.
         writers: The `StatusWriter` of each running handler.
         inline_status: None, unless the CRD has no status subresource, so that a status write raises the generation.
             Then it is the spec at the last status write, and the generation that introduced that spec.

@@ -143,11 +143,11 @@ class StatusWriter:
                     self._state.unsaved = None  # A rejected result is dropped.
                 raise
 
-    def write_through_client(self, request: Callable[[], Object]) -> Object:
-        """Send a request of `run.client` that changes the status of `obj`. The caller must hold the lock."""
+    def write_through_client(self, request: Callable[[], Object], status: Object | None) -> Object:
+        """Send a request of `run.client` that stores this status, or an unknown one. The caller must hold the lock."""
         self.advance(self.obj)
         before, current = self._stored, self._current()
-        self._send(request, None)
+        self._send(request, status)
         if self._state.unsaved:  # The request is newer, so its values replace those of an unsaved result.
             paths = [*changed_paths(before, self._stored)]
             old, new = (with_paths(each, self._stored, paths) for each in self._state.unsaved)

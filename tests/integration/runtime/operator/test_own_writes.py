@@ -216,6 +216,30 @@ def test_entry_of_another_writer_survives_a_write_with_the_client(
     assert (stored(client).servers, warnings(client)) == (servers("ax"), [])
 
 
+@pytest.mark.parametrize("fault", [internal_error(), reset(after_commit=True)], ids=["failed", "lost"])
+def test_entry_of_another_writer_survives_a_write_with_the_client_that_raised(
+    fault, api_server: ApiServer, client: Client, start_operator: StartOperator
+) -> None:
+    operator = Operator("groups")
+
+    @operator.reconcile(GROUP)
+    def provision(group, run):
+        if group.status.key == "done":
+            return None
+        api_server.faults.add(STATUS_WRITE, fault, times=1)
+        with pytest.raises(ApiError):
+            GROUP.patch(run.client, group, status=Status(servers("p"), "working"))
+        latest = GROUP.get(client, "a", "default")
+        added = replace(latest.status, servers=latest.status.servers + servers("x"))
+        GROUP.patch(client, latest, status=added)
+        return Status(servers("a"), "done")
+
+    start_operator(operator)
+    GROUP.create(client, "a", "default", spec=NoteSpec())
+    eventually(lambda: stored(client).key == "done")
+    assert (stored(client).servers, warnings(client)) == (servers("ax"), [])
+
+
 def test_write_with_the_client_replaces_an_unsaved_result(
     api_server: ApiServer, client: Client, start_operator: StartOperator
 ) -> None:
