@@ -28,7 +28,7 @@ class Suite:
     Attributes:
         tests: Paths in the release. `guides` contains the programs and tests from its docs.
         excluded: The tests that no longer apply, each with the reason. A key is a part of a test's node ID.
-        replaced: For a file, an expression that contradicts a later release's test, and the one to use instead.
+        replaced: For a file, an expression that contradicts another release, and the one to use instead.
     """
 
     tests: tuple[str, ...] = (
@@ -61,7 +61,6 @@ SUITES = {
     "v0.3.0": Suite(
         excluded=dict.fromkeys(
             (
-                "test_every_failure_turns_ready_false",  # One of its cases is `status` in the content of `run.apply`.
                 "limits on the keys",
                 "a set of objects",
                 "this tz constraint",
@@ -69,6 +68,13 @@ SUITES = {
             ),
             "It expects an error for something that version 0.2.0 accepted.",
         ),
+        replaced={
+            # One case of a test expects an error for `status` in the content of `run.apply`, which 0.2.0 accepted.
+            "tests/integration/runtime/operator/test_reconcile.py": (
+                '"remove status": lambda run: run.apply(SERVICE, "a", {"status": {"conditions": []}}),',
+                "",
+            ),
+        },
     ),
     "v0.4.1": Suite(
         replaced={
