@@ -22,6 +22,7 @@ from hack.compat.differential.programs import Outcome, Program, Step, generate
 
 _CONCURRENT_PROGRAMS = 8
 _POLL_SECONDS = 0.05
+_START_TIMEOUT = 60.0
 
 
 def _class(model: str, name: str, **fields: tuple[Any, Any]) -> Any:
@@ -82,12 +83,16 @@ class Execution:
         self._faults: list[str] = []
         self._confirmed = 0
         self._daemon_steps: SimpleQueue[Step] = SimpleQueue()
+        self._daemon_started = threading.Event()
 
     def outcome(self) -> Outcome:
         """Run the steps."""
         name, statuses = self._program.name, []
         self._server.create(self._kind.plural, name)
         obj = self._server.wait(name, 0, "")
+        # A daemon that started after the first step would see that step's status, and its first write would clear it.
+        if hasattr(Operator, "daemon") and not self._daemon_started.wait(_START_TIMEOUT):
+            return []
         for number, step in enumerate(self._program.steps, 1) if obj else ():
             self._faults = [step.fault] if step.fault else []
             self._number = number
@@ -122,6 +127,7 @@ class Execution:
 
     def daemon(self, obj: Any, run: Any) -> None:
         """The daemon, which knows only the status at its start and its own changes."""
+        self._daemon_started.set()
         status = self._kind.status()
         for _ in (step for step in self._program.steps if step.handler == "daemon"):
             step = None
