@@ -48,7 +48,8 @@ def test_scaffolds_build(release: str) -> None:
     )
     for name in SCAFFOLDS:
         # The wrapper does not use bootstrap_data or captf_tags, which is a warning in v0.4.0 too.
-        # Since v0.4.1, its provider ID needs machine_name, which is a warning in that release too.
-        ignored = "unused-input,placeholder" if (name, release) == ("wrapper", "v0.4.1") else "unused-input"
+        # Since v0.4.1, its provider ID needs machine_name, which is a warning in those releases too.
+        has_placeholder = name == "wrapper" and release not in ("v0.3.0", "v0.4.0")
+        ignored = "unused-input,placeholder" if has_placeholder else "unused-input"
         result = build(f"--output {name}-image --strict --ignore {ignored}", name)
         assert result.exit_code == 0, result.stderr
