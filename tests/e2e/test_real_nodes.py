@@ -76,6 +76,7 @@ def test_workers_and_pool_members_join(real: RealCluster, report: Report) -> Non
     assert real.node_containers() == real.nodes()
 
 
+@pytest.mark.on_request
 def test_partly_failed_scale_out_keeps_the_working_member(real: RealCluster, report: Report) -> None:
     pool = f"{real.name}-workers"
     (first,) = real.machines(POOL_MEMBERS)
@@ -120,7 +121,12 @@ def test_partly_failed_scale_out_keeps_the_working_member(real: RealCluster, rep
 
 
 @pytest.mark.parametrize(
-    ("kind", "label"), [("machinedeployment", WORKERS), ("machinepool", POOL_MEMBERS)], ids=["worker", "pool"]
+    ("kind", "label"),
+    [
+        pytest.param("machinedeployment", WORKERS, id="worker"),
+        # The pool has its second member from the previous scenario.
+        pytest.param("machinepool", POOL_MEMBERS, id="pool", marks=pytest.mark.on_request),
+    ],
 )
 def test_scale_down_drains_the_node_before_destroying_it(
     real: RealCluster, pod_image: str, report: Report, kind: str, label: str
@@ -191,6 +197,7 @@ def test_dead_containers_are_reported_and_replaced(real: RealCluster, report: Re
     assert real.node_containers() == real.nodes()
 
 
+@pytest.mark.on_request
 def test_failed_kubeadm_run_is_reported(real: RealCluster, report: Report) -> None:
     report("a Machine whose kubeadm configuration is invalid")
     real.management.apply(json.dumps({"apiVersion": "v1", "kind": "List", "items": broken_machine(real)}))
