@@ -1,6 +1,6 @@
 """Follows the tutorial: nodes that boot with cloud-init, take their addresses from claims, and share a virtual IP.
 
-The cluster loses one of its three control plane nodes. With OLD_NODE_VERSION it is also upgraded.
+With ON_REQUEST=1, the cluster loses one of its three control plane nodes. With OLD_NODE_VERSION it is also upgraded.
 """
 
 from __future__ import annotations
@@ -106,6 +106,7 @@ def test_virtual_ip_leaves_a_node_whose_api_server_is_down(vms: RealCluster, rep
     until_complete(vms, OLD_VERSION)
 
 
+@pytest.mark.on_request
 def test_cluster_survives_the_loss_of_the_node_with_the_virtual_ip(vms: RealCluster, report: Report) -> None:
     holder = holder_among(vms, vms.nodes(CONTROL_PLANE))
     report(f"docker rm --force {holder}")
