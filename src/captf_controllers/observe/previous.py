@@ -38,6 +38,8 @@ class Previous:
 
     #: The object was paused, or its deletion was held as a side effect.
     paused: bool = False
+    #: When the last pause began or ended, or None before the first reconcile.
+    pause_changed_at: datetime | None = None
     #: When the controller first saw the Cluster paused, or None if it was last seen unpaused.
     cluster_paused_since: datetime | None = None
     #: When the controller first saw the deletion, or None if it has not seen it.
@@ -65,6 +67,7 @@ class Previous:
 def read_previous(owner: Owner, status: WorkspaceStatus) -> Previous:
     """Return the facts in a status that this or any earlier release wrote. This function is pure."""
     stored = stored_observations(status)
+    changed_at = {one.type: one.last_transition_time for one in status.conditions or ()}
     true_since = {
         one.type: one.last_transition_time for one in status.conditions or () if one.status == types.TRUE
     }
@@ -72,6 +75,7 @@ def read_previous(owner: Owner, status: WorkspaceStatus) -> Previous:
     result = stored.get(types.APPLY_JOB_SUCCEEDED, _ABSENT)
     return Previous(
         paused=types.PAUSED in true_since,
+        pause_changed_at=changed_at.get(types.PAUSED),
         cluster_paused_since=true_since.get(types.PAUSED) if paused.cause == CLUSTER.kind else None,
         deleting_since=true_since.get(types.DELETING),
         side_effect=SideEffect(paused.reason, paused.message)

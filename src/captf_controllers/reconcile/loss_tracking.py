@@ -5,7 +5,6 @@ from __future__ import annotations
 from datetime import datetime
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import conditions as types
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.ledger import transitions
@@ -64,5 +63,4 @@ def _record(scope: Scope, losses: Losses) -> None:
 
 def _observing_since(scope: Scope) -> datetime:
     """Return when the last pause or outage ended. Right after it, a Machine still has its earlier conditions."""
-    changes = (one.last_transition_time for one in scope.status.conditions or () if one.type == types.PAUSED)
-    return max([scope.reconciling_since, *changes])
+    return max(scope.reconciling_since, scope.previous.pause_changed_at or scope.reconciling_since)

@@ -26,10 +26,16 @@ def read(condition: str, message: str = "", **fields: object) -> Previous:
 
 
 def test_pause_of_the_cluster_is_told_apart_from_the_annotation() -> None:
-    by_cluster = Previous(paused=True, cluster_paused_since=SINCE)
+    by_cluster = Previous(paused=True, pause_changed_at=SINCE, cluster_paused_since=SINCE)
     assert read("Paused/True/Paused", "Cluster prod has spec.paused: true") == by_cluster
     assert read("Paused/True/Paused", conditionFacts=[{"type": "Paused", "cause": "Cluster"}]) == by_cluster
-    assert read("Paused/True/Paused", "The annotation is set") == Previous(paused=True)
+    assert read("Paused/True/Paused", "The annotation is set") == Previous(
+        paused=True, pause_changed_at=SINCE
+    )
+
+
+def test_end_of_a_pause_is_remembered() -> None:
+    assert read("Paused/False/NotPaused") == Previous(pause_changed_at=SINCE)
 
 
 @pytest.mark.parametrize("reason", ["LeftBehind", "CRDDeleted", "StaleOwnerReference"])
