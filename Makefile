@@ -17,6 +17,12 @@ quickstart: $(STAMP) ## Create a cluster with real nodes on Docker (needs Docker
 quickstart-clean: $(STAMP) ## Remove what `make quickstart` created
 	@$(BIN)/python -m hack.quickstart clean
 
+management: $(STAMP) ## Create a management cluster on kind with a platform's modules (PLATFORM=libvirt, proxmox or ./FOLDER; ARGS=... goes to captf module build)
+	@$(BIN)/python -m hack.management create
+
+management-clean: $(STAMP) ## Remove that management cluster, unless it has workload clusters
+	@$(BIN)/python -m hack.management clean
+
 runner: ## Build the runner as a static executable (dist/captf-runner)
 	@$(HAS_PYTHON)
 	@"$(PYTHON)" -m hack.runner $(ARGS)
@@ -147,4 +153,4 @@ $(STAMP): requirements.txt pyproject.toml $(VERSION_FILE)
 	@$(BIN)/python -m compileall -qq -j0 -x '$(NOT_COMPILED)' $(VENV)/lib src tests/support || true
 	@touch $@
 
-.PHONY: help setup run quickstart quickstart-clean runner test test-quick test-lowest e2e aws vsphere libvirt docs lint bench bench-aws bench-fleet bench-job manifests release wheel publish-image publish-files lock image clean
+.PHONY: help setup run quickstart quickstart-clean management management-clean runner test test-quick test-lowest e2e aws vsphere libvirt docs lint bench bench-aws bench-fleet bench-job manifests release wheel publish-image publish-files lock image clean

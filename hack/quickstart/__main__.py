@@ -2,35 +2,26 @@
 
 from __future__ import annotations
 
-import argparse
-import os
 import shlex
 import shutil
 import sys
-import time
 from collections.abc import Mapping
 from dataclasses import replace
-from pathlib import Path
 
 from hack.commands import CommandError, run
 from hack.images import kind_cluster_of, load_into_kind
 from hack.quickstart import QuickstartError, prerequisites
+from hack.quickstart.console import report, run_command, shown
+from hack.quickstart.engine import Engine
 from hack.quickstart.kind import Kind
 from hack.quickstart.management import Management
 from hack.quickstart.module_images import build_modules
 from hack.quickstart.settings import DEFAULT_NAME, FALLBACK_VERSION, Files, Settings, existing_file
 from hack.quickstart.workload import Workload, template_variables, with_server
-from hack.release import REPOSITORY, ReleaseError
+from hack.release import REPOSITORY
 
 #: The settings of the Docker provider for an endpoint with TLS.
 TLS_VARIABLES = ("DOCKER_CA_MATERIAL", "DOCKER_CERT_MATERIAL", "DOCKER_KEY_MATERIAL")
-STARTED = time.monotonic()
-
-
-def report(text: str) -> None:
-    """Print a line with the elapsed time."""
-    minutes, seconds = divmod(int(time.monotonic() - STARTED), 60)
-    print(f"{minutes:2}:{seconds:02}  {text}", flush=True)
 
 
 def create(environment: Mapping[str, str]) -> None:
@@ -39,14 +30,14 @@ def create(environment: Mapping[str, str]) -> None:
     files = settings.files
     prerequisites.check(settings)
     files.folder.mkdir(parents=True, exist_ok=True)
-    kind = None if settings.management_kubeconfig else Kind(files)
+    kind = None if settings.management_kubeconfig else _kind(files)
     _check_same_environment(settings)
     if kind:
         if warning := prerequisites.inotify_warning():
             print(warning, file=sys.stderr)
         report(f"Starting the management cluster {kind.name} with kind")
         kind.create()
-        credentials = kind.start_proxy(settings.docker_socket)
+        credentials = Engine(files).start_proxy(settings.docker_socket)
     else:
         tls = {name: environment[name] for name in TLS_VARIABLES if environment.get(name)}
         credentials = {"DOCKER_HOST": settings.docker_endpoint, **tls}
@@ -82,7 +73,7 @@ def create(environment: Mapping[str, str]) -> None:
     workload.wait(settings.control_planes + settings.workers, lambda line: report(f"  {line}"))
     kubeconfig = workload.kubeconfig()
     if kind:
-        kubeconfig = with_server(kubeconfig, kind.published_address(workload.load_balancer()))
+        kubeconfig = with_server(kubeconfig, Engine(files).published_address(workload.load_balancer()))
     files.write("kubeconfig", kubeconfig)
     report("The cluster is ready")
     _print_usage(files, management)
@@ -125,7 +116,7 @@ def _clean_existing(management: Management, files: Files) -> None:
 
 def _clean_kind(files: Files) -> None:
     prerequisites.require_programs(["docker", "kind", "kubectl"])
-    kind = Kind(files)
+    kind = _kind(files)
     if kind.exists():
         report(f"Deleting the cluster {files.name} and its containers")
         try:
@@ -138,7 +129,12 @@ def _clean_kind(files: Files) -> None:
         return
     report(f"Deleting the management cluster {kind.name}")
     kind.delete()
+    Engine(files).remove_containers()
     report("Done. The images are still in Docker's cache.")
+
+
+def _kind(files: Files) -> Kind:
+    return Kind(f"captf-{files.name}", files.management_kubeconfig)
 
 
 def _uses_kind(files: Files) -> bool:
@@ -170,37 +166,16 @@ def _print_usage(files: Files, management: Management) -> None:
     except CommandError as error:
         print(f"\nWarning: this host cannot reach the cluster's load balancer. {error}\n")
     print(
-        f"Use the cluster:\n  kubectl --kubeconfig {_shown(files.path('kubeconfig'))} get pods --all-namespaces\n"
+        f"Use the cluster:\n  kubectl --kubeconfig {shown(files.path('kubeconfig'))} get pods --all-namespaces\n"
         f"See its objects in the management cluster:\n"
-        f"  kubectl --kubeconfig {_shown(management.kubeconfig)} --namespace {files.name} get cluster-api\n"
+        f"  kubectl --kubeconfig {shown(management.kubeconfig)} --namespace {files.name} get cluster-api\n"
         f"Remove it:\n  {_clean_command(files.name)}"
     )
-
-
-def _shown(path: Path) -> str:
-    return shlex.quote(str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path))
 
 
 def _clean_command(name: str) -> str:
     return "make quickstart-clean" + ("" if name == DEFAULT_NAME else f" CLUSTER_NAME={shlex.quote(name)}")
 
 
-def main() -> int:
-    """Run the command in the arguments and return the exit status."""
-    commands = {"create": create, "clean": clean}
-    parser = argparse.ArgumentParser(prog="python -m hack.quickstart", description=__doc__)
-    parser.add_argument("command", choices=commands)
-    command = commands[parser.parse_args().command]
-    try:
-        command(os.environ)
-    except (QuickstartError, CommandError, ReleaseError, OSError) as error:
-        print(f"Error: {error}", file=sys.stderr)
-        return 1
-    except KeyboardInterrupt:
-        print("\nInterrupted. Run the same command again to continue.", file=sys.stderr)
-        return 130
-    return 0
-
-
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_command("hack.quickstart", create=create, clean=clean))

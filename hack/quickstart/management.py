@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -18,6 +19,8 @@ from hack.quickstart.prerequisites import CLUSTERCTL_ENVIRONMENT
 OWNER_LABEL = "quickstart.captf.io/created"
 PROVIDER_SELECTOR = "cluster.x-k8s.io/provider=infrastructure-terraform"
 CAPTF_NAMESPACE = "captf-system"
+POLL_SECONDS = 3
+WEBHOOK_TIMEOUT_SECONDS = 120
 
 
 def is_owned(obj: Object | None) -> bool:
@@ -71,7 +74,12 @@ class Management:
 
     def has_captf(self) -> bool:
         """Return whether CAPTF's manager is deployed."""
-        return bool(self.objects("deployments", "--all-namespaces", f"--selector={PROVIDER_SELECTOR}"))
+        return self.has_provider(release.PROVIDER)
+
+    def has_provider(self, name: str) -> bool:
+        """Return whether the manager of a provider, such as `ipam-in-cluster`, is deployed."""
+        selector = f"--selector=cluster.x-k8s.io/provider={name}"
+        return bool(self.objects("deployments", "--all-namespaces", selector))
 
     def install_captf(self, image: str, folder: Path, clusterctl_config: Path | None) -> None:
         """Install this checkout from a provider repository in `folder`, and Cluster API if it is missing."""
@@ -80,7 +88,8 @@ class Management:
         repository = Repository(folder, clusterctl_config)
         repository.add(version, release.DIST / release.PROVIDER / version)
         self.create_namespace(CAPTF_NAMESPACE)
-        self.clusterctl("init", "--config", repository.config, "--infrastructure=terraform")
+        init = ("init", "--config", repository.config, "--infrastructure=terraform")
+        self.clusterctl(*init, variables={"CLUSTER_TOPOLOGY": "true"})
 
     def wait_for_providers(self) -> None:
         """Wait until the managers of CAPTF and Cluster API are available."""
@@ -88,6 +97,19 @@ class Management:
         self.kubectl(
             "wait", "deployments", "--all-namespaces", selector, "--for=condition=Available", "--timeout=10m"
         )
+
+    def apply(self, manifest: str, *options: str) -> None:
+        """Apply a manifest. A webhook's Service routes to a new manager only seconds after it is available."""
+        deadline = time.monotonic() + WEBHOOK_TIMEOUT_SECONDS
+        while True:
+            try:
+                self.kubectl("apply", *options, "--filename=-", stdin=manifest)
+            except CommandError as error:
+                if "failed calling webhook" not in str(error) or time.monotonic() > deadline:
+                    raise
+                time.sleep(POLL_SECONDS)
+            else:
+                return
 
     def uninstall_captf(self) -> bool:
         """Uninstall CAPTF if the quick start installed it and no object uses it. Return whether it did."""

@@ -35,14 +35,19 @@ def check(settings: Settings) -> None:
     builder = settings.builder
     local = ["docker", "kind"] if settings.management_kubeconfig is None else []
     require_programs([*local, "kubectl", "clusterctl", "git", *(builder.command[:1] or [builder.engine])])
+    check_clusterctl()
+    if local:
+        check_engine()
+
+
+def check_clusterctl() -> None:
+    """Raise a QuickstartError if clusterctl is too old."""
     version = run("clusterctl", "version", "--output=short", environment=CLUSTERCTL_ENVIRONMENT).strip()
     # A build from source has no version.
     if (found := re.match(r"v(\d+)\.(\d+)", version)) and (int(found[1]), int(found[2])) < CLUSTERCTL_VERSION:
         raise QuickstartError(
             f"clusterctl {version} is too old. Install v1.11 or later: {INSTALLATION_GUIDES['clusterctl']}"
         )
-    if local:
-        _check_engine()
 
 
 def require_programs(names: Iterable[str]) -> None:
@@ -65,7 +70,8 @@ def inotify_warning(folder: Path = Path("/proc/sys/fs/inotify")) -> str | None:
     return f'Warning: nodes may fail with "too many open files". To prevent that, run: sudo sysctl {" ".join(low)}'
 
 
-def _check_engine() -> None:
+def check_engine() -> None:
+    """Raise a QuickstartError unless the local Docker engine responds and runs as root."""
     try:
         options = json.loads(run("docker", "info", "--format={{json .SecurityOptions}}", timeout=60))
     except CommandError as error:
@@ -74,5 +80,5 @@ def _check_engine() -> None:
         ) from None
     if "name=rootless" in (options or []):
         raise QuickstartError(
-            "The Docker modules do not support rootless Docker. Use an engine that runs as root."
+            "These commands do not support rootless Docker. Use an engine that runs as root."
         )

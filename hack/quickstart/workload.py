@@ -13,13 +13,11 @@ import yaml
 from hack import release
 from hack.commands import CommandError
 from hack.quickstart import QuickstartError, progress
-from hack.quickstart.management import OWNER_LABEL, Management, is_owned
+from hack.quickstart.management import OWNER_LABEL, POLL_SECONDS, Management, is_owned
 from hack.quickstart.settings import Files, Settings
 
 TEMPLATE = "cluster-template-docker.yaml"
 CLUSTERS = "clusters.cluster.x-k8s.io"
-POLL_SECONDS = 3
-WEBHOOK_TIMEOUT_SECONDS = 120
 #: How long to wait for the next Ready node. The first node also downloads its image.
 STALL_TIMEOUT_SECONDS = 900
 
@@ -95,7 +93,14 @@ class Workload:
         for obj in objects:
             if obj["kind"] == "Cluster":
                 obj["metadata"].setdefault("labels", {})[OWNER_LABEL] = "true"
-        self._apply_manifest(yaml.safe_dump_all(objects))
+        try:
+            self._management.apply(yaml.safe_dump_all(objects))
+        except CommandError as error:
+            if "immutable" not in str(error):
+                raise
+            raise QuickstartError(
+                f"{error}\nThe cluster exists with other modules. Run `make quickstart-clean` first."
+            ) from None
 
     def wait(self, nodes: int, report: Callable[[str], None]) -> None:
         """Report each change until the nodes are Ready.
@@ -155,20 +160,3 @@ class Workload:
             management.kubectl("delete", "namespace", self._name, "--timeout=10m")
         elif exists:
             management.kubectl("delete", "secret", self._secret, self._namespace, "--ignore-not-found")
-
-    def _apply_manifest(self, manifest: str) -> None:
-        # A webhook's Service routes to a new manager a few seconds after the manager is available.
-        deadline = time.monotonic() + WEBHOOK_TIMEOUT_SECONDS
-        while True:
-            try:
-                self._management.kubectl("apply", "--filename=-", stdin=manifest)
-            except CommandError as error:
-                if "immutable" in str(error):
-                    raise QuickstartError(
-                        f"{error}\nThe cluster exists with other modules. Run `make quickstart-clean` first."
-                    ) from None
-                if "failed calling webhook" not in str(error) or time.monotonic() > deadline:
-                    raise
-                time.sleep(POLL_SECONDS)
-            else:
-                return

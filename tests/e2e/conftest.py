@@ -44,8 +44,8 @@ ORDER = (
     "three_control_planes",
     "self_hosted",
     "real_deletion",
-    "plain_vms",
     "quickstart_clean",
+    "plain_vms",
 )
 #: The output folder: the clusterctl repository, the logs, and a dump for each failed scenario.
 FOLDER = REPOSITORY / ".e2e"

@@ -42,10 +42,14 @@ class RealCluster:
         name: The name of the Cluster.
         existing: The kubeconfig of the management cluster. Without one, the quick start creates a kind cluster.
         found_captf_installed: Whether CAPTF was installed before the quick start ran.
+        namespace: Another namespace, for a Cluster that the quick start did not create.
     """
 
-    def __init__(self, name: str, existing: Path | None, *, found_captf_installed: bool) -> None:
+    def __init__(
+        self, name: str, existing: Path | None, *, found_captf_installed: bool, namespace: str = ""
+    ) -> None:
         self.name = name
+        self.namespace = namespace or name
         self.existing = existing
         #: The quick start creates this file or link first, and removes it last.
         self.management_kubeconfig = OUTPUT / f"{name}.management.kubeconfig"
@@ -81,7 +85,7 @@ class RealCluster:
 
     def kubectl(self, *args: str) -> str:
         """Run kubectl in the Cluster's namespace on the management cluster."""
-        return self.management.kubectl(f"--namespace={self.name}", *args)
+        return self.management.kubectl(f"--namespace={self.namespace}", *args)
 
     def patch(self, target: str, change: Object) -> None:
         """Apply a merge patch to an object such as `machinedeployment/NAME`."""
@@ -89,7 +93,7 @@ class RealCluster:
 
     def captf(self, *args: str) -> str:
         """Run `captf` in the Cluster's namespace and return its output, whatever its exit status."""
-        scope = (f"--namespace={self.name}", f"--kubeconfig={self.management.kubeconfig}")
+        scope = (f"--namespace={self.namespace}", f"--kubeconfig={self.management.kubeconfig}")
         return run(Path(sys.executable).with_name("captf"), *args, *scope, check=False)
 
     def generate(self, flavor: str) -> list[Object]:
@@ -107,7 +111,9 @@ class RealCluster:
 
     def machines(self, label: str = "") -> dict[str, Object]:
         """Return the Machines by name, optionally only those with a label such as `WORKERS`."""
-        return {name_of(machine): machine for machine in self.management.list("machine", self.name, label)}
+        return {
+            name_of(machine): machine for machine in self.management.list("machine", self.namespace, label)
+        }
 
     def nodes(self, label: str = "") -> set[str]:
         """Return the names of the Nodes of `machines(label)`. Each is also the name of a container."""

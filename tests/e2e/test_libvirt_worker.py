@@ -20,7 +20,7 @@ from tests.e2e.cluster import Cluster, Report, kubeconfig, run, status
 from tests.e2e.conftest import is_installed, make_namespace
 from tests.e2e.ipam import create_pool, install_ipam
 from tests.e2e.real_cluster import DOCKER_ENDPOINT, OLD_VERSION, WORKERS, RealCluster, docker
-from tests.e2e.tutorial import COMMANDS, tolerate_slow_host
+from tests.e2e.tutorial import COMMANDS, SLOW_HOST_SETTINGS
 from tests.e2e.workloads import NAMESPACE, applied, pod
 from tests.support.libvirt_host import Host, current_provider_mirror, host_command, remote_uris, running_host
 from tests.support.paths import REPOSITORY
@@ -61,7 +61,7 @@ def module_images(pod_image: str, tmp_path_factory: pytest.TempPathFactory, repo
             REPOSITORY / "examples/modules/libvirt/machine",
             *([f"--providers={mirror}"] if mirror else []),
         ],
-        "container": [folder / "machine-module", f"--providers={folder}/providers", f"--base={pod_image}"],
+        "container": [folder / "platform/machine", f"--providers={folder}/providers", f"--base={pod_image}"],
     }
     # A node would not pull a tag again that it has from an earlier run.
     images = {name: f"{pod_image.rpartition('/')[0]}/{NAME}-{os.getpid()}/{name}:v1" for name in builds}
@@ -92,7 +92,7 @@ def vms(
         create_pool(vms.management, NAME, "nodes", [POOL], prefix=16, gateway="172.18.0.1")
         credentials = (f"--from-file={host.credentials}", f"--from-literal=DOCKER_HOST={DOCKER_ENDPOINT}")
         vms.kubectl("create", "secret", "generic", f"{NAME}-credentials", *credentials)
-        vms.management.apply(manifests(module_images, folder / "cluster.yaml"))
+        vms.management.apply(manifests(module_images))
         vms.kubectl("wait", "cluster", NAME, "--for=condition=ControlPlaneInitialized", "--timeout=9m")
         access = run("clusterctl", "get", "kubeconfig", NAME, f"--namespace={NAME}")
         (folder / "kubeconfig").write_text(access)
@@ -107,7 +107,7 @@ def vms(
         vms.kubectl("delete", "namespace", NAME, "--timeout=3m")
 
 
-def manifests(images: dict[str, str], file: Path) -> str:
+def manifests(images: dict[str, str]) -> str:
     """Generate the flavor, and give the control plane the module that creates a container."""
     guest = {"image": os.environ["LIBVIRT_GUEST"], "domain_type": "qemu", "cpus": 1, "memory_mib": 2048}
     settings = {
@@ -134,9 +134,9 @@ def manifests(images: dict[str, str], file: Path) -> str:
     objects = {(obj["kind"], obj["metadata"]["name"]): obj for obj in yaml.safe_load_all(printed)}
     template = objects["TerraformMachineTemplate", f"{NAME}-control-plane"]["spec"]["template"]
     template["spec"]["source"]["image"] = images["container"]
-    file.write_text(yaml.safe_dump_all(objects.values()))
-    tolerate_slow_host(file)
-    return file.read_text()
+    control_plane = objects["KubeadmControlPlane", f"{NAME}-control-plane"]
+    control_plane["spec"]["kubeadmConfigSpec"]["clusterConfiguration"] = SLOW_HOST_SETTINGS
+    return yaml.safe_dump_all(objects.values())
 
 
 def flow(value: object) -> str:

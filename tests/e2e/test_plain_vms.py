@@ -1,84 +1,116 @@
 """Follows the tutorial: nodes that boot with cloud-init, take their addresses from claims, and share a virtual IP.
 
-With ON_REQUEST=1, the cluster loses one of its three control plane nodes. With OLD_NODE_VERSION it is also upgraded.
+With ON_REQUEST=1, the control plane grows to three nodes and loses one. With OLD_NODE_VERSION it is also upgraded.
 """
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator
 
 import pytest
+from hack.management import KIND_CLUSTER
 from tests.e2e.artifacts import Artifacts
-from tests.e2e.cluster import Cluster, Report, status
-from tests.e2e.conftest import make_namespace
-from tests.e2e.ipam import install_ipam
+from tests.e2e.cluster import Cluster, CommandFailed, Report, run, status
 from tests.e2e.real_cluster import (
     CONTROL_PLANE,
     NEW_VERSION,
     OLD_VERSION,
+    ON_KIND,
     WORKERS,
     RealCluster,
     docker,
     needs_two_versions,
 )
 from tests.e2e.test_logs import problems_in_logs
-from tests.e2e.tutorial import COMMANDS, NAME, PACKAGE_REPOSITORY, Reader
+from tests.e2e.tutorial import (
+    COMMANDS,
+    KEY,
+    KUBECONFIG,
+    NAME,
+    NAMESPACE,
+    PACKAGE_REPOSITORY,
+    VIRTUAL_IP,
+    Reader,
+)
 
 from captf_runtime.objects import name_of
 
-pytestmark = pytest.mark.real_nodes
+pytestmark = [
+    pytest.mark.real_nodes,
+    pytest.mark.skipif(not ON_KIND, reason="the tutorial creates a kind cluster: set QUICKSTART_ON_KIND=1"),
+]
 
-#: The tutorial's pool has one spare address, so the upgrade depends on those that destroyed machines release.
-MACHINES = 4
-VIRTUAL_IP = "172.18.200.10"
+NEW_KEY = f"ssh-ed25519 AAAA{'C' * 64} new"
 
 
 @pytest.fixture(scope="module")
-def reader(real: RealCluster, pod_image: str, tmp_path_factory: pytest.TempPathFactory) -> Reader:
+def reader(pod_image: str, tmp_path_factory: pytest.TempPathFactory) -> Reader:
     if "/" not in pod_image:
-        pytest.skip("captf module build needs a registry: set REGISTRY, IMAGE_COMMAND or POD_IMAGE")
-    return Reader(tmp_path_factory.mktemp(NAME), real, pod_image)
+        pytest.skip("the modules need a base image in a registry: set REGISTRY, IMAGE_COMMAND or POD_IMAGE")
+    return Reader(tmp_path_factory.mktemp(NAME), pod_image)
 
 
 @pytest.fixture(scope="module")
-def vms(real: RealCluster, reader: Reader, report: Report) -> Iterator[RealCluster]:
-    """Create the tutorial's cluster on the management cluster of the quick start."""
+def vms(reader: Reader, artifacts: Artifacts, report: Report) -> Iterator[RealCluster]:
+    """Create the tutorial's management cluster and its file."""
+    assert KIND_CLUSTER not in run("kind", "get", "clusters").split(), "run `make management-clean` first"
     report("build the VM images")
     reader.prepare()
-    report("captf module init --wrap, and captf module build")
+    report("captf module init --wrap, and make management")
     reader.run(COMMANDS.wrap)
-    reader.build()
-
-    report("clusterctl generate cluster --flavor vms, and kubectl apply")
-    vms = RealCluster(NAME, real.management.kubeconfig, found_captf_installed=True)
-    make_namespace(vms.management, NAME)
-    install_ipam(vms.management)
     try:
-        vms.management.until("the IPAM provider accepts the pool", lambda: reader.run(COMMANDS.pool))
-        reader.create()
-        vms.workload = Cluster(reader.folder / f"{NAME}.kubeconfig")
+        report(reader.create_management_cluster())
+        vms = RealCluster(NAME, KUBECONFIG, found_captf_installed=True, namespace=NAMESPACE)
+        artifacts.follow(vms.management, NAME)
+        reader.create_credentials()
+        reader.write_cluster()
         yield vms
     finally:
         for left in containers():
             report(docker("logs", "--tail=30", left))
-        vms.kubectl("delete", "cluster", NAME, "--ignore-not-found", "--timeout=5m")
-        vms.kubectl("delete", "namespace", NAME, "--timeout=3m")
+            docker("rm", "--force", "--volumes", left)
+        reader.remove_leftovers()
+
+
+def test_typo_on_the_first_machine_is_corrected_by_an_edit(
+    vms: RealCluster, reader: Reader, report: Report
+) -> None:
+    report("kubectl apply, with cpu in place of cpus")
+    reader.edit("cpus:", "cpu:")
+    vms.management.until("the file is accepted", lambda: reader.run(COMMANDS.change))
+
+    def explanation() -> str:
+        clusters = vms.management.list("terraformcluster", NAMESPACE)
+        printed = "".join(vms.captf("why", f"terraformcluster/{name_of(each)}") for each in clusters)
+        return printed if '"cpu"' in printed else ""
+
+    report(vms.management.until("captf why names the variable", explanation))
+    (machine,) = vms.machines(CONTROL_PLANE)
+    reader.edit("cpu:", "cpus:")
+    reader.run(COMMANDS.change)
+    advice = vms.captf("why", f"terraformmachine/{machine}")
+    report(advice)
+    (command,) = re.findall(r"kubectl delete machine\S* .*", advice)
+    reader.run(command)
+
+    report("wait for the cluster, and install the network plugin")
+    reader.create_cluster()
+    vms.workload = Cluster(reader.folder / f"{NAME}.kubeconfig")
+    assert machine not in vms.machines()
 
 
 def test_nodes_join_with_their_claimed_addresses(vms: RealCluster, report: Report) -> None:
-    until_complete(vms, OLD_VERSION)
+    until_complete(vms, 2)
     for node in vms.nodes():
         assert "status: done" in docker("exec", node, "cloud-init", "status", "--wait")
-    report(f"{MACHINES} Nodes are Ready, and {holder_among(vms, vms.nodes())} has the virtual IP")
+    report(f"the Nodes are Ready, and {holder_among(vms, vms.nodes())} has the virtual IP")
 
 
 def test_every_node_has_the_ssh_key_and_the_name_server(vms: RealCluster) -> None:
     for node in vms.nodes():
-        assert (
-            docker("exec", "--user=captf", node, "sh", "-c", "cat ~/.ssh/authorized_keys")
-            == "ssh-ed25519 AAAA...\n"
-        )
+        assert authorized_keys(node) == [KEY]
         assert docker("exec", node, "cat", "/etc/resolv.conf") == "nameserver 172.18.0.1\n"
 
 
@@ -94,6 +126,32 @@ def test_only_stock_images_install_packages(vms: RealCluster) -> None:
     )
 
 
+def test_edit_of_the_size_and_the_ssh_key_replaces_the_vms(
+    vms: RealCluster, reader: Reader, report: Report
+) -> None:
+    before = vms.nodes()
+    report("four CPUs, and another SSH key")
+    reader.edit("cpus: 2", "cpus: 4")
+    reader.edit(KEY, NEW_KEY)
+    reader.run(COMMANDS.change)
+    vms.management.until("the old Machines are deleted", lambda: not before & set(vms.machines()))
+    until_complete(vms, 2)
+    for node in vms.nodes():
+        assert authorized_keys(node) == [NEW_KEY]
+        assert docker("inspect", "--format={{.HostConfig.CpuShares}}", node) == "2048\n"
+    report(f"both VMs are replaced, and {holder_among(vms, vms.nodes())} has the virtual IP")
+
+
+@pytest.mark.on_request
+def test_scaled_control_plane_keeps_its_vms(vms: RealCluster, reader: Reader, report: Report) -> None:
+    before = vms.nodes()
+    report("three control plane nodes")
+    reader.edit("controlPlane:\n      replicas: 1", "controlPlane:\n      replicas: 3")
+    reader.run(COMMANDS.change)
+    until_complete(vms, 4)
+    assert before < vms.nodes()
+
+
 @pytest.mark.on_request
 def test_virtual_ip_leaves_a_node_whose_api_server_is_down(vms: RealCluster, report: Report) -> None:
     holder = holder_among(vms, vms.nodes(CONTROL_PLANE))
@@ -103,7 +161,7 @@ def test_virtual_ip_leaves_a_node_whose_api_server_is_down(vms: RealCluster, rep
     until_failover(vms, holder, report)
     assert not has_virtual_ip(holder)
     docker("exec", holder, "iptables", "--delete", *rule)
-    until_complete(vms, OLD_VERSION)
+    until_complete(vms, 4)
 
 
 @pytest.mark.on_request
@@ -113,7 +171,7 @@ def test_cluster_survives_the_loss_of_the_node_with_the_virtual_ip(vms: RealClus
     docker("rm", "--force", "--volumes", holder)
     until_failover(vms, holder, report)
     vms.management.until("the dead Machine is deleted", lambda: holder not in vms.machines())
-    until_complete(vms, OLD_VERSION)
+    until_complete(vms, 4)
     report("the Machine was replaced")
 
 
@@ -122,32 +180,48 @@ def test_upgrade_replaces_every_vm(vms: RealCluster, reader: Reader, report: Rep
     before = vms.nodes()
     report(f"the cluster is upgraded to {NEW_VERSION}")
     reader.build_vm_images(NEW_VERSION)
-    reader.run(COMMANDS.upgrade, KUBERNETES_VERSION=NEW_VERSION)
-    until_complete(vms, NEW_VERSION)
-    assert not before & vms.nodes()
+    reader.edit(f"version: {OLD_VERSION}", f"version: {NEW_VERSION}")
+    reader.run(COMMANDS.change)
+    vms.management.until(
+        "the old Machines are deleted", lambda: not before & set(vms.machines()), timeout=1500
+    )
+    until_complete(vms, len(before), NEW_VERSION)
+
+
+def test_management_cluster_stays_while_it_has_a_cluster(vms: RealCluster, reader: Reader) -> None:
+    with pytest.raises(CommandFailed, match=f"it still has Cluster {NAMESPACE}/{NAME}"):
+        reader.run("make management-clean")
+    assert vms.machines()
 
 
 def test_deleted_cluster_leaves_no_vm_or_claim(
     vms: RealCluster, reader: Reader, artifacts: Artifacts, report: Report
 ) -> None:
-    report(COMMANDS.delete.strip())
-    reader.run(COMMANDS.delete)
+    delete, clean = COMMANDS.delete.splitlines()
+    report(delete)
+    reader.run(delete)
     assert containers() == set()
-    assert vms.management.list("secret", NAME, "tfstate=true") == []
-    vms.management.until("no claim is left", lambda: not vms.management.list("ipaddressclaim", NAME))
+    assert vms.management.list("secret", NAMESPACE, "tfstate=true") == []
+    vms.management.until("no claim is left", lambda: not vms.management.list("ipaddressclaim", NAMESPACE))
     assert problems_in_logs(artifacts) == []
-    report("no VM or claim is left")
+    report(clean)
+    reader.run(clean)
+    assert KIND_CLUSTER not in run("kind", "get", "clusters").split()
 
 
-def until_complete(vms: RealCluster, version: str) -> None:
+def authorized_keys(node: str) -> list[str]:
+    return docker("exec", "--user=captf", node, "sh", "-c", "cat ~/.ssh/authorized_keys").splitlines()
+
+
+def until_complete(vms: RealCluster, machines: int, version: str = OLD_VERSION) -> None:
     """Wait for all Nodes, and check that the VMs, the Nodes and the claimed addresses correspond."""
-    vms.until_running("", MACHINES, version)
+    vms.until_running("", machines, version)
     assert containers() == vms.nodes() == set(vms.machines())
     claimed = {
         address["spec"]["address"]: address["spec"]["claimRef"]["name"]
-        for address in vms.management.list("ipaddresses.ipam.cluster.x-k8s.io", NAME)
+        for address in vms.management.list("ipaddresses.ipam.cluster.x-k8s.io", NAMESPACE)
     }
-    assert len(claimed) == MACHINES
+    assert len(claimed) == machines
     for node in vms.workload.until("the Nodes are listed", lambda: vms.workload.list("node")):
         (address,) = [item["address"] for item in status(node)["addresses"] if item["type"] == "InternalIP"]
         assert name_of(node) in claimed[address]
@@ -179,5 +253,5 @@ def has_virtual_ip(node: str) -> bool:
 
 def containers() -> set[str]:
     return set(
-        docker("ps", "--all", f"--filter=label=captf_io_namespace={NAME}", "--format={{.Names}}").split()
+        docker("ps", "--all", f"--filter=label=captf_io_cluster={NAME}", "--format={{.Names}}").split()
     )

@@ -1,4 +1,4 @@
-"""Cluster API validates the Cluster of docs/vms-class.md, and an edit of it changes only the affected templates.
+"""Cluster API validates the tutorial's Cluster, and an edit of it changes only the affected templates.
 
 The Cluster has no credentials and no workers, so no Job runs and no machine is created.
 """
@@ -14,10 +14,9 @@ from pathlib import Path
 import pytest
 import yaml
 from hack import release
-from tests.e2e.cluster import Cluster, CommandFailed, run, status
+from tests.e2e.cluster import Cluster, CommandFailed, status
 from tests.e2e.conftest import make_namespace
-from tests.e2e.tutorial import shell_blocks
-from tests.support.modules import write_files
+from tests.e2e.tutorial import tutorial_objects
 from tests.support.paths import REPOSITORY
 from tests.unit.project.test_first_boot import APT, Machine
 
@@ -105,18 +104,8 @@ class Topology:
 
 
 def guides_cluster(home: Path) -> Object:
-    """Run the guide's command that writes the Cluster, and add the guide's second worker group."""
-    write_files(home, {".ssh/id_ed25519.pub": f"{KEY}\n"})
-    (write,) = [block for block in shell_blocks("docs/vms-class.md") if block.startswith("cat ")]
-    environment = {
-        "HOME": str(home),
-        "KUBERNETES_VERSION": VERSION,
-        "CLUSTER_MODULE_IMAGE": "registry.invalid/cluster:v1",
-        "MACHINE_MODULE_IMAGE": "registry.invalid/machine:v1",
-    }
-    manifest: Object = yaml.safe_load(
-        run("bash", "-euc", f"cd\n{write}cat cluster.yaml", environment=environment)
-    )
+    """Return the tutorial's Cluster, with the guide's second worker group."""
+    _, manifest = tutorial_objects(home, KEY, VERSION)
     (large,) = re.findall(r"```yaml\n(.*?)```", (REPOSITORY / "docs/vms-class.md").read_text(), re.DOTALL)
     workers = manifest["spec"]["topology"]["workers"]
     groups = workers["machineDeployments"] + yaml.safe_load(large)
@@ -143,11 +132,11 @@ def topology(management: Cluster, tmp_path_factory: pytest.TempPathFactory) -> I
 
 def test_guides_cluster_has_the_settings_of_the_flavor(topology: Topology) -> None:
     parts = topology.parts()
-    assert parts["cluster"]["controlPlaneEndpoint"] == {"host": "172.18.200.10", "port": 6443}
+    assert parts["cluster"]["controlPlaneEndpoint"] == {"host": "192.168.200.10", "port": 6443}
     assert parts["cluster"]["identityRef"] == {"kind": "Secret", "name": f"{NAME}-credentials"}
     assert parts["control-plane bootstrap"]["preKubeadmCommands"] == [
         "sh /etc/captf/first-boot.sh keepalived curl || exit 1",
-        "sh /etc/keepalived/configure.sh 172.18.200.10 auto || exit 1",
+        "sh /etc/keepalived/configure.sh 192.168.200.10 auto || exit 1",
     ]
     pool = {"apiGroup": "ipam.cluster.x-k8s.io", "kind": "InClusterIPPool", "name": "nodes"}
     assert [parts[name]["addressesFromPools"] for name in MACHINE_TEMPLATES] == [[pool]] * 3
@@ -161,10 +150,10 @@ def test_guides_cluster_has_the_settings_of_the_flavor(topology: Topology) -> No
 @pytest.mark.parametrize(
     ("variable", "value", "message"),
     [
-        ("virtualIP", {"address": "172.18.200.10/16"}, "without a prefix"),
-        ("virtualIP", {"address": "172.18.200.9"}, "cannot change"),
-        ("virtualIP", {"address": "172.18.200.0"}, "must have a routerID"),
-        ("virtualIP", {"adress": "172.18.200.10"}, "adress"),
+        ("virtualIP", {"address": "192.168.200.10/16"}, "without a prefix"),
+        ("virtualIP", {"address": "192.168.200.9"}, "cannot change"),
+        ("virtualIP", {"address": "192.168.200.0"}, "must have a routerID"),
+        ("virtualIP", {"adress": "192.168.200.10"}, "adress"),
         ("virtualIP", None, "required variable"),
         ("sshAuthorizedKeys", ["~/.ssh/id_ed25519.pub"], "whole line of a .pub file"),
         ("sshAuthorizedKeys", [f"{OTHER_KEY} {{{{ name }}}}"], "without braces"),
@@ -192,7 +181,7 @@ def test_wrong_value_is_rejected(topology: Topology, variable: str, value: objec
         ("imagePullSecrets", [{"name": "registry"}], {"cluster"}),
         ("machineVariablesFrom", [{"configMapRef": {"name": "vm"}, "format": "JSON"}], MACHINE_TEMPLATES),
         ("architecture", "arm64", MACHINE_TEMPLATES - {"control-plane machine"}),
-        ("virtualIP", {"address": "172.18.200.10", "routerID": 7}, {"control-plane bootstrap"}),
+        ("virtualIP", {"address": "192.168.200.10", "routerID": 7}, {"control-plane bootstrap"}),
     ],
 )
 def test_edit_changes_only_the_affected_templates(
@@ -227,13 +216,13 @@ def test_first_boot_applies_every_setting(topology: Topology, tmp_path: Path) ->
         assert machine.run(parts[f"{group} bootstrap"], list(yaml.safe_load_all(CLASS))) == "joined"
         assert f"kubelet={VERSION[1:]}-*" in machine.installed()
         assert machine.read("home/captf/.ssh/authorized_keys").splitlines() == [KEY, OTHER_KEY]
-        assert machine.read("etc/resolv.conf") == "nameserver 172.18.0.1\n"
+        assert machine.read("etc/resolv.conf") == "nameserver 192.168.200.1\n"
         assert " http://mirror.test/key.asc " in machine.calls("apt-helper")[0]
         assert "http://mirror.test/k8s/core:" in machine.read("etc/apt/sources.list.d/kubernetes.list")
         assert '"mirror.test/images/pause:' in machine.read("etc/containerd/config.toml")
         assert "https://mirror.test/v2/hub" in machine.read("etc/containerd/certs.d/docker.io/hosts.toml")
         assert machine.read("etc/systemd/system/containerd.service.d/captf-proxy.conf").endswith(
-            " NO_PROXY=localhost,127.0.0.1,.svc,172.18.200.10,mirror.test,10.0.0.0/24,10.128.0.0/12,10.244.0.0/16\n"
+            " NO_PROXY=localhost,127.0.0.1,.svc,192.168.200.10,mirror.test,10.0.0.0/24,10.128.0.0/12,10.244.0.0/16\n"
         )
 
 

@@ -5,44 +5,58 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 import sys
 from pathlib import Path
 from typing import NamedTuple
 
 import yaml
-from hack import release
-from hack.clusterctl_repository import Repository
+from hack.management import KIND_CLUSTER
+from hack.quickstart.engine import Engine
+from hack.quickstart.kind import Kind
 from hack.quickstart.module_images import copy_provider
-from tests.e2e.cluster import Cluster, run
-from tests.e2e.real_cluster import (
-    DOCKER_ENDPOINT,
-    OLD_VERSION,
-    ON_KIND,
-    OUTPUT,
-    TEMPLATE_VARIABLES,
-    RealCluster,
-    docker,
-)
+from hack.quickstart.settings import Files
+from tests.e2e.cluster import run
+from tests.e2e.real_cluster import OLD_VERSION, docker
 from tests.support.modules import write_files
 from tests.support.paths import REPOSITORY
 
-#: The name of the Cluster, and of its namespace.
+from captf_runtime.objects import Object
+
 NAME = "tutorial"
+NAMESPACE = "default"
+KUBECONFIG = REPOSITORY / "dist/management/kubeconfig"
+KEY = f"ssh-ed25519 AAAA{'B' * 64} first"
+VIRTUAL_IP = "172.18.200.10"
 #: The URL from `hack/cluster/cloud packages`. With it, the control plane boots from an image without Kubernetes.
 PACKAGE_REPOSITORY = os.environ.get("PACKAGE_REPOSITORY", "")
 STOCK_IMAGE = "captf-stock-vm"
 
 
-class Commands(NamedTuple):
-    """The shell blocks of the tutorial, in order."""
+def extra_args(flags: dict[str, str]) -> Object:
+    return {"extraArgs": [{"name": name, "value": value} for name, value in flags.items()]}
 
-    settings: str
-    pool: str
-    #: The last three blocks replace this one, which needs a libvirt host.
-    libvirt: str
-    generate: str
+
+_ELECTION = {"leader-elect-lease-duration": "45s", "leader-elect-renew-deadline": "40s"}
+_ETCD = {"heartbeat-interval": "300", "election-timeout": "3000", "unsafe-no-fsync": "true"}
+#: Longer timeouts for a control plane whose nodes share the CPUs and the disk of one host.
+SLOW_HOST_SETTINGS = {
+    "controllerManager": extra_args(_ELECTION),
+    "scheduler": extra_args(_ELECTION),
+    "etcd": {"local": extra_args(_ETCD)},
+}
+
+
+class Commands(NamedTuple):
+    """The shell blocks of the tutorial, in order. The last three replace the first four, which need libvirt."""
+
+    management: str
+    network: str
+    image: str
+    ssh: str
+    write: str
     create: str
-    upgrade: str
+    change: str
     delete: str
     wrap: str
     build: str
@@ -57,44 +71,57 @@ COMMANDS = Commands(*shell_blocks("docs/tutorial-module.md"))
 BUILD_VM_IMAGE, PREPARE_FILES = shell_blocks("examples/vm/README.md")
 
 
+def tutorial_objects(home: Path, key: str, version: str) -> list[Object]:
+    """Return the pool and the Cluster that the tutorial writes, with module images that do not exist."""
+    write_files(home, {".ssh/id_ed25519.pub": f"{key}\n"})
+    environment = {
+        "HOME": str(home),
+        "KUBERNETES_VERSION": version,
+        "CLUSTER_MODULE_IMAGE": "registry.invalid/cluster:v1",
+        "MACHINE_MODULE_IMAGE": "registry.invalid/machine:v1",
+    }
+    text = run("bash", "-euc", f"cd\n{COMMANDS.write}cat cluster.yaml", environment=environment)
+    return list(yaml.safe_load_all(text))
+
+
 class Reader:
-    """The shell of a reader who follows the tutorial on the quick start's management cluster.
+    """The shell of a reader who follows the tutorial.
 
     Args:
-        base_image: An image with a C library. The module images are pushed to its registry.
+        base_image: An image with a C library, in a registry.
     """
 
-    def __init__(self, folder: Path, quickstart: RealCluster, base_image: str) -> None:
+    def __init__(self, folder: Path, base_image: str) -> None:
         self.folder = folder
-        self._quickstart = quickstart
         self._base_image = base_image
-        self._repository = publish_flavor(folder / "repository", quickstart.management)
-        # A node would not pull a tag again that it has from an earlier run.
-        registry = f"{base_image.rpartition('/')[0]}/{NAME}-{os.getpid()}"
-        self._settings = COMMANDS.settings.replace("registry.example.com", registry)
-        if PACKAGE_REPOSITORY:
-            self._settings += f"export CONTROL_PLANE_MACHINE_VARIABLES='{{image: {STOCK_IMAGE}}}'\n"
+        self._engine = Engine(Files(folder, NAME))
+        self._file = folder / "cluster.yaml"
 
     def run(self, commands: str, **variables: str) -> str:
         """Run a block of commands until one fails, and return the output."""
-        environment = TEMPLATE_VARIABLES | {
+        environment = {
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
-            "KUBECONFIG": str(self.folder / "management.kubeconfig"),
             "CLUSTERCTL_DISABLE_VERSIONCHECK": "true",
             "KUBERNETES_VERSION": OLD_VERSION,
-            "CONFIG_FILE": str(self._repository.config),
+            "CHECKOUT": str(REPOSITORY),
+            # `make e2e` would pass on its own ARGS.
+            "MAKEFLAGS": "",
+            "ARGS": "",
         }
-        if not ON_KIND:
-            environment["DOCKER_HOST"] = DOCKER_ENDPOINT
-        setup = 'cd "$0"\nclusterctl() { command clusterctl --config "$CONFIG_FILE" "$@"; }\n'
-        script = setup + self._settings + commands
-        return run("bash", "-euc", script, self.folder, environment=environment | variables, timeout=1800)
+        setup = """
+            cd "$0"
+            make() { command make --no-print-directory --directory "$CHECKOUT" "$@"; }
+            [ ! -e dist/management/env ] || source dist/management/env
+        """
+        return run(
+            "bash", "-euc", setup + commands, self.folder, environment=environment | variables, timeout=1800
+        )
 
     def prepare(self) -> None:
         """Create the files and the VM images that the tutorial requires."""
-        (self.folder / "management.kubeconfig").write_text(self._quickstart.management.kubeconfig.read_text())
-        self.run(f"kubectl config set-context --current --namespace {NAME}")
-        (self.folder / "examples").symlink_to(REPOSITORY / "examples")
+        for name in ("examples", "dist"):
+            (self.folder / name).symlink_to(REPOSITORY / name)
+        write_files(self.folder, {".ssh/id_ed25519.pub": f"{KEY}\n"})
         self.build_vm_images(OLD_VERSION)
         self.run(PREPARE_FILES)
 
@@ -113,53 +140,77 @@ class Reader:
                 str(REPOSITORY / "hack/cluster/stock-node"),
             )
 
-    def build(self) -> None:
-        """Build the images offline, with the quick start's provider, which needs a C library."""
+    def create_management_cluster(self) -> str:
+        """Run `make management` offline, with the quick start's provider, which needs a C library."""
         copy_provider(self.folder / "providers")
-        options = f"--push --providers providers --base {self._base_image}"
+        options = f"--providers {self.folder}/providers --base {self._base_image}"
         if os.environ.get("PLAIN_HTTP_REGISTRY"):
-            options += " --plain-http"
-        self.run(COMMANDS.build.replace("--push", options))
+            # The option applies only to the registry of the tag.
+            options += f" --plain-http --tag {self._base_image.rpartition('/')[0]}/{NAME}:v1"
+        output = self.run(COMMANDS.build, ARGS=options)
+        self._tolerate_slow_host()
+        return output
 
-    def create(self) -> None:
-        """Generate the manifests and create the cluster."""
-        self.run(COMMANDS.generate)
-        tolerate_slow_host(self.folder / "cluster.yaml")
-        credentials = {"DOCKER_HOST": DOCKER_ENDPOINT}
-        if ON_KIND:
-            credentials = json.loads((OUTPUT / f"{self._quickstart.name}.engine.json").read_text())
+    def create_credentials(self) -> None:
+        """Give the Jobs access to the Docker engine, through a proxy like the quick start's."""
+        credentials = self._engine.start_proxy(os.environ.get("DOCKER_SOCKET") or "/var/run/docker.sock")
         # Certificates have several lines. For a key without a value, kubectl reads the environment.
         (self.folder / "credentials.env").write_text("\n".join(credentials))
         self.run(COMMANDS.credentials, **credentials)
-        self.run(COMMANDS.create)
 
+    def write_cluster(self) -> None:
+        """Write the tutorial's file, and adapt it to the example VM."""
+        self.run(COMMANDS.write, HOME=str(self.folder))
+        pool, cluster = yaml.safe_load_all(self._file.read_text())
+        # With one spare address for each group, a second rollout depends on those that destroyed machines release.
+        pool["spec"] = {"addresses": ["172.18.200.11-172.18.200.15"], "prefix": 16, "gateway": "172.18.0.1"}
+        topology = cluster["spec"]["topology"]
+        values = {each["name"]: each["value"] for each in topology["variables"]}
+        del values["clusterVariables"], values["machineVariables"]["image"]
+        values |= {"virtualIP": {"address": VIRTUAL_IP}, "nameServers": ["172.18.0.1"]}
+        if PACKAGE_REPOSITORY:
+            override = {"name": "machineVariables", "value": dict(values["machineVariables"])}
+            topology["workers"]["machineDeployments"][0]["variables"] = {"overrides": [override]}
+            values["machineVariables"]["image"] = STOCK_IMAGE
+            values["packageRepository"] = PACKAGE_REPOSITORY
+        topology["variables"] = [{"name": name, "value": value} for name, value in values.items()]
+        self._file.write_text(yaml.safe_dump_all([pool, cluster], width=1000))
 
-def publish_flavor(folder: Path, management: Cluster) -> Repository:
-    """Return a provider repository with the files that `clusterctl generate cluster` reads."""
-    template = "cluster-template-vms.yaml"
-    files = {
-        template: release.template(template),
-        "metadata.yaml": (REPOSITORY / "metadata.yaml").read_text(),
-    }
-    repository = Repository(folder)
-    (installed,) = management.list("providers.clusterctl.cluster.x-k8s.io", "captf-system")
-    repository.add(installed["version"], write_files(folder / "release", files))
-    return repository
+    def edit(self, old: str, new: str) -> None:
+        """Replace a text everywhere in the tutorial's file."""
+        text = self._file.read_text()
+        assert old in text
+        self._file.write_text(text.replace(old, new))
 
+    def create_cluster(self) -> None:
+        """Apply the file and wait for the cluster, with the example VM's network plugin."""
+        self.run(re.sub(r"https://\S+", "cni.yaml", COMMANDS.create))
 
-def tolerate_slow_host(manifests: Path) -> None:
-    """Lengthen the timeouts of the control plane, whose nodes share the CPUs and the disk of one host."""
-    objects = list(yaml.safe_load_all(manifests.read_text()))
-    (config,) = [obj["spec"]["kubeadmConfigSpec"] for obj in objects if obj["kind"] == "KubeadmControlPlane"]
-    election = extra_args({"leader-elect-lease-duration": "45s", "leader-elect-renew-deadline": "40s"})
-    etcd = extra_args({"heartbeat-interval": "300", "election-timeout": "3000", "unsafe-no-fsync": "true"})
-    config["clusterConfiguration"] = {
-        "controllerManager": election,
-        "scheduler": election,
-        "etcd": {"local": etcd},
-    }
-    manifests.write_text(yaml.safe_dump_all(objects))
+    def remove_leftovers(self) -> None:
+        """Remove the proxy, and the management cluster that a failed scenario leaves."""
+        Kind(KIND_CLUSTER, KUBECONFIG).delete()
+        shutil.rmtree(KUBECONFIG.parent, ignore_errors=True)
+        self._engine.remove_containers()
 
-
-def extra_args(flags: dict[str, str]) -> dict[str, object]:
-    return {"extraArgs": [{"name": name, "value": value} for name, value in flags.items()]}
+    def _tolerate_slow_host(self) -> None:
+        path = "/spec/template/spec/kubeadmConfigSpec/clusterConfiguration"
+        definition = {
+            "selector": {
+                "apiVersion": "controlplane.cluster.x-k8s.io/v1beta2",
+                "kind": "KubeadmControlPlaneTemplate",
+                "matchResources": {"controlPlane": True},
+            },
+            "jsonPatches": [
+                {"op": "add", "path": f"{path}/{name}", "value": value}
+                for name, value in SLOW_HOST_SETTINGS.items()
+            ],
+        }
+        change = {
+            "op": "add",
+            "path": "/spec/patches/-",
+            "value": {"name": "slowHost", "definitions": [definition]},
+        }
+        self.run(
+            'kubectl patch clusterclass terraform-vms --type=json --patch="$PATCH"',
+            PATCH=json.dumps([change]),
+        )

@@ -24,6 +24,11 @@ variable "image_tag" {
   type = string
 }
 
+variable "cpus" {
+  type    = number
+  default = 2
+}
+
 variable "address" {
   type = string
 }
@@ -46,6 +51,9 @@ resource "docker_container" "vm" {
   name     = var.name
   hostname = var.name
   image    = "${var.image}:${var.image_tag}"
+
+  # A container has no CPUs of its own, so the size sets its share of the host's.
+  cpu_shares = var.cpus * 512
 
   networks_advanced {
     name         = "kind"

@@ -27,7 +27,7 @@ ELSEWHERE = (
     r"kubectl --kubeconfig ",
     r"kubectl (wait terraformcluster|patch machine(pool|deployment)|rollout status|logs |-n blue get)",
     r"kubectl .*(token.yaml|tokens|port-forward)",
-    r"kubectl .*(terraform-vms|--server-side -f cluster.yaml|delete machine NAME)",
+    r"kubectl .*(terraform-vms|delete machine NAME)",
     r"kubectl create secret generic tutorial-credentials --from-file ",
 )
 HERE = ("kubectl ", "captf why ", "captf plan show ")

@@ -1,18 +1,21 @@
-"""The tutorial's commands for libvirt, which the end-to-end scenario replaces with those for a wrapped module."""
+"""The tutorial's values for libvirt, which the end-to-end scenario replaces with those for a wrapped module."""
 
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
 import pytest
-import yaml
-from tests.e2e.tutorial import COMMANDS
+from tests.e2e.tutorial import COMMANDS, KEY, tutorial_objects
 from tests.support.paths import REPOSITORY
 
 
-@pytest.mark.parametrize("role", ["CLUSTER", "MACHINE"])
-def test_libvirt_modules_declare_the_variables_that_the_tutorial_sets(role: str) -> None:
-    (folder,) = re.findall(rf'build (\S+) --tag "\${role}_MODULE_IMAGE"', COMMANDS.libvirt)
-    (variables,) = re.findall(rf"export {role}_VARIABLES='(.*)'", COMMANDS.libvirt)
-    source = "".join(path.read_text() for path in (REPOSITORY / folder).glob("*.tf"))
-    assert set(yaml.safe_load(variables)) <= set(re.findall(r'variable "(\w+)"', source))
+@pytest.mark.parametrize("role", ["cluster", "machine"])
+def test_libvirt_modules_declare_the_variables_that_the_tutorial_sets(role: str, tmp_path: Path) -> None:
+    (platform,) = re.findall(r"PLATFORM=(\w+)", COMMANDS.management)
+    _, cluster = tutorial_objects(tmp_path, KEY, "v1.36.0")
+    values = {each["name"]: each["value"] for each in cluster["spec"]["topology"]["variables"]}
+    source = "".join(
+        path.read_text() for path in (REPOSITORY / "examples/modules" / platform / role).glob("*.tf")
+    )
+    assert set(values[f"{role}Variables"]) <= set(re.findall(r'variable "(\w+)"', source))

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Stands in for docker, kind, kubectl and clusterctl. It logs each call, and keeps its state as files in $STUB.
+# Stands in for docker, kind, kubectl, clusterctl and captf. It logs each call, and keeps its state as files in $STUB.
 call="${0##*/} $*"
 echo "$call" >>"$STUB/calls"
 [[ -z ${FAIL:-} || $call != *"$FAIL"* ]] || { echo "stub failure" >&2; exit 1; }
@@ -13,17 +13,24 @@ case $call in
   "docker ps"*name=*) show proxy ;;
   "docker ps"*label=*) show leftover ;;
   "docker inspect"*-control-plane) echo kindest/node:v1.37.0@sha256:0123 ;;
+  "docker load"*) echo "Loaded image: loaded:new" ;;
+  "captf module build"*) echo "loaded@sha256:${DIGEST:-0123456789abcdef}" ;;
   "docker port"*) echo 127.0.0.1:32768 ;;
   "kind get clusters") show kind ;;
-  "kind create cluster"*) echo captf-quickstart >"$STUB/kind"; touch "${@: -1}" ;;
+  "kind create cluster"*) echo "${@: -3:1}" >"$STUB/kind"; touch "${@: -1}" ;;
   "kind export kubeconfig"*) touch "${@: -1}" ;;
   "kind delete cluster"*) rm -f "$STUB/kind" ;;
   "clusterctl version"*) echo "${CLUSTERCTL_VERSION:-v1.14.2}" ;;
+  "clusterctl init"*--ipam*) echo '{"metadata": {}}' >"$STUB/ipam" ;;
   "clusterctl init"*) echo '{"metadata": {}}' >"$STUB/manager" ;;
   "clusterctl generate"*) echo '{kind: Cluster, metadata: {name: quickstart}}' ;;
   "clusterctl get kubeconfig"*) echo '{clusters: [{cluster: {server: "https://172.18.0.4:6443"}}]}' ;;
   *"config current-context") echo "${CONTEXT:-kind-captf-quickstart}" ;;
   *"get nodes --ignore"*) echo '{"status": {"nodeInfo": {"architecture": "arm64"}}}' ;;
+  *"get deployments"*ipam*) show ipam ;;
+  *"get clusterclasses"*) show class ;;
+  *"get secrets"*) show states ;;
+  *" apply --server-side --filename=-") echo '{"metadata": {}}' >"$STUB/class" ;;
   *"get deployments"*) show manager ;;
   *"get namespace "*) show "namespace-$5" ;;
   *"get customresourcedefinitions"*) echo '{"metadata": {"name": "terraformclusters.example"}}' ;;

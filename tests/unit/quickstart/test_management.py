@@ -1,0 +1,84 @@
+"""`make management` with stubs for its programs. The tutorial's scenario runs it with real ones."""
+
+from __future__ import annotations
+
+import subprocess
+
+import pytest
+from hack import management
+from hack.commands import CommandError
+from hack.quickstart import QuickstartError
+from tests.unit.quickstart.conftest import Stubs
+
+LIBVIRT = {"PLATFORM": "libvirt"}
+
+
+@pytest.fixture
+def host(programs: Stubs, monkeypatch: pytest.MonkeyPatch) -> Stubs:
+    monkeypatch.setattr(management, "CAPTF", programs.folder / "bin/captf")
+    return programs
+
+
+def exported(host: Stubs, name: str) -> str:
+    script = f'source "$0/dist/management/env"; printf %s "${name}"'
+    return subprocess.check_output(["bash", "-c", script, host.folder], text=True)
+
+
+def test_second_run_loads_a_changed_module_and_changes_nothing_else(
+    host: Stubs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    changes = ("kind create", "--infrastructure=terraform", "--ipam=in-cluster", "apply --server-side")
+    management.create(LIBVIRT)
+    calls = host.take_calls()
+    assert sorted(changes, key=calls.index) == list(changes)
+    assert exported(host, "KUBECONFIG") == f"{host.folder}/dist/management/kubeconfig"
+    assert exported(host, "MACHINE_MODULE_IMAGE") == "captf.local/machine-module:0123456789ab"
+
+    monkeypatch.setenv("DIGEST", "f" * 64)
+    management.create(LIBVIRT)
+    calls = host.take_calls()
+    assert not [change for change in changes if change in calls]
+    assert exported(host, "MACHINE_MODULE_IMAGE") == "captf.local/machine-module:ffffffffffff"
+    assert "captf.local/machine-module:ffffffffffff --name captf\n" in calls
+
+
+def test_second_run_continues_after_a_failure(host: Stubs, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("FAIL", "--ipam")
+    with pytest.raises(CommandError, match="stub failure"):
+        management.create(LIBVIRT)
+    monkeypatch.delenv("FAIL")
+    management.create(LIBVIRT)
+    assert (host.folder / "ipam").exists()
+    assert (host.folder / "class").exists()
+
+
+@pytest.mark.parametrize("platform", ["", "libvrit", "vsphere", "./missing"])
+def test_unknown_platform_is_rejected(platform: str) -> None:
+    with pytest.raises(QuickstartError, match=f"PLATFORM={platform}: must be libvirt, proxmox, or"):
+        management.create({"PLATFORM": platform})
+
+
+@pytest.mark.parametrize(
+    ("file", "kind"), [("cluster", "Cluster"), ("objects", "TerraformMachine"), ("states", "Secret")]
+)
+def test_cluster_is_removed_only_when_it_has_no_record_of_infrastructure(
+    host: Stubs, file: str, kind: str
+) -> None:
+    management.create(LIBVIRT)
+    record = host.set(file, {"kind": kind, "metadata": {"namespace": "team", "name": "prod"}})
+    with pytest.raises(QuickstartError, match=f"it still has {kind} team/prod"):
+        management.clean({})
+    assert (host.folder / "kind").exists()
+
+    record.unlink()
+    management.clean({})
+    assert not (host.folder / "kind").exists()
+    assert not (host.folder / "dist/management").exists()
+
+
+def test_cluster_that_does_not_respond_is_kept(host: Stubs, monkeypatch: pytest.MonkeyPatch) -> None:
+    management.create(LIBVIRT)
+    monkeypatch.setenv("FAIL", "kubectl")
+    with pytest.raises(QuickstartError, match="docker start captf-control-plane"):
+        management.clean({})
+    assert (host.folder / "kind").exists()
