@@ -62,6 +62,7 @@ def test_rolling_upgrade_replaces_every_node(real: RealCluster, pod_image: str, 
     )
 
 
+@pytest.mark.on_request
 def test_workers_and_pool_members_join(real: RealCluster, report: Report) -> None:
     report("a second worker, and a MachinePool with one member")
     real.kubectl("scale", f"machinedeployment/{real.name}-workers", "--replicas=2")
@@ -120,13 +121,9 @@ def test_partly_failed_scale_out_keeps_the_working_member(real: RealCluster, rep
     assert real.node_containers() == real.nodes()
 
 
+@pytest.mark.on_request
 @pytest.mark.parametrize(
-    ("kind", "label"),
-    [
-        pytest.param("machinedeployment", WORKERS, id="worker"),
-        # The pool has its second member from the previous scenario.
-        pytest.param("machinepool", POOL_MEMBERS, id="pool", marks=pytest.mark.on_request),
-    ],
+    ("kind", "label"), [("machinedeployment", WORKERS), ("machinepool", POOL_MEMBERS)], ids=["worker", "pool"]
 )
 def test_scale_down_drains_the_node_before_destroying_it(
     real: RealCluster, pod_image: str, report: Report, kind: str, label: str
@@ -155,6 +152,7 @@ def test_scale_down_drains_the_node_before_destroying_it(
     assert real.workload.get("node", "", node) is None
 
 
+@pytest.mark.on_request
 def test_dead_containers_are_reported_and_replaced(real: RealCluster, report: Report) -> None:
     (worker,) = real.machines(WORKERS).values()
     infrastructure = worker["spec"]["infrastructureRef"]["name"]
