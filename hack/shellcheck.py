@@ -8,7 +8,7 @@ from pathlib import Path
 from hack import conda
 
 VERSION = "0.11"
-FOLDERS = (".ci", "hack", "templates")
+FOLDERS = (".ci", "examples/libvirt-host", "hack", "templates")
 SHEBANG = re.compile(rb"#!.*\b(ba)?sh\b")
 
 

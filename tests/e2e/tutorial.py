@@ -166,7 +166,8 @@ class Reader:
         pool["spec"] = {"addresses": ["172.18.200.11-172.18.200.15"], "prefix": 16, "gateway": "172.18.0.1"}
         topology = cluster["spec"]["topology"]
         values = {each["name"]: each["value"] for each in topology["variables"]}
-        del values["clusterVariables"], values["machineVariables"]["image"]
+        del values["clusterVariables"]
+        values["machineVariables"] = {"cpus": values["machineVariables"]["cpus"]}
         values |= {"virtualIP": {"address": VIRTUAL_IP}, "nameServers": ["172.18.0.1"]}
         if PACKAGE_REPOSITORY:
             override = {"name": "machineVariables", "value": dict(values["machineVariables"])}
