@@ -4,7 +4,12 @@ A Node that stays Ready for ten minutes after a Job missed a resource has *outli
 the instance's end. If it is the instance itself, the VM has moved. A loss ends when a Job finds the resource.
 
 Two clocks are involved, and no time of one is compared with a time of the other: `Loss.ready_since` is from the
-manager's clock, and `Losses.checked` is a timestamp of a Job.
+manager's clock, and `Losses.checked` is a timestamp of a Job. Whether a Node became Ready after a miss is decided
+from the timestamps of the Machine and the Job.
+
+Two rare faults count as a move, so that the destroy needs `allow-missing`. One is a single false "not found" after
+which no Job can refresh the instance, for example because its image was retired just then. The other is a deleted VM
+while Cluster API's own manager is down for the ten minutes.
 """
 
 from __future__ import annotations

@@ -127,7 +127,11 @@ class RefreshResult:
 
     @property
     def likely_instances(self) -> set[str]:
-        """The lost resources that may be a machine's instance, judged by their types or else by their dependents."""
+        """The lost resources that may be a machine's instance, judged by their types or else by their dependents.
+
+        If `provider_id` ends with the `id` of a resource that was found, as `digitalocean://123` does, that resource is
+        the instance. This also decides between several resources whose types are VMs.
+        """
         if self._provider_id_is_found and not self._has_no_instance_type_left:
             return set()
         if (typed := _instance_types(self.lost)) or _instance_types(self.found):

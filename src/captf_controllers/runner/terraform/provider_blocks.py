@@ -1,7 +1,8 @@
 """Proves from a module tree's files that each provider has only one configuration.
 
 The runner has no HCL parser. The patterns match every real block, and also text in comments and strings. A false match
-only means that there is no proof.
+only means that there is no proof. The files are read in the Job, so the proof also holds for an image that was changed
+after its build.
 """
 
 from __future__ import annotations
