@@ -46,7 +46,9 @@ class HandlerClient(ContextClient):
                     if uid_of(obj) == target.state.uid:
                         status = _status_after(obj, body, options.get("patch_type"))
                         writer = StatusWriter(target, self, obj, set())
-                        return deepcopy(writer.write_through_client(send, status))
+                        writer.advance(obj)
+                        writer.send(send, status, from_client=True)
+                        return deepcopy(writer.obj)
         return send()
 
 

@@ -12,7 +12,7 @@ docs/operator.md describes the concurrency model.
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from functools import partial
 from typing import Final
 
@@ -92,7 +92,7 @@ class KindReconciler:
         controllers = [self._controller, *(timer.controller for timer in self._timers.values())]
         dependencies.watchdog.controllers += controllers
         self._failed_writes = FailedWrites(
-            dependencies, self._controller, _FINAL_WRITES_SHARE * dependencies.grace_period
+            dependencies, name, _FINAL_WRITES_SHARE * dependencies.grace_period
         )
         self.runnables: list[Runnable] = [*controllers, self._failed_writes]
         if registration.daemons:
@@ -173,7 +173,7 @@ class KindReconciler:
                 ObjectState(),
                 Exclusion(self._dependencies.clock),
                 enqueue=partial(self._enqueue, request),
-                repeat_write=partial(self._failed_writes.add, request),
+                repeat_write=partial(self._repeat_write, request),
             )
             self._targets[request] = target
         if not target.exclusion.try_acquire(RECONCILE, target.enqueue):
@@ -255,7 +255,7 @@ class KindReconciler:
         finalizer, state = self._registration.finalizer, target.state
         if not (finalizer and has_finalizer(invocation.obj, finalizer.name)):
             return self._release(request, target)
-        if state.repeats_removal and request in self._failed_writes:
+        if state.repeats_removal and target in self._failed_writes:
             return None  # Only the removal of the finalizer is repeated.
         state.repeats_removal = False
         if state.finalized and not self._awaits_finalizer(target, invocation, finalizer.name):
@@ -338,9 +338,12 @@ class KindReconciler:
     def _release(self, request: Request, target: Target) -> Result | None:
         """Stop the timers and daemons of an object that was deleted or no longer matches the operator's filters."""
         target.state.timers_due.clear()
-        if not (self._daemons.stop(request) or request in self._failed_writes):
+        if not (self._daemons.stop(request) or target in self._failed_writes):
             del self._targets[request]
         return None
+
+    def _repeat_write(self, request: Request, write: Callable[[], None]) -> None:
+        self._failed_writes.add(self._targets[request], write)
 
     def _enqueue_all(self) -> None:
         for request in [*self._targets]:

@@ -23,7 +23,7 @@ import re
 import weakref
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from captf_runtime.client import ApiError, ContextClient, Invalid, NotFound, retry_on_conflict
 from captf_runtime.objects import Object, compare_resource_versions, resource_version_of, uid_of
@@ -37,8 +37,6 @@ from captf_runtime.operator.target import Target
 from captf_runtime.resources import ObjectShapeError
 from captf_runtime.resources.conversion import RETURNED_CONDITIONS
 from captf_runtime.resources.encoding import FieldPath, all_fields, changed_paths, value_at, with_paths
-
-T = TypeVar("T")
 
 
 class StatusWriter:
@@ -55,7 +53,7 @@ class StatusWriter:
         self._kind: Any = target.registration.kind
         self._has_status = target.registration.has_status
         self.obj, self.published, self.contested = obj, published, False
-        self._generation = obj["metadata"].get("generation", 0)
+        self._uid, self._generation = uid_of(obj), obj["metadata"].get("generation", 0)
         self._stored = self._seen = self._expected = read(self._kind, obj) if self._has_status else {}
 
     def start(self) -> Object:
@@ -64,7 +62,8 @@ class StatusWriter:
         if not self._has_status:
             return obj
         with self._state.lock:
-            self.refresh() if self._is_behind(obj) else self.advance(obj)
+            if not self.advance(obj):
+                self.refresh()
             self._state.writers = [*map(weakref.ref, [*self._state.running_writers(), self])]
             self._seen = self._expected = self._current()
             if self.obj is obj and not self._state.unsaved:
@@ -76,7 +75,6 @@ class StatusWriter:
         if not self._has_status:
             return
         with self._state.lock:
-            self.advance(self.obj)
             edit = ConditionEdit(self._target, self._seen, status, conditions, self.published)
             wanted = self._seen if status is None else all_fields(status)
             changed = {*changed_paths(fields_of(self._seen), fields_of(wanted))}
@@ -88,109 +86,105 @@ class StatusWriter:
             self.published -= {path for path in changed | published if value_at(wanted, path) is None}
 
     def _store(self, change: Callable[..., Object], edit: ConditionEdit, status: object, keep: bool) -> None:
-        state, recorder = self._state, self._target.dependencies.recorder
-        merge, failure = Merge(), None
+        merge = Merge()
 
-        def decide() -> tuple[Object, Object]:
+        def decide() -> Object:
             merge.contested, merge.overwritten = False, set()
-            current = self._current(merge)
-            return current, edit.applied_to(change(self._expected, current, merge), self._generation)
+            return edit.applied_to(change(self._expected, self._current(merge), merge), self._generation)
 
-        def attempt() -> tuple[Object, Object]:
+        def attempt() -> None:
+            expected = self._expected
             while True:
-                current, result = decide()
+                result = decide()
                 try:
                     sent = written(self._kind, self.obj, self._stored, result, status)
-                    self._send(partial(patch_status, self._client, self._kind, self.obj, sent, state), sent)
-                    return current, result
+                    request = partial(patch_status, self._client, self._target, self.obj, sent)
+                    self.send(request, sent, from_client=False)
+                    break
                 except (Invalid, ObjectShapeError) as error:
                     # A merged list may repeat a key or be too long. That must not discard the handler's result.
                     rejected = {*re.findall(r"status\.([\w-]+)", str(error))} or {*result}
                     if not merge.contested or rejected <= merge.atomic:
                         raise
                     merge.atomic |= rejected
+            if not keep:  # The handler expects its own values as they were stored, but no entries of others.
+                self._expected = Merge().of(result, self._stored, change(expected, expected, Merge()))
 
         try:
-            current, result = self.write_to_latest(attempt)
-            state.unsaved = None
+            self.write_to_latest(attempt)
         except Exception as error:
-            if not (keep and is_temporary(error)):
-                raise
-            current, result = decide()
-            failure, state.unsaved = error, (self._stored, result)
-            if not state.repeats_removal:
-                self._target.repeat_write(self._store_unsaved)
-        expected, outcome = self._expected, self._current()
-        self._share(current, outcome)
-        if not keep:  # The handler expects its own values as they were stored, but no entries of others.
-            self._expected = Merge().of(result, outcome, change(expected, expected, Merge()))
-        edit.remember(outcome)
+            if keep and is_temporary(error):
+                self._record_write(self._current(), unsaved=decide())
+                if not self._state.repeats_removal:
+                    self._target.repeat_write(self._store_unsaved)
+                self._report(edit, merge)
+            raise
+        self._report(edit, merge)
+
+    def _report(self, edit: ConditionEdit, merge: Merge) -> None:
+        edit.remember(self._current())
         self.contested |= merge.contested
-        if paths := ", ".join(sorted(".".join(("status", *path)) for path in merge.overwritten)):
+        if merge.overwritten:
+            paths = ", ".join(sorted(".".join(("status", *path)) for path in merge.overwritten))
             note = f"Another writer changed {paths} at the same time. The operator stored the value of its own handler."
+            recorder = self._target.dependencies.recorder
             recorder.emit(self.obj, "Warning", "StatusOverwritten", "Reconcile", note)
-        if failure:
-            raise failure
 
     def _store_unsaved(self) -> None:
-        with self._state.lock:
-            try:
-                if self._state.unsaved:
-                    self.write(None, SetConditions({}), keep=True)
-            except Exception as error:
-                if not is_temporary(error) and uid_of(self.obj) == self._state.uid:
-                    self._share(self._current(), self._stored)
-                    self._state.unsaved = None  # A rejected result is dropped.
-                raise
+        try:
+            if self._state.unsaved:
+                self.write(None, SetConditions({}), keep=True)
+        except Exception as error:
+            if not is_temporary(error) and self._uid == self._state.uid:
+                self._record_write(self._current())  # A rejected result is dropped.
+            raise
 
-    def write_through_client(self, request: Callable[[], Object], status: Object | None) -> Object:
-        """Send a request of `run.client` that stores this status, or an unknown one. The caller must hold the lock."""
-        self.advance(self.obj)
-        before, current = self._stored, self._current()
-        self._send(request, status)
-        if self._state.unsaved:  # The request is newer, so its values replace those of an unsaved result.
-            paths = [*changed_paths(before, self._stored)]
-            old, new = (with_paths(each, self._stored, paths) for each in self._state.unsaved)
-            self._state.unsaved = (old, new)
-        self._share(current, self._current())
-        return self.obj
+    def send(self, request: Callable[[], Object], status: Object | None, *, from_client: bool) -> None:
+        """Send a request that stores this status, or an unknown one. The caller must hold the lock.
 
-    def _send(self, request: Callable[[], Object], status: Object | None) -> None:
+        Only a request of `run.client` lacks the unsaved results. It is newer, so its values replace theirs.
+        """
+        state, before, current = self._state, self._stored, self._current()
         try:
             stored = request()
         except ApiError as error:
             if not 400 <= error.code < 500:
-                self._state.unconfirmed = (resource_version_of(self.obj), self._stored, status)
+                state.unconfirmed = (resource_version_of(self.obj), before, status)
             raise
         if stored is not self.obj:
-            self._state.unconfirmed = None
+            state.unconfirmed = None
             self.advance(stored)
+        unsaved = None
+        if from_client and state.unsaved:
+            unsaved = with_paths(current, self._stored, changed_paths(before, self._stored))
+        self._record_write(current, unsaved)
 
     def _current(self, merge: Merge | None = None) -> Any:
         unsaved = self._state.unsaved
         return (merge or Merge()).of(*unsaved, self._stored) if unsaved else self._stored
 
-    def _share(self, before: Object, after: Object) -> None:
-        """Apply a write of the operator to the status that each running handler expects."""
+    def _record_write(self, before: Object, unsaved: Object | None = None) -> None:
+        """Make `unsaved` or the stored status current, and apply its change from `before` to what handlers expect."""
+        self._state.unsaved = None if unsaved is None else (self._stored, unsaved)
         for writer in self._state.running_writers():
-            writer._expected = Merge().of(before, after, writer._expected)
+            writer._expected = Merge().of(before, self._current(), writer._expected)
 
-    def write_to_latest(self, write: Callable[[], T]) -> T:
+    def write_to_latest(self, write: Callable[[], None]) -> None:
         """Call a function that makes a write conditional on `obj`. After a conflict, update `obj` and call it again.
 
         Raises NotFound like `refresh`, and Conflict after five attempts.
         """
         with self._state.lock:
-            is_stale = self._is_behind(self.obj) or bool(self._state.unsaved or self._state.unconfirmed)
+            is_stale = not self.advance(self.obj) or bool(self._state.unsaved or self._state.unconfirmed)
 
-            def attempt() -> T:
+            def attempt() -> None:
                 nonlocal is_stale
                 if is_stale:
                     self.refresh()
                 is_stale = True
-                return write()
+                write()
 
-            return retry_on_conflict(attempt)
+            retry_on_conflict(attempt)
 
     def refresh(self) -> None:
         """Read the object from the API server. Raises NotFound if it was deleted or replaced by a new one."""
@@ -199,26 +193,24 @@ class StatusWriter:
             self._state.written = resource_version_of(live)  # A restore of etcd can lower it.
             self.advance(live)
 
-    def advance(self, obj: Object) -> None:
-        """Base the writes of all handlers on this version, unless it is outdated. The caller must hold the lock."""
-        state, stored = self._state, self._stored
-        if not uid_of(obj) == uid_of(self.obj) == state.uid:
+    def advance(self, obj: Object) -> bool:
+        """Base all writes on this version, or return False if it is outdated. The caller must hold the lock."""
+        state, version = self._state, resource_version_of(obj)
+        if not uid_of(obj) == self._uid == state.uid:
             raise NotFound(f'{self._kind} "{self._target.name}" was deleted', code=404, reason="NotFound")
-        if self._is_behind(obj):
-            return
+        if state.written not in ("", version) and compare_resource_versions(state.written, version) == 1:
+            return False
         if obj is not self.obj or state.unconfirmed:
-            state.written = resource_version_of(obj)
-        if self._has_status and obj.get("status") != self.obj.get("status"):
-            stored = read(self._kind, obj)
+            state.written = version
+        has_changed = self._has_status and obj.get("status") != self.obj.get("status")
+        stored = read(self._kind, obj) if has_changed else self._stored
         for writer in (self, *state.running_writers()):
             writer.obj, writer._stored = obj, stored
-        if state.unconfirmed and state.unconfirmed[0] != state.written:
+        if state.unconfirmed and state.unconfirmed[0] != version:
             before = undone(self._kind, obj, *state.unconfirmed[1:])
             state.unconfirmed = None
             if state.unsaved:  # Their next write replaces what the failed request has stored.
                 state.unsaved = (Merge().of(before, stored, state.unsaved[0]), state.unsaved[1])
             else:
-                self._share(before, stored)
-
-    def _is_behind(self, obj: Object) -> bool:
-        return compare_resource_versions(self._state.written, resource_version_of(obj)) == 1
+                self._record_write(before)
+        return True

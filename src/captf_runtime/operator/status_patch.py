@@ -5,65 +5,49 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from captf_runtime.client import (
-    Conflict,
-    ContextClient,
-    Forbidden,
-    Invalid,
-    NotFound,
-    merge_from,
-    patch_object,
-)
-from captf_runtime.objects import Object, name_of, namespace_of
-from captf_runtime.operator.object_state import ObjectState
-from captf_runtime.resources import Resource
+from captf_runtime.client import ContextClient, Forbidden, Invalid, NotFound, merge_from
+from captf_runtime.objects import Object
+from captf_runtime.operator.live_reads import read_live
+from captf_runtime.operator.status_merge import instance_of
+from captf_runtime.operator.target import Target
 from captf_runtime.resources.encoding import all_fields
 
 
-def patch_status(
-    client: ContextClient, kind: Resource[Any, Any], obj: Object, status: Object, state: ObjectState
-) -> Object:
+def patch_status(client: ContextClient, target: Target, obj: Object, status: Object) -> Object:
     """Change the status of this version of an object. Return the stored object, or `obj` if nothing differs.
 
-    A `Wire` class omits default values. Those that the API server reports as required are added. Without a status
-    subresource, the object itself is patched.
-
-    Raises:
-        Conflict: The object must be read and its status computed again. That includes the first 404, after which the
-            read shows whether the object or only the subresource is missing.
+    A `Wire` class omits default values. Those that the API server reports as required are added.
     """
-
-    def send(after: Object) -> Object:
-        # The subresource comes first even if it was missing: once it exists, a patch of the object ignores the status.
-        with suppress(NotFound):
-            stored = patch_object(client, kind, obj, after, optimistic_lock=True)
-            if stored is not obj:
-                state.inline_status = None
-            return stored
-        is_known = state.inline_status is not None
-        state.inline_status = (obj.get("spec"), state.spec_generation(obj))
-        if not is_known:
-            raise Conflict(
-                "the status subresource was not found", code=409, reason="Conflict", method="PATCH"
-            )
-        patch = merge_from(obj, after, optimistic_lock=True)
-        try:
-            return client.patch(kind, name_of(obj), patch, namespace_of(obj))
-        except Forbidden as error:
-            error.message += "; the CRD has no status subresource"
-            raise
-
-    after = obj | {"status": status}
     try:
-        return send(after)
+        return _send(client, target, obj, status)
     except Invalid as error:
         required = {cause.field for cause in error.causes if cause.reason == "FieldValueRequired"}
-        completed = (
-            _with_required(status, all_fields(kind.typed(after).status), required) if required else status
-        )
+        full = all_fields(instance_of(target.registration.kind, status)) if required else {}
+        completed = _with_required(status, full, required)
         if completed == status:
             raise
-    return send(obj | {"status": completed})
+    return _send(client, target, obj, completed)
+
+
+def _send(client: ContextClient, target: Target, obj: Object, status: Object) -> Object:
+    """Patch the status subresource, or the object itself if the CRD has none."""
+    is_equal = status == (obj.get("status") or {})
+    if is_equal or not (patch := merge_from(obj, obj | {"status": status}, optimistic_lock=True)):
+        return obj
+    kind, state = target.registration.kind, target.state
+    # The subresource comes first even if it was missing: once it exists, a patch of the object ignores the status.
+    with suppress(NotFound):
+        stored = client.patch(kind, target.name, patch, target.namespace, subresource="status")
+        state.inline_status = None
+        return stored
+    if state.inline_status is None:
+        read_live(client, kind, target.name, target.namespace)  # Raises NotFound if the object is missing.
+    state.inline_status = (obj.get("spec"), state.spec_generation(obj))
+    try:
+        return client.patch(kind, target.name, patch, target.namespace)
+    except Forbidden as error:
+        error.message += "; the CRD has no status subresource"
+        raise
 
 
 def _with_required(value: Any, full: Any, required: set[str], path: str = "status") -> Any:

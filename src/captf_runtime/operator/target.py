@@ -12,14 +12,15 @@ from captf_runtime.operator.object_state import ObjectState
 from captf_runtime.operator.registration import Registration
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class Target:
     """The Kubernetes object for which an operator calls its reconcile, finalize, timer and daemon functions.
 
     Attributes:
         exclusion: Held while the reconcile handler, the finalize handler or a timer runs.
         enqueue: Requests a reconcile of the object after a delay in seconds.
-        repeat_write: Repeats a write that failed with a temporary error.
+        repeat_write: Repeats a write that failed with a temporary error. The lock of `state` is held for each attempt,
+            and the caller must hold it too.
     """
 
     dependencies: Dependencies

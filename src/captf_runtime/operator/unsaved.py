@@ -12,10 +12,10 @@ from contextlib import suppress
 from typing import Final
 
 from captf_runtime.client import NotFound
-from captf_runtime.controller import Controller, Request
 from captf_runtime.log import get_logger
 from captf_runtime.operator.dependencies import Dependencies
 from captf_runtime.operator.failures import is_temporary
+from captf_runtime.operator.target import Target
 from captf_runtime.queue import WorkQueue
 from captf_runtime.threads import start_thread
 
@@ -26,82 +26,66 @@ _logger = get_logger(__name__)
 class FailedWrites:
     """Repeats the last failed write of each object of one kind, with exponential backoff.
 
-    During a shutdown, it runs after the handlers have ended and before the Lease is released.
+    The object is reconciled after its write is stored or rejected. During a shutdown, the writes are repeated after the
+    handlers have ended and before the Lease is released.
 
     Args:
-        controller: The controller of the kind. It reconciles an object after its write is stored or rejected.
+        controller: The name of the kind's controller, for logs and metrics.
         shutdown_timeout: The seconds of a shutdown after which no further write starts.
     """
 
     name = "failed-writes"
 
-    def __init__(self, dependencies: Dependencies, controller: Controller, shutdown_timeout: float) -> None:
+    def __init__(self, dependencies: Dependencies, controller: str, shutdown_timeout: float) -> None:
         self._dependencies = dependencies
         self._controller = controller
         self._shutdown_timeout = shutdown_timeout
-        self._lock = threading.Lock()
-        self._writes: dict[Request, Callable[[], None]] = {}
-        self._queue: WorkQueue[Request] = WorkQueue(clock=dependencies.clock)
+        self._writes: dict[Target, Callable[[], None]] = {}
+        self._queue: WorkQueue[Target] = WorkQueue(clock=dependencies.clock)
 
-    def add(self, request: Request, write: Callable[[], None]) -> None:
-        """Repeat a write. It replaces the earlier write for the object, and keeps its backoff."""
-        with self._lock:
-            if request not in self._writes:
-                self._queue.add(request)
-            self._writes[request] = write
+    def add(self, target: Target, write: Callable[[], None]) -> None:
+        """Repeat a write in place of the earlier one, with its backoff. The caller must hold the object's lock."""
+        if target not in self._writes:
+            self._queue.add(target)
+        self._writes[target] = write
 
-    def __contains__(self, request: Request) -> bool:
-        return request in self._writes
+    def __contains__(self, target: Target) -> bool:
+        return target in self._writes
 
     def run(self, stop: threading.Event) -> None:
         """Repeat the writes until shortly after `stop` is set."""
         metrics = self._dependencies.metrics
         worker = start_thread(self.name, self._repeat_when_due, metrics=metrics, stop=stop, restart=True)
         stop.wait()
+        deadline = time.monotonic() + self._shutdown_timeout
+        while self._writes and time.monotonic() < deadline and self._dependencies.fence.is_open:
+            for target in [*self._writes]:
+                self._queue.add(target)  # A shutdown does not wait for the backoff.
+            time.sleep(_SHUTDOWN_RETRY_DELAY)
         self._queue.shutdown()
         worker.join()
-        deadline = time.monotonic() + self._shutdown_timeout
-
-        def has_time() -> bool:
-            return time.monotonic() < deadline and self._dependencies.fence.is_open
-
-        while self._writes and has_time():
-            for request in [*self._writes]:
-                if has_time():
-                    self._repeat(request)
-            if self._writes:
-                time.sleep(_SHUTDOWN_RETRY_DELAY)
-        for request in [*self._writes]:
-            _logger.error(
-                "the result of a handler was not stored: the next leader repeats it", **request._asdict()
-            )
+        for target in [*self._writes]:
+            message = "the result of a handler was not stored: the next leader repeats it"
+            _logger.error(message, namespace=target.namespace, name=target.name)
 
     def _repeat_when_due(self) -> None:
         while item := self._queue.get():
-            if self._repeat(item.key):
-                self._queue.forget(item.key)
-            else:
-                self._queue.add_rate_limited(item.key)
+            with item.key.state.lock:
+                if item.key in self._writes:
+                    self._repeat(item.key)
             self._queue.done(item.key)
 
-    def _repeat(self, request: Request) -> bool:
-        """Attempt the write for an object. Return whether no write remains for it."""
-        with self._lock:  # `add` enqueues the request before it records the write.
-            write = self._writes[request]
+    def _repeat(self, target: Target) -> None:
         try:
             with suppress(NotFound):
-                write()
+                self._writes[target]()
         except Exception as error:  # noqa: BLE001 - logged, and the reconcile below reports a lasting error
-            name = self._controller.name
-            self._dependencies.metrics.reconcile_errors.labels(name).inc()
-            _logger.error(
-                "cannot store the result of a handler", controller=name, err=error, **request._asdict()
-            )
+            self._dependencies.metrics.reconcile_errors.labels(self._controller).inc()
+            fields = {"controller": self._controller, "namespace": target.namespace, "name": target.name}
+            _logger.error("cannot store the result of a handler", err=error, **fields)
             if is_temporary(error):
-                return False
-        with self._lock:
-            if self._writes[request] is not write:
-                return False
-            del self._writes[request]
-        self._controller.enqueue(request)
-        return True
+                self._queue.add_rate_limited(target)
+                return
+        del self._writes[target]
+        self._queue.forget(target)
+        target.enqueue(0)
