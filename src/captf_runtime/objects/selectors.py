@@ -104,7 +104,7 @@ class Selector:
 
     def matches(self, labels: Mapping[str, str]) -> bool:
         """Return whether the labels satisfy all requirements."""
-        return all(requirement.matches(labels) for requirement in self.requirements)
+        return not self.requirements or all(requirement.matches(labels) for requirement in self.requirements)
 
     def __str__(self) -> str:
         return ",".join(str(requirement) for requirement in self.requirements)

@@ -103,6 +103,10 @@ class Children:
         initial_fields = _initial_fields(address, initial, desired)
         # Only the paths count, because an initial value can differ in each run, as a generated password does.
         digest = blake2b(msgspec.json.encode([desired, *leaf_paths(initial_fields)]), digest_size=32).digest()
+        last = self.applied.get(address) or self._previous.get(address)
+        if last == (digest, resource_version_of(cached)):
+            self.applied[address] = last
+            return cached
         # An apply takes over whatever exists, so it is conditional on the version whose owner was checked. The first
         # attempt assumes that the cache is right, unless the cached child is orphaned. Later attempts read it live.
         candidates = [cached] if not cached or controller_of(cached) else []
@@ -131,8 +135,7 @@ class Children:
             unblocking = _with_metadata(body, ownerReferences=references)
             return self._write(address, unblocking, current, from_cache=from_cache)
 
-        last = self.applied.get(address) or self._previous.get(address)
-        stored = cached if last == (digest, resource_version_of(cached)) else retry_on_conflict(attempt)
+        stored = retry_on_conflict(attempt)
         self.applied[address] = (digest, resource_version_of(stored))
         return stored
 

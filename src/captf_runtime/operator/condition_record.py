@@ -24,8 +24,10 @@ SCHEMA: Final = {
 
 def record_of(status: Object) -> Object:
     """Return the condition types of each operator."""
-    records = (fields.get(RETURNED_CONDITIONS) for fields in (status, *(status.get("conditions") or ())))
-    return next(filter(None, records), {})
+    for fields in (status, *(status.get("conditions") or ())):
+        if fields.get(RETURNED_CONDITIONS):
+            return dict(fields[RETURNED_CONDITIONS])
+    return {}
 
 
 def with_record(status: Object, record: Object, status_type: type[Any]) -> Object:

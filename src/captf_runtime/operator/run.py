@@ -189,7 +189,7 @@ class Run:
         """
         with self._invocation.in_flight or _UNTRACKED:
             address, cached = self._child(kind, name, namespace)
-            self._caches.check_installed(kind, self._namespace(kind, namespace))
+            self._caches.check_installed(kind, namespace=address[1])
             return self._invocation.children.apply(address, cached, content, adopt=adopt, initial=initial)
 
     async def apply_async(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections import defaultdict, deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -13,6 +13,9 @@ from captf_runtime.objects import Object
 
 FieldPath = tuple[str, ...]
 """The keys that lead to a value in nested dicts."""
+
+_SCALARS: Final = frozenset({str, int, float, bool})
+"""Most values have one of these types. The recursive functions skip them without a call."""
 
 
 def unstructured(value: object) -> Any:
@@ -37,7 +40,11 @@ def _dump_model(value: object) -> Any:
 
 def _without_none(value: Any) -> Any:
     if isinstance(value, dict):
-        return {key: _without_none(inner) for key, inner in value.items() if inner is not None}
+        return {
+            key: inner if type(inner) in _SCALARS else _without_none(inner)
+            for key, inner in value.items()
+            if inner is not None
+        }
     return [*map(_without_none, value)] if isinstance(value, (list, tuple)) else value
 
 
@@ -97,14 +104,20 @@ def with_paths(target: Object, source: Object, paths: Iterable[FieldPath]) -> Ob
 
 def _with_defaults(value: Any) -> Any:
     """Expand structs to dicts. `omit_defaults` would make a field with its default value look undeclared."""
+    items: Iterable[tuple[Any, Any]]
     if isinstance(value, msgspec.Struct):
-        names = zip(value.__struct_encode_fields__, value.__struct_fields__, strict=True)
-        value = {key: getattr(value, attribute) for key, attribute in names}
+        items = zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True)
+    elif isinstance(value, dict):
+        items = value.items()
     elif dataclasses.is_dataclass(value):
-        value = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
-    if isinstance(value, dict):
-        return {key: _with_defaults(inner) for key, inner in value.items() if inner is not msgspec.UNSET}
-    return [*map(_with_defaults, value)] if isinstance(value, (list, tuple)) else value
+        items = ((field.name, getattr(value, field.name)) for field in dataclasses.fields(value))
+    else:
+        return [*map(_with_defaults, value)] if isinstance(value, (list, tuple)) else value
+    return {
+        key: inner if type(inner) in _SCALARS else _with_defaults(inner)
+        for key, inner in items
+        if inner is not msgspec.UNSET
+    }
 
 
 def _merge(stored: Any, before: Any, after: Any, encoded: Any) -> Any:
