@@ -87,6 +87,10 @@ spec:
   replicas: 3
   version: ${KUBERNETES_VERSION}
   machineTemplate:
+    metadata:
+      # Cluster API copies this label to the Nodes. The provider needs it, and k3s 1.34 and later do not set it.
+      labels:
+        node-role.kubernetes.io/master: "true"
     infrastructureRef:
       apiVersion: infrastructure.cluster.x-k8s.io/v1alpha1
       kind: TerraformMachineTemplate
