@@ -137,9 +137,10 @@ class Simulator:
         )
         return sorted(set(stored) - {IMAGE})
 
-    def snippet(self, part: str) -> Path:
-        """Return the file that the VM gets as its `user`, `meta` or `network` data."""
-        volume = dict(each.split("=") for each in self.vm.config["cicustom"].split(","))[part]
+    def snippet(self, part: str, vm_name: str = "") -> Path:
+        """Return the file that the named or only VM gets as its `user`, `meta` or `network` data."""
+        (vm,) = (each for each in self.api.vms if vm_name in ("", each.name))
+        volume = dict(each.split("=") for each in vm.config["cicustom"].split(","))[part]
         storage, _, name = volume.partition(":")
         return self._folder / "files" / self.api.storages[storage]["path"].lstrip("/") / name
 
