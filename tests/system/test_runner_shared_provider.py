@@ -45,7 +45,18 @@ data "local_file" "api" {
   filename = "api"
 }
 """
-SMALL_PROVIDER = 'data "local_file" "root" { filename = "verify.json" }'
+SMALL_PROVIDER = """
+data "local_file" "root" {
+  provider = small
+  filename = "verify.json"
+}
+"""
+NESTED_PROGRAM = """
+data "local_command" "nested" {
+  command   = "sh"
+  arguments = ["-c", "env >>../../nested-environment"]
+}
+"""
 # Only Terraform passes a certificate.
 PROGRAM = """#!/bin/sh
 starter=${{PLUGIN_CLIENT_CERT:+terraform}}
@@ -94,6 +105,17 @@ class LargeImage(ModuleImage):
     def inject(self, fault: str) -> None:
         """Set the shell code that runs before a provider that the runner starts."""
         (self.directory / "fault").write_text(fault)
+
+    def add_small_provider(self) -> None:
+        """Use hashicorp/local a second time, under the name of a provider that runs no programs."""
+        folder = self.directory / "providers/example.com/hashicorp/random/1.0.0/linux_amd64"
+        folder.mkdir(parents=True)
+        [binary] = self.directory.glob("providers/registry.terraform.io/hashicorp/local/*/*/*")
+        (folder / "terraform-provider-random_v1.0.0").symlink_to(binary.readlink())
+        required = 'required_providers {\nsmall = { source = "example.com/hashicorp/random" }'
+        (self.module / "server.tf").write_text(
+            MODULE.replace("required_providers {", required) + SMALL_PROVIDER
+        )
 
     def check(self, op: str = "drift") -> RunnerResult:
         return self.run(op, self.existing_state())
@@ -218,12 +240,21 @@ def test_provider_ends_with_the_pod(image: LargeImage, number: int) -> None:
 
 @both_runtimes
 def test_second_init_accepts_the_providers_that_the_first_one_installed(image: LargeImage) -> None:
-    (image.module / "small.tf").write_text(SMALL_PROVIDER)
+    image.add_small_provider()
     image.inject("exit 1")
     checked = image.check("refresh")
     assert (checked.exit, checked.steps[0]) == (0, ("init", 0))
     assert image.started_by("runner")
     assert image.started_by("terraform")
+
+
+@both_runtimes
+def test_program_of_another_provider_cannot_attach_to_a_shared_process(image: LargeImage) -> None:
+    (image.module / "nested.tf").write_text(NESTED_PROGRAM)
+    checked = image.check()
+    assert (checked.exit, checked.steps) == (0, CLEAN)
+    assert "TF_REATTACH_PROVIDERS" not in (image.directory / "nested-environment").read_text()
+    assert "hashicorp/local might run programs" in checked.log
 
 
 def test_failed_repetition_reports_nothing_that_the_first_attempt_found(image: LargeImage) -> None:

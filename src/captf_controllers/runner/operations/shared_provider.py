@@ -9,6 +9,8 @@ Guarantees:
 - Only a refresh or a drift check with verified settings and credentials shares a process.
 - The provider has one configuration in the module tree and in the state. Each command gets a new process, so no
   process is configured twice.
+- No other provider of the module can run a program. A nested Terraform would inherit the variable, and would
+  configure the process again.
 - The process has the environment and the working directory that Terraform would give it, and ends with its command.
   Its output is discarded. Terraform would show that output only after a crash or in a debug log.
 - After an error or a newly missing resource, the check starts again in the ordinary way, and only that result counts.
@@ -29,7 +31,9 @@ from typing import NamedTuple
 
 from captf_controllers.runner.operations.checks import is_command_error
 from captf_controllers.runner.operations.commands import Run, UnconfirmedError
+from captf_controllers.runner.plan.provider_table import WITHOUT_PROGRAMS
 from captf_controllers.runner.plan.refresh_result import State
+from captf_controllers.runner.plan.verification import locked_providers
 from captf_controllers.runner.report.document import Failure
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.terraform.process import Companion
@@ -81,6 +85,8 @@ def check_with_shared_provider(run: Run, check: Callable[[Run], None]) -> bool:
         run.backend.initialise()
         if provider.configuration != _proven_configuration(run, provider):
             raise UnconfirmedError("the provider might have several configurations")
+        if others := locked_providers(run.root) - WITHOUT_PROGRAMS - {provider.source.partition("/")[2]}:
+            raise UnconfirmedError(f"the provider {min(others)} might run programs")
         run.log.info("sharing one provider process per command", provider=provider.source)
         runtime.shared_provider = partial(_serve, runtime, provider, deadline)
         check(run)

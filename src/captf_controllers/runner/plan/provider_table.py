@@ -20,6 +20,14 @@ WITHOUT_ACCOUNT = frozenset(
     }
 )
 
+#: The providers that are known to run no other programs. Any other provider may do so, as `external` does, and `local`
+#: in its data source `local_command`. Source: the same documentation, and hashicorp/local 2.9.0.
+WITHOUT_PROGRAMS = frozenset(
+    f"{namespace}/{name}"
+    for namespace in ("hashicorp", "opentofu")
+    for name in ("archive", "cloudinit", "null", "random", "time", "tls")
+)
+
 #: The resource types of other providers that are files of the Job, and the attribute that they then have.
 _JOB_FILES = {
     # Source: dmacvicar/libvirt 0.9.7, internal/provider/{cloudinit_disk,ignition,combustion}_resource.go, which write

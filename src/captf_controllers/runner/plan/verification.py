@@ -243,9 +243,14 @@ def provider_list(providers: Iterable[str]) -> list[str]:
 
 def installed_providers(root: Path) -> set[str]:
     """Return the providers with an account that `terraform init` has installed for a root module."""
+    return locked_providers(root) - WITHOUT_ACCOUNT
+
+
+def locked_providers(root: Path) -> set[str]:
+    """Return `<namespace>/<name>` of each provider in the lock file of a root module."""
     path = root / ".terraform.lock.hcl"
     text = path.read_text("utf-8", "replace") if path.exists() else ""
-    return set(_LOCKED_PROVIDER.findall(text)) - WITHOUT_ACCOUNT
+    return set(_LOCKED_PROVIDER.findall(text))
 
 
 def read_verification(root: Path, config: Path, environ: Mapping[str, str]) -> Verification:
