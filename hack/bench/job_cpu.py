@@ -132,6 +132,11 @@ class Module:
                 self._run([str(self._runtime), *words, "-input=false"], root)
         return usage
 
+    def reset(self) -> None:
+        """Remove what a destroy has left, so that the next apply is a first apply."""
+        (self._folder / "state").unlink(missing_ok=True)
+        self._fingerprint = ""
+
     def _run(self, command: Sequence[str], directory: Path) -> None:
         done = subprocess.run(command, cwd=directory, env=self._environment, capture_output=True, text=True)
         if done.returncode:
@@ -142,11 +147,13 @@ def _measure(module: Module, repeat: int, only_drift: bool) -> dict[str, list[Pa
     """Return the pairs of each operation. The drift checks alternate, so that other load affects both sides."""
     pairs: dict[str, list[Pair]] = {operation: [] for operation in (["drift"] if only_drift else _BARE)}
     for _ in range(1 if only_drift else repeat):
+        module.reset()
         applied = module.run_job("apply")
         for _ in range(repeat if only_drift else 1):
             pairs["drift"].append(Pair(*module.run_job("drift"), module.run_bare("drift")))
         destroyed = module.run_job("destroy")
         if not only_drift:
+            module.reset()
             pairs["apply"].append(Pair(*applied, module.run_bare("apply")))
             pairs["destroy"].append(Pair(*destroyed, module.run_bare("destroy")))
     return pairs
