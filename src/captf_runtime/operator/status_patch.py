@@ -5,9 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from captf_runtime.client import ContextClient, Forbidden, Invalid, NotFound, merge_from
+from captf_runtime.client import Conflict, ContextClient, Forbidden, Invalid, NotFound, merge_from
 from captf_runtime.objects import Object
-from captf_runtime.operator.live_reads import read_live
 from captf_runtime.operator.status_merge import instance_of
 from captf_runtime.operator.target import Target
 from captf_runtime.resources.encoding import all_fields
@@ -17,6 +16,10 @@ def patch_status(client: ContextClient, target: Target, obj: Object, status: Obj
     """Change the status of this version of an object. Return the stored object, or `obj` if nothing differs.
 
     A `Wire` class omits default values. Those that the API server reports as required are added.
+
+    Raises:
+        Conflict: The object must be read and its status computed again. That includes the first 404: the read shows
+            whether the object or only the subresource is missing, and the conditions lose `observedGeneration`.
     """
     try:
         return _send(client, target, obj, status)
@@ -40,9 +43,10 @@ def _send(client: ContextClient, target: Target, obj: Object, status: Object) ->
         stored = client.patch(kind, target.name, patch, target.namespace, subresource="status")
         state.inline_status = None
         return stored
-    if state.inline_status is None:
-        read_live(client, kind, target.name, target.namespace)  # Raises NotFound if the object is missing.
+    is_known = state.inline_status is not None
     state.inline_status = (obj.get("spec"), state.spec_generation(obj))
+    if not is_known:
+        raise Conflict("the status subresource was not found", code=409, reason="Conflict", method="PATCH")
     try:
         return client.patch(kind, target.name, patch, target.namespace)
     except Forbidden as error:

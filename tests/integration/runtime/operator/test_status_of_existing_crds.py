@@ -99,6 +99,17 @@ def test_status_without_a_subresource_triggers_no_reconcile_and_restarts_no_daem
     eventually(lambda: len(POOL.list(client)) == 2)
 
 
+def test_first_write_without_a_subresource_stores_no_observed_generation(
+    client: Client, start_operator: StartOperator
+) -> None:
+    operator = Operator("pools")
+    operator.reconcile(POOL, writes=[POOL])(lambda pool, run: None)
+    start_operator(operator, crds=[crd_without_subresource()])
+    POOL.create(client, "a", "default", spec=NoteSpec())
+    ready = eventually(lambda: POOL.get(client, "a", "default").conditions.get("Ready"))
+    assert (ready.status, ready.observed_generation) == ("True", None)
+
+
 def test_event_names_the_permission_that_a_status_without_a_subresource_needs(
     client: Client, start_operator: StartOperator
 ) -> None:
