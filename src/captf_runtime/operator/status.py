@@ -114,7 +114,7 @@ class StatusWriter:
             self.write_to_latest(attempt)
         except Exception as error:
             if keep and is_temporary(error):
-                self._record_write(self._current(), unsaved=decide())
+                self._record_write(self._current(), unsaved=(self._stored, decide()))
                 if not self._state.repeats_removal:
                     self._target.repeat_write(self._store_unsaved)
                 self._report(edit, merge)
@@ -156,16 +156,18 @@ class StatusWriter:
             self.advance(stored)
         unsaved = None
         if from_client and state.unsaved:
-            unsaved = with_paths(current, self._stored, changed_paths(before, self._stored))
+            paths = [*changed_paths(before, self._stored)]
+            base, result = (with_paths(each, self._stored, paths) for each in state.unsaved)
+            unsaved = (base, result)  # The write of the result must still detect the changes of others.
         self._record_write(current, unsaved)
 
     def _current(self, merge: Merge | None = None) -> Any:
         unsaved = self._state.unsaved
         return (merge or Merge()).of(*unsaved, self._stored) if unsaved else self._stored
 
-    def _record_write(self, before: Object, unsaved: Object | None = None) -> None:
-        """Make `unsaved` or the stored status current, and apply its change from `before` to what handlers expect."""
-        self._state.unsaved = None if unsaved is None else (self._stored, unsaved)
+    def _record_write(self, before: Object, unsaved: tuple[Object, Object] | None = None) -> None:
+        """Replace the unsaved results, and apply the change from `before` to the status that handlers expect."""
+        self._state.unsaved = unsaved
         for writer in self._state.running_writers():
             writer._expected = Merge().of(before, self._current(), writer._expected)
 

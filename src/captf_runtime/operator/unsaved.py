@@ -57,13 +57,20 @@ class FailedWrites:
         metrics = self._dependencies.metrics
         worker = start_thread(self.name, self._repeat_when_due, metrics=metrics, stop=stop, restart=True)
         stop.wait()
-        deadline = time.monotonic() + self._shutdown_timeout
-        while self._writes and time.monotonic() < deadline and self._dependencies.fence.is_open:
-            for target in [*self._writes]:
-                self._queue.add(target)  # A shutdown does not wait for the backoff.
-            time.sleep(_SHUTDOWN_RETRY_DELAY)
         self._queue.shutdown()
-        worker.join()
+        worker.join()  # A slow request that is in progress must not use up the time of the other writes.
+        deadline = time.monotonic() + self._shutdown_timeout
+
+        def has_time() -> bool:
+            return time.monotonic() < deadline and self._dependencies.fence.is_open
+
+        while self._writes and has_time():
+            for target in [*self._writes]:
+                if has_time():
+                    with target.state.lock:
+                        self._repeat(target)
+            if self._writes:
+                time.sleep(_SHUTDOWN_RETRY_DELAY)
         for target in [*self._writes]:
             message = "the result of a handler was not stored: the next leader repeats it"
             _logger.error(message, namespace=target.namespace, name=target.name)
@@ -71,8 +78,7 @@ class FailedWrites:
     def _repeat_when_due(self) -> None:
         while item := self._queue.get():
             with item.key.state.lock:
-                if item.key in self._writes:
-                    self._repeat(item.key)
+                self._repeat(item.key)
             self._queue.done(item.key)
 
     def _repeat(self, target: Target) -> None:
