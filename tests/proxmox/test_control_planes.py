@@ -7,9 +7,13 @@ from pathlib import Path
 
 import yaml
 from hack import release
+from tests.e2e.tutorial import KEY
 from tests.proxmox import guests
 from tests.proxmox.simulator import IMAGE
-from tests.proxmox.site import ENDPOINT, SETTINGS, TIMEOUT, Guest, Site, decode
+from tests.proxmox.site import ENDPOINT, RUNBOOKS, TIMEOUT, Guest, Site, decode
+from tests.support.modules import write_files
+from tests.support.paths import REPOSITORY
+from tests.support.runbooks import runbooks_of
 
 from captf_runtime.objects import SECRET
 from captf_runtime.testing.waiting import eventually
@@ -91,33 +95,18 @@ def test_talos_example_provisions_its_machines_calls_bootstrap_and_is_deleted(
         site.delete()
 
 
-def test_cluster_class_provisions_its_first_machine_and_is_deleted(site: Site) -> None:
+def test_cluster_of_the_proxmox_page_provisions_its_first_machine_and_is_deleted(site: Site) -> None:
     site.install("kubeadm")
     create = ("apply", "--server-side", "-f", "-")
     site.management.kubectl(*create, stdin=release.template("clusterclass-terraform-vms.yaml"))
     site.management.kubectl("wait", "clusterclass/terraform-vms", "--for=condition=VariablesReady")
-    variables = {
-        "virtualIP": {"address": ENDPOINT},
-        "addressesFromPools": [{"name": SETTINGS["IP_POOL_NAME"]}],
-        "nameServers": [SETTINGS["NAME_SERVERS"]],
-        "clusterImage": SETTINGS["CLUSTER_MODULE_IMAGE"],
-        "clusterVariables": {"hosts": site.proxmox.hosts},
-        "machineImage": SETTINGS["MACHINE_MODULE_IMAGE"],
-        "machineVariables": {"image": IMAGE},
-    }
-    topology = {
-        "classRef": {"name": "terraform-vms"},
-        "version": "v1.34.1",
-        "controlPlane": {"replicas": 1},
-        "variables": [{"name": name, "value": value} for name, value in variables.items()],
-    }
-    cluster = {
-        "apiVersion": "cluster.x-k8s.io/v1beta2",
-        "kind": "Cluster",
-        "metadata": {"name": SETTINGS["CLUSTER_NAME"]},
-        "spec": {"topology": topology},
-    }
-    site.management.kubectl(*create, stdin=json.dumps(cluster))
+    write_files(site.folder, {".ssh/id_ed25519.pub": KEY})
+    page = runbooks_of(REPOSITORY / "docs/proxmox.md")
+    given = (
+        f"KUBERNETES_VERSION=v1.34.1 PROXMOX_HOSTS='{json.dumps(site.proxmox.hosts)}' PROXMOX_IMAGE={IMAGE}"
+    )
+    apply = page["create"].splitlines()[0]
+    site.shell(f"{RUNBOOKS['settings']}{given}\n{page['write']}{apply}")
     (server,) = site.guests(1)
     assert server.provider_id == f"captf://{server.name}"
     assert f"{ENDPOINT}:6443" in cloud_config_files(server)["/run/kubeadm/kubeadm.yaml"]

@@ -1,4 +1,4 @@
-"""The commands of docs/proxmox.md, with the real manager. Only the values of its step 2 are replaced."""
+"""The commands of docs/proxmox.md, with the real manager. Only the values of its step 3 are replaced."""
 
 from __future__ import annotations
 
@@ -9,8 +9,11 @@ import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
+import yaml
+from tests.e2e.tutorial import KEY
 from tests.proxmox.simulator import IMAGE, Simulator
 from tests.support.ipam import Allocator
 from tests.support.modules import write_files
@@ -31,11 +34,12 @@ RUNBOOKS = runbooks_of(REPOSITORY / "docs/proxmox.md")
 
 @pytest.fixture
 def shell(tmp_path: Path, proxmox: Simulator) -> Callable[[str], str]:
-    """A function that runs a script in a directory with the files of step 1, and returns its output."""
+    """A function that runs a script in a directory with the files of step 2, and returns its output."""
     folder = tmp_path / "checkout"
     given = proxmox.credentials | {"PROXMOX_HOSTS": json.dumps(proxmox.hosts), "PROXMOX_IMAGE": IMAGE}
     files = {name: given[name] for name in ("pve-root-ca.pem", "known_hosts")}
     write_files(folder, files | {"id_ed25519": given["PROXMOX_VE_SSH_PRIVATE_KEY"]})
+    write_files(folder, {".ssh/id_ed25519.pub": KEY})
     (folder / "examples").symlink_to(REPOSITORY / "examples")
     environment = os.environ | {
         name: given[name] for name in re.findall(r"export (\w+)=", RUNBOOKS["settings"])
@@ -64,12 +68,25 @@ def test_trial_creates_and_destroys_a_vm(
     assert (proxmox.api.vms, proxmox.volumes()) == ([], [])
 
 
-def test_machine_of_the_flavor_is_destroyed_after_its_local_snippets_are_given_up(
+def written_variables(shell: Callable[[str], str]) -> dict[str, Any]:
+    """Write the page's file, and return the Cluster's variables by their name."""
+    given = "HOME=$PWD KUBERNETES_VERSION=v1.34.0 CLUSTER_MODULE_IMAGE=cluster MACHINE_MODULE_IMAGE=machine"
+    _, cluster = yaml.safe_load_all(shell(f"{given}\n{RUNBOOKS['write']}cat cluster.yaml"))
+    return {each["name"]: each["value"] for each in cluster["spec"]["topology"]["variables"]}
+
+
+def test_flavor_gives_the_modules_the_same_variables_as_the_class(shell: Callable[[str], str]) -> None:
+    settings = dict(re.findall(r"(?m)^(\w+_VARIABLES)=(.*)$", shell(f"{RUNBOOKS['flavor']}env")))
+    specs = {obj["kind"]: obj.get("spec") for obj in generate("cluster-template-vms.yaml", settings)}
+    written = written_variables(shell)
+    assert specs["TerraformCluster"]["variables"] == written["clusterVariables"]
+    assert specs["TerraformMachineTemplate"]["template"]["spec"]["variables"] == written["machineVariables"]
+
+
+def test_machine_is_destroyed_after_its_local_snippets_are_given_up(
     shell: Callable[[str], str], proxmox: Simulator, mirror: Path | None, tmp_path: Path
 ) -> None:
-    shell(f"KUBERNETES_VERSION=v1.34.0; clusterctl() {{ env; }}\n{RUNBOOKS['generate']}")
-    settings = dict(re.findall(r"(?m)^(\w+_VARIABLES)=(.*)$", shell("cat cluster.yaml")))
-    specs = {obj["kind"]: obj.get("spec") for obj in generate("cluster-template-vms.yaml", settings)}
+    written = written_variables(shell)
     modules = {CLUSTER_IMAGE: MODULES / "proxmox/cluster", MACHINE_IMAGE: MODULES / "proxmox/machine"}
     providers = {MACHINE_IMAGE: mirror} if mirror else {}
     with LocalEnvironment(runtime=find_runtime(), modules=modules, providers=providers) as local_env:
@@ -79,7 +96,7 @@ def test_machine_of_the_flavor_is_destroyed_after_its_local_snippets_are_given_u
         shell(RUNBOOKS["credentials"])
         cluster = tenant.ready_cluster(
             image=CLUSTER_IMAGE,
-            variables=specs["TerraformCluster"]["variables"],
+            variables=written["clusterVariables"],
             identityRef={"kind": "Secret", "name": "tutorial-credentials"},
             controlPlaneEndpoint={"host": "192.0.2.10", "port": 6443},
         )
@@ -88,7 +105,7 @@ def test_machine_of_the_flavor_is_destroyed_after_its_local_snippets_are_given_u
         owner["spec"]["failureDomain"] = "pve2"
         tenant.ensure(MACHINE, owner)
         with Allocator(tenant.client, tenant.namespace, "nodes", ["192.0.2.11"]) as allocator:
-            variables = specs["TerraformMachineTemplate"]["template"]["spec"]["variables"]
+            variables = written["machineVariables"]
             machine = tenant.machine(
                 "web", image=MACHINE_IMAGE, variables=variables, addressesFromPools=[allocator.pool]
             )
