@@ -111,16 +111,17 @@ def _build(module: Path, options: Sequence[str]) -> str:
 
 
 def _install(management: Management, repository: Path, clusterctl_config: Path | None) -> None:
-    """Install the providers that are missing."""
+    """Install the missing providers with one command. Just after a first one, clusterctl cannot detect cert-manager."""
+    ipam = [] if management.has_provider("ipam-in-cluster") else ["--ipam=in-cluster"]
     if not management.has_captf():
         report("Building the image of CAPTF's manager, which takes a few minutes the first time")
         image = Builder().build(release.REPOSITORY, "captf-manager", [KIND_CLUSTER])
-        report("Installing Cluster API and CAPTF with clusterctl")
-        management.install_captf(image, repository, clusterctl_config)
-    if not management.has_provider("ipam-in-cluster"):
+        report("Installing Cluster API, its IPAM provider and CAPTF with clusterctl")
+        management.install_captf(image, repository, clusterctl_config, *ipam)
+    elif ipam:
         report("Installing the IPAM provider with clusterctl")
         config = ["--config", str(clusterctl_config)] if clusterctl_config else []
-        management.clusterctl("init", *config, "--ipam=in-cluster")
+        management.clusterctl("init", *config, *ipam)
 
 
 def _require_unused(kind: Kind, management: Management) -> None:

@@ -81,14 +81,17 @@ class Management:
         selector = f"--selector=cluster.x-k8s.io/provider={name}"
         return bool(self.objects("deployments", "--all-namespaces", selector))
 
-    def install_captf(self, image: str, folder: Path, clusterctl_config: Path | None) -> None:
-        """Install this checkout from a provider repository in `folder`, and Cluster API if it is missing."""
+    def install_captf(self, image: str, folder: Path, clusterctl_config: Path | None, *options: str) -> None:
+        """Install this checkout from a provider repository in `folder`, and Cluster API if it is missing.
+
+        `options` are further arguments of `clusterctl init`.
+        """
         version = f"v{__version__}"
         release.write(version, image)
         repository = Repository(folder, clusterctl_config)
         repository.add(version, release.DIST / release.PROVIDER / version)
         self.create_namespace(CAPTF_NAMESPACE)
-        init = ("init", "--config", repository.config, "--infrastructure=terraform")
+        init = ("init", "--config", repository.config, "--infrastructure=terraform", *options)
         self.clusterctl(*init, variables={"CLUSTER_TOPOLOGY": "true"})
 
     def wait_for_providers(self) -> None:

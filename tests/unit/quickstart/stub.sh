@@ -21,8 +21,8 @@ case $call in
   "kind export kubeconfig"*) touch "${@: -1}" ;;
   "kind delete cluster"*) rm -f "$STUB/kind" ;;
   "clusterctl version"*) echo "${CLUSTERCTL_VERSION:-v1.14.2}" ;;
-  "clusterctl init"*--ipam*) echo '{"metadata": {}}' >"$STUB/ipam" ;;
-  "clusterctl init"*) echo '{"metadata": {}}' >"$STUB/manager" ;;
+  "clusterctl init"*--ipam*) echo '{"metadata": {}}' >"$STUB/ipam" ;;&
+  "clusterctl init"*--infrastructure*) echo '{"metadata": {}}' >"$STUB/manager" ;;
   "clusterctl generate"*) echo '{kind: Cluster, metadata: {name: quickstart}}' ;;
   "clusterctl get kubeconfig"*) echo '{clusters: [{cluster: {server: "https://172.18.0.4:6443"}}]}' ;;
   *"config current-context") echo "${CONTEXT:-kind-captf-quickstart}" ;;

@@ -6,7 +6,6 @@ import subprocess
 
 import pytest
 from hack import management
-from hack.commands import CommandError
 from hack.quickstart import QuickstartError
 from tests.unit.quickstart.conftest import Stubs
 
@@ -42,12 +41,10 @@ def test_second_run_loads_a_changed_module_and_changes_nothing_else(
     assert "captf.local/machine-module:ffffffffffff --name captf\n" in calls
 
 
-def test_second_run_continues_after_a_failure(host: Stubs, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("FAIL", "--ipam")
-    with pytest.raises(CommandError, match="stub failure"):
-        management.create(LIBVIRT)
-    monkeypatch.delenv("FAIL")
+def test_run_continues_an_interrupted_installation(host: Stubs) -> None:
+    host.set("manager", {"metadata": {}})
     management.create(LIBVIRT)
+    assert "--infrastructure" not in host.take_calls()
     assert (host.folder / "ipam").exists()
     assert (host.folder / "class").exists()
 
