@@ -56,7 +56,7 @@ def create(environment: Mapping[str, str]) -> None:
     load_into_kind(list(images.values()), [KIND_CLUSTER])
     management.wait_for_providers()
     # A changed class could replace the machines of existing clusters.
-    if management.get("clusterclasses", "terraform-vms") is None:
+    if not (management.objects(CLUSTERS) and management.get("clusterclasses", "terraform-vms")):
         report("Installing the ClusterClass terraform-vms")
         management.apply(release.template("clusterclass-terraform-vms.yaml"), "--server-side")
     management.kubectl("wait", "clusterclass/terraform-vms", "--for=condition=VariablesReady", "--timeout=5m")

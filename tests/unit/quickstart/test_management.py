@@ -33,6 +33,7 @@ def test_second_run_loads_a_changed_module_and_changes_nothing_else(
     assert exported(host, "KUBECONFIG") == f"{host.folder}/dist/management/kubeconfig"
     assert exported(host, "MACHINE_MODULE_IMAGE") == "captf.local/machine-module:0123456789ab"
 
+    host.set("cluster", {"metadata": {}})
     monkeypatch.setenv("DIGEST", "f" * 64)
     management.create(LIBVIRT)
     calls = host.take_calls()
