@@ -91,7 +91,7 @@ class Management:
         repository = Repository(folder, clusterctl_config)
         repository.add(version, release.DIST / release.PROVIDER / version)
         self.create_namespace(CAPTF_NAMESPACE)
-        init = ("init", "--config", repository.config, "--infrastructure=terraform", *options)
+        init = ("init", "--config", str(repository.config), "--infrastructure=terraform", *options)
         self.clusterctl(*init, variables={"CLUSTER_TOPOLOGY": "true"})
 
     def wait_for_providers(self) -> None:
