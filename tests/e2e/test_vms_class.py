@@ -141,8 +141,6 @@ def test_guides_cluster_has_the_settings_of_the_flavor(topology: Topology) -> No
     pool = {"apiGroup": "ipam.cluster.x-k8s.io", "kind": "InClusterIPPool", "name": "nodes"}
     assert [parts[name]["addressesFromPools"] for name in MACHINE_TEMPLATES] == [[pool]] * 3
     assert [parts[f"{group} machine"]["variables"]["cpus"] for group in ("workers", "large")] == [2, 8]
-    capacity = parts["large machine"]["metadata"]["annotations"]["io.captf.capacity"]
-    assert json.loads(capacity) == {"cpu": 8, "memory": "16Gi"}
     (control_plane,) = topology.owned("kubeadmcontrolplane")
     assert control_plane["spec"]["rollout"]["before"] == {"certificatesExpiryDays": 30}
 
@@ -180,7 +178,6 @@ def test_wrong_value_is_rejected(topology: Topology, variable: str, value: objec
         ("clusterVariables", {"hosts": {"kvm1": "qemu://a/system", "kvm2": "qemu://b/system"}}, {"cluster"}),
         ("imagePullSecrets", [{"name": "registry"}], {"cluster"}),
         ("machineVariablesFrom", [{"configMapRef": {"name": "vm"}, "format": "JSON"}], MACHINE_TEMPLATES),
-        ("architecture", "arm64", MACHINE_TEMPLATES - {"control-plane machine"}),
         ("virtualIP", {"address": "192.168.200.10", "routerID": 7}, {"control-plane bootstrap"}),
     ],
 )
@@ -188,6 +185,16 @@ def test_edit_changes_only_the_affected_templates(
     topology: Topology, variable: str, value: object, expected: set[str]
 ) -> None:
     assert topology.changed_by(topology.edited(**{variable: value})) == expected
+
+
+def test_capacity_and_architecture_reach_only_the_workers(topology: Topology) -> None:
+    (core,) = topology.management.list("providers.clusterctl.cluster.x-k8s.io", "capi-system")
+    if core["version"].startswith("v1.13."):
+        pytest.skip("before 1.14, Cluster API discards a patch of a template's annotations")
+    capacity = topology.parts()["large machine"]["metadata"]["annotations"]["io.captf.capacity"]
+    assert json.loads(capacity) == {"cpu": 8, "memory": "16Gi"}
+    changed = topology.changed_by(topology.edited(architecture="arm64"))
+    assert changed == MACHINE_TEMPLATES - {"control-plane machine"}
 
 
 def test_edit_of_an_override_changes_only_its_group(topology: Topology) -> None:
