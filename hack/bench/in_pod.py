@@ -15,8 +15,6 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from captf_runtime.client import api, load_config
-
 _FOLDER = "CAPTF_BENCH_SERVICE_ACCOUNT"
 
 
@@ -33,6 +31,10 @@ def pod_environment(folder: Path, server: str, ca_pem: str, token: str) -> dict[
 
 
 if __name__ == "__main__":
+    # structlog imports rich if it can. Only the dev extra installs rich, so an operator's image does not have it.
+    sys.modules["rich"] = None  # type: ignore[assignment]
+    from captf_runtime.client import api, load_config
+
     os.environ.pop("KUBECONFIG", None)
     vars(api)["load_config"] = partial(load_config, service_account=Path(os.environ[_FOLDER]))
     del sys.argv[0]
