@@ -30,6 +30,8 @@ ELSEWHERE = (
     r"kubectl .*(token.yaml|tokens|port-forward)",
     r"kubectl .*(terraform-vms|delete machine NAME)",
     r"kubectl create secret generic tutorial-credentials --from-file ",
+    # tests/proxmox applies this file, which needs the CRDs of other providers.
+    r"kubectl apply -f cluster.yaml",
 )
 HERE = ("kubectl ", "captf why ", "captf plan show ")
 #: One line, or a command with its here-document.
