@@ -148,8 +148,9 @@ enter_go_module() {
   export GOFLAGS=-mod=mod
   go mod init captf.invalid/build
   go mod edit -require "$1"
+  [ -n "${2:-}" ] || return 0
   print_go_mod "$1" |
-    jq --raw-output --arg version "${2:-}" \
+    jq --raw-output --arg version "$2" \
       '.Replace[]? | select(.New.Path | startswith("./")) | "-replace=\(.Old.Path)=\(.Old.Path)@\($version)"' |
     xargs --no-run-if-empty go mod edit
 }
