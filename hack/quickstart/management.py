@@ -17,7 +17,8 @@ from hack.quickstart.prerequisites import CLUSTERCTL_ENVIRONMENT
 
 #: Marks the namespaces and the Cluster that the quick start created. It changes and deletes no others.
 OWNER_LABEL = "quickstart.captf.io/created"
-PROVIDER_SELECTOR = "cluster.x-k8s.io/provider=infrastructure-terraform"
+PROVIDER_LABEL = "cluster.x-k8s.io/provider"
+PROVIDER_SELECTOR = f"{PROVIDER_LABEL}={release.PROVIDER}"
 CAPTF_NAMESPACE = "captf-system"
 POLL_SECONDS = 3
 WEBHOOK_TIMEOUT_SECONDS = 120
@@ -78,8 +79,7 @@ class Management:
 
     def has_provider(self, name: str) -> bool:
         """Return whether the manager of a provider, such as `ipam-in-cluster`, is deployed."""
-        selector = f"--selector=cluster.x-k8s.io/provider={name}"
-        return bool(self.objects("deployments", "--all-namespaces", selector))
+        return bool(self.objects("deployments", "--all-namespaces", f"--selector={PROVIDER_LABEL}={name}"))
 
     def install_captf(self, image: str, folder: Path, clusterctl_config: Path | None, *options: str) -> None:
         """Install this checkout from a provider repository in `folder`, and Cluster API if it is missing.
@@ -96,7 +96,7 @@ class Management:
 
     def wait_for_providers(self) -> None:
         """Wait until the managers of CAPTF and Cluster API are available."""
-        selector = "--selector=cluster.x-k8s.io/provider"
+        selector = f"--selector={PROVIDER_LABEL}"
         self.kubectl(
             "wait", "deployments", "--all-namespaces", selector, "--for=condition=Available", "--timeout=10m"
         )
