@@ -22,6 +22,8 @@ from hack.quickstart.workload import CLUSTERS
 
 #: No quick start can have this name, so `make quickstart-clean` never removes this cluster.
 KIND_CLUSTER = "captf"
+#: An empty namespace that distinguishes this cluster from one of the same name that the user created.
+MARKER_NAMESPACE = "created-by-make-management"
 #: The variable for the image of each role.
 VARIABLES = {"cluster": "CLUSTER_MODULE_IMAGE", "machine": "MACHINE_MODULE_IMAGE"}
 CAPTF = Path(sys.executable).with_name("captf")
@@ -48,10 +50,14 @@ def create(environment: Mapping[str, str]) -> None:
         images[variable] = _build(platform / role, shlex.split(environment.get("ARGS", "")))
 
     folder = _folder()
-    folder.mkdir(parents=True, exist_ok=True)
     management = Management(folder / "kubeconfig")
     report(f"Starting the management cluster {KIND_CLUSTER} with kind")
-    Kind(KIND_CLUSTER, management.kubeconfig).create()
+    kind = Kind(KIND_CLUSTER, management.kubeconfig)
+    if kind.exists():
+        _connect_to_own_cluster(kind, management)
+    else:
+        kind.create()
+        management.create_namespace(MARKER_NAMESPACE)
     _install(management, folder / "repository", clusterctl_config)
     load_into_kind(list(images.values()), [KIND_CLUSTER])
     management.wait_for_providers()
@@ -69,7 +75,7 @@ def create(environment: Mapping[str, str]) -> None:
 
 
 def clean(_environment: Mapping[str, str]) -> None:
-    """Delete the kind cluster, unless it has the only record of some infrastructure."""
+    """Delete the kind cluster of `create`, unless it has the only record of some infrastructure."""
     prerequisites.require_programs(["docker", "kind", "kubectl"])
     folder = _folder()
     management = Management(folder / "kubeconfig")
@@ -124,10 +130,20 @@ def _install(management: Management, repository: Path, clusterctl_config: Path |
         management.clusterctl("init", *config, *ipam)
 
 
+def _connect_to_own_cluster(kind: Kind, management: Management) -> None:
+    """Write the kubeconfig of the existing cluster. Raise a QuickstartError unless `create` has created it."""
+    kind.create()
+    if management.get("namespace", MARKER_NAMESPACE) is None:
+        raise QuickstartError(
+            f"`make management` did not create the kind cluster {kind.name}, or was interrupted while it did. "
+            "The cluster is not changed. "
+            f"If you do not need it, run `kind delete cluster --name {kind.name}`."
+        )
+
+
 def _require_unused(kind: Kind, management: Management) -> None:
     try:
-        management.kubeconfig.parent.mkdir(parents=True, exist_ok=True)
-        kind.create()  # Writes the kubeconfig again, in case dist/ was removed.
+        _connect_to_own_cluster(kind, management)
         found = [obj for kinds in IN_USE for obj in management.objects(*kinds, "--all-namespaces")]
     except CommandError as error:
         raise QuickstartError(

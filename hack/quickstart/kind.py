@@ -13,6 +13,7 @@ class Kind:
 
     def __init__(self, name: str, kubeconfig: Path) -> None:
         self.name = name
+        self._kubeconfig = kubeconfig
         # Without --kubeconfig, kind changes the current context of the user.
         self._options = ("--name", name, "--kubeconfig", kubeconfig)
 
@@ -22,6 +23,7 @@ class Kind:
 
     def create(self) -> None:
         """Create the cluster unless it exists, and write its kubeconfig."""
+        self._kubeconfig.parent.mkdir(parents=True, exist_ok=True)
         if self.exists():
             _kind("export", "kubeconfig", *self._options)
         else:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
+from collections.abc import Callable, Mapping
 
 import pytest
 from hack import management
+from hack.commands import CommandError
 from hack.quickstart import QuickstartError
 from tests.unit.quickstart.conftest import Stubs
 
@@ -80,3 +83,27 @@ def test_cluster_that_does_not_respond_is_kept(host: Stubs, monkeypatch: pytest.
     with pytest.raises(QuickstartError, match="docker start captf-control-plane"):
         management.clean({})
     assert (host.folder / "kind").exists()
+
+
+@pytest.mark.parametrize("command", [management.create, management.clean])
+def test_kind_cluster_that_the_user_created_is_not_changed(
+    host: Stubs, command: Callable[[Mapping[str, str]], None]
+) -> None:
+    (host.folder / "kind").write_text("captf\n")
+    with pytest.raises(QuickstartError, match="`make management` did not create the kind cluster captf"):
+        command(LIBVIRT)
+    changes = ("kind delete", "kind load", "clusterctl init", " create ", " apply ")
+    calls = host.take_calls()
+    assert not [change for change in changes if change in calls]
+
+
+def test_cluster_is_recognized_after_a_failed_installation_and_without_dist(
+    host: Stubs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("FAIL", "clusterctl init")
+    with pytest.raises(CommandError):
+        management.create(LIBVIRT)
+    monkeypatch.delenv("FAIL")
+    shutil.rmtree(host.folder / "dist")
+    management.clean({})
+    assert not (host.folder / "kind").exists()
