@@ -168,8 +168,9 @@ class StatusWriter:
     def _record_write(self, before: Object, unsaved: tuple[Object, Object] | None = None) -> None:
         """Replace the unsaved results, and apply the change from `before` to the status that handlers expect."""
         self._state.unsaved = unsaved
+        after = self._current()
         for writer in self._state.running_writers():
-            writer._expected = Merge().of(before, self._current(), writer._expected)
+            writer._expected = Merge().of(before, after, writer._expected)
 
     def write_to_latest(self, write: Callable[[], None]) -> None:
         """Call a function that makes a write conditional on `obj`. After a conflict, update `obj` and call it again.
