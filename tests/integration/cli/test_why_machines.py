@@ -171,3 +171,16 @@ def test_kubelet_of_another_version_is_reported_if_cluster_api_objects(
     assert list(findings(captf)) == ["KubeletVersionMismatch"] * is_reported
     text = "its kubelet has the version v1.36.1, but the Machine's spec.version is v1.36.3"
     assert (text in str(findings(captf, "tfc/prod"))) == is_reported
+
+
+def test_cluster_with_an_ip_endpoint_is_explained_after_the_crd_of_machines_was_deleted(
+    captf: CommandLine, harness: Harness
+) -> None:
+    endpoint = {"host": "192.0.2.10", "port": 6443}
+    harness.add("TerraformCluster", "first", cluster="first", controlPlaneEndpoint=endpoint)
+    harness.provisioned("TerraformCluster", "second", controlPlaneEndpoint=endpoint)
+    harness.server.faults.add(Match(resource="terraformmachines"), error(404, "NotFound"))
+    answer = captf.run("why", "tfc/second", "-o", "json")
+    assert answer.code == 0, answer.text
+    (note,) = answer.json["notes"]
+    assert "is also the endpoint of TerraformCluster first" in note

@@ -19,7 +19,7 @@ from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.observe.shared_instance import machines_sharing_instance, shared_instance_message
 from captf_controllers.status.conditions import job_message
 from captf_controllers.status.observation import Observation
-from captf_runtime.client.errors import Forbidden
+from captf_runtime.client.errors import Forbidden, NotFound
 from captf_runtime.objects import Kind, Object, name_of
 
 _WHICH_MACHINE = (
@@ -83,7 +83,7 @@ def address_warnings(inspection: Inspection) -> Iterator[str]:
 
     @cache
     def listed(kind: Kind) -> list[Object]:
-        with suppress(Forbidden):
+        with suppress(Forbidden, NotFound):  # An uninstall removes the CRD of a kind without objects at once.
             return list(
                 inspection.client.list(kind, inspection.namespace, metadata_only=kind == TERRAFORM_MACHINE)
             )
