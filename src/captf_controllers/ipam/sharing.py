@@ -22,9 +22,7 @@ def endpoint_values(cluster: Object) -> Iterator[str]:
     """Yield the IP address of a TerraformCluster's control plane endpoint, without and with its port."""
     if address := _endpoint_address(cluster):
         yield in_namespace(namespace_of(cluster), address)
-        yield in_namespace(
-            namespace_of(cluster), f"{address} {at(cluster, 'spec', 'controlPlaneEndpoint', 'port')}"
-        )
+        yield _value_with_port(cluster, address)
 
 
 #: The name and the function of the index of each kind.
@@ -47,12 +45,9 @@ def shared_addresses(
     endpoint = _endpoint_address(obj) if kind == TERRAFORM_CLUSTER else ""
     for address in [endpoint] if endpoint else addresses_of(obj):
         value = in_namespace(namespace_of(obj), address)
+        as_endpoint = _value_with_port(obj, address) if endpoint else value
         lookups = (
-            (
-                TERRAFORM_CLUSTER,
-                [*endpoint_values(obj)][-1] if endpoint else value,
-                "is also the endpoint of",
-            ),
+            (TERRAFORM_CLUSTER, as_endpoint, "is also the endpoint of"),
             (TERRAFORM_MACHINE, value, "also belongs to"),
         )
         for other_kind, wanted, relation in lookups:
@@ -62,6 +57,11 @@ def shared_addresses(
                     f"The address {address} {relation} {other_kind.kind} {min(others)}. Unless the two are on "
                     "separate networks, give each cluster its own endpoint and an IP pool that overlaps no other"
                 )
+
+
+def _value_with_port(cluster: Object, address: str) -> str:
+    port = at(cluster, "spec", "controlPlaneEndpoint", "port")
+    return in_namespace(namespace_of(cluster), f"{address} {port}")
 
 
 def _endpoint_address(cluster: Object) -> str:

@@ -20,7 +20,10 @@ from captf_controllers.verification.witnesses import MAX_WITNESSES
 
 
 def extend(request: VerificationRequest, facts: JobFacts) -> VerificationRequest:
-    """Add the fields that only older runners read. To them, an instance that has moved has a Ready Node."""
+    """Add the fields that only older runners read.
+
+    Those runners do not read `losses`, so an instance that has moved is listed in `ready`, which every runner reads.
+    """
     evidence = facts.evidence
     last = evidence.jobs.newest(facts.op)
     needs_peers = not request.changed and last is not None and last.unverified
