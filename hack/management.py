@@ -133,11 +133,12 @@ def _install(management: Management, repository: Path, clusterctl_config: Path |
 def _connect_to_own_cluster(kind: Kind, management: Management) -> None:
     """Write the kubeconfig of the existing cluster. Raise a QuickstartError unless `create` has created it."""
     kind.create()
-    if management.get("namespace", MARKER_NAMESPACE) is None:
+    # A cluster from before version 0.6.0 has no marker, but its creation has left this file.
+    if not (_folder() / "env").exists() and management.get("namespace", MARKER_NAMESPACE) is None:
         raise QuickstartError(
             f"`make management` did not create the kind cluster {kind.name}, or was interrupted while it did. "
-            "The cluster is not changed. "
-            f"If you do not need it, run `kind delete cluster --name {kind.name}`."
+            f"If you do not need the cluster, run `kind delete cluster --name {kind.name}`. To use it as the "
+            f"management cluster, which `make management-clean` deletes, create the namespace {MARKER_NAMESPACE} in it."
         )
 
 

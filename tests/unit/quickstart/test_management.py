@@ -107,3 +107,12 @@ def test_cluster_is_recognized_after_a_failed_installation_and_without_dist(
     shutil.rmtree(host.folder / "dist")
     management.clean({})
     assert not (host.folder / "kind").exists()
+
+
+def test_cluster_from_before_the_marker_is_recognized(host: Stubs) -> None:
+    (host.folder / "kind").write_text("captf\n")
+    (host.folder / "dist/management").mkdir(parents=True)
+    (host.folder / "dist/management/env").touch()
+    management.create(LIBVIRT)
+    management.clean({})
+    assert not (host.folder / "kind").exists()
