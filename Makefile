@@ -153,4 +153,4 @@ $(STAMP): requirements.txt pyproject.toml $(VERSION_FILE)
 	@$(BIN)/python -m compileall -qq -j0 -x '$(NOT_COMPILED)' $(VENV)/lib src tests/support || true
 	@touch $@
 
-.PHONY: help setup run quickstart quickstart-clean management management-clean runner test test-quick test-lowest e2e aws vsphere libvirt docs lint bench bench-aws bench-fleet bench-job manifests release wheel publish-image publish-files lock image clean
+.PHONY: help setup run quickstart quickstart-clean management management-clean runner test test-quick test-lowest e2e aws vsphere proxmox libvirt docs lint bench bench-aws bench-fleet bench-job manifests release wheel publish-image publish-files lock image clean
