@@ -67,6 +67,13 @@ set_name_servers() {
   printf 'nameserver %s\n' "$@" >/etc/resolv.conf
 }
 
+# The kubelet takes the Node's address from the host name, which systemd would later also resolve to the virtual IP.
+pin_host_name() {
+  name=$(cat /proc/sys/kernel/hostname)
+  address=$(getent ahostsv4 "$name" | sed -n '1s/ .*//p')
+  [ -z "$address" ] || printf '\n%s %s\n' "$address" "$name" >>/etc/hosts
+}
+
 # set_proxy URL: applies to APT and containerd.
 set_proxy() {
   no_proxy=$(echo "localhost,127.0.0.1,$(setting NO_PROXY)" | sed 's/,$//')
@@ -250,6 +257,9 @@ authorize_ssh_keys
 name_servers=$(setting NAME_SERVERS | tr , ' ')
 # shellcheck disable=SC2086
 [ -z "$name_servers" ] || set_name_servers $name_servers
+case $* in
+  *keepalived*) pin_host_name ;;
+esac
 set_registry_mirrors
 expire_printed_token
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import socket
 import subprocess
 import tomllib
 from pathlib import Path
@@ -19,7 +20,7 @@ SYSTEM = {
     "systemctl": 'case "$1" in cat | is-active) grep -qw -- "${3:-$2}" "$ROOT/services" ;; esac',
     "cloud-init": 'cat "$ROOT/version"',
     "id": "exit 1",
-    **dict.fromkeys(("useradd", "chown", "modprobe", "sysctl", "sleep"), ""),
+    **dict.fromkeys(("useradd", "chown", "modprobe", "sysctl", "sleep", "getent"), ""),
 }
 APT = {
     "apt-get": """
@@ -122,7 +123,7 @@ def test_script_uses_no_syntax_of_clusterctl_or_jinja(name: str) -> None:
 def test_complete_image_is_unchanged(tmp_path: Path, programs: dict[str, str], services: str) -> None:
     machine = Machine(tmp_path, APT | programs | {"keepalived": ""}, services=services)
     assert machine.boot() == "joined"
-    assert machine.calls("") == machine.calls("systemctl cat")
+    assert machine.calls("") == machine.calls("getent") + machine.calls("systemctl cat")
     assert {path.name for path in tmp_path.glob("etc/**/*") if path.is_file()} == {
         "settings",
         "first-boot.sh",
@@ -357,3 +358,22 @@ def test_proxy_and_mirrors_are_set_before_the_first_download(tmp_path: Path) -> 
     ):
         hosts = tomllib.loads(machine.read(f"etc/containerd/certs.d/{registry}/hosts.toml"))
         assert hosts == {"host": {url: {"capabilities": ["pull", "resolve"], "override_path": is_complete}}}
+
+
+@pytest.mark.parametrize(
+    ("worker", "resolved", "is_pinned"),
+    [
+        (False, "10.0.0.5 STREAM a\\n10.1.0.5 STREAM", True),
+        (False, "", False),
+        (True, "10.0.0.5 STREAM", False),
+    ],
+    ids=["control-plane", "unknown-name", "worker"],
+)
+def test_host_name_cannot_resolve_to_the_virtual_ip(
+    tmp_path: Path, *, worker: bool, resolved: str, is_pinned: bool
+) -> None:
+    machine = Machine(tmp_path, KUBERNETES | {"keepalived": "", "getent": f"printf '{resolved}'"})
+    machine.write("etc/hosts", "127.0.0.1 localhost")
+    assert machine.boot(worker=worker) == "joined"
+    pinned = [f"10.0.0.5 {socket.gethostname()}"] * is_pinned
+    assert machine.read("etc/hosts").splitlines() == ["127.0.0.1 localhost", *pinned]
