@@ -151,7 +151,13 @@ class Cluster:
         """Run `kubectl apply` on manifests."""
         self.kubectl("apply", "--filename=-", stdin=text)
 
-    def until(self, what: str, check: Callable[[], T], timeout: float = STEP_TIMEOUT) -> T:
+    def until(
+        self,
+        what: str,
+        check: Callable[[], T],
+        timeout: float = STEP_TIMEOUT,
+        interval: float = POLL_INTERVAL,
+    ) -> T:
         """Poll `check` until it returns a true value, and return that value.
 
         A failed assertion, command or request in `check` counts as false. After `timeout` seconds the test fails and
@@ -172,7 +178,7 @@ class Cluster:
                     f"timed out after {timeout:g} s waiting until {what}{reason}\n{self._last_seen()}",
                     pytrace=False,
                 )
-            time.sleep(POLL_INTERVAL)
+            time.sleep(interval)
 
     def _last_seen(self) -> str:
         return "\n".join(f"last seen: {key}{describe(obj)}" for key, obj in self._seen.items())

@@ -1,41 +1,41 @@
 """A worker is a real QEMU VM, which the shipped libvirt modules create. The control plane is a container.
 
 The VM's image has no containerd and no Kubernetes, so its first boot installs them from a local repository.
-An emulated CPU needs minutes for each boot, so this runs on request: `.ci/run libvirt-guest`.
 """
 
 from __future__ import annotations
 
 import os
-import sys
 import time
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 import yaml
 from hack import release
 from hack.quickstart.module_images import copy_provider
-from tests.e2e.cluster import Cluster, Report, kubeconfig, run, status
+from tests.e2e import libvirt_guests
+from tests.e2e.cluster import Report, kubeconfig, run, status
 from tests.e2e.conftest import is_installed, make_namespace
 from tests.e2e.ipam import create_pool, install_ipam
+from tests.e2e.libvirt_guests import (
+    CAPTF,
+    GATEWAY,
+    HOSTS,
+    install_network_plugin,
+    push_libvirt_modules,
+    push_module,
+)
 from tests.e2e.real_cluster import DOCKER_ENDPOINT, OLD_VERSION, WORKERS, RealCluster, docker
-from tests.e2e.tutorial import COMMANDS, SLOW_HOST_SETTINGS
+from tests.e2e.tutorial import COMMANDS, PACKAGE_REPOSITORY, SLOW_HOST_SETTINGS
 from tests.e2e.workloads import NAMESPACE, applied, pod
-from tests.support.libvirt_host import Host, current_provider_mirror, host_command, remote_uris, running_host
+from tests.support.libvirt_host import Host, host_command, running_host
 from tests.support.paths import REPOSITORY
 
-pytestmark = [
-    pytest.mark.on_request,
-    pytest.mark.skipif(not os.environ.get("LIBVIRT_GUEST"), reason="this needs the stage libvirt-guest"),
-    pytest.mark.timeout(3600),
-]
+pytestmark = libvirt_guests.MARKS
 
 NAME = "libvirt"
-HOST_ADDRESS = "172.18.210.1"
 VIRTUAL_IP = "172.18.210.10"
 POOL = "172.18.210.11-172.18.210.13"
-CAPTF = Path(sys.executable).with_name("captf")
 
 
 @pytest.fixture(scope="module")
@@ -54,20 +54,9 @@ def module_images(pod_image: str, tmp_path_factory: pytest.TempPathFactory, repo
     path = {"PATH": f"{CAPTF.parent}:{os.environ['PATH']}"}
     run("bash", "-euc", wrap, folder, REPOSITORY / "examples/vm/terraform", environment=path)
     copy_provider(folder / "providers")
-    mirror = current_provider_mirror()
-    builds = {
-        "cluster": [REPOSITORY / "examples/modules/libvirt/cluster"],
-        "machine": [
-            REPOSITORY / "examples/modules/libvirt/machine",
-            *([f"--providers={mirror}"] if mirror else []),
-        ],
-        "container": [folder / "platform/machine", f"--providers={folder}/providers", f"--base={pod_image}"],
-    }
-    # A node would not pull a tag again that it has from an earlier run.
-    images = {name: f"{pod_image.rpartition('/')[0]}/{NAME}-{os.getpid()}/{name}:v1" for name in builds}
-    for name, arguments in builds.items():
-        run(CAPTF, "module", "build", *arguments, f"--tag={images[name]}", "--push", "--plain-http")
-    return images
+    options = (f"--providers={folder}/providers", f"--base={pod_image}")
+    container = push_module(pod_image, "container", folder / "platform/machine", *options)
+    return push_libvirt_modules(pod_image) | {"container": container}
 
 
 @pytest.fixture(scope="module")
@@ -89,17 +78,12 @@ def vms(
     make_namespace(vms.management, NAME)
     try:
         report("create the control plane")
-        create_pool(vms.management, NAME, "nodes", [POOL], prefix=16, gateway="172.18.0.1")
+        create_pool(vms.management, NAME, "nodes", [POOL], prefix=16, gateway=GATEWAY)
         credentials = (f"--from-file={host.credentials}", f"--from-literal=DOCKER_HOST={DOCKER_ENDPOINT}")
         vms.kubectl("create", "secret", "generic", f"{NAME}-credentials", *credentials)
         vms.management.apply(manifests(module_images))
         vms.kubectl("wait", "cluster", NAME, "--for=condition=ControlPlaneInitialized", "--timeout=9m")
-        access = run("clusterctl", "get", "kubeconfig", NAME, f"--namespace={NAME}")
-        (folder / "kubeconfig").write_text(access)
-        vms.workload = Cluster(folder / "kubeconfig")
-        network = docker("run", "--rm", "--entrypoint=cat", image, "/kind/manifests/default-cni.yaml")
-        network = network.replace("{{ .PodSubnet }}", "10.244.0.0/16")
-        vms.workload.until("the network plugin is applied", lambda: vms.workload.apply(network) is None)
+        install_network_plugin(vms, folder)
         vms.until_running("", 1)
         yield vms
     finally:
@@ -109,15 +93,15 @@ def vms(
 
 def manifests(images: dict[str, str]) -> str:
     """Generate the flavor, and give the control plane the module that creates a container."""
-    guest = {"image": os.environ["LIBVIRT_GUEST"], "domain_type": "qemu", "cpus": 1, "memory_mib": 2048}
+    guest = {"image": libvirt_guests.IMAGE, "domain_type": "qemu", "cpus": 1, "memory_mib": 2048}
     settings = {
         "CLUSTER_MODULE_IMAGE": images["cluster"],
         "MACHINE_MODULE_IMAGE": images["machine"],
-        "CLUSTER_VARIABLES": flow({"hosts": remote_uris(HOST_ADDRESS, "/var/run/captf/credentials")}),
+        "CLUSTER_VARIABLES": flow({"hosts": HOSTS}),
         "WORKER_MACHINE_VARIABLES": flow(guest),
         "IP_POOL_NAME": "nodes",
-        "NAME_SERVERS": "172.18.0.1",
-        "PACKAGE_REPOSITORY": os.environ["PACKAGE_REPOSITORY"],
+        "NAME_SERVERS": GATEWAY,
+        "PACKAGE_REPOSITORY": PACKAGE_REPOSITORY,
         "CONTROL_PLANE_ENDPOINT_IP": VIRTUAL_IP,
         "CLUSTERCTL_DISABLE_VERSIONCHECK": "true",
     }
