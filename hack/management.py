@@ -132,14 +132,20 @@ def _install(management: Management, repository: Path, clusterctl_config: Path |
 
 def _connect_to_own_cluster(kind: Kind, management: Management) -> None:
     """Write the kubeconfig of the existing cluster. Raise a QuickstartError unless `create` has created it."""
+    # A cluster from before version 0.6.0 has no marker, but a finished run has left `env` and its kubeconfig.
+    variables = _folder() / "env"
+    is_recorded = variables.exists() and management.kubeconfig.exists()
+    recorded = management.kubeconfig.read_bytes() if is_recorded else None
     kind.create()
-    # A cluster from before version 0.6.0 has no marker, but its creation has left this file.
-    if not (_folder() / "env").exists() and management.get("namespace", MARKER_NAMESPACE) is None:
-        raise QuickstartError(
-            f"`make management` did not create the kind cluster {kind.name}, or was interrupted while it did. "
-            f"If you do not need the cluster, run `kind delete cluster --name {kind.name}`. To use it as the "
-            f"management cluster, which `make management-clean` deletes, create the namespace {MARKER_NAMESPACE} in it."
-        )
+    if management.kubeconfig.read_bytes() == recorded or management.get("namespace", MARKER_NAMESPACE):
+        return
+    variables.unlink(missing_ok=True)  # The file belongs to a deleted cluster.
+    raise QuickstartError(
+        f"`make management` did not create the kind cluster {kind.name}, or was interrupted while it did. "
+        f"If you do not need the cluster, run `kind delete cluster --name {kind.name}`. "
+        "To use it as the management cluster, which `make management-clean` deletes, run "
+        f"`kubectl --kubeconfig {shown(management.kubeconfig)} create namespace {MARKER_NAMESPACE}`."
+    )
 
 
 def _require_unused(kind: Kind, management: Management) -> None:

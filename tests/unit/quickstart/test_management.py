@@ -112,7 +112,21 @@ def test_cluster_is_recognized_after_a_failed_installation_and_without_dist(
 def test_cluster_from_before_the_marker_is_recognized(host: Stubs) -> None:
     (host.folder / "kind").write_text("captf\n")
     (host.folder / "dist/management").mkdir(parents=True)
-    (host.folder / "dist/management/env").touch()
+    for name in ("env", "kubeconfig"):
+        (host.folder / "dist/management" / name).touch()
     management.create(LIBVIRT)
     management.clean({})
     assert not (host.folder / "kind").exists()
+
+
+def test_files_of_a_deleted_cluster_do_not_identify_another(
+    host: Stubs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (host.folder / "kind").write_text("captf\n")
+    (host.folder / "dist/management").mkdir(parents=True)
+    for name in ("env", "kubeconfig"):
+        (host.folder / "dist/management" / name).touch()
+    monkeypatch.setenv("KIND_KUBECONFIG", "another CA")
+    for _ in range(2):
+        with pytest.raises(QuickstartError, match="did not create the kind cluster captf"):
+            management.clean({})
