@@ -43,6 +43,7 @@ list_cloud_packages() {
 install_system() {
   local packages
   mapfile -t packages < <(list_cloud_packages)
+  [ "${#packages[@]}" -gt 0 ] || die "APT does not know the package debian-cloud-images-packages."
   bootstrap_debian "$1" ca-certificates
   copy_download_settings "$1"
   # This policy prevents packages from starting their services on this machine.
@@ -61,6 +62,7 @@ install_system() {
 # add_package_sources ROOT: the repository of `cloud packages` lacks the dependencies of its packages, so a folder has them.
 add_package_sources() {
   mkdir -p "$1/srv/debian/partial"
+  # The package systemd-resolved has replaced this file with a link.
   cp --remove-destination /etc/resolv.conf "$1/etc/"
   run_apt "$1" install --yes --no-install-recommends --download-only --option Dir::Cache::Archives=/srv/debian \
     containerd keepalived

@@ -24,6 +24,7 @@ pytestmark = libvirt_guests.MARKS
 
 NAMESPACE = "libvirt-control-plane"
 VIRTUAL_IP = "172.18.210.20"
+#: Higher than the virtual IP, which systemd therefore lists first among the addresses of the host name.
 ADDRESS = "172.18.210.21"
 #: In this image, the fixed timeouts of Kubernetes are several times as long.
 SLOW_CLOCK_IMAGE = libvirt_guests.IMAGE.replace(".qcow2", "-slow-clock.qcow2")
@@ -140,7 +141,7 @@ class Milestones:
 
 
 def is_available(vms: RealCluster, boot_id: str) -> bool:
-    """Return whether the only Node is Ready in this boot, and Cluster API has observed that."""
+    """Return whether the only Node is Ready in this boot, and the Cluster is available."""
     (node,) = vms.workload.list("node")
     assert status(node)["nodeInfo"]["bootID"] == boot_id
     assert is_true(node, "Ready")
