@@ -100,6 +100,8 @@ END
   ln -sf ../run/systemd/resolve/stub-resolv.conf "$1/etc/resolv.conf"
   chroot "$1" systemctl mask apt-daily.timer apt-daily-upgrade.timer systemd-timesyncd.service
   chroot "$1" systemctl enable systemd-networkd
+  # Without a default, cloud-init fails to set its own locale.
+  echo LANG=C.UTF-8 >"$1/etc/default/locale"
   : >"$1/etc/machine-id"
 }
 

@@ -171,7 +171,10 @@ def test_vm_gets_the_virtual_ip_and_its_provider_id(
     assert host.domains() == [f"{NAMESPACE}_{name}"]
     assert node["spec"]["providerID"] == machine["spec"]["providerID"] == f"captf://{name}"
     assert internal_addresses(node) == [ADDRESS]
-    assert login.run("cloud-init status") == "status: done"
+
+
+def test_first_boot_has_no_error_and_grows_the_disk(login: Login) -> None:
+    assert "status: done" in login.run("cloud-init status --long")
     # The image's file system has less than 4 GiB.
     assert int(login.run("findmnt --bytes --noheadings --output SIZE /")) > 19 * 2**30
 
