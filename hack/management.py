@@ -6,6 +6,7 @@ import shlex
 import shutil
 import sys
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -132,20 +133,28 @@ def _install(management: Management, repository: Path, clusterctl_config: Path |
 
 def _connect_to_own_cluster(kind: Kind, management: Management) -> None:
     """Write the kubeconfig of the existing cluster. Raise a QuickstartError unless `create` has created it."""
-    # A cluster from before version 0.6.0 has no marker, but a finished run has left `env` and its kubeconfig.
-    variables = _folder() / "env"
-    is_recorded = variables.exists() and management.kubeconfig.exists()
-    recorded = management.kubeconfig.read_bytes() if is_recorded else None
     kind.create()
-    if management.kubeconfig.read_bytes() == recorded or management.get("namespace", MARKER_NAMESPACE):
+    if management.get("namespace", MARKER_NAMESPACE) or _has_finished_on(management):
         return
-    variables.unlink(missing_ok=True)  # The file belongs to a deleted cluster.
     raise QuickstartError(
         f"`make management` did not create the kind cluster {kind.name}, or was interrupted while it did. "
         f"If you do not need the cluster, run `kind delete cluster --name {kind.name}`. "
         "To use it as the management cluster, which `make management-clean` deletes, run "
         f"`kubectl --kubeconfig {shown(management.kubeconfig)} create namespace {MARKER_NAMESPACE}`."
     )
+
+
+def _has_finished_on(management: Management) -> bool:
+    """Return whether `create` has finished since the cluster was created.
+
+    This identifies a cluster from before version 0.6.0, which has no marker. An older file `env` is left from a
+    deleted cluster. The kubeconfig proves nothing, because kind writes to it in any shell that has sourced `env`.
+    """
+    variables = _folder() / "env"
+    if not variables.exists() or not (system := management.get("namespace", "kube-system")):
+        return False
+    created = datetime.fromisoformat(system["metadata"]["creationTimestamp"])
+    return created.timestamp() < variables.stat().st_mtime
 
 
 def _require_unused(kind: Kind, management: Management) -> None:

@@ -18,7 +18,7 @@ case $call in
   "docker port"*) echo 127.0.0.1:32768 ;;
   "kind get clusters") show kind ;;
   "kind create cluster"*) echo "${@: -3:1}" >"$STUB/kind"; touch "${@: -1}" ;;
-  "kind export kubeconfig"*) printf %s "${KIND_KUBECONFIG:-}" >"${@: -1}" ;;
+  "kind export kubeconfig"*) touch "${@: -1}" ;;
   "kind delete cluster"*) rm -f "$STUB/kind" ;;
   "clusterctl version"*) echo "${CLUSTERCTL_VERSION:-v1.14.2}" ;;
   "clusterctl init"*--ipam*) echo '{"metadata": {}}' >"$STUB/ipam" ;;&

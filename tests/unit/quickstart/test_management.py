@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 from collections.abc import Callable, Mapping
+from datetime import datetime
 
 import pytest
 from hack import management
@@ -109,11 +111,19 @@ def test_cluster_is_recognized_after_a_failed_installation_and_without_dist(
     assert not (host.folder / "kind").exists()
 
 
-def test_cluster_from_before_the_marker_is_recognized(host: Stubs) -> None:
+def unmarked_cluster(host: Stubs, *, created: str, last_run: str) -> None:
+    """Leave a kind cluster without the marker, and the files of a finished `make management`."""
     (host.folder / "kind").write_text("captf\n")
+    host.set("namespace-kube-system", {"metadata": {"creationTimestamp": created}})
     (host.folder / "dist/management").mkdir(parents=True)
+    written = datetime.fromisoformat(last_run).timestamp()
     for name in ("env", "kubeconfig"):
-        (host.folder / "dist/management" / name).touch()
+        (file := host.folder / "dist/management" / name).touch()
+        os.utime(file, (written, written))
+
+
+def test_cluster_from_before_the_marker_is_recognized(host: Stubs) -> None:
+    unmarked_cluster(host, created="2025-01-01T10:00:00Z", last_run="2025-01-01T10:05:00Z")
     management.create(LIBVIRT)
     management.clean({})
     assert not (host.folder / "kind").exists()
@@ -122,11 +132,12 @@ def test_cluster_from_before_the_marker_is_recognized(host: Stubs) -> None:
 def test_files_of_a_deleted_cluster_do_not_identify_another(
     host: Stubs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (host.folder / "kind").write_text("captf\n")
-    (host.folder / "dist/management").mkdir(parents=True)
-    for name in ("env", "kubeconfig"):
-        (host.folder / "dist/management" / name).touch()
-    monkeypatch.setenv("KIND_KUBECONFIG", "another CA")
-    for _ in range(2):
+    unmarked_cluster(host, created="2025-01-01T10:10:00Z", last_run="2025-01-01T10:05:00Z")
+    monkeypatch.setenv("FAIL", "kubectl")
+    with pytest.raises(QuickstartError, match="does not respond"):
+        management.clean({})
+    monkeypatch.delenv("FAIL")
+    for command in (management.clean, management.create, management.clean):
         with pytest.raises(QuickstartError, match="did not create the kind cluster captf"):
-            management.clean({})
+            command(LIBVIRT)
+    assert (host.folder / "kind").exists()
