@@ -58,7 +58,7 @@ def create(environment: Mapping[str, str]) -> None:
         _connect_to_own_cluster(kind, management)
     else:
         kind.create()
-        management.create_namespace(MARKER_NAMESPACE)
+    management.create_namespace(MARKER_NAMESPACE)
     _install(management, folder / "repository", clusterctl_config)
     load_into_kind(list(images.values()), [KIND_CLUSTER])
     management.wait_for_providers()
@@ -154,7 +154,7 @@ def _has_finished_on(management: Management) -> bool:
     if not variables.exists() or not (system := management.get("namespace", "kube-system")):
         return False
     created = datetime.fromisoformat(system["metadata"]["creationTimestamp"])
-    return created.timestamp() < variables.stat().st_mtime
+    return created.timestamp() < variables.stat().st_mtime and management.has_captf()
 
 
 def _require_unused(kind: Kind, management: Management) -> None:

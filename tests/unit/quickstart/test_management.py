@@ -112,7 +112,8 @@ def test_cluster_is_recognized_after_a_failed_installation_and_without_dist(
 
 
 def unmarked_cluster(host: Stubs, *, created: str, last_run: str) -> None:
-    """Leave a kind cluster without the marker, and the files of a finished `make management`."""
+    """Leave a kind cluster with CAPTF but no marker, and the files of a finished `make management`."""
+    host.set("manager", {"metadata": {}})
     (host.folder / "kind").write_text("captf\n")
     host.set("namespace-kube-system", {"metadata": {"creationTimestamp": created}})
     (host.folder / "dist/management").mkdir(parents=True)
@@ -122,11 +123,24 @@ def unmarked_cluster(host: Stubs, *, created: str, last_run: str) -> None:
         os.utime(file, (written, written))
 
 
-def test_cluster_from_before_the_marker_is_recognized(host: Stubs) -> None:
+def test_cluster_from_before_the_marker_is_removed(host: Stubs) -> None:
     unmarked_cluster(host, created="2025-01-01T10:00:00Z", last_run="2025-01-01T10:05:00Z")
-    management.create(LIBVIRT)
     management.clean({})
     assert not (host.folder / "kind").exists()
+
+
+def test_cluster_from_before_the_marker_gets_it(host: Stubs) -> None:
+    unmarked_cluster(host, created="2025-01-01T10:00:00Z", last_run="2025-01-01T10:05:00Z")
+    management.create(LIBVIRT)
+    assert (host.folder / f"namespace-{management.MARKER_NAMESPACE}").exists()
+
+
+def test_edited_file_does_not_identify_a_cluster_without_captf(host: Stubs) -> None:
+    unmarked_cluster(host, created="2025-01-01T10:10:00Z", last_run="2025-01-01T10:05:00Z")
+    (host.folder / "manager").unlink()
+    (host.folder / "dist/management/env").write_text("export EDITED=1\n")
+    with pytest.raises(QuickstartError, match="did not create the kind cluster captf"):
+        management.clean({})
 
 
 def test_files_of_a_deleted_cluster_do_not_identify_another(
