@@ -25,6 +25,8 @@ WOULD_FORGET: Final = "WouldForget"
 PREVENT_DESTROY: Final = "PreventDestroy"
 PROTECTED: Final = "DeletionProtection"
 INIT_FAILED: Final = "InitFailed"
+#: The failed Job was deleted before the status reported it.
+UNKNOWN_FAILURE: Final = "UnknownFailure"
 
 # Deleting, in addition to the reasons of blockers and side effects
 #: Retain would lose the state with the terminating namespace.

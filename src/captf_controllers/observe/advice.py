@@ -86,7 +86,10 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (reasons.JOB_CANNOT_START, ""): Advice(do.RETRY, *_NO_DESTROY),
     (reasons.INPUTS_TOO_LARGE, ""): Advice(*_NO_DESTROY),
     (reasons.IDENTITY_NOT_ALLOWED, ""): Advice(*do.SHOW_IDENTITY, *_NO_DESTROY),
-    (reasons.DESTROY_FAILED, ""): Advice(*_TRY_AGAIN, do.OTHER_IMAGE, *_GIVE_UP),
+    **{
+        (reasons.DESTROY_FAILED, cause): Advice(*_TRY_AGAIN, do.OTHER_IMAGE, *_GIVE_UP)
+        for cause in ("", causes.UNKNOWN_FAILURE)
+    },
     (reasons.DESTROY_FAILED, causes.PROTECTED): Advice(*do.LOGS, *do.UNPROTECT, *_GIVE_UP),
     (reasons.DESTROY_FAILED, causes.INIT_FAILED): Advice(*do.LOGS, do.RETRY, do.OTHER_IMAGE, *_NO_DESTROY),
     (reasons.DESTROY_FAILED, causes.PREVENT_DESTROY): Advice(do.UNGUARDED_IMAGE, *_GIVE_UP),

@@ -46,8 +46,9 @@ from captf_controllers.status.observation import Observation, Observations
 CREDENTIALS: Final = (types.IDENTITY_ALLOWED, types.CREDENTIALS_MIRRORED, types.RUNNER_RBAC_READY)
 
 _SHRUNK: Final = "you make the state smaller with captf state rm"
-#: The cause of a backoff whose failed Job was deleted before the status reported it.
-_UNKNOWN_FAILURE: Final = "the last destroy failed"
+_UNKNOWN_FAILURE: Final = FailedJob(
+    "", reasons.DESTROY_FAILED, "the last destroy failed", causes.UNKNOWN_FAILURE
+)
 
 _blocked = partial(Observation, types.DELETION_BLOCKED, types.TRUE, reasons.DEPENDENTS_EXIST)
 _failure = partial(Observation, types.APPLY_JOB_SUCCEEDED, types.FALSE)
@@ -226,7 +227,7 @@ def for_stale_edit(facts: Facts, *, abandonable: bool) -> Wait:
 
 def for_backoff(facts: Facts) -> Wait:
     """Return the wait of a deletion between a failed destroy and the next attempt."""
-    failed = facts.failed_destroy or FailedJob("", reasons.DESTROY_FAILED, _UNKNOWN_FAILURE)
+    failed = facts.failed_destroy or _UNKNOWN_FAILURE
     cause = causes.RESOURCES_MISSING if facts.resources_missing else failed.cause
     condition = _failure(failed.reason, failed.error, failed.name, cause)
     context = {**deletion_context(facts), "in_backoff": True}
@@ -279,12 +280,13 @@ def recorded_blocker(subject: Subject, conditions: Observations, operation: str)
         return credentials_blocker(identity)
     if job.cause == NO_INPUTS:
         return missing_inputs_blocker(subject)
+    if job.cause in (causes.UNKNOWN_FAILURE, causes.RESOURCES_MISSING):
+        return None  # The backoff after a Job that has run, but whose name is no longer known.
     if job.reason == reasons.WAITING_FOR_DRAIN and subject.kind == TERRAFORM_MACHINE.kind:
         return None  # Not the result of an attempt: the decision itself waits for the drain of a machine.
     waiting = job.status == types.UNKNOWN and reports_blocker(job)
     blocked = waiting or job.reason in (reasons.DESTROY_FAILED, TOO_LARGE)
-    found = Blocker(job.reason, job.finding, cause=job.cause)
-    return found if blocked and job.finding != _UNKNOWN_FAILURE else None
+    return Blocker(job.reason, job.finding, cause=job.cause) if blocked else None
 
 
 def for_rejected_start(subject: Subject, operation: str, why: str, context: Context) -> Wait:

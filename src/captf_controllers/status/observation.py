@@ -10,6 +10,7 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from captf_controllers.api import causes, reasons
 from captf_controllers.api import conditions as types
 from captf_controllers.api.conditions import Status
 from captf_controllers.api.workspace import ConditionFacts, WorkspaceStatus
@@ -68,13 +69,22 @@ def stored_observations(status: WorkspaceStatus) -> Observations:
         for one in status.conditions or ()
     }
     if status.condition_facts is None:
-        return {type_: _upgraded(observation) for type_, observation in observations.items()}
-    for facts in status.condition_facts:
+        observations = {type_: _upgraded(observation) for type_, observation in observations.items()}
+    for facts in status.condition_facts or ():
         if observation := observations.get(facts.type):
             observations[facts.type] = observation._replace(
                 job=facts.job or "", cause=facts.cause or "", detail=facts.detail or ""
             )
-    return observations
+    return {type_: _with_failure_cause(observation) for type_, observation in observations.items()}
+
+
+def _with_failure_cause(observation: Observation) -> Observation:
+    """Add the cause that releases up to v0.6.0 stored only as text. The text quotes them and must never change."""
+    if observation.reason != reasons.DESTROY_FAILED or observation.job or observation.cause:
+        return observation
+    if observation.finding == "the last destroy failed":
+        return observation._replace(cause=causes.UNKNOWN_FAILURE)
+    return observation
 
 
 def _upgraded(observation: Observation) -> Observation:
