@@ -18,7 +18,13 @@ from hack.compat.releases import RELEASES, check_out
 
 #: A code block of the docs whose first line names its file.
 _DOCUMENTED_FILE = re.compile(r"```python\n# (\w+\.py)\n(.*?)```", re.DOTALL)
-_GUIDES = ("first-controller", "resources", "from-kopf", "from-controller-runtime")
+_GUIDES = (
+    "docs/first-controller.md",
+    "docs/resources.md",
+    "docs/from-kopf.md",
+    "docs/from-controller-runtime.md",
+    "tests/integration/docs/guide_tests.md",
+)
 
 
 @dataclass(frozen=True)
@@ -121,7 +127,7 @@ def extract(version: str, folder: Path) -> None:
             raise LookupError(f"{path} of {version} must contain this exactly once: {old}")
         (folder / path).write_text(text.replace(old, new), encoding="utf-8")
     (folder / "guides").mkdir()
-    for page in (folder / "docs" / f"{name}.md" for name in _GUIDES):
+    for page in (folder / path for path in _GUIDES):
         for name, text in _DOCUMENTED_FILE.findall(page.read_text(encoding="utf-8") if page.exists() else ""):
             (folder / "guides" / name).write_text(text, encoding="utf-8")
 

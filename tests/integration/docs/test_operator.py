@@ -23,7 +23,8 @@ PAGES = [
     (REPOSITORY / "docs" / f"{name}.md").read_text()
     for name in ("first-controller", "resources", "from-kopf", "from-controller-runtime", "existing-operator")
 ]
-FILES = dict(re.findall(r"```(?:python|yaml)\n# (\S+)\n(.*?)```", "".join(PAGES), re.DOTALL))
+TESTS = Path(__file__).with_name("guide_tests.md").read_text()
+FILES = dict(re.findall(r"```(?:python|yaml)\n# (\S+)\n(.*?)```", "".join([*PAGES, TESTS]), re.DOTALL))
 ACCOUNT = "system:serviceaccount:websites-system:websites"
 
 # In the commands of the guides, `python` is this interpreter with only the permissions of the ServiceAccount.
