@@ -163,6 +163,18 @@ class TestCorrections:
             "sensitive": True
         }
 
+    def test_upgrade_does_not_remove_an_applied_byte_order_mark(
+        self, mutable_case: Case, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        case = mutable_case
+        with monkeypatch.context() as earlier_release:
+            earlier_release.setattr("captf_controllers.inputs.variables._text", bytes.decode)
+            provision(case, variablesFrom=[add_source(case, "marked", account="\ufeffnorth")])
+            start_destroy(case)
+            fail_destroy(case)
+        next_destroy(case)
+        assert variables_of(case)["account"] == "\ufeffnorth"
+
     def test_correction_survives_the_loss_of_jobs_and_status(self, mutable_case: Case) -> None:
         case = mutable_case
         provision(case, variables={"region": "north", "protect": True})

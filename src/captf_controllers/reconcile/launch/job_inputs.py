@@ -260,6 +260,9 @@ def read_variable_sources(client: Verbs, evidence: Evidence) -> VariableSources:
     if not evidence.mutable:
         return ()
     role, merged = evidence.owner.role, []
+    # A byte order mark that was applied must stay. Otherwise its removal would count as a user's correction.
+    stored = evidence.ledger.applied or evidence.ledger.durable
+    applied = stored.tfvars if stored is not None else dict
     for source in evidence.spec.variables_from or ():
         with suppress(ValueError):  # an entry that does not name exactly one source
             (ref,) = source_refs([source])
@@ -269,7 +272,7 @@ def read_variable_sources(client: Verbs, evidence: Evidence) -> VariableSources:
                 )
             except NotFound:
                 found = None
-            variables = merge_variables(role, msgspec.UNSET, [(replace(ref, optional=False), found)])
+            variables = merge_variables(role, msgspec.UNSET, [(replace(ref, optional=False), found)], applied)
             merged.append((f"{ref.kind}/{ref.name}", variables))
     merged.append(("spec", merge_variables(role, evidence.obj["spec"].get("variables", msgspec.UNSET), ())))
     return [(name, None if isinstance(variables, Gate) else variables) for name, variables in merged]
