@@ -12,6 +12,7 @@ import shlex
 import socket
 import ssl
 import subprocess
+import sys
 import termios
 import time
 from collections.abc import Callable, Iterator
@@ -42,6 +43,14 @@ case $KUBERNETES_EXEC_INFO in *certificate-authority-data*) code=$code+ca;; esac
 echo 'Logged in.' >&2
 echo '{"apiVersion": "client.authentication.k8s.io/v1", "kind": "ExecCredential",'
 echo '"status": {"token": "'"$code+$1+$EMPTY+$(basename "$(pwd -P)")"'"}}'
+"""
+#: Runs its arguments in a background process group of the terminal, as `timeout` does, until a line is typed.
+IN_BACKGROUND = """
+import os, subprocess, sys
+os.login_tty(os.dup(0))
+with subprocess.Popen(sys.argv[1:], process_group=0) as job:
+    input()
+    job.kill()
 """
 CONFIG = """\
 apiVersion: v1
@@ -273,6 +282,19 @@ def test_plugin_prompts_on_the_terminal(user: Workstation, mode: str, code: str)
 
 def test_q_leaves_top(user: Workstation) -> None:
     type_when_shown(user, [*captf_command(), "top"], b"\x1b[J", b"q")
+
+
+def test_top_keeps_drawing_in_the_background(user: Workstation) -> None:
+    command = [
+        sys.executable,
+        "-c",
+        IN_BACKGROUND,
+        sys.executable,
+        "-m",
+        "captf_controllers.cli.captf",
+        "top",
+    ]
+    type_when_shown(user, command, b"\x1b[J\x1b[H", b"\n")
 
 
 @pytest.mark.parametrize("words", ["plan list -o=json", "top -Ao=yaml", "--help"])

@@ -9,6 +9,16 @@ import termios
 import tty
 
 
+def has_keyboard() -> bool:
+    """Return whether `wait_for_key` may be called. Changing the terminal's mode stops a background process."""
+    if not sys.stdin.isatty():
+        return False
+    try:
+        return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
+    except OSError:  # Job control applies only to the controlling terminal.
+        return True
+
+
 def wait_for_key(seconds: float) -> bytes:
     """Return the keys that are pressed within `seconds`, without Enter. Raise `EOFError` if the terminal is closed.
 

@@ -20,7 +20,7 @@ from captf_controllers.cli.connection import Connection
 from captf_controllers.cli.diagnosis import age
 from captf_controllers.cli.documents import FORMATS, print_document
 from captf_controllers.cli.screens.canvas import Line, Span, as_text, draw, in_colour, on_terminal, table
-from captf_controllers.cli.screens.keyboard import wait_for_key
+from captf_controllers.cli.screens.keyboard import has_keyboard, wait_for_key
 from captf_controllers.cli.screens.object_status import STATES, URGENCY, ObjectStatus, State, status_summary
 from captf_controllers.cli.target import Target
 from captf_runtime.cache import Cache, Deleted, Event
@@ -102,7 +102,7 @@ def follow(connection: Connection, namespace: str) -> None:
             # Draw from the top with wrapping off. Each frame resets the mode, so any exit leaves the terminal intact.
             click.echo(f"\x1b[H\x1b[?7l{frame}\x1b[?7h\x1b[J", nl=False, color=True)
             seconds = 1.0 if begun else 0.2
-            if not sys.stdin.isatty():
+            if not has_keyboard():
                 connection.pause(seconds)
             elif b"q" in wait_for_key(seconds).lower():
                 return
