@@ -1,4 +1,4 @@
-"""A fake API server that calls CAPTF's validators as the shipped ValidatingWebhookConfiguration tells it to.
+"""A fake API server that calls CAPTF's validators as the shipped ValidatingWebhookConfiguration specifies.
 
 The rules, paths and failure policies come from that configuration. Its match conditions are CEL, so each has a Python
 equivalent here. `tests/integration/webhooks` tests the expressions on a real API server.

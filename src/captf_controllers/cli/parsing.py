@@ -50,7 +50,7 @@ class Group(Command, click.Group):
 
 
 def _respell(command: click.Command, arguments: Sequence[str]) -> Iterator[str]:
-    """Yield the arguments in click's spelling. Values of options, and those of a subcommand, are not changed."""
+    """Yield the arguments in click's spelling. Option values and a subcommand's arguments are not changed."""
     options = {
         name: option
         for option in command.params

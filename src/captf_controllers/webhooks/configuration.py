@@ -26,7 +26,7 @@ DRAINED = (TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL_MACHINE)
 VALIDATED = tuple(kind for kind in ALL_KINDS if kind != TERRAFORM_MACHINE_POOL_MACHINE)
 DELETING = "has(object.metadata.deletionTimestamp)"
 #: The first deletion of an object, with the UID precondition that the garbage collector always sends. Its user name
-#: depends on the flags of kube-controller-manager, and can be that of the namespace controller too.
+#: depends on the flags of kube-controller-manager, and the namespace controller can have the same user name.
 _COLLECTED = (
     "!has(oldObject.metadata.deletionTimestamp) && has(request.options)"
     " && has(request.options.preconditions) && has(request.options.preconditions.uid)"

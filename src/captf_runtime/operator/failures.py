@@ -59,7 +59,7 @@ def failure_message(error: BaseException, own_server: str = "") -> str:
 
 
 def is_from_other_server(error: ApiError, own_server: str) -> bool:
-    """Return whether a request went to another cluster, in which the operator's role has no effect."""
+    """Return whether a request was sent to another cluster, in which the operator's role has no effect."""
     return error.server not in ("", own_server)
 
 

@@ -1,4 +1,4 @@
-"""What one call of a handler knows about a status, and which concurrent changes it may replace. No I/O."""
+"""The status as one call of a handler has seen it, and the concurrent changes that the call may replace. No I/O."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Author(NamedTuple):
         return self.target is other.target and self.handler == other.handler
 
     def replaces(self, other: Author) -> bool:
-        """Return whether this handler's values replace those of the other write, instead of being merged with them."""
+        """Return whether this handler's values replace the other write's values. Otherwise the two are merged."""
         if self.is_same(other):
             return True
         if other.is_conditional:

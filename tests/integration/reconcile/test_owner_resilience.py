@@ -63,7 +63,7 @@ def assert_owners_return(harness: Harness, *expected: str) -> None:
 
 
 def save_reports(case: Case) -> None:
-    """Create each Secret that the running Job tells the runner to save."""
+    """Create each Secret that the runner of the running Job would save."""
     pod = case.job()["spec"]["template"]["spec"]
     variables = [one for part in pod["containers"] + pod["initContainers"] for one in part.get("env", ())]
     reports = json.loads(next(one["value"] for one in variables if one["name"] == "CAPTF_REPORTS"))

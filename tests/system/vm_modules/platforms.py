@@ -1,4 +1,4 @@
-"""What the tests of the shipped VM modules need from a platform, and the platforms of the stand-in provider."""
+"""The platform interface for the tests of the shipped VM modules, and the stand-in provider's platforms."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The tests that each real provider must pass: those of the stand-in, and a comparison of their schemas.
+"""The tests that each real provider must pass: the stand-in's tests, and a comparison of their schemas.
 
 A folder of a real provider imports all of them, and defines the fixture `platform`.
 """

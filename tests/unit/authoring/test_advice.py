@@ -363,7 +363,7 @@ EXEC = block("exec", 'command = "aws"')
         ),
     ],
 )
-def test_provider_gets_a_note_if_it_depends_on_its_surroundings(text: str, expected: list[str]) -> None:
+def test_provider_gets_a_note_if_it_depends_on_the_job_environment(text: str, expected: list[str]) -> None:
     assert list(notes({"main.tf": text}, "", "cluster")) == expected
 
 
