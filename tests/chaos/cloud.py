@@ -341,7 +341,7 @@ class Cloud:
         assert run.values is not None
         if run.false_response and run.op != "destroy":
             return  # The state must still list the server afterwards, which another invariant checks.
-        missed_before = run.observation.reported if run.observation else ()
+        missed_before = run.observation.missing_before if run.observation else ()
         for name in sorted({*self._listed(run)} - {*self.visible(run)}):
             resource = self.existing[name]
             if name in self.migrated and not run.approved:

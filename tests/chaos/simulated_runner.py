@@ -124,7 +124,7 @@ class SimulatedRunner:
             unsaved = {"unsavedState": "the state Secret could not be written"} if run.state_unsaved else {}
             self._report(job, "failed", ("init", "plan", "apply"), **unsaved)
             return
-        if run.op == "destroy" and outcome != "no-result" and self._keep_possible_instances(run, chunks):
+        if run.op == "destroy" and outcome != "no-result" and self._keep_missing(run, chunks):
             outcome = "blocked" if outcome == "succeeded" else outcome
         if run.changing and outcome != "no-result":
             self._record_progress(run, ended=True)
@@ -360,7 +360,7 @@ class SimulatedRunner:
             return not self._lineage_differs(run)
         return self._store_state(run, (), outputs, chunks) and not self._lineage_differs(run)
 
-    def _keep_possible_instances(self, run: Run, chunks: int) -> bool:
+    def _keep_missing(self, run: Run, chunks: int) -> bool:
         """Put missing resources back into the state after a destroy. Return whether there are any."""
         stored = self.env.state_of(run.ref)
         if not (stored.readable and run.observation and run.verification.kept_by_destroy(run.observation)):
@@ -379,7 +379,7 @@ class SimulatedRunner:
             return True
         # Terraform itself stores a refresh that finds everything. Only the names of these resources can change.
         is_current = (
-            not (seen.missing or seen.reported) and seen.before["resources"] == seen.after["resources"]
+            not (seen.missing or seen.missing_before) and seen.before["resources"] == seen.after["resources"]
         )
         if is_current or (state := seen.state_after_check()) is None:
             return True

@@ -22,7 +22,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec.structs import replace
 
-from captf_controllers.runner.plan.missing import MAX_MISSING, History, MissingResource, Stage, stage_of
+from captf_controllers.runner.plan.missing import MAX_MISSING, History, MissingResource, Stage
 
 #: Cluster API keeps a Node's last conditions for five minutes after it loses the connection. This must be longer.
 OUTLIVED_AFTER: Final = timedelta(minutes=10)
@@ -45,7 +45,7 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
 
     @property
     def stage(self) -> Stage:
-        return stage_of(self.outlived, bool(self.instance and (self.outlived or self.ready_since)))
+        return Stage((self.outlived, bool(self.instance and (self.outlived or self.ready_since))))
 
 
 class MissingRecord(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -16,8 +16,8 @@ class Missing(msgspec.Struct, frozen=True, rename="camel"):
     Attributes:
         addresses: their addresses. The state still has them, unless another resource got the same ID.
         remaining: `State.managed_resources` without them.
-        may_include_instance: False if none of them is likely to be the instance, apart from those that the Node has
-            outlived. See `RefreshResult.likely_instances`.
+        may_include_instance: False if the state shows that none of them is the instance, apart from those that the
+            Node has outlived. See `RefreshResult.instances_by_state`.
     """
 
     addresses: frozenset[str]

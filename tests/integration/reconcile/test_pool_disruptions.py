@@ -122,8 +122,8 @@ def test_member_with_a_ready_node_outlasts_false_responses(pool: CloudPool, repl
     assert (len(pool.servers), len(pool.destroyed)) == (replicas, max(0, 2 - replicas))
 
 
-@pytest.mark.parametrize("paused", [False, True], ids=["running", "paused"])
-def test_member_that_is_restored_under_another_name_stays_tracked(harness: Harness, paused: bool) -> None:
+@pytest.mark.parametrize("while_", ["running", "paused", "booting"])
+def test_member_that_is_restored_under_another_name_stays_tracked(harness: Harness, while_: str) -> None:
     pool = CloudPool(harness)
     pool.start(2, "a")
     pool.run_until_ready(seconds=1)
@@ -136,7 +136,10 @@ def test_member_that_is_restored_under_another_name_stays_tracked(harness: Harne
 
     pool.hidden = set()
     pool.new_names = {member: "restored"}
-    if paused:  # A check is overdue before Cluster API reports the Node.
+    if while_ == "booting":  # Checks run before the Node returns.
+        pool.run(4, seconds=301)
+        assert member not in pool.published()
+    if while_ == "paused":  # A check is overdue before Cluster API reports the Node.
         harness.patch(POOL, NAME, {"metadata": {"annotations": {"cluster.x-k8s.io/paused": ""}}})
         pool.tick(seconds=3600)
         harness.patch(POOL, NAME, {"metadata": {"annotations": {"cluster.x-k8s.io/paused": None}}})

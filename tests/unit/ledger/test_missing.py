@@ -54,7 +54,7 @@ def test_loss_ends_when_a_job_finds_the_resource() -> None:
 def test_resource_without_which_the_instance_was_found_never_becomes_the_instance() -> None:
     losses = NONE.after_job({"disk": False}, minute(0), minute(0)).with_node(is_ready=True, now=minute(10))
     history = losses.after_job({"disk": True, "vm": True}, minute(11), minute(11)).history(None)
-    assert (history["disk"].stage, history["vm"].stage) == (Stage.OUTLIVED, Stage.MAY_HAVE_MOVED)
+    assert (history["disk"].stage, history["vm"].stage) == (Stage.OUTLIVED, Stage.MISSING_INSTANCE)
     sent = encode_history(history)
     assert sent == {
         "missed": ["disk", "vm"],

@@ -87,7 +87,7 @@ def test_missing_resource_counts_as_deleted_only_with_evidence(
     verification = pod(key, credentials=VERIFIED, **request_)
     before = state(f"vm.a {found}", missed_before)
     step = verification.next_step(RefreshResult.of(before, state(found)))
-    assert getattr(step, "addresses", step) == (Step.PROCEED if deleted else ("vm.a",))
+    assert getattr(step, "addresses", step) == (Step.PROCEED if deleted else ["vm.a"])
     assert verification.next_step(RefreshResult.of(before, before)) == Step.PROCEED
 
 
@@ -209,7 +209,7 @@ def test_found_resource_that_shares_the_id_of_a_missing_instance_is_not_taken_fo
     before = state("cloud_instance.a cloud_backup_policy.a", id="42") | {"outputs": outputs}
     refreshed = replace(RefreshResult.of(before, state("cloud_backup_policy.a", id="42")), outputs=outputs)
     assert pod("old").report(refreshed)["losses"] == {resource_id("cloud_instance.a"): True}
-    assert refreshed.missing_instances(["m"]) == ["m"]
+    assert refreshed.without_instance(["m"]) == ["m"]
 
 
 def test_check_keeps_a_renamed_resource_and_ignores_its_outputs() -> None:
@@ -229,11 +229,14 @@ def test_check_keeps_a_renamed_resource_and_ignores_its_outputs() -> None:
     assert stored["outputs"]["captf_missing"]["value"]["remaining"] == 0
 
 
-def test_check_of_a_pool_plans_again_without_a_renamed_member() -> None:
-    before = state("vm.a", "vm.a", name="own")
+def test_check_of_a_pool_keeps_a_renamed_member_without_listing_it() -> None:
+    before = state("vm.a", "vm.a", name="own") | {"serial": 1}
     before["outputs"] |= {"instances": {"value": []}}
-    refreshed = RefreshResult.of(before, state("vm.a", name="other"))
-    assert pod("old", credentials=VERIFIED).next_step(refreshed, is_check=True) == Step.REMOVE_RENAMED
+    outputs = {"instances": {"value": [{"member": "a"}]}}
+    refreshed = replace(RefreshResult.of(before, before | state("vm.a", name="other")), outputs=outputs)
+    assert pod("old", credentials=VERIFIED).next_step(refreshed, is_check=True) == Step.PROCEED
+    stored = refreshed.state_with_missing()
+    assert (stored["resources"], stored["outputs"]["instances"]) == (before["resources"], {"value": []})
 
 
 @pytest.mark.parametrize(("outlived", "may_include_instance"), [("", True), ("record.a", False)])
@@ -277,8 +280,8 @@ def test_destroy_without_a_refresh_trusts_known_losses_unless_a_node_is_ready(
 ) -> None:
     verification = pod("new", credentials=VERIFIED, **request_)
     stored = state("vm.a disk.a", missed_before)
-    assumed = verification.without_refresh(RefreshResult.of(stored, stored))
-    assert (verification.next_step(assumed) != Step.REQUIRE_REFRESH, assumed.renamed) == (
+    planned = verification.without_refresh(RefreshResult.of(stored, stored))
+    assert (verification.next_step(planned) != Step.REQUIRE_REFRESH, planned.renamed) == (
         allowed,
         set(removed.split()),
     )
@@ -340,4 +343,4 @@ def test_unreadable_plan_file_stops_the_job(tmp_path: Path, op: str) -> None:
     (image.config / REQUEST_FILE).write_text(json.dumps({"changed": ["jobs"]}))
     ran = image.run(op)
     assert (ran.exit, ran.calls[-1][0]) == (1, "plan")
-    assert "could not be verified" in ran.error["tail"]
+    assert "the missing resources are unknown" in ran.error["tail"]

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from captf_controllers.runner.operations.commands import VARIABLES, Run, blocked
 from captf_controllers.runner.plan.summary import Plan
-from captf_controllers.runner.plan.verification import Step, Stop
+from captf_controllers.runner.plan.verification import Stop
 from captf_controllers.runner.report.document import Failure
 from captf_controllers.runner.text import at, list_at
 
@@ -35,9 +35,9 @@ def check_drift(run: Run) -> bool:
     has_missing = is_current = False
     if run.verification.wanted:
         refreshed = run.observe()
-        if run.is_unconfirmed(refreshed):
+        if run.needs_own_provider(refreshed):
             return False
-        if not (has_missing := bool(refreshed.missing or refreshed.reported)):
+        if not (has_missing := bool(refreshed.missing or refreshed.missing_before)):
             run.verify(refreshed)
         is_unchanged = refreshed.before["resources"] == refreshed.after["resources"]
         is_current = is_unchanged and run.verification.outputs_current
@@ -67,21 +67,18 @@ def refresh(run: Run) -> bool:
         _apply_refresh(run, "-refresh-only", "-auto-approve", VARIABLES)
     else:
         refreshed, differs = run.plan_refresh()
-        if run.is_unconfirmed(refreshed):
+        if run.needs_own_provider(refreshed):
             return False
-        match run.verify(refreshed):
-            case Stop() as stop:
-                raise blocked(stop)
-            case Step.REMOVE_RENAMED:
-                return refresh(run)
+        if isinstance(step := run.verify(refreshed), Stop):
+            raise blocked(step)
         # If Terraform wrote this refresh first, a crash could leave a state without the resources. It also does
         # not count an outdated list of missing resources as a difference.
-        if refreshed.missing or (refreshed.reported and not differs):
+        if refreshed.missing or (refreshed.missing_before and not differs):
             if state := refreshed.state_after_check():
                 run.backend.stage(state)
                 run.save_state()
         elif differs:
-            _apply_refresh(run, run.saved_plan)
+            _apply_refresh(run, run.refresh_plan)
     run.backend.verify_lineage()
     return True
 

@@ -12,6 +12,7 @@ from typing import Any
 from captf_controllers.runner import origin
 from captf_controllers.runner.plan.module_imports import may_import, reject_module_imports
 from captf_controllers.runner.plan.refresh_result import (
+    NO_REFRESH,
     RefreshResult,
     State,
     observe,
@@ -66,6 +67,7 @@ class Run:
         self.root = runtime.workspace.root
         self.locking = ("-input=false", "-no-color", settings.lock_timeout_argument)
         self.saved_plan = str(self.root.parent / f"{settings.op}.tfplan")
+        self.refresh_plan = str(self.root.parent / "refresh.tfplan")
         self.guarded = settings.op == "apply" and bool(settings.guard_deletes or settings.expect_plan)
         self.key = read_key(settings.plan_key_file) if self.guarded or settings.op == "plan" else b""
         self.backend = Backend(runtime, environ)
@@ -79,21 +81,21 @@ class Run:
         self.expected_job_uid = origin.expected_job_uid(self.root)
         self.verification = read_verification(self.root, Path(settings.config), environ)
         #: The newest result that `verify` has received.
-        self.refreshed = RefreshResult({}, {}, {}, {})
+        self.refreshed = NO_REFRESH
 
     def post_event(self, reason: str, note: str) -> None:
         post(self.settings, reason, self.redact(note), self.environ, self.log)
 
-    def observe(self) -> RefreshResult:
-        """Return the result of the refresh in the saved plan. Only a Job that must verify needs a readable plan."""
+    def observe(self, path: str = "") -> RefreshResult:
+        """Return the result of the refresh in a saved plan. Only a Job that must verify needs a readable plan."""
         try:
-            return observe(self.saved_plan, self.verification.history)
+            return observe(path or self.saved_plan, self.verification.history)
         except PlanError as error:
             if self.verification.wanted:
                 self.runtime.reject(str(error))
-            return RefreshResult({}, {}, {}, {})
+            return NO_REFRESH
 
-    def is_unconfirmed(self, refreshed: RefreshResult) -> bool:
+    def needs_own_provider(self, refreshed: RefreshResult) -> bool:
         """Return whether a shared provider process has newly missed a resource, which is no evidence."""
         return bool(self.runtime.shared_provider and (refreshed.newly_missing or refreshed.renamed))
 
@@ -123,14 +125,18 @@ class Run:
 
     def plan_refresh(self) -> tuple[RefreshResult, bool]:
         """Save a refresh-only plan. Return the result of its refresh, and whether it changes the state."""
-        differs = self.save_plan("-refresh-only", "-json", ui=UiReader(self.redact))
-        refreshed = self.observe()
-        needs_outputs = refreshed.missing and not self.is_unconfirmed(refreshed)
-        return refreshed.with_outputs(self.read_plan()) if needs_outputs else refreshed, differs
+        differs = self.save_plan("-refresh-only", "-json", path=self.refresh_plan, ui=UiReader(self.redact))
+        refreshed = self.observe(self.refresh_plan)
+        if refreshed.missing and not self.needs_own_provider(refreshed):
+            refreshed = refreshed.with_outputs(self.read_plan(self.refresh_plan))
+        return refreshed, differs
 
-    def save_plan(self, *extra: str, ui: UiReader | None = None, text: LineSplitter | None = None) -> bool:
+    def save_plan(
+        self, *extra: str, path: str = "", ui: UiReader | None = None, text: LineSplitter | None = None
+    ) -> bool:
         """Write a plan file, and return whether the plan has changes. Either `ui` or `text` consumes the output."""
-        arguments = (*self.locking, "-detailed-exitcode", *extra, VARIABLES, f"-out={self.saved_plan}")
+        path = path or self.saved_plan
+        arguments = (*self.locking, "-detailed-exitcode", *extra, VARIABLES, f"-out={path}")
         try:
             return self.runtime.step("plan", "plan", *arguments, ui=ui, capture=text) != 0
         except Failure:
@@ -142,7 +148,7 @@ class Run:
         with self.runtime.deferred_diff() as text:
             plan = NO_CHANGES
             if self.save_plan(*extra, ui=ui, text=None if ui else text):
-                plan = self.read_plan()
+                plan = self.read_plan(self.saved_plan)
                 add_plan(self.runtime.redactor, plan.document)
         if self.settings.op not in ("apply", "plan"):
             return plan
@@ -152,14 +158,14 @@ class Run:
             return plan
         match self.verify(self.observe()):
             case Stop(addresses):
-                return replace(plan, missing=addresses)
+                return replace(plan, missing=tuple(addresses))
             case Step.REMOVE_RENAMED:
                 return self.plan(*extra, ui=ui and UiReader(self.redact))
         return plan
 
-    def read_plan(self) -> Plan:
+    def read_plan(self, path: str) -> Plan:
         captured = Capture(MAX_PLAN_BYTES)
-        self.runtime.step("show-json", "show", "-json", "-no-color", self.saved_plan, capture=captured)
+        self.runtime.step("show-json", "show", "-json", "-no-color", path, capture=captured)
         if captured.overflowed:
             self.runtime.reject(f"the plan document is larger than {MAX_PLAN_BYTES} bytes")
         try:

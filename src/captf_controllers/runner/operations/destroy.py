@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
 from dataclasses import replace
+from pathlib import Path
 
 from captf_controllers.runner.operations.commands import ALLOW_FORGET, LIST_BYTES, Run, blocked
 from captf_controllers.runner.plan.refresh_result import RefreshResult, observe
@@ -41,7 +40,7 @@ def destroy(run: Run) -> None:
         try:
             run.change(*(["-suppress-forget-errors"] if quiet else []), run.saved_plan)
         finally:
-            stop = _keep_possible_instances(run)
+            stop = _keep_missing(run)
         if stop:
             raise blocked(stop)
     except Failure as error:
@@ -62,7 +61,7 @@ def drop_rejected_variables(run: Run, error: Failure) -> None:
     run.log.warning("dropping variables that the module does not declare", names=dropped)
 
 
-def _keep_possible_instances(run: Run) -> Stop | None:
+def _keep_missing(run: Run) -> Stop | None:
     """Put the resources of `Verification.kept_by_destroy` back into the state, from which Terraform drops them."""
     if run.result.unsaved_state or not (stop := run.verification.kept_by_destroy(run.refreshed)):
         return None
@@ -86,7 +85,9 @@ def _plan_destroy(run: Run) -> UiReader:
         run.log.warning("the module fails on refreshed values, so the destroy is planned without a refresh")
         ui = UiReader(run.redact)
         run.save_plan("-destroy", "-refresh=false", "-json", ui=ui)
-        step = run.verify(_assume(run))
+        planned = run.observe()
+        returned = _found_by_partial_refresh(run) if run.verification.without_refresh(planned).renamed else ()
+        step = run.verify(run.verification.without_refresh(planned, returned))
         if step == Step.REQUIRE_REFRESH:
             failure.tail = f"{_DESTROY_WITHOUT_REFRESH}\n{failure.tail}"
             raise
@@ -107,15 +108,6 @@ def _fails_on_refreshed_values(failure: Failure, ui: UiReader) -> bool:
     return bool(errors) and by_refresh and failure.kind == "step"
 
 
-def _assume(run: Run) -> RefreshResult:
-    """Return what the saved plan of a destroy without a refresh assumes."""
-    planned = run.observe()
-    assumed = run.verification.without_refresh(planned)
-    if assumed.renamed:
-        return run.verification.without_refresh(planned, _found_by_partial_refresh(run))
-    return assumed
-
-
 def _found_by_partial_refresh(run: Run) -> set[str]:
     """Return the resources that a refresh finds although the module fails.
 
@@ -123,57 +115,39 @@ def _found_by_partial_refresh(run: Run) -> set[str]:
     reach, so only those count whose refresh has completed.
     """
     ui = UiReader(run.redact)
-    with _separate_plan_file(run):
-        try:
-            run.save_plan("-refresh-only", "-json", ui=ui)
-        except Failure as failure:
-            if not _fails_on_refreshed_values(failure, ui):
-                raise
-        try:
-            refreshed = observe(run.saved_plan, run.verification.history)
-        except PlanError:
-            return set()
+    Path(run.refresh_plan).unlink(missing_ok=True)
+    try:
+        run.save_plan("-refresh-only", "-json", path=run.refresh_plan, ui=ui)
+    except Failure as failure:
+        if not _fails_on_refreshed_values(failure, ui):
+            raise
+    try:
+        refreshed = observe(run.refresh_plan, run.verification.history)
+    except PlanError:
+        return set()
     # Terraform reports the refresh of a deposed object under the address of the current one.
     ambiguous = {address.partition(_DEPOSED)[0] for address in refreshed.types if _DEPOSED in address}
     return ui.observed.intersection(refreshed.found) - ambiguous
 
 
 def _observe(run: Run) -> RefreshResult:
-    """Return the result of the refresh in the saved plan of a destroy."""
-    refreshed = run.observe()
-    if run.verification.wanted and run.verification.ready and refreshed.missing:
-        return replace(refreshed, outputs=_outputs_without(run, refreshed))
-    return refreshed
+    """Return the result of the refresh in the saved plan of a destroy.
 
-
-def _outputs_without(run: Run, refreshed: RefreshResult) -> Mapping[str, object] | None:
-    """Return the outputs that the module has without the missing resources, or else the stored outputs.
-
-    They show whether an instance is among those resources. The plan of a destroy has no outputs.
+    That plan has no outputs, which show whether the instance of a Ready Node is missing. They come from a second plan,
+    or else from the state.
     """
+    refreshed = run.observe()
+    if not (run.verification.wanted and run.verification.ready and refreshed.missing):
+        return refreshed
     try:
-        with _separate_plan_file(run):
-            again, _ = run.plan_refresh()
+        again, _ = run.plan_refresh()
     except Failure as failure:
         if failure.kind != "step":
             raise
-        return refreshed.before.get("outputs") or {}
+        return replace(refreshed, outputs=refreshed.before.get("outputs") or {})
     if again.missing != refreshed.missing:
         run.runtime.reject("two consecutive plans found different resources, so nothing was destroyed")
-    return again.outputs
-
-
-@contextmanager
-def _separate_plan_file(run: Run) -> Iterator[None]:
-    """Save the plans of the block in a new file, so that they do not replace the plan of the destroy."""
-    destroy_plan = run.saved_plan
-    path = run.root.parent / "refresh.tfplan"
-    path.unlink(missing_ok=True)
-    run.saved_plan = str(path)
-    try:
-        yield
-    finally:
-        run.saved_plan = destroy_plan
+    return replace(refreshed, outputs=again.outputs)
 
 
 def _version_at_least(run: Run, major: int, minor: int) -> bool:

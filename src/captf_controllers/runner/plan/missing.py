@@ -3,28 +3,31 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from enum import Enum, auto
+from enum import Enum
 from hashlib import sha256
 from typing import NamedTuple
 
 from captf_controllers.runner.text import encoded, list_at
 
-#: The number of missing resources that a Job reports and a machine records. Possible instances come first.
+#: The number of missing resources that a Job reports and a machine records. The instance comes first.
 MAX_MISSING = 16
 
 
 class Stage(Enum):
-    """What a machine's Node has shown since a Job first missed a resource. See docs/missing-resources.md."""
+    """What a machine's Node has shown since a Job first missed a resource. See docs/missing-resources.md.
 
-    NEW = auto()  # The previous Job found it, or the manager has no record of it.
-    MISSING = auto()  # The Node has shown nothing.
-    MAY_HAVE_MOVED = auto()  # It may be the instance, and the Node has been Ready for less than ten minutes.
-    OUTLIVED = auto()  # The Node has stayed Ready without it for ten minutes.
-    MOVED = auto()  # It is outlived and may be the instance, which therefore runs where no Job finds it.
+    A value is the stored pair: whether the Node has outlived the resource, and has been Ready without its instance.
+    """
+
+    NEW = None  # The previous Job found it, or the manager has no record of it.
+    MISSING = False, False  # The Node has shown nothing.
+    MISSING_INSTANCE = False, True  # It may be the instance, and the Node is Ready for less than ten minutes.
+    OUTLIVED = True, False  # The Node has stayed Ready without it for ten minutes.
+    MOVED = True, True  # It is outlived and may be the instance, which therefore runs where no Job finds it.
 
 
 OUTLIVED = (Stage.OUTLIVED, Stage.MOVED)
-POSSIBLY_MOVED = (Stage.MAY_HAVE_MOVED, Stage.MOVED)
+INSTANCE = (Stage.MISSING_INSTANCE, Stage.MOVED)
 
 
 class MissingResource(NamedTuple):
@@ -32,13 +35,13 @@ class MissingResource(NamedTuple):
 
     Attributes:
         accepts_new_name: whether it is still the machine's own resource if it returns with another name.
-        is_reported: whether a check has listed it in the state. It then counts as deleted with any credentials.
+        was_missing: whether the state lists it as missing. It then counts as deleted with any credentials.
         is_renamed: whether its ID may belong to another resource now. No Job may act on that ID.
     """
 
     stage: Stage = Stage.NEW
     accepts_new_name: bool = False
-    is_reported: bool = False
+    was_missing: bool = False
     is_renamed: bool = False
 
 
@@ -57,20 +60,14 @@ def encode_history(history: History) -> dict[str, list[str]]:
         "missed": [*history],
         "renamable": [key for key, one in history.items() if one.accepts_new_name],
         "outlived": [key for key, one in history.items() if one.stage in OUTLIVED],
-        "contradicted": [key for key, one in history.items() if one.stage in POSSIBLY_MOVED],
+        "contradicted": [key for key, one in history.items() if one.stage in INSTANCE],
     }
     return {name: sorted(keys) for name, keys in lists.items() if keys}
 
 
 def decode_history(value: object) -> History:
     def record(key: str) -> MissingResource:
-        stage = stage_of(key in list_at(value, "outlived"), key in list_at(value, "contradicted"))
+        stage = Stage((key in list_at(value, "outlived"), key in list_at(value, "contradicted")))
         return MissingResource(stage, key in list_at(value, "renamable"))
 
     return {key: record(key) for key in map(str, list_at(value, "missed"))}
-
-
-def stage_of(is_outlived: bool, may_have_moved: bool) -> Stage:
-    if is_outlived:
-        return Stage.MOVED if may_have_moved else Stage.OUTLIVED
-    return Stage.MAY_HAVE_MOVED if may_have_moved else Stage.MISSING

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import zipfile
 import zlib
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any, NamedTuple
@@ -23,7 +23,7 @@ from captf_controllers.runner.plan.provider_table import (
     may_be_vm,
 )
 from captf_controllers.runner.plan.resource_types import block_of, without_keys
-from captf_controllers.runner.plan.summary import MISSING_OUTPUT, Number, Plan, PlanError
+from captf_controllers.runner.plan.summary import MISSING_OUTPUT, Number, Plan, PlanError, normalise_marker
 from captf_controllers.runner.text import at, json_object, list_at, quoted, text_at
 
 _MAX_STATE_BYTES = 128 << 20
@@ -38,7 +38,7 @@ _DEGRADED = {
 _LIST = ["list", "string"]
 #: The attributes of `MISSING_OUTPUT`. See `state.missing.Missing`.
 _MISSING_TYPES = {"addresses": _LIST, "removed": _LIST, "remaining": "number", "mayIncludeInstance": "bool"}
-_UNKNOWN_LAYOUT = "a state in the saved plan has an unknown layout, so the resources could not be verified"
+_UNKNOWN_LAYOUT = "a state in the saved plan has an unknown layout, so the missing resources are unknown"
 
 State = Mapping[str, Any]
 
@@ -57,17 +57,19 @@ class RefreshResult:
 
     Attributes:
         types: the type of each resource instance of the state before the refresh, by address.
-        missing: the resources that were not found, and those that `remove_renamed_from` has removed earlier.
+        records: the record of each of them, and of those that `remove_renamed_from` has removed, sorted by address.
+        missing: the records of the resources that were not found.
         outputs: the outputs after the refresh, without the unknown ones. None unless `with_outputs` has set them.
-        is_assumed: whether the plan ran without a refresh. See `Verification.without_refresh`.
+        was_skipped: whether the plan ran without a refresh. See `Verification.without_refresh`.
     """
 
     before: State = field(repr=False)
     after: State = field(repr=False)
     types: Mapping[str, ResourceType]
+    records: Mapping[str, MissingResource]
     missing: Mapping[str, MissingResource]
     outputs: Mapping[str, Any] | None = field(default=None, repr=False)
-    is_assumed: bool = False
+    was_skipped: bool = False
 
     @classmethod
     def of(cls, before: State, after: State, history: History | None = None) -> RefreshResult:
@@ -76,23 +78,26 @@ class RefreshResult:
         Some platforms reuse IDs, so a missing resource that returns with another name stays missing, unless the
         manager accepts the name.
         """
-        types, remaining = resource_types(before), resource_types(after)
-        records = records_of(before, history or {})
-        earlier = {address for address, one in records.items() if one.is_reported or one.stage != Stage.NEW}
-        accepted = {address for address, one in records.items() if one.accepts_new_name}
-        renamed = _renamed(before, after, earlier.intersection(remaining) - accepted)
-        missing = {
-            address: one._replace(is_renamed=address in renamed)
-            for address, one in records.items()
-            if address in renamed or address not in remaining
-        }
-        return cls(before, after, types, missing)
+        types, remaining, new_names = resource_types(before), resource_types(after), _new_names(before, after)
+        listed, removed = _recorded(before, "addresses"), _recorded(before, "removed")
+        records, missing = {}, {}
+        for address in sorted(types.keys() | removed):
+            one = (history or {}).get(resource_id(address), MissingResource())
+            records[address] = one = one._replace(was_missing=address in listed or address in removed)
+            was_missed = one.was_missing or one.stage != Stage.NEW
+            if address not in remaining:
+                missing[address] = one
+            elif was_missed and address in new_names and not one.accepts_new_name:
+                missing[address] = one._replace(is_renamed=True)
+        return cls(before, after, types, records, missing)
 
     def with_outputs(self, plan: Plan) -> RefreshResult:
         """Add the outputs of a refresh-only plan. Its state still has the old value of each unknown output."""
         changes = at(plan.document, "output_changes")
         outputs = (self.after.get("outputs") or {}).items()
-        known = {name: one for name, one in outputs if not _any_true(at(changes, name, "after_unknown"))}
+        known = {
+            name: one for name, one in outputs if not normalise_marker(at(changes, name, "after_unknown"))
+        }
         return replace(self, outputs=known)
 
     @cached_property
@@ -100,13 +105,13 @@ class RefreshResult:
         return {address: type_ for address, type_ in self.types.items() if address not in self.missing}
 
     @property
-    def reported(self) -> frozenset[str]:
+    def missing_before(self) -> frozenset[str]:
         """The addresses that the previous check did not find."""
         return _recorded(self.before, "addresses")
 
     @property
     def newly_missing(self) -> list[str]:
-        return [address for address, one in self.missing.items() if not one.is_reported]
+        return [address for address, one in self.missing.items() if not one.was_missing]
 
     @property
     def renamed(self) -> set[str]:
@@ -127,16 +132,12 @@ class RefreshResult:
 
     @property
     def witnessed(self) -> set[str]:
-        """The providers of which a resource of every type was found, apart from those that are reported as missing.
+        """The providers of which a resource of every type was found, apart from those that were missing before.
 
         One resource is not enough, because some types, such as a role, are visible in every region.
         """
         unseen = {self.types[address] for address in self.newly_missing} - set(self.found.values())
         return self.found_providers - {type_.provider for type_ in unseen}
-
-    @property
-    def is_pool(self) -> bool:
-        return at(self.before, "outputs", "instances") is not None
 
     @cached_property
     def _candidates(self) -> set[str]:
@@ -155,8 +156,8 @@ class RefreshResult:
         return {address for address, rank in ranks.items() if rank == best and any(rank)}
 
     @property
-    def likely_instances(self) -> set[str]:
-        """The missing resources that may be a machine's instance.
+    def instances_by_state(self) -> set[str]:
+        """The missing resources that may be a machine's instance, according to their types and dependencies.
 
         An instance depends on its disks and networks, and its records depend on it.
         """
@@ -170,20 +171,20 @@ class RefreshResult:
         return {address for address in unneeded if not is_entry(block_of(address)[0])}
 
     @property
-    def possible_instances(self) -> set[str]:
-        """The `likely_instances`, or all missing resources if only the outputs show that the instance is among them."""
-        likely = self.likely_instances
-        is_known = self.outputs is None or self._outputs_show_instance or (likely and self._candidates)
-        return likely if is_known else set(self.missing)
+    def missing_instances(self) -> set[str]:
+        """The `instances_by_state`, or all missing resources if only the outputs show that the instance is missing."""
+        by_state = self.instances_by_state
+        is_known = self.outputs is None or self._outputs_show_instance or (by_state and self._candidates)
+        return by_state if is_known else set(self.missing)
 
     @property
     def _outputs_show_instance(self) -> bool:
         has_health = at(self.outputs, "health", "value", "state") not in (None, "terminated")
         return bool(self.found and has_health and at(self.outputs, "provider_id", "value"))
 
-    def missing_instances(self, names: Collection[str]) -> list[str]:
+    def without_instance(self, names: Collection[str]) -> list[str]:
         """Return which of a pool's members, or whether the one machine, misses its instance. This needs `outputs`."""
-        if self.found and self.is_pool:
+        if self.found and at(self.before, "outputs", "instances") is not None:
             if at(self.outputs, "instances") is None:
                 return []
             return sorted(_members(self.before["outputs"]).intersection(names) - _members(self.outputs))
@@ -194,7 +195,7 @@ class RefreshResult:
     def state_after_check(self) -> dict[str, Any] | None:
         """Return `state_with_missing`, or None if neither an output nor a name has changed."""
         state = self.state_with_missing()
-        has_new_names = _renamed(self.before, self.after, self.found)
+        has_new_names = _new_names(self.before, self.after).intersection(self.found)
         return state if has_new_names or state["outputs"] != self.before.get("outputs") else None
 
     def state_with_missing(self) -> dict[str, Any]:
@@ -207,13 +208,13 @@ class RefreshResult:
         observed = self.outputs
         if self.renamed:
             # The outputs may describe someone else's resource, unlike those of the check that missed it.
-            observed = self.before.get("outputs") if self.renamed <= self.reported else None
+            observed = self.before.get("outputs") if self.renamed <= self.missing_before else None
         outputs |= {name: one for name in _OBSERVED_OUTPUTS if (one := at(observed, name))}
-        stages = {self.missing[address].stage for address in self.likely_instances}
+        stages = {self.missing[address].stage for address in self.instances_by_state}
         value = {
             "addresses": [*self.missing],
             "removed": sorted(_recorded(self.before, "removed")),
-            "remaining": _count_managed(_without(self.after, self.missing)),
+            "remaining": sum(one["mode"] == "managed" for one in _without(self.after, self.missing)),
             "mayIncludeInstance": not stages.issubset(OUTLIVED),
         }
         outputs[MISSING_OUTPUT] = {"value": value, "type": ["object", _MISSING_TYPES]}
@@ -231,8 +232,9 @@ class RefreshResult:
     def remove_renamed_from(self, stored: State) -> dict[str, Any]:
         """Return the next serial of the stored state, without the renamed resources. They stay listed as missing."""
         resources = _without(stored, self.renamed)
+        remaining = sum(one["mode"] == "managed" for one in resources)
         # A Job that was blocked has recorded nothing, and the checks of v0.4.1 did not record `mayIncludeInstance`.
-        value: dict[str, Any] = {"remaining": _count_managed(resources), "mayIncludeInstance": False}
+        value: dict[str, Any] = {"remaining": remaining, "mayIncludeInstance": False}
         value |= at(stored, "outputs", MISSING_OUTPUT, "value") or {}
         value["addresses"] = sorted(_recorded(stored, "addresses") | self.renamed)
         value["removed"] = sorted(_recorded(stored, "removed") | self.renamed)
@@ -251,15 +253,7 @@ class RefreshResult:
         return None
 
 
-def records_of(state: State, history: History) -> dict[str, MissingResource]:
-    """Return the record that each resource of a state has if a Job misses it, sorted by address."""
-    reported, removed = _recorded(state, "addresses"), _recorded(state, "removed")
-    return {
-        address: history.get(resource_id(address), MissingResource())._replace(
-            is_reported=address in reported or address in removed
-        )
-        for address in sorted(resource_types(state).keys() | removed)
-    }
+NO_REFRESH = RefreshResult({}, {}, {}, {}, {})
 
 
 def observe(saved_plan: str, history: History | None = None) -> RefreshResult:
@@ -277,7 +271,7 @@ def observe(saved_plan: str, history: History | None = None) -> RefreshResult:
             before = _read_state(archive, "tfstate-prev")
             return RefreshResult.of(before, _read_state(archive, "tfstate"), history)
     except (OSError, KeyError, zipfile.BadZipFile, zlib.error):
-        raise PlanError("the saved plan cannot be read, so the resources could not be verified") from None
+        raise PlanError("the saved plan cannot be read, so the missing resources are unknown") from None
 
 
 def resource_types(state: State) -> dict[str, ResourceType]:
@@ -334,20 +328,13 @@ def _without(state: State, addresses: Collection[str]) -> list[dict[str, Any]]:
     ]
 
 
-def _count_managed(resources: Iterable[Mapping[str, Any]]) -> int:
-    return sum(one["mode"] == "managed" and bool(one["instances"]) for one in resources)
-
-
-def _renamed(before: State, after: State, addresses: Collection[str]) -> set[str]:
-    return {address for address, _ in _names(before, addresses) - _names(after, addresses)}
-
-
-def _names(state: State, addresses: Collection[str]) -> set[tuple[str, str]]:
-    """Return the given addresses, each with its attribute `name`."""
-    instances = _instances(state) if addresses else ()
-    return {
-        (address, text_at(one, "attributes", "name")) for address, _, one in instances if address in addresses
-    }
+def _new_names(before: State, after: State) -> set[str]:
+    """Return the addresses of `before` whose attribute `name` is not the same in `after`."""
+    old, new = (
+        {(address, text_at(one, "attributes", "name")) for address, _, one in _instances(state)}
+        for state in (before, after)
+    )
+    return {address for address, _ in old - new}
 
 
 def _block(resource: object) -> str:
@@ -365,9 +352,3 @@ def _index(instance: object) -> str:
 def _members(outputs: object) -> set[str]:
     instances = list_at(outputs, "instances", "value")
     return {text_at(one, "member") for one in instances if at(one, "state") != "terminated"}
-
-
-def _any_true(value: object) -> bool:
-    if isinstance(value, dict):
-        value = [*value.values()]
-    return any(map(_any_true, value)) if isinstance(value, list) else value is True

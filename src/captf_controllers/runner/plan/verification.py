@@ -3,8 +3,8 @@
 Terraform assumes that they do. The cause may also be a wrong account, a wrong region or a fault of the cloud. An apply
 would then create the resources again, and a destroy would succeed without effect.
 
-The manager names the settings that differ from the verified values. The runner compares the credentials, because they
-can change between the creation of the Job and the start of its pod.
+The manager names the settings that have changed since a Job last found the resources. The runner compares the
+credentials, because they can change between the creation of the Job and the start of its pod.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from captf_controllers.runner.plan.missing import (
+    INSTANCE,
     MAX_MISSING,
-    POSSIBLY_MOVED,
     History,
     Stage,
     decode_history,
     resource_id,
 )
 from captf_controllers.runner.plan.provider_table import WITHOUT_ACCOUNT
-from captf_controllers.runner.plan.refresh_result import RefreshResult, records_of
+from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.redaction import credentials_directory
 from captf_controllers.runner.terraform.workspace import PrepareError
 from captf_controllers.runner.text import at, join_limited, json_object, list_at, text_at
@@ -38,7 +38,7 @@ REQUEST_FILE = "verify.json"
 CREDENTIALS = "credentials"
 #: The settings that name the sources of the credentials.
 SOURCES = frozenset({"identityRef", "jobs"})
-#: The only entry in that list if the manager does not know the verified values.
+#: The only entry in that list if the manager has no record of the earlier settings.
 UNKNOWN = "unknown"
 
 MAX_PROVIDERS = 8
@@ -87,13 +87,13 @@ class Step(Enum):
 class Stop(NamedTuple):
     """The missing resources that may still exist, and the end of the sentence "cannot find <addresses> ..."."""
 
-    addresses: tuple[str, ...]
-    cause: str
+    addresses: Sequence[str]
+    detail: str
     effect: str = "Nothing was changed"
 
     @property
     def message(self) -> str:
-        return f"cannot find {join_limited(self.addresses, 120)} {self.cause}. {self.effect}"
+        return f"cannot find {join_limited(self.addresses, 120)} {self.detail}. {self.effect}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,14 +102,14 @@ class Verification:
 
     Attributes:
         credentials: the salted fingerprint of the credentials that this pod has.
-        changed: the settings that differ from the verified values. It is empty if the Job has those values.
+        changed: the settings that have changed since a Job last found the resources.
         allow_missing: whether missing resources count as deleted in any case.
         matches: the indexes of the request's `accepted` entries that have this pod's credentials.
         accepted: the providers for which the cluster has accepted these credentials.
         rejected: the providers whose resources all witnesses missed with them. Only a first apply has any.
         ready: the name of the machine, or of each pool member, whose Node is Ready.
         outputs_current: whether the outputs follow from the stored resources. A failed apply stores planned ones.
-        early_attempt: whether this is the first attempt of a destroy. It takes every newly missing resource for the
+        is_first_destroy: whether no destroy has failed yet. The Job then takes every newly missing resource for the
             instance, so that one false response changes nothing. See `kept_by_destroy` for later attempts.
     """
 
@@ -120,7 +120,7 @@ class Verification:
     accepted: frozenset[str] = frozenset()
     rejected: frozenset[str] = frozenset()
     ready: tuple[str, ...] = ()
-    early_attempt: bool = False
+    is_first_destroy: bool = False
     outputs_current: bool = False
     history: History = field(default_factory=dict)
 
@@ -131,46 +131,40 @@ class Verification:
 
     def next_step(self, refreshed: RefreshResult, *, is_check: bool = False) -> Step | Stop:
         """Decide what the Job does with its saved plan. docs/missing-resources.md has these rules as a table."""
-        stop = self._stop_without_refresh(refreshed) if refreshed.is_assumed else self._stop(refreshed)
+        stop = self._stop_without_refresh(refreshed) if refreshed.was_skipped else self._stop(refreshed)
         if stop and not self.allow_missing:
             return stop
-        if refreshed.is_assumed and not (self.allow_missing or self._may_skip_refresh(refreshed)):
-            return Step.REQUIRE_REFRESH
-        # A check acts on no ID. Only for a pool must it plan again, or `instances` would list someone else's VM.
-        must_remove = refreshed.renamed and (refreshed.is_pool or not is_check)
-        return Step.REMOVE_RENAMED if must_remove else Step.PROCEED
+        return Step.REMOVE_RENAMED if refreshed.renamed and not is_check else Step.PROCEED
 
     def _stop(self, refreshed: RefreshResult) -> Stop | None:
         missing, new = refreshed.missing, refreshed.newly_missing
         if not missing:
             return None
-        # A reported resource counts as deleted, whatever has changed since the check that reported it.
-        unaccepted = refreshed.providers if self._settings_changed else self.unaccepted(refreshed)
+        # A resource that was missing before counts as deleted, whatever has changed since the check that missed it.
+        other_settings = {*self.changed} - SOURCES - {CREDENTIALS}
+        unaccepted = refreshed.providers if other_settings else self.unaccepted(refreshed)
         if elsewhere := [one for one in new if refreshed.types[one].provider in unaccepted]:
-            cause = f"after a change of {join_limited(self.changed, 80)}, which"
+            detail = f"after a change of {join_limited(self.changed, 80)}, which"
             if UNKNOWN in self.changed:
-                cause = "with values that were never verified and"
-            return Stop(tuple(elsewhere), f"{cause} may select another cloud account or region")
-        if moved := [one for one in refreshed.possible_instances if missing[one].stage == Stage.MOVED]:
-            return Stop(tuple(sorted(moved)), _MOVED)
+                detail = "with values that no Job has tested and that"
+            return Stop(elsewhere, f"{detail} may select another cloud account or region")
+        if moved := [one for one in refreshed.missing_instances if missing[one].stage == Stage.MOVED]:
+            return Stop(sorted(moved), _MOVED)
         # Cluster API may not have noticed yet that the Node is down.
         if self.ready and (renamed := [one for one in refreshed.renamed if missing[one].stage != Stage.NEW]):
-            return Stop(tuple(sorted(renamed)), _RENAMED)
+            return Stop(sorted(renamed), _RENAMED)
         # Without outputs, only a later check can show whether these resources are instances.
-        if refreshed.outputs is None or (self.early_attempt and new):
+        if refreshed.outputs is None or (self.is_first_destroy and new):
             return _while_ready(new, self.ready)
-        return _while_ready(missing, refreshed.missing_instances(self.ready))
+        return _while_ready([*missing], refreshed.without_instance(self.ready))
 
-    def _stop_without_refresh(self, assumed: RefreshResult) -> Stop | None:
-        stages = {address: one.stage for address, one in assumed.missing.items()}
-        if moved := [one for one in stages if stages[one] == Stage.MOVED]:
-            return Stop(tuple(moved), _MOVED)
-        return _while_ready([one for one in stages if stages[one] == Stage.MAY_HAVE_MOVED], self.ready)
-
-    def _may_skip_refresh(self, assumed: RefreshResult) -> bool:
-        if not self.changed or (assumed.missing and not assumed.found):
-            return True
-        return self.changed == (CREDENTIALS,) and self.accepted.issuperset(assumed.found_providers)
+    def _stop_without_refresh(self, planned: RefreshResult) -> Step | Stop | None:
+        instances = [address for address, one in planned.missing.items() if one.stage in INSTANCE]
+        if moved := [one for one in instances if planned.missing[one].stage == Stage.MOVED]:
+            return Stop(moved, _MOVED)
+        is_accepted = self.changed == (CREDENTIALS,) and self.accepted.issuperset(planned.found_providers)
+        may_skip = not self.changed or is_accepted or (planned.missing and not planned.found)
+        return _while_ready(instances, self.ready) or (None if may_skip else Step.REQUIRE_REFRESH)
 
     def kept_by_destroy(self, refreshed: RefreshResult) -> Stop | None:
         """Return the missing resources that stay in the state after a destroy that `next_step` has allowed.
@@ -184,40 +178,42 @@ class Verification:
 
     def unaccepted(self, refreshed: RefreshResult) -> set[str]:
         """Return the providers for which the Job has new access that neither it nor a witness has confirmed."""
-        if not (self._source_changed or CREDENTIALS in self.changed):
-            return set()
-        accepted = frozenset() if self._source_changed else self.accepted
-        return refreshed.providers - refreshed.witnessed - accepted
+        unwitnessed = refreshed.providers - refreshed.witnessed
+        if not SOURCES.isdisjoint(self.changed):
+            return unwitnessed
+        return unwitnessed - self.accepted if CREDENTIALS in self.changed else set()
 
     def without_refresh(self, planned: RefreshResult, returned: Collection[str] = ()) -> RefreshResult:
-        """Return what a destroy without a refresh assumes: a resource is as the previous Job has left it.
+        """Return the result for a destroy without a refresh: a resource is as the previous Job has left it.
 
         It cannot read names, so a resource that was missing counts as renamed. It deletes that resource by its ID only
         if it has `returned` with its name, or if the Node is Ready and the resource is not the instance.
         """
-        records = records_of(planned.before, self.history) if planned.types else {}
         renamed = {
             address: one._replace(is_renamed=True)
-            for address, one in records.items()
+            for address, one in planned.records.items()
             if address in planned.found and address not in returned
-            if one.stage in POSSIBLY_MOVED or (one.is_reported and not self.ready)
+            if one.stage in INSTANCE or (one.was_missing and not self.ready)
         }
-        return replace(planned, missing=dict(sorted({**planned.missing, **renamed}.items())), is_assumed=True)
+        return replace(
+            planned, missing=dict(sorted({**planned.missing, **renamed}.items())), was_skipped=True
+        )
 
     def report(self, refreshed: RefreshResult | None = None) -> dict[str, Any]:
         """Return the member `verification` of the Job's result. See `verification.protocol`."""
-        report: dict[str, Any] = (
-            {"credentials": self.credentials, "matches": self.matches} if self.credentials else {}
-        )
-        if refreshed is None or not (report or refreshed.is_assumed):
+        if not self.credentials:
+            return {}
+        report: dict[str, Any] = {"credentials": self.credentials, "matches": self.matches}
+        if refreshed is None:
             return report
         blocked = self.next_step(refreshed) not in (Step.PROCEED, Step.REMOVE_RENAMED)
-        if refreshed.is_assumed and blocked:
+        if refreshed.was_skipped and blocked:
             unaccepted = refreshed.found_providers - self.accepted if self.changed else ()
             return report | {"unproven": provider_list(unaccepted), "blocked": True}
-        if refreshed.is_assumed:
-            return report | ({"resources": [*refreshed.missing]} if refreshed.missing else {})
-        instances = refreshed.possible_instances if refreshed.missing else set()
+        report["resources"] = [*refreshed.missing]
+        if refreshed.was_skipped:
+            return report
+        instances = refreshed.missing_instances if refreshed.missing else set()
         if first := sorted(refreshed.missing, key=lambda address: address not in instances)[:MAX_MISSING]:
             report["losses"] = {resource_id(address): address in instances for address in first}
         return report | {
@@ -226,25 +222,16 @@ class Verification:
             "found": provider_list(refreshed.found_providers),
             "unproven": provider_list(self.unaccepted(refreshed)),
             "missing": len(refreshed.newly_missing),
-            "resources": [*refreshed.missing],
             "blocked": blocked,
         }
 
-    @property
-    def _source_changed(self) -> bool:
-        return not SOURCES.isdisjoint(self.changed)
 
-    @property
-    def _settings_changed(self) -> bool:
-        return bool({*self.changed} - SOURCES - {CREDENTIALS})
-
-
-def _while_ready(addresses: Collection[str], ready: Sequence[str]) -> Stop | None:
-    cause = (
+def _while_ready(addresses: Sequence[str], ready: Sequence[str]) -> Stop | None:
+    detail = (
         f"although the Node of {join_limited(ready, 100)} is Ready. CAPTF retries until the instance is found "
         "or the Node is no longer Ready"
     )
-    return Stop(tuple(addresses), cause) if addresses and ready else None
+    return Stop(addresses, detail) if addresses and ready else None
 
 
 def provider_list(providers: Iterable[str]) -> list[str]:
@@ -303,7 +290,7 @@ def parse_verification(request: Mapping[str, Any], credentials: PodCredentials) 
         rejected=providers(filter(matches, list_at(request, "rejected"))) - accepted,
         ready=_texts(request, "ready"),
         outputs_current=request.get("outputsCurrent") is True,
-        early_attempt=request.get("earlyAttempt") is True,
+        is_first_destroy=request.get("earlyAttempt") is True,
         history=decode_history(request.get("losses")),
     )
 
