@@ -44,8 +44,8 @@ def request_refresh(env: CheckedEnvironment, ref: ObjectRef) -> None:
 
 #: The annotations of the durable and applied inputs that each release did not write.
 NOT_RECORDED = {
-    "v0.2.0": (ledger_keys.VERIFIED_VALUES, ledger_keys.JOB_ENVIRONMENT),
-    "v0.3.0": (ledger_keys.VERIFIED_VALUES,),
+    "v0.2.0": (ledger_keys.WITNESSED_VALUES, ledger_keys.JOB_ENVIRONMENT),
+    "v0.3.0": (ledger_keys.WITNESSED_VALUES,),
 }
 
 
@@ -145,7 +145,7 @@ def test_destroy_is_verified_after_the_stored_inputs_are_lost(env: CheckedEnviro
     actions.delete(env, CLUSTER_REF)
     actions.change_region(env, CLUSTER_REF, "south")
     run_normally(env, 2)
-    assert "no Job has tested" in env.condition(*CLUSTER_REF, "ApplyJobSucceeded")["message"]
+    assert "never verified" in env.condition(*CLUSTER_REF, "ApplyJobSucceeded")["message"]
     actions.change_region(env, CLUSTER_REF, "north")
     run_normally(env, 3)
     assert (env.has_finalizer(CLUSTER_REF), env.cloud.existing) == (False, {})

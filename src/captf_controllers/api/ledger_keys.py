@@ -37,7 +37,7 @@ FAILED_CREATIONS: Final = _key(
     "captf.io/failed-creations",
     "The resources whose creation began and failed, and that may exist outside the state. Remove it after a check.",
 )
-LOSSES: Final = _key(
+MISSING_RESOURCES: Final = _key(
     "captf.io/losses",
     "For a machine: the resources that its last Job did not find, and whether its Node has outlived them.",
 )
@@ -75,7 +75,7 @@ DESTROY_PROGRESS: Final = _key(
 MAY_HAVE_APPLIED: Final = _key(
     "captf.io/may-have-applied", "An apply with these inputs did not succeed, but may have changed resources."
 )
-VERIFIED_VALUES: Final = _key(
+WITNESSED_VALUES: Final = _key(
     "captf.io/verified-values",
     "Salted fingerprints of the settings and credentials that last saw the resources.",
 )

@@ -93,7 +93,7 @@ def _outdated_by(job: FinishedJob, plan: PlanView) -> str:
     if not job.succeeded:
         return ""
     if found is not None and plan.summary.changed_settings in (None, "", CREDENTIALS):
-        return f"Job {job.name} has verified the resources"
+        return f"Job {job.name} has found the resources"
     if job.op == "restore":
         return "the state was replaced"
     # A pool has scaled in with its held exports. Those deletions may have been the only reason for the approval.
@@ -267,7 +267,7 @@ def blocked_message(job: FinishedJob | None, plan: PlanView | None, namespace: s
     if plan.summary.missing:
         effect = "cannot find resources, which may be in another cloud account or region"
     if plan.summary.changed_settings:
-        effect += f" (unverified: {plan.summary.changed_settings})"
+        effect += f" (changed: {plan.summary.changed_settings})"
     text = (
         f"{prefix}stopped before a plan that {effect} ({plan_counts(plan.summary)}); nothing was "
         f"applied. To review and approve TerraformPlan {plan.name}: {approve_command(namespace, plan.name)}"

@@ -93,7 +93,7 @@ class PlanSummary(msgspec.Struct):
     invoke: Count = 0
     #: The resources of the state that the plan did not find, and that may exist in another account or region.
     missing: Count = 0
-    #: The settings that differ from the verified values, as text for users.
+    #: The settings that differ from the witnessed values, as text for users.
     changed_settings: str = msgspec.field(default="", name="changedSettings")
     output_changes: Count = msgspec.field(default=0, name="outputChanges")
     resources: tuple[str, ...] = ()

@@ -19,7 +19,7 @@ from captf_controllers.ledger.stored_inputs import (
     ExportsChange,
     RunInputs,
     StoredInputs,
-    VerifiedValues,
+    WitnessedValues,
 )
 from captf_controllers.ledger.unfinished import encode_progress, parse_progress
 from captf_controllers.state.parsing import data_of, metadata_of
@@ -44,7 +44,7 @@ _MARK_KEYS: Final = {
     "inherited_deletion_policy": ledger_keys.INHERITED_DELETION_POLICY,
     "destroy_baseline": ledger_keys.DESTROY_BASELINE,
     "failed_creations": ledger_keys.FAILED_CREATIONS,
-    "losses": ledger_keys.LOSSES,
+    "missing": ledger_keys.MISSING_RESOURCES,
 }
 
 
@@ -101,7 +101,7 @@ def decode_durable(secret: Mapping[str, Any]) -> DurableInputs:
         partial_exports=None if partial is None else _try_decode(partial, ExportsChange) or ExportsChange(),
         applied_exports=data_of(secret, EXPORTS_FILE) if EXPORTS_FILE in stored["data_keys"] else None,
         applied_exports_hash=found.get(ledger_keys.APPLIED_CLUSTER_OUTPUTS_HASH, ""),
-        verified=_try_decode(found.get(ledger_keys.VERIFIED_VALUES), VerifiedValues),
+        witnessed=_try_decode(found.get(ledger_keys.WITNESSED_VALUES), WitnessedValues),
     )
 
 
@@ -145,7 +145,7 @@ def encode_annotations(inputs: RunInputs) -> Annotations:
             ledger_keys.PENDING_CLUSTER_OUTPUTS: _json(inputs.pending_exports),
             ledger_keys.PARTIAL_CLUSTER_OUTPUTS: _json(inputs.partial_exports),
             ledger_keys.APPLIED_CLUSTER_OUTPUTS_HASH: inputs.applied_exports_hash or None,
-            ledger_keys.VERIFIED_VALUES: _json(inputs.verified),
+            ledger_keys.WITNESSED_VALUES: _json(inputs.witnessed),
         }
     return encoded
 

@@ -47,7 +47,7 @@ class Marks:
     inherited_deletion_policy: str | None = None
     destroy_baseline: str | None = None
     failed_creations: str | None = None
-    losses: str | None = None
+    missing: str | None = None
 
 
 class StateVersion(NamedTuple):

@@ -96,27 +96,21 @@ class MissingRecord(msgspec.Struct, frozen=True, omit_defaults=True):
         added = dict.fromkeys(unknown, Entry(ready_since=now))
         return MissingRecord(self.suffix, self.checked or checked, self.items | added) if added else self
 
-    def with_node(self, *, is_ready: bool, now: datetime) -> MissingRecord:
+    def with_node(self, *, is_ready: bool, observed_since: datetime, now: datetime) -> MissingRecord:
         """Return the record after an observation of the Node.
 
-        A Node that is not Ready ends the wait. Only a Job that misses the resource again starts the next one.
+        A Node that is not Ready ends the wait. Only a Job that misses the resource again starts the next one. A wait
+        that began before `observed_since` restarts, because the Node's earlier condition may be outdated.
         """
-
-        def observed(entry: Entry) -> Entry:
-            if entry.ready_since is None or (
-                is_ready and not entry.outlived and _time_left(entry.ready_since, now) > 0
-            ):
-                return entry
-            return Entry(entry.instance, outlived=entry.outlived or is_ready)
-
-        return replace(self, items={key: observed(entry) for key, entry in self.items.items()})
-
-    def counting_from(self, start: datetime) -> MissingRecord:
-        """Restart each wait that began before `start`, because the Node's earlier condition may be outdated."""
-        items = {
-            key: replace(entry, ready_since=max(entry.ready_since, start)) if entry.ready_since else entry
-            for key, entry in self.items.items()
-        }
+        items = dict(self.items)
+        for key, entry in self.items.items():
+            if entry.ready_since is None:
+                continue
+            since = max(entry.ready_since, observed_since)
+            if is_ready and not entry.outlived and _time_left(since, now) > 0:
+                items[key] = replace(entry, ready_since=since)
+            else:
+                items[key] = Entry(entry.instance, outlived=entry.outlived or is_ready)
         return replace(self, items=items)
 
     def seconds_until_outlived(self, now: datetime) -> float:

@@ -10,7 +10,7 @@ from captf_controllers.api.kinds import MUTABLE_KINDS
 from captf_controllers.api.owner import Owner
 from captf_controllers.ledger.marks import FailedCreations, Marks, StartedApply, StateVersion
 from captf_controllers.ledger.missing import MissingRecord
-from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs, StoredInputs, VerifiedValues
+from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs, StoredInputs, WitnessedValues
 from captf_controllers.ledger.unfinished import Progress, Unfinished, parse_progress
 from captf_runtime.objects import Object
 
@@ -184,14 +184,14 @@ class Ledger:
         return next((inputs for inputs in (self.applied, self.durable) if inputs and inputs.has_files), None)
 
     @property
-    def verified(self) -> VerifiedValues | None:
+    def witnessed(self) -> WitnessedValues | None:
         """The values that last saw the resources, if a Job has reported them since the last apply."""
-        return self.durable.verified if self.durable is not None else None
+        return self.durable.witnessed if self.durable is not None else None
 
     @property
     def missing(self) -> MissingRecord:
         """The resources that the last Job of a machine did not find."""
-        return MissingRecord.parse(self.marks.losses, self.owner.suffix)
+        return MissingRecord.parse(self.marks.missing, self.owner.suffix)
 
     @property
     def pinned_digest(self) -> str:

@@ -103,7 +103,7 @@ class TestedAccess(msgspec.Struct, frozen=True, omit_defaults=True):
     group: AccountGroup = msgspec.field(default=None, name="place")
 
 
-class VerifiedValues(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
+class WitnessedValues(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
     """Salted fingerprints of the values that last saw the object's resources. See `verification.fingerprints`.
 
     Attributes:
@@ -143,7 +143,7 @@ class DurableInputs(StoredInputs):
         partial_exports: the change of exports that may be partly applied. A malformed annotation also counts as one.
         applied_exports: the exports of a pool's last successful apply as compact JSON, or None if they are not stored.
         applied_exports_hash: the hash of those exports. It is kept even if the exports are too large to store.
-        verified: the values that last saw the resources, or None if no Job has reported them since the last apply.
+        witnessed: the values that last saw the resources, or None if no Job has reported them since the last apply.
     """
 
     applied_marker: bool = False
@@ -158,7 +158,7 @@ class DurableInputs(StoredInputs):
     partial_exports: ExportsChange | None = None
     applied_exports: bytes | None = field(default=None, repr=False)
     applied_exports_hash: str = ""
-    verified: VerifiedValues | None = field(default=None, repr=False)
+    witnessed: WitnessedValues | None = field(default=None, repr=False)
 
     @property
     def last_run(self) -> RunInputs:

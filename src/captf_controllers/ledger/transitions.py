@@ -121,7 +121,7 @@ def apply_succeeded(ledger: Ledger, job: str, *, followed: str = "") -> Ledger:
     """
     if followed and followed == ledger.unfinished.unconfirmed_job:
         ledger = _without_unconfirmed(ledger)
-    ledger = with_durable(annotated_as_applied(_without_older_verified(ledger, job)), applied_marker=True)
+    ledger = with_durable(annotated_as_applied(_without_older_witnessed(ledger, job)), applied_marker=True)
     durable, applied = ledger.durable, ledger.applied
     if durable is not None and applied is not None and applied.job == job:
         pinned = applied.image_digest if durable.image == applied.image else ""
@@ -146,16 +146,16 @@ def defaults_accepted(ledger: Ledger, defaults: str) -> Ledger:
 
 def resources_changed(ledger: Ledger, job: str) -> Ledger:
     """Record that an unsuccessful apply Job may have changed resources, so that a destroy uses its inputs."""
-    ledger = _without_older_verified(ledger, job)
+    ledger = _without_older_witnessed(ledger, job)
     return with_durable(ledger, may_have_applied=True, earlier=None) if ledger.started(job) else ledger
 
 
-def _without_older_verified(ledger: Ledger, job: str) -> Ledger:
-    """Remove the verified values unless they are those of the apply Job that has just changed the resources."""
+def _without_older_witnessed(ledger: Ledger, job: str) -> Ledger:
+    """Remove the witnessed values unless they are those of the apply Job that has just changed the resources."""
     return (
         ledger
-        if ledger.verified and ledger.verified.apply_job == job
-        else with_durable(ledger, verified=None)
+        if ledger.witnessed and ledger.witnessed.apply_job == job
+        else with_durable(ledger, witnessed=None)
     )
 
 
@@ -167,7 +167,7 @@ def creations_failed(ledger: Ledger, addresses: Sequence[str]) -> Ledger:
 
 def missing_changed(ledger: Ledger, missing: MissingRecord) -> Ledger:
     """Record a machine's missing resources on the object, so that they survive a move and a restore."""
-    return with_marks(ledger, losses=missing.encode())
+    return with_marks(ledger, missing=missing.encode())
 
 
 def state_unsaved(ledger: Ledger, job: str, cause: str) -> Ledger:

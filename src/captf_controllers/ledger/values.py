@@ -7,7 +7,7 @@
   environment.
 * If the applied values of a cluster or pool are lost, it uses the spec.
 
-The Job then checks that these values can see the resources, unless they are verified already (see `verification`).
+The Job then checks that these values can see the resources, unless a witness has used them (see `verification`).
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ _DELETE_REQUEST_FAILED: Final = "Failed to delete "
 _MACHINE_FINALIZER: Final = "machine.cluster.x-k8s.io"
 _MAX_QUOTED_BYTES: Final = 400
 #: The time that Cluster API gets to update a Machine after a pause.
-_FROZEN_FOR: Final = timedelta(minutes=1)
+_UPDATE_TIMEOUT: Final = timedelta(minutes=1)
 
 
 class UnhealthyNode(NamedTuple):
@@ -87,12 +87,12 @@ def is_node_down(machine: Object) -> bool:
     return not node.kubelet_reports and node.condition.get("reason") != CONNECTION_DOWN
 
 
-def is_node_frozen(machine: Object, unpaused: datetime | None, now: datetime) -> bool:
+def is_node_condition_stale(machine: Object, unpaused: datetime | None, now: datetime) -> bool:
     """Return whether a Node that is not Ready may have returned during a pause, which Cluster API has yet to report."""
     since = owner_condition(machine, "NodeReady").get("lastTransitionTime")
     if not (unpaused and since and node_name(machine)) or is_node_ready(machine):
         return False
-    return parse_time(since) < unpaused and now < unpaused + _FROZEN_FOR
+    return parse_time(since) < unpaused and now < unpaused + _UPDATE_TIMEOUT
 
 
 def is_machine_drained(machine: Object) -> bool:

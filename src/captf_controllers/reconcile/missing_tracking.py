@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import datetime
-
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.jobs.operations import BACKGROUND
@@ -41,10 +39,9 @@ def _after_newest_job(evidence: Evidence) -> MissingRecord:
         is_older_runner = report.not_found and not report.instance_flags
         if report.unaccepted and report.found == () and not is_older_runner:
             return missing.after_unaccepted_job(report.instance_flags, job.job.created)
-        if not is_older_runner:
-            return missing.after_job(report.instance_flags, job.job.created, evidence.now)
-        if job.op in BACKGROUND:
-            return missing.after_job(older_reports.instance_flags(report), job.job.created, evidence.now)
+        if job.op in BACKGROUND or not is_older_runner:
+            flags = report.instance_flags or older_reports.instance_flags(report)
+            return missing.after_job(flags, job.job.created, evidence.now)
     if job.op in BACKGROUND and job.succeeded:  # Without a report, the record stays until the next check.
         return MissingRecord(missing.suffix, job.job.created, missing.items)
     return missing
@@ -55,12 +52,9 @@ def _record(scope: Scope, missing: MissingRecord) -> None:
     if missing.items and not scope.paused:
         machine = scope.owners.owner or {}
         is_updated = scope.owners.cluster is not None and keys.PAUSED not in annotations_of(machine)
-        missing = missing.counting_from(_observing_since(scope))
-        missing = missing.with_node(is_ready=is_updated and is_node_ready(machine), now=scope.now)
+        is_ready = is_updated and is_node_ready(machine)
+        # Right after a pause or an outage, a Machine still has its earlier conditions.
+        since = max(scope.reconciling_since, scope.previous.pause_changed_at or scope.reconciling_since)
+        missing = missing.with_node(is_ready=is_ready, observed_since=since, now=scope.now)
     if (ledger := transitions.missing_changed(scope.ledger, missing)) is not scope.ledger:
         scope.record(ledger)
-
-
-def _observing_since(scope: Scope) -> datetime:
-    """Return when the last pause or outage ended. Right after it, a Machine still has its earlier conditions."""
-    return max(scope.reconciling_since, scope.previous.pause_changed_at or scope.reconciling_since)

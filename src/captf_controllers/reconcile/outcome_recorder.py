@@ -17,11 +17,7 @@ from captf_controllers.ledger.per_run import inputs_of_apply
 from captf_controllers.status.events import Events
 from captf_controllers.verification.accepted import accept_access
 from captf_controllers.verification.protocol import VerificationRequest, read_request
-from captf_controllers.verification.results import (
-    access_rejected,
-    newly_accepted,
-    values_verified,
-)
+from captf_controllers.verification.results import access_rejected, newly_accepted, values_witnessed
 from captf_runtime.client.errors import BadRequest, Forbidden, Invalid, RequestTooLarge
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import Logger
@@ -56,12 +52,12 @@ class OutcomeRecorder:
         if apply and apply.is_new and not (apply.succeeded or apply.waits_for_approval):
             self._record_failed_apply(apply)
         if jobs.finished and jobs.finished[0].is_new:
-            self._record_verified_values(jobs.finished[0])
+            self._record_witnessed_values(jobs.finished[0])
 
     def _store(self, ledger: Ledger) -> None:
         self.ledger = self.store(ledger)
 
-    def _record_verified_values(self, job: FinishedJob) -> None:
+    def _record_witnessed_values(self, job: FinishedJob) -> None:
         """Record what a Job's credentials could see, for the object and for its cluster."""
         report = job.verification
         if job.result is None or report is None or (request := self._request_of(job)) is None:
@@ -74,7 +70,7 @@ class OutcomeRecorder:
             if self.cluster and (entry := newly_accepted(self.ledger, request, report, job.name)):
                 accept_access(self.client, self.cluster, entry)
         except PERMANENT_ERRORS as error:
-            self.logger.warning("failed to record the verified values", job=job.name, err=error)
+            self.logger.warning("failed to record the witnessed values", job=job.name, err=error)
 
     def _record_successful_apply(self, apply: FinishedJob, spec_image: str) -> None:
         """Record the success of an apply Job that just finished, even if its inputs cannot be stored."""
@@ -127,11 +123,11 @@ class OutcomeRecorder:
             self._store(transitions.outcome_unknown(self.ledger, apply.name))
 
     def _with_values_of(self, job: FinishedJob) -> Ledger:
-        """Return the ledger with the values of a Job that has acted on the resources as the verified values."""
+        """Return the ledger with the values of a Job that has acted on the resources as the witnessed values."""
         if job.verification is None or (request := self._request_of(job)) is None:
             return self.ledger
         apply_job = job.name if job.op == "apply" else ""
-        return values_verified(self.ledger, request, job.verification, job.finished_at, apply_job=apply_job)
+        return values_witnessed(self.ledger, request, job.verification, job.finished_at, apply_job=apply_job)
 
     def _request_of(self, job: FinishedJob) -> VerificationRequest | None:
         if job.name not in self._requests:

@@ -421,11 +421,11 @@ def read_domain_names(outputs: Mapping[str, Output]) -> tuple[str, ...]:
 
 def _map_machine(collector: _Collector, facts: OutputFacts) -> OutputsResult:
     provider_id = collector.read("provider_id", string(0, 512), null="")
-    lost = facts.provisioned_resources - facts.resources
-    if facts.applied and lost > 0 and (provider_id == "" or not facts.resources):
-        # `lost` includes the files of earlier Jobs, which no check finds.
+    fewer = facts.provisioned_resources - facts.resources
+    if facts.applied and fewer > 0 and (provider_id == "" or not facts.resources):
+        # `fewer` includes the files of earlier Jobs, which no check finds.
         total = facts.resources + facts.missing if facts.missing else facts.provisioned_resources
-        return _terminated(f"{facts.missing or lost} of its {total} resources were not found")
+        return _terminated(f"{facts.missing or fewer} of its {total} resources were not found")
     addresses = collector.read("addresses", _addresses)
     domain = collector.read("failure_domain", string(1, 256), null="")
     interruptible = collector.read("interruptible", boolean, null=False)

@@ -10,17 +10,9 @@ from captf_controllers.jobs.views import fingerprint
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.verification import witnesses
 from captf_controllers.verification.accepted import read_accepted_access
-from captf_controllers.verification.candidates import (
-    cluster_of,
-    read_candidates,
-    request_refresh,
-)
+from captf_controllers.verification.candidates import cluster_of, read_candidates, request_refresh
 from captf_controllers.verification.protocol import read_request
-from captf_controllers.verification.witnesses import (
-    ANY_PROVIDER,
-    MAX_WITNESSES,
-    Request,
-)
+from captf_controllers.verification.witnesses import ANY_PROVIDER, MAX_WITNESSES, Request
 from captf_runtime.client.errors import ApiError
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import Logger
@@ -55,7 +47,7 @@ def ask_after_blocked_job(client: Verbs, cache: CacheReader, logger: Logger, evi
 def accepted_version(cache: CacheReader, evidence: Evidence) -> str:
     """Return a hash of the access that the cluster has accepted through other objects."""
     cluster = cluster_of(evidence)
-    own_salt = evidence.ledger.verified and evidence.ledger.verified.salt
+    own_salt = evidence.ledger.witnessed and evidence.ledger.witnessed.salt
     entries = read_accepted_access(cache, cluster) if cluster else ()
     return fingerprint(*(one for one in entries if one.salt != own_salt))
 

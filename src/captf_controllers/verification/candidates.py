@@ -21,8 +21,8 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.cache.reads import CacheReader
 from captf_controllers.inputs.contract import at
 from captf_controllers.jobs.operations import BACKGROUND
-from captf_controllers.ledger.storage import applied_settings, verified_values
-from captf_controllers.ledger.stored_inputs import AccountGroup, RunInputs, VerifiedValues
+from captf_controllers.ledger.storage import applied_settings, witnessed_values
+from captf_controllers.ledger.stored_inputs import AccountGroup, RunInputs, WitnessedValues
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.observe.node_health import is_node_down, is_node_ready
 from captf_controllers.observe.run_requests import refresh_is_awaited
@@ -31,16 +31,7 @@ from captf_controllers.verification.fingerprints import source_of, with_environm
 from captf_controllers.verification.witnesses import Candidate, Request
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.objects import (
-    Object,
-    annotations_of,
-    is_deleting,
-    kind_name_of,
-    name_of,
-    namespace_of,
-    owner_references,
-    uid_of,
-)
+from captf_runtime.objects import Object, annotations_of, is_deleting, namespace_of, owner_references, uid_of
 
 #: A `Request` as the value of the annotation: its Unix time and its key.
 _REQUEST: Final = re.compile(r"access-([0-9]{1,10})-([0-9a-f]*)")
@@ -50,13 +41,13 @@ def cluster_of(evidence: Evidence) -> Owner | None:
     """Return the object's TerraformCluster, which may be the object itself."""
     if evidence.kind == TERRAFORM_CLUSTER:
         return evidence.owner
-    return _owner_of(evidence.owners.terraform_cluster) if evidence.owners.terraform_cluster else None
+    return Owner.of(evidence.owners.terraform_cluster) if evidence.owners.terraform_cluster else None
 
 
 def cluster_group(cache: CacheReader, evidence: Evidence) -> AccountGroup:
     cluster = cluster_of(evidence)
-    verified = cluster and verified_values(cache, cluster)
-    return verified.group if verified else None
+    witnessed = cluster and witnessed_values(cache, cluster)
+    return witnessed.group if witnessed else None
 
 
 def read_candidates(cache: CacheReader, evidence: Evidence, inputs: RunInputs) -> Iterator[Candidate]:
@@ -66,20 +57,20 @@ def read_candidates(cache: CacheReader, evidence: Evidence, inputs: RunInputs) -
     """
     source = source_of(inputs)
     for obj in _other_objects(cache, evidence):
-        owner = _owner_of(obj)
+        owner = Owner.of(obj)
         applied = applied_settings(cache, owner)
         if applied is None or source_of(with_environment(applied, inputs)) != source:
             continue
-        verified = verified_values(cache, owner) or VerifiedValues("", {})
+        witnessed = witnessed_values(cache, owner) or WitnessedValues("", {})
         machine = _machine_of(cache, obj)
         is_in_use = owner.role == "cluster" or is_node_ready(machine)
-        joins = verified.group and is_in_use
+        group = witnessed.group
         stopped = is_deleting(obj) or annotations_of(obj).keys() & {keys.PAUSED, keys.MANAGED_BY}
         last_run = at(obj, "status", "lastRun") or {}
         yield Candidate(
             owner,
-            verified,
-            group=oldest_group([verified.group, cluster_group(cache, evidence)]) if joins else verified.group,
+            witnessed,
+            group=oldest_group([group, cluster_group(cache, evidence)]) if group and is_in_use else group,
             can_check=not stopped and at(obj, "status", "initialization", "provisioned") is True,
             is_in_use=is_in_use,
             # For a terminating Machine, the cache shows only whether the Node is Ready.
@@ -126,7 +117,3 @@ def _other_objects(cache: CacheReader, evidence: Evidence) -> Iterator[Object]:
         if uid_of(obj) != evidence.uid
     )
     yield from sorted(members, key=lambda obj: obj["metadata"]["creationTimestamp"])
-
-
-def _owner_of(obj: Object) -> Owner:
-    return Owner(kind_name_of(obj), namespace_of(obj), name_of(obj), uid_of(obj))

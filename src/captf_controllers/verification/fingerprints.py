@@ -1,4 +1,4 @@
-"""Compares the settings of a Job with the verified values: those that last saw the resources. All functions are pure.
+"""Compares a Job's settings with the witnessed values: those that last saw the resources. All functions are pure.
 
 Only salted fingerprints are stored. The salt is random and never leaves Secrets. It therefore survives a move and a
 restore, and a reader of Jobs or pods cannot test guesses of the credentials.
@@ -17,32 +17,31 @@ from captf_controllers.api.kinds import Role
 from captf_controllers.inputs.contract import contract_inputs
 from captf_controllers.ledger.applied_values import last_run_inputs
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.ledger.stored_inputs import RunInputs, VerifiedValues
+from captf_controllers.ledger.stored_inputs import RunInputs, WitnessedValues
 from captf_controllers.runner.plan.verification import UNKNOWN
 from captf_controllers.verification.protocol import VerificationRequest
 
 #: With more variables than this, they share one fingerprint, so that the fingerprints fit in an annotation.
 _MAX_NAMED_VARIABLES: Final = 100
-_JOBS: Final = "jobs"
 
 
 def request_verification(ledger: Ledger, inputs: RunInputs, new_salt: str) -> VerificationRequest:
-    """Compare the settings of a new Job with the verified values. `new_salt` is used if none are recorded.
+    """Compare the settings of a new Job with the witnessed values. `new_salt` is used if none are recorded.
 
-    Without a record, the settings of the last apply that ran count as verified, and its credentials are unknown. This
+    Without a record, the settings of the last apply that ran count as witnessed, and its credentials are unknown. This
     covers the objects of earlier releases, and an apply that ended without a result.
     """
-    role, verified, source = ledger.owner.role, ledger.verified, source_of(inputs)
-    if verified is None:
+    role, witnessed, source = ledger.owner.role, ledger.witnessed, source_of(inputs)
+    if witnessed is None:
         if (applied := last_run_inputs(ledger)) is None:
-            return VerificationRequest(
-                new_salt, _fingerprints(role, inputs, new_salt), "", (UNKNOWN,), source=source
-            )
-        verified = VerifiedValues(new_salt, _fingerprints(role, with_environment(applied, inputs), new_salt))
-    settings = _fingerprints(role, inputs, verified.salt)
-    changed = tuple(sorted({path for path, _ in settings.items() ^ verified.settings.items()}))
+            settings = _fingerprints(role, inputs, new_salt)
+            return VerificationRequest(new_salt, settings, changed=(UNKNOWN,), source=source)
+        settings = _fingerprints(role, with_environment(applied, inputs), new_salt)
+        witnessed = WitnessedValues(new_salt, settings)
+    settings = _fingerprints(role, inputs, witnessed.salt)
+    changed = tuple(sorted({path for path, _ in settings.items() ^ witnessed.settings.items()}))
     return VerificationRequest(
-        verified.salt, settings, verified.credentials, changed, source=source, group=verified.group
+        witnessed.salt, settings, witnessed.credentials, changed, source=source, group=witnessed.group
     )
 
 
@@ -66,7 +65,7 @@ def _fingerprints(role: Role, inputs: RunInputs, salt: str) -> dict[str, str]:
     settings: Mapping[str, Json] = {
         "source.image": inputs.image,
         "identityRef": [inputs.identity_kind, inputs.identity],
-        _JOBS: inputs.environment,
+        "jobs": inputs.environment,
         "exports": values.get("captf_cluster_outputs"),
         **(variables if len(variables) <= _MAX_NAMED_VARIABLES else {"variables": variables}),
     }

@@ -11,7 +11,7 @@ from captf_controllers.api import causes, reasons
 from captf_controllers.api.owner import Owner
 from captf_controllers.identity.pod_credentials import read_pod_credentials
 from captf_controllers.jobs.blocker import Blocker
-from captf_controllers.ledger.storage import verified_values
+from captf_controllers.ledger.storage import witnessed_values
 from captf_controllers.ledger.stored_inputs import TestedAccess
 from captf_controllers.verification import witnesses
 from captf_controllers.verification.accepted import read_accepted_access
@@ -42,7 +42,7 @@ def _recorded_access(facts: JobFacts, source: str) -> tuple[TestedAccess, ...]:
 
     Earlier releases stored no such list, and recorded no providers.
     """
-    oldest = [one.verified for one in islice(facts.candidates(), MAX_WITNESSES)]
+    oldest = [one.witnessed for one in islice(facts.candidates(), MAX_WITNESSES)]
     records = [one for one in oldest if one.providers] or [one for one in oldest if one.providers is None]
     return tuple(
         TestedAccess(source, one.salt, one.credentials, one.providers or (ANY_PROVIDER,), one.group)
@@ -64,14 +64,14 @@ def _await_witnesses(
     any_salt = max(entry.salt for entry in request.accepted)  # An object without a record has no salt.
     candidates: list[Candidate] = []
     for one in facts.candidates():
-        verified = replace(one.verified, salt=one.verified.salt or any_salt)
-        if one.request and one.request.key == key(verified.salt):
+        witnessed = replace(one.witnessed, salt=one.witnessed.salt or any_salt)
+        if one.request and one.request.key == key(witnessed.salt):
             if one.owner == cluster and one.is_awaited(evidence.now):
                 return _waiting_for([cluster])  # This saves each of many new machines a list of all objects.
             # The cache may show that a witness has finished before it shows the result.
-            verified = verified_values(client, one.owner) or verified
+            witnessed = witnessed_values(client, one.owner) or witnessed
         if one.group == request.group:
-            candidates.append(one._replace(verified=verified))
+            candidates.append(one._replace(witnessed=witnessed))
     accepted = read_accepted_access(client, cluster, request.source) or request.accepted
     untested = untested_providers(request.group, accepted, key)
     decision = witnesses.before_first_apply(candidates, untested, key, evidence.created, evidence.now)

@@ -47,8 +47,8 @@ class JobFacts:
     @property
     def is_first_apply(self) -> bool:
         """Whether the Job is an apply of a machine or pool that has no resources in an account to find."""
-        verified = self.evidence.ledger.verified
-        observes_nothing = self.state_is_empty or (verified is not None and verified.providers == ())
+        witnessed = self.evidence.ledger.witnessed
+        observes_nothing = self.state_is_empty or (witnessed is not None and witnessed.providers == ())
         return self.op == "apply" and observes_nothing and self.cluster not in (None, self.evidence.owner)
 
     @cached_property

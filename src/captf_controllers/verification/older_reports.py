@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from captf_controllers.ledger.stored_inputs import VerifiedValues
+from captf_controllers.ledger.stored_inputs import WitnessedValues
 from captf_controllers.runner.plan.missing import resource_id
 from captf_controllers.verification.protocol import VerificationReport
 
@@ -15,13 +15,13 @@ def instance_flags(report: VerificationReport) -> dict[str, bool | None]:
     return {resource_id(one): report.blocked or None for one in report.not_found.split(", ") if one}
 
 
-def changed_account(before: VerifiedValues, report: VerificationReport) -> bool:
+def changed_account(before: WitnessedValues, report: VerificationReport) -> bool:
     """Return whether an apply ran with a new key although it missed resources, which needs a user's approval."""
     return report.blocked and report.providers is None and report.credentials != before.credentials
 
 
-def seen_after(before: VerifiedValues, report: VerificationReport, role: str) -> tuple[str, ...]:
-    """Return `VerifiedValues.seen` after a Job.
+def seen_after(before: WitnessedValues, report: VerificationReport, role: str) -> tuple[str, ...]:
+    """Return `WitnessedValues.seen` after a Job.
 
     A machine or pool may have been created with a wrong key, so it confirms only a key that replaced another one.
     """

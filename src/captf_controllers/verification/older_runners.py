@@ -40,7 +40,7 @@ def extend(request: VerificationRequest, facts: JobFacts) -> VerificationRequest
 
 def _peers(facts: JobFacts, source: str) -> tuple[TestedAccess, ...]:
     """Return what the oldest objects have seen, unless they changed their account after this object was created."""
-    oldest = (one.verified for one in islice(facts.candidates(), MAX_WITNESSES))
+    oldest = (one.witnessed for one in islice(facts.candidates(), MAX_WITNESSES))
     return tuple(
         TestedAccess(source, one.salt, one.credentials, one.seen, one.group)
         for one in oldest

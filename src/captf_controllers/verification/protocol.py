@@ -12,21 +12,11 @@ from captf_controllers.ledger.encoding import decode_inputs
 from captf_controllers.ledger.stored_inputs import AccountGroup, RunInputs, TestedAccess
 from captf_controllers.runner.origin import JOB_UID_FILE
 from captf_controllers.runner.plan.missing import MAX_MISSING
-from captf_controllers.runner.plan.verification import (
-    MAX_PROVIDER_LENGTH,
-    MAX_PROVIDERS,
-    REQUEST_FILE,
-)
+from captf_controllers.runner.plan.verification import MAX_PROVIDER_LENGTH, MAX_PROVIDERS, REQUEST_FILE
 from captf_controllers.state.parsing import data_of
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.objects import (
-    SECRET,
-    Object,
-    name_of,
-    namespace_of,
-    uid_of,
-)
+from captf_runtime.objects import SECRET, Object, name_of, namespace_of, uid_of
 
 _Providers = Annotated[
     tuple[Annotated[str, msgspec.Meta(max_length=MAX_PROVIDER_LENGTH)], ...],
@@ -41,14 +31,14 @@ class VerificationRequest(msgspec.Struct, frozen=True, omit_defaults=True, renam
 
     Attributes:
         settings: the fingerprints of the Job's own settings, which are recorded if the Job acts.
-        credentials: the fingerprint of the verified credentials, or "" if it is unknown.
-        changed: the paths of the settings that differ from the verified values, or only "unknown".
+        credentials: the fingerprint of the witnessed credentials, or "" if it is unknown.
+        changed: the paths of the settings that differ from the witnessed values, or only "unknown".
         allow_missing: whether the Job treats missing resources as deleted, whatever has changed.
         source: see `TestedAccess`.
         variables: the environment variables whose values come from Secrets and ConfigMaps.
         accepted: the cluster's accepted access for this source.
         rejected: for a first apply, the credentials with which the witnesses found none of their resources.
-        ready, early_attempt, outputs_current: see `runner.plan.verification.Verification`.
+        ready, is_first_destroy, outputs_current: see `runner.plan.verification.Verification`.
         history: see `runner.plan.missing.encode_history`.
         node_down: whether the machine's Node is down. Only the runner of v0.4.1 reads it.
         observe, peers: see `older_runners`.
@@ -67,7 +57,7 @@ class VerificationRequest(msgspec.Struct, frozen=True, omit_defaults=True, renam
     ready: tuple[str, ...] = ()
     history: dict[str, list[str]] = msgspec.field(default_factory=dict, name="losses")
     node_down: bool = False
-    early_attempt: bool = False
+    is_first_destroy: bool = msgspec.field(default=False, name="earlyAttempt")
     outputs_current: bool = False
     observe: bool = False
     peers: tuple[TestedAccess, ...] = ()
@@ -81,7 +71,7 @@ class VerificationReport(msgspec.Struct, frozen=True, rename="camel"):
         matches: the indexes of the request's `accepted` entries that have these credentials.
         providers: the providers with an account that have resources in the state, or None if the Job did not check.
         found: the providers of which the Job found any resource, or None if its runner does not report them.
-        witnessed: the providers of which the Job found a resource of every type, apart from reported ones.
+        witnessed: the providers of which the Job found a resource of every type, apart from those missing before.
         unaccepted: the providers for which the Job had new access that nothing has confirmed.
         missing: the number of resources that the Job did not find, apart from those that the previous check missed.
         not_found: all resources that the Job did not find, as text for users.

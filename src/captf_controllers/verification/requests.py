@@ -16,7 +16,7 @@ from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.ledger.stored_inputs import AccountGroup
 from captf_controllers.ledger.values import JobValues
 from captf_controllers.observe.evidence import Evidence
-from captf_controllers.observe.node_health import is_node_frozen, is_node_ready
+from captf_controllers.observe.node_health import is_node_condition_stale, is_node_ready
 from captf_controllers.runner.plan.missing import encode_history
 from captf_controllers.verification import first_apply, older_runners
 from captf_controllers.verification.accepted import read_accepted_access
@@ -39,13 +39,13 @@ def prepare_verification(
     """Return the instructions for the runner of a new Job, or None for a restore, which contacts no cloud.
 
     Only a first apply makes requests. It gets a blocker while it waits for witnesses, and so does any Job of a
-    machine or pool with a Node whose condition is frozen.
+    machine or pool with a Node whose condition is from before a pause.
     """
     if op == "restore":
         return None
     facts = JobFacts(cache, evidence, op, values)
     unpaused = evidence.previous.pause_changed_at
-    if any(is_node_frozen(machine, unpaused, evidence.now) for machine in facts.machines.values()):
+    if any(is_node_condition_stale(one, unpaused, evidence.now) for one in facts.machines.values()):
         text = "A pause has just ended. Waiting up to one minute for Cluster API to report whether the Node is Ready"
         return Blocker(reasons.WAITING_FOR_CLUSTER_OPERATION, text, delays.LAG, cause=causes.AWAITING_NODE)
     request = older_runners.extend(_for_every_job(facts), facts)
@@ -68,7 +68,7 @@ def _for_every_job(facts: JobFacts) -> VerificationRequest:
         accepted=read_accepted_access(facts.cache, cluster, compared.source) if cluster else (),
         ready=ready,
         history=encode_history(facts.history),
-        early_attempt=is_destroy and not evidence.jobs.failures(facts.op).n,
+        is_first_destroy=is_destroy and not evidence.jobs.failures(facts.op).n,
         outputs_current=facts.op == "drift" and not compared.changed and _last_apply_succeeded(evidence),
     )
 

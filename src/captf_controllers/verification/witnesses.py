@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from captf_controllers.api.owner import Owner
-from captf_controllers.ledger.stored_inputs import AccountGroup, TestedAccess, VerifiedValues
+from captf_controllers.ledger.stored_inputs import AccountGroup, TestedAccess, WitnessedValues
 
 #: The number of objects that are asked at once for one provider. With a wrong key, all others would fail too.
 MAX_WITNESSES: Final = 3
@@ -31,7 +31,7 @@ class Request(NamedTuple):
 
 
 class Candidate(NamedTuple):
-    """An object that may be a witness. The fields of `verified` are empty if they were never recorded.
+    """An object that may be a witness. The fields of `witnessed` are empty if they were never recorded.
 
     Attributes:
         can_check: whether the object is provisioned, and is not paused, terminating or externally managed.
@@ -41,7 +41,7 @@ class Candidate(NamedTuple):
     """
 
     owner: Owner
-    verified: VerifiedValues
+    witnessed: WitnessedValues
     group: AccountGroup = None
     can_check: bool = True
     is_in_use: bool = False
@@ -50,13 +50,13 @@ class Candidate(NamedTuple):
     request: Request | None = None
 
     def may_have(self, provider: str) -> bool:
-        known = self.verified.providers
+        known = self.witnessed.providers
         return known is None or provider in known or (provider == ANY_PROVIDER and bool(known))
 
     @property
     def rejects_new_key(self) -> bool:
         """Whether the object is in use and finds nothing with the new key, although another Node has joined with it."""
-        rejected = self.verified.rejected
+        rejected = self.witnessed.rejected
         return self.is_in_use and self.check_error == "blocked" and bool(rejected and rejected.providers)
 
     def open_since(self) -> datetime | None:
@@ -95,13 +95,13 @@ def before_first_apply(
     missed = {
         one.owner: rejection
         for one in able
-        if (rejection := one.verified.rejected) and rejection.credentials == fingerprint(rejection.salt)
+        if (rejection := one.witnessed.rejected) and rejection.credentials == fingerprint(rejection.salt)
     }
-    asked = [one for one in able if one.request and one.request.key == fingerprint(one.verified.salt)]
+    asked = [one for one in able if one.request and one.request.key == fingerprint(one.witnessed.salt)]
     waits = (one.request.time for one in able if one.request and one.is_awaited(now))
     began = min((time for time in waits if time >= created), default=now)
     ask = {
-        one.owner: Request(one.open_since() or began, fingerprint(one.verified.salt))
+        one.owner: Request(one.open_since() or began, fingerprint(one.witnessed.salt))
         for one in _choose([one for one in able if one.owner not in missed], asked, providers)
     }
     awaited = [one.owner for one in asked if one.is_awaited(now) and one.owner not in missed]
@@ -110,7 +110,7 @@ def before_first_apply(
         provider
         for one in able
         if one.owner in missed
-        for provider in set(one.verified.providers or ()).difference(missed[one.owner].providers)
+        for provider in set(one.witnessed.providers or ()).difference(missed[one.owner].providers)
     }
     rejections = (missed[one.owner] for one in able if one.owner in missed and not one.is_down)
     rejected = [replace(one, providers=tuple(sorted({*one.providers} - found))) for one in rejections]

@@ -27,7 +27,7 @@ from captf_controllers.api.kinds import (
     WORKLOAD_KINDS,
 )
 from captf_controllers.ledger.stored_inputs import TestedAccess as Access
-from captf_controllers.ledger.stored_inputs import VerifiedValues
+from captf_controllers.ledger.stored_inputs import WitnessedValues
 from captf_runtime.objects import (
     JOB,
     LEASE,
@@ -105,7 +105,7 @@ def says(obj: Object) -> dict[str, tuple[str, str]]:
 
 @pytest.mark.parametrize(
     ("key", "type_"),
-    [(ledger_keys.VERIFIED_VALUES, VerifiedValues), (ledger_keys.ACCEPTED_ACCESS, list[Access])],
+    [(ledger_keys.WITNESSED_VALUES, WitnessedValues), (ledger_keys.ACCEPTED_ACCESS, list[Access])],
 )
 def test_stored_results_of_verification_are_read_whole(key: str, type_: type) -> None:
     objects = (

@@ -14,6 +14,9 @@ def minute(number: float) -> datetime:
     return datetime(2026, 1, 1, tzinfo=UTC) + timedelta(minutes=number)
 
 
+START = minute(-60)
+
+
 def after(*events: tuple[float, str], clock_offset: float = 0) -> MissingRecord:
     """Return the losses after Jobs that miss the instance, and observations of a Node that is ready or down."""
     losses = NONE
@@ -22,7 +25,7 @@ def after(*events: tuple[float, str], clock_offset: float = 0) -> MissingRecord:
         if event == "miss":
             losses = losses.after_job({"vm": True}, minute(time), now)
         else:
-            losses = losses.with_node(is_ready=event == "ready", now=now)
+            losses = losses.with_node(is_ready=event == "ready", observed_since=START, now=now)
         losses = MissingRecord.parse(losses.encode(), "suffix")
     return losses
 
@@ -52,7 +55,9 @@ def test_loss_ends_when_a_job_finds_the_resource() -> None:
 
 
 def test_resource_without_which_the_instance_was_found_never_becomes_the_instance() -> None:
-    losses = NONE.after_job({"disk": False}, minute(0), minute(0)).with_node(is_ready=True, now=minute(10))
+    losses = NONE.after_job({"disk": False}, minute(0), minute(0)).with_node(
+        is_ready=True, observed_since=START, now=minute(10)
+    )
     history = losses.after_job({"disk": True, "vm": True}, minute(11), minute(11)).history(None)
     assert (history["disk"].stage, history["vm"].stage) == (Stage.OUTLIVED, Stage.MISSING_INSTANCE)
     sent = encode_history(history)

@@ -9,7 +9,7 @@ import pytest
 
 from captf_controllers.api.owner import Owner
 from captf_controllers.ledger import stored_inputs
-from captf_controllers.ledger.stored_inputs import VerifiedValues
+from captf_controllers.ledger.stored_inputs import WitnessedValues
 from captf_controllers.verification.witnesses import (
     ANY_PROVIDER,
     Candidate,
@@ -35,8 +35,8 @@ def candidate(
 ) -> Candidate:
     """Describe a machine. With `found_none`, its check has missed resources with `key`."""
     rejected = None if found_none is None else stored_inputs.TestedAccess("", "salt", key, found_none)
-    verified = VerifiedValues("salt", {}, "old", providers, rejected=rejected)
-    return Candidate(Owner("TerraformMachine", "team", name, name), verified, **fields)
+    witnessed = WitnessedValues("salt", {}, "old", providers, rejected=rejected)
+    return Candidate(Owner("TerraformMachine", "team", name, name), witnessed, **fields)
 
 
 def first_apply(*candidates: Candidate, providers: tuple[str, ...] = ("vms",), age: int = 0) -> Decision:

@@ -38,7 +38,7 @@ _DEGRADED = {
 _LIST = ["list", "string"]
 #: The attributes of `MISSING_OUTPUT`. See `state.missing.Missing`.
 _MISSING_TYPES = {"addresses": _LIST, "removed": _LIST, "remaining": "number", "mayIncludeInstance": "bool"}
-_UNKNOWN_LAYOUT = "a state in the saved plan has an unknown layout, so the missing resources are unknown"
+_UNKNOWN_LAYOUT = "a state in the saved plan has an unknown layout, so the resources could not be verified"
 
 State = Mapping[str, Any]
 
@@ -93,12 +93,10 @@ class RefreshResult:
 
     def with_outputs(self, plan: Plan) -> RefreshResult:
         """Add the outputs of a refresh-only plan. Its state still has the old value of each unknown output."""
-        changes = at(plan.document, "output_changes")
-        outputs = (self.after.get("outputs") or {}).items()
-        known = {
-            name: one for name, one in outputs if not normalise_marker(at(changes, name, "after_unknown"))
-        }
-        return replace(self, outputs=known)
+        changes = at(plan.document, "output_changes") or {}
+        unknown = {name for name in changes if normalise_marker(at(changes, name, "after_unknown"))}
+        outputs = self.after.get("outputs") or {}
+        return replace(self, outputs={name: outputs[name] for name in outputs if name not in unknown})
 
     @cached_property
     def found(self) -> dict[str, ResourceType]:
@@ -271,7 +269,7 @@ def observe(saved_plan: str, history: History | None = None) -> RefreshResult:
             before = _read_state(archive, "tfstate-prev")
             return RefreshResult.of(before, _read_state(archive, "tfstate"), history)
     except (OSError, KeyError, zipfile.BadZipFile, zlib.error):
-        raise PlanError("the saved plan cannot be read, so the missing resources are unknown") from None
+        raise PlanError("the saved plan cannot be read, so the resources could not be verified") from None
 
 
 def resource_types(state: State) -> dict[str, ResourceType]:

@@ -146,7 +146,7 @@ class Verification:
         if elsewhere := [one for one in new if refreshed.types[one].provider in unaccepted]:
             detail = f"after a change of {join_limited(self.changed, 80)}, which"
             if UNKNOWN in self.changed:
-                detail = "with values that no Job has tested and that"
+                detail = "with values that were never verified and"
             return Stop(elsewhere, f"{detail} may select another cloud account or region")
         if moved := [one for one in refreshed.missing_instances if missing[one].stage == Stage.MOVED]:
             return Stop(sorted(moved), _MOVED)
@@ -195,9 +195,8 @@ class Verification:
             if address in planned.found and address not in returned
             if one.stage in INSTANCE or (one.was_missing and not self.ready)
         }
-        return replace(
-            planned, missing=dict(sorted({**planned.missing, **renamed}.items())), was_skipped=True
-        )
+        missing = dict(sorted({**planned.missing, **renamed}.items()))
+        return replace(planned, missing=missing, was_skipped=True)
 
     def report(self, refreshed: RefreshResult | None = None) -> dict[str, Any]:
         """Return the member `verification` of the Job's result. See `verification.protocol`."""

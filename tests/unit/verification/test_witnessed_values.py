@@ -14,10 +14,10 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.inputs.rendering import Files
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.ledger.stored_inputs import RunInputs, VerifiedValues
+from captf_controllers.ledger.stored_inputs import RunInputs, WitnessedValues
 from captf_controllers.verification.fingerprints import request_verification
 from captf_controllers.verification.protocol import VerificationReport
-from captf_controllers.verification.results import access_rejected, newly_accepted, values_verified
+from captf_controllers.verification.results import access_rejected, newly_accepted, values_witnessed
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -30,13 +30,13 @@ def inputs(job: str = "first", **values: Any) -> RunInputs:
 
 
 def applied(run: RunInputs, ledger: Ledger | None = None, kind: str = "TerraformMachinePool") -> Ledger:
-    """Return the ledger after a successful apply that reported no verified values, as in earlier releases."""
+    """Return the ledger after a successful apply that reported no witnessed values, as in earlier releases."""
     ledger = transitions.apply_started(ledger or Ledger(Owner(kind, "team", "one", "uid")), run)
     return transitions.apply_succeeded(transitions.inputs_applied(ledger, run.job, run, ""), run.job)
 
 
-def verified(ledger: Ledger, key: str) -> Ledger:
-    return values_verified(
+def witnessed(ledger: Ledger, key: str) -> Ledger:
+    return values_witnessed(
         ledger, request_verification(ledger, inputs(), "salt"), VerificationReport(key), NOW
     )
 
@@ -53,7 +53,7 @@ def verified(ledger: Ledger, key: str) -> Ledger:
     ],
 )
 def test_changed_settings_are_named(run: RunInputs, changed: tuple[str, ...]) -> None:
-    request = request_verification(verified(applied(inputs()), "key"), run, "unused")
+    request = request_verification(witnessed(applied(inputs()), "key"), run, "unused")
     assert (request.changed, request.credentials, request.salt) == (changed, "key", "salt")
 
 
@@ -72,8 +72,8 @@ def test_inputs_of_an_apply_that_never_ran_are_not_verified() -> None:
     assert request_verification(ledger, inputs(), "salt").changed == ("unknown",)
 
 
-def test_apply_without_a_result_replaces_the_verified_values() -> None:
-    ledger = transitions.apply_started(verified(applied(inputs()), "key"), inputs("second", region="west"))
+def test_apply_without_a_result_replaces_the_witnessed_values() -> None:
+    ledger = transitions.apply_started(witnessed(applied(inputs()), "key"), inputs("second", region="west"))
     assert request_verification(ledger, inputs(), "new").changed == ()
     request = request_verification(transitions.resources_changed(ledger, "second"), inputs(), "new")
     assert (request.changed, request.credentials) == (("variables.region",), "")
@@ -87,27 +87,27 @@ def test_fingerprints_of_many_variables_fit_in_an_annotation() -> None:
 
 
 def test_object_that_was_moved_to_another_account_is_no_witness_for_those_that_stayed() -> None:
-    ledger = verified(applied(inputs()), "key")
+    ledger = witnessed(applied(inputs()), "key")
     request = request_verification(ledger, inputs(), "salt")
     report = VerificationReport("other", providers=("aws",), unaccepted=("aws",), blocked=True)
-    ledger = values_verified(ledger, request, report, NOW, apply_job="second")
+    ledger = values_witnessed(ledger, request, report, NOW, apply_job="second")
     assert (request.group, newly_accepted(ledger, request, report, "second").group) == (None, NOW)
 
 
 def test_record_and_result_of_v0_4_0_are_read_but_accept_nothing() -> None:
     stored = '{"salt":"s","settings":{},"credentials":"ab","seen":["aws"],"relocated":"2026-01-01T00:00:00Z"}'
-    assert msgspec.json.decode(stored, type=VerifiedValues) == VerifiedValues(
+    assert msgspec.json.decode(stored, type=WitnessedValues) == WitnessedValues(
         "s", {}, "ab", group=NOW, seen=("aws",)
     )
     report = msgspec.json.decode('{"credentials":"ab","seen":["aws"],"missing":0}', type=VerificationReport)
-    ledger = verified(applied(inputs()), "ab")
+    ledger = witnessed(applied(inputs()), "ab")
     assert newly_accepted(ledger, request_verification(ledger, inputs(), "salt"), report, "check") is None
 
 
 def test_check_that_misses_only_known_losses_does_not_verify_a_new_key() -> None:
-    ledger = verified(applied(inputs()), "key")
+    ledger = witnessed(applied(inputs()), "key")
     report = VerificationReport("other", providers=("aws",), found=(), unaccepted=("aws",))
-    assert values_verified(ledger, request_verification(ledger, inputs(), "salt"), report, NOW) == ledger
+    assert values_witnessed(ledger, request_verification(ledger, inputs(), "salt"), report, NOW) == ledger
 
 
 @pytest.mark.parametrize(
@@ -118,7 +118,7 @@ def test_check_that_misses_only_known_losses_does_not_verify_a_new_key() -> None
 def test_rejection_names_the_providers_of_which_nothing_was_found(
     found: tuple[str, ...] | None, rejected: tuple[str, ...]
 ) -> None:
-    ledger = verified(applied(inputs()), "key")
+    ledger = witnessed(applied(inputs()), "key")
     report = VerificationReport("other", providers=("aws",), found=found, unaccepted=("aws",), blocked=True)
-    record = access_rejected(ledger, request_verification(ledger, inputs(), "salt"), report).verified
+    record = access_rejected(ledger, request_verification(ledger, inputs(), "salt"), report).witnessed
     assert (record.credentials, record.rejected.providers) == ("key", rejected)
