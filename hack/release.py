@@ -31,7 +31,11 @@ VERSION: Final = re.compile(
 )
 
 #: A line of a template that is replaced by a file in templates/, such as a script that several templates share.
-INCLUDE: Final = re.compile(r"^(?P<indentation> *)#include (?P<file>\S+)\n", re.MULTILINE)
+#: With the word `compact`, its comments and empty lines are left out, because some platforms limit user data to 32 KiB.
+INCLUDE: Final = re.compile(
+    r"^(?P<indentation> *)#include (?P<file>\S+)(?P<compact> compact)?\n", re.MULTILINE
+)
+_COMMENT_OR_EMPTY_LINE: Final = re.compile(r"^ *(#.*)?\n", re.MULTILINE)
 
 #: The MachineHealthChecks of a template whose workers are a MachineDeployment or a MachinePool.
 DEPLOYMENT_CHECKS: Final = ("healthchecks/control-plane", "healthchecks/machinedeployment")
@@ -124,6 +128,9 @@ def template(name: str) -> str:
 def _included(line: re.Match[str]) -> str:
     """Return the file that an `#include` line names, with the indentation of that line."""
     text = (REPOSITORY / "templates" / line["file"]).read_text(encoding="utf-8")
+    text = INCLUDE.sub(_included, text)
+    if line["compact"]:
+        text = _COMMENT_OR_EMPTY_LINE.sub("", text)
     return textwrap.indent(text, line["indentation"])
 
 

@@ -7,6 +7,6 @@ metadata:
     clusterctl.cluster.x-k8s.io/move: ""
 stringData:
   script: |
-    #include vms/first-boot.sh
+    #include vms/first-boot.sh compact
   virtual-ip: |
     #include vms/virtual-ip.sh

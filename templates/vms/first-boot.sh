@@ -135,6 +135,17 @@ expire_printed_token() {
   fi
 }
 
+# The script is not a file of the bootstrap configuration, because a new file would replace the existing machines.
+watch_join() {
+  grep -qs '^controlPlane:' /run/kubeadm/kubeadm-join-config.yaml || return 0
+  cat >/etc/captf/watch-join.sh <<'END'
+#include vms/watch-join.sh
+END
+  if ! has curl || ! systemd-run --quiet --unit captf-watch-join sh /etc/captf/watch-join.sh "$PPID"; then
+    echo "Without curl and systemd-run, this machine stays in etcd if its join fails." >&2
+  fi
+}
+
 # During the first boot, the network may not be ready yet, or an automatic update may hold APT's locks.
 retry() {
   for delay in 5 10 20 40 80; do
@@ -270,6 +281,46 @@ version = 2
 END
 }
 
+# Installs the programs in the variable missing, and the packages in the variable packages.
+install_programs() {
+  if ! has apt-get; then
+    [ -z "$missing" ] || fail "the image lacks these programs:$missing. Add them to it, or use a Debian or Ubuntu image."
+    fail "the variable packages needs APT. Remove it, and install$packages in preKubeadmCommands."
+  fi
+
+  version=
+  for program in $missing; do
+    case $program in
+      kubeadm | kubelet) [ -n "$version" ] || version=$(kubernetes_version) ;;
+      *) packages="$packages $program" ;;
+    esac
+  done
+  if [ -n "$version" ]; then
+    minor=$(echo "$version" | cut -d . -f 2)
+    add_repository "$minor"
+    check_containerd "$minor"
+    packages="$packages kubeadm=$version-* kubelet=$version-* kubectl=$version-*"
+  elif ! has containerd; then
+    check_containerd "$(kubeadm version --output short | cut -d . -f 2)"
+  fi
+  # shellcheck disable=SC2086
+  retry install_packages $packages ||
+    fail "the installation of$packages failed. Check these names, NAME_SERVERS, PACKAGE_REPOSITORY and the image's APT sources."
+  [ -z "$version" ] || apt-mark hold kubeadm kubelet kubectl
+
+  case $missing in
+    *containerd* | *kube*)
+      configure_kernel
+      if has containerd; then
+        is_customized /etc/containerd/config.toml || configure_containerd
+        systemctl enable containerd
+        systemctl restart containerd
+      fi
+      systemctl enable kubelet
+      ;;
+  esac
+}
+
 # The user comes first, so that you can log in if a later step fails.
 authorize_ssh_keys
 name_servers=$(setting NAME_SERVERS | tr , ' ')
@@ -291,40 +342,5 @@ done
 proxy=$(setting PROXY)
 [ -z "$proxy" ] || set_proxy "$proxy"
 packages=$(setting PACKAGES | sed 's/^/ /')
-[ -n "$missing$packages" ] || exit 0
-if ! has apt-get; then
-  [ -z "$missing" ] || fail "the image lacks these programs:$missing. Add them to it, or use a Debian or Ubuntu image."
-  fail "the variable packages needs APT. Remove it, and install$packages in preKubeadmCommands."
-fi
-
-version=
-for program in $missing; do
-  case $program in
-    kubeadm | kubelet) [ -n "$version" ] || version=$(kubernetes_version) ;;
-    *) packages="$packages $program" ;;
-  esac
-done
-if [ -n "$version" ]; then
-  minor=$(echo "$version" | cut -d . -f 2)
-  add_repository "$minor"
-  check_containerd "$minor"
-  packages="$packages kubeadm=$version-* kubelet=$version-* kubectl=$version-*"
-elif ! has containerd; then
-  check_containerd "$(kubeadm version --output short | cut -d . -f 2)"
-fi
-# shellcheck disable=SC2086
-retry install_packages $packages ||
-  fail "the installation of$packages failed. Check these names, NAME_SERVERS, PACKAGE_REPOSITORY and the image's APT sources."
-[ -z "$version" ] || apt-mark hold kubeadm kubelet kubectl
-
-case $missing in
-  *containerd* | *kube*)
-    configure_kernel
-    if has containerd; then
-      is_customized /etc/containerd/config.toml || configure_containerd
-      systemctl enable containerd
-      systemctl restart containerd
-    fi
-    systemctl enable kubelet
-    ;;
-esac
+[ -z "$missing$packages" ] || install_programs
+watch_join

@@ -13,4 +13,4 @@ stringData:
     PACKAGE_KEY_URL=${PACKAGE_KEY_URL:= }
     SANDBOX_IMAGE_REPOSITORY=${SANDBOX_IMAGE_REPOSITORY:= }
   script: |
-    #include vms/first-boot.sh
+    #include vms/first-boot.sh compact

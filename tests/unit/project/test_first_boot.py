@@ -106,7 +106,7 @@ class Machine:
         return text
 
 
-@pytest.mark.parametrize("name", ["first-boot.sh", "virtual-ip.sh"])
+@pytest.mark.parametrize("name", ["first-boot.sh", "virtual-ip.sh", "watch-join.sh"])
 def test_script_uses_no_syntax_of_clusterctl_or_jinja(name: str) -> None:
     script = (REPOSITORY / "templates/vms" / name).read_text()
     assert [syntax for syntax in ("${", "$$", "\\\\", "{{", "{%", "{#") if syntax in script] == []

@@ -1,0 +1,108 @@
+"""The script that runs beside `kubeadm join`, with a stub for curl. tests/e2e/test_plain_vms.py runs it on real nodes."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+from tests.support.paths import REPOSITORY
+from tests.unit.project.test_first_boot import KUBERNETES, Machine
+
+OWN = "https://192.0.2.2"
+OTHER = "https://192.0.2.1"
+MANIFEST = f"""
+    - --initial-advertise-peer-urls={OWN}:2380
+    - --initial-cluster=old={OTHER}:2380,new={OWN}:2380
+    - --name=new
+"""
+MEMBERS = {
+    "header": {"member_id": "1"},
+    "members": [{"ID": "1", "peerURLs": [f"{OTHER}:2380"]}, {"ID": "22", "peerURLs": [f"{OWN}:2380"]}],
+}
+REFUSED = "exit 7"
+#: Fails on the first call only.
+ONCE = "[ -e called ] || { : >called; exit 22; }"
+
+
+def watch(
+    root: Path, *, api_server: str = "", node: str = "", etcd: str = "", files: dict[str, str]
+) -> Machine:
+    """Run the script after kubeadm has ended. The arguments are the commands with which each server responds."""
+    curl = f"""
+        case "$*" in
+          */livez) {api_server} ;;
+          */api/v1/nodes/new) {node} ;;
+          */member/list) {etcd or ":"}; echo '{json.dumps(MEMBERS)}' ;;
+        esac
+    """
+    machine = Machine(root, {"curl": curl})
+    (root / "bin/seq").symlink_to(str(shutil.which("seq")))
+    files = {
+        "etc/kubernetes/manifests/etcd.yaml": MANIFEST,
+        "etc/kubernetes/kubelet.conf": f"    server: {OWN}:6443\n",
+        "etc/kubernetes/admin.conf": "    server: https://192.0.2.10:6443\n",
+    } | files
+    for path, text in files.items():
+        machine.write(path, text)
+    script = (REPOSITORY / "templates/vms/watch-join.sh").read_text()
+    for folder in ("/etc/", "/run/", "/var/log/"):
+        script = script.replace(folder, f"{root}{folder.replace('/var/log', '')}")
+    environment = {"PATH": str(root / "bin"), "ROOT": str(root)}
+    subprocess.run(["sh", "-c", script, "watch", "ended"], env=environment, check=True, timeout=60)
+    return machine
+
+
+def removals(machine: Machine) -> list[str]:
+    return [call.partition("--data ")[2] for call in machine.calls("curl") if call.endswith("/remove")]
+
+
+@pytest.mark.parametrize(
+    ("node", "files"),
+    [
+        ("", {}),
+        ("exit 22", {"run/cluster-api/bootstrap-success.complete": ""}),
+        ("exit 22", {"etc/kubernetes/manifests/etcd.yaml": ""}),
+    ],
+    ids=["kubeadm-failed-later", "kubeadm-succeeded", "never-a-member"],
+)
+def test_member_of_a_working_machine_stays(tmp_path: Path, node: str, files: dict[str, str]) -> None:
+    machine = watch(tmp_path, node=node, files=files)
+    assert removals(machine) == machine.calls("systemctl") == []
+
+
+@pytest.mark.parametrize("api_server", [REFUSED, "exit 35"], ids=["refused", "closed"])
+def test_kubelet_returns_to_an_api_server_that_starts_late(tmp_path: Path, api_server: str) -> None:
+    machine = watch(tmp_path, api_server=api_server, files={})
+    assert removals(machine) == []
+    assert machine.calls("systemctl") == ["systemctl restart kubelet"] * 2
+    assert OWN in machine.read("etc/kubernetes/kubelet.conf")
+
+
+@pytest.mark.parametrize("etcd", ["", ONCE], ids=["at-once", "after-an-outage"])
+def test_failed_machine_asks_another_member_to_remove_it(tmp_path: Path, etcd: str) -> None:
+    machine = watch(tmp_path, node="exit 22", etcd=etcd, files={})
+    assert removals(machine) == [f'{{"ID": "22"}} {OTHER}:2379/v3/cluster/member/remove']
+    assert "has left etcd" in machine.read("cloud-init-output.log")
+
+
+def test_machine_that_recovers_while_etcd_is_unreachable_stays(tmp_path: Path) -> None:
+    assert removals(watch(tmp_path, node=ONCE, etcd=REFUSED, files={})) == []
+
+
+@pytest.mark.parametrize(("configuration", "starts"), [("controlPlane: {}\n", 1), ("discovery: {}\n", 0)])
+def test_first_boot_starts_the_script_only_for_a_joining_control_plane(
+    tmp_path: Path, configuration: str, starts: int
+) -> None:
+    machine = Machine(tmp_path, KUBERNETES | {"keepalived": "", "systemd-run": ""})
+    machine.write("run/kubeadm/kubeadm-join-config.yaml", configuration)
+    assert machine.boot() == "joined"
+    assert len(machine.calls("systemd-run")) == starts
+
+
+def test_image_without_systemd_run_still_joins(tmp_path: Path) -> None:
+    machine = Machine(tmp_path, KUBERNETES | {"keepalived": ""})
+    machine.write("run/kubeadm/kubeadm-join-config.yaml", "controlPlane: {}\n")
+    assert machine.boot() == "joined"
