@@ -12,6 +12,7 @@ from captf_controllers.api.conditions import FALSE, TRUE
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER, TERRAFORM_MACHINE
 from captf_controllers.cli.diagnosis import Finding, when
 from captf_controllers.cli.inspection import Inspection
+from captf_controllers.cli.why.control_plane import component_findings
 from captf_controllers.cli.why.first_boot import manual_replacement, missing_node_advice
 from captf_controllers.cli.why.network_plugin import missing_network_plugin
 from captf_controllers.cli.why.owner_deletion import owner_deleting
@@ -83,7 +84,7 @@ def _machine(inspection: Inspection, machine: Object) -> Iterator[Finding]:
         yield Finding(
             "WaitingForNode",
             f"the instance is provisioned, but Machine {name} has no Node",
-            "\n".join(missing_node_advice(inspection.obj, inspection.owners.cluster or {})),
+            "\n".join(missing_node_advice(inspection.obj, machine, inspection.owners.cluster or {})),
             since=_since(infrastructure) if infrastructure.get("status") == TRUE else None,
             ends=f"the Node joins{replaced}",
             options=(describe,),
@@ -97,6 +98,7 @@ def _machine(inspection: Inspection, machine: Object) -> Iterator[Finding]:
             ends="the workload cluster's API server is reachable again",
             options=(_describe(inspection, "cluster", inspection.cluster_name),),
         )
+    yield from component_findings(machine)
     if mismatch := kubelet_mismatch(machine):
         yield Finding(
             "KubeletVersionMismatch",

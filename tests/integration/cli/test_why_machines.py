@@ -11,12 +11,13 @@ from tests.support.environment import OUTPUTS, TEAM, Harness
 
 from captf_controllers.api.kinds import CLUSTER, MACHINE
 from captf_controllers.api.labels import CLUSTER_NAME, CONTROL_PLANE
-from captf_runtime.objects import Object
+from captf_runtime.objects import Object, format_time
 from captf_runtime.testing.faults import Action, Match, error, forbidden
 
 BOOTING = {"phase": "Provisioned"}
 INITIALIZED = {"initialization": {"controlPlaneInitialized": True}}
 OUTDATED = {"conditions": [condition("UpToDate", "False", "NotUpToDate")]}
+LEFT_ETCD = condition("EtcdMemberHealthy", "False", "NotHealthy") | {"message": "no etcd member for the Node"}
 HOOK = "pre-terminate.delete.hook.machine.cluster.x-k8s.io/backup"
 DELETE = f"kubectl delete machine.cluster.x-k8s.io -n {TEAM} m1"
 
@@ -214,6 +215,49 @@ def test_deletion_of_the_only_control_plane_machine_is_advised_against(
     assert [warns(captf, name) for name in ("m1", "m2", "worker")] == [True, False, False]
     set_owner_status(harness, KIND, "m2", NODE)
     assert not warns(captf, "m1")
+    set_owner_status(harness, KIND, "m2", NODE | {"conditions": [LEFT_ETCD]})
+    assert warns(captf, "m1"), "the other machine has a Node, but no data"
+
+
+@pytest.mark.parametrize(
+    ("reported", "named", "commands"),
+    [
+        (condition("APIServerPodHealthy", "False", "Failed"), "kube-apiserver keeps exiting", 1),
+        (condition("SchedulerPodHealthy", "False", "Failed"), "kube-scheduler keeps exiting", 1),
+        (LEFT_ETCD, "no etcd member for the Node", 0),
+    ],
+)
+def test_failed_component_of_a_control_plane_machine_is_named(
+    captf: CommandLine, harness: Harness, reported: Object, named: str, commands: int
+) -> None:
+    add_joined(harness, "m1", control_plane=True)
+    starting = condition("APIServerPodHealthy", "False", "Provisioning")
+    set_owner_status(harness, KIND, "m1", NODE | {"conditions": [starting]})
+    assert not findings(captf) | findings(captf, "tfc/prod")
+
+    set_owner_status(harness, KIND, "m1", NODE | {"conditions": [reported]})
+    summary = findings(captf, "tfc/prod")["MachinesUnhealthy"]["message"]
+    assert summary.startswith("TerraformMachine m1: it failed to join the control plane")
+    assert summary.endswith(named)
+    found = findings(captf)["OwnerUnhealthy"]
+    assert named in found["message"]
+    assert str(found["exits"]).count(f"kubectl logs -n kube-system {named.split()[0]}-") == commands
+
+
+@pytest.mark.parametrize("control_plane", [True, False])
+def test_control_plane_machine_without_a_node_is_reported_early_and_must_leave_etcd_first(
+    captf: CommandLine, harness: Harness, control_plane: bool
+) -> None:
+    add_machine(harness, "m1", control_plane=control_plane)
+    finish(harness, "m1")
+    set_cluster_status(harness, INITIALIZED)
+    provisioned = condition("InfrastructureReady", "True", "Ready")
+    provisioned["lastTransitionTime"] = format_time(harness.clock.now())
+    set_owner_status(harness, KIND, "m1", BOOTING | {"conditions": [provisioned]})
+    assert ("until it has left etcd" in findings(captf)["WaitingForNode"]["message"]) == control_plane
+    assert not findings(captf, "tfc/prod")
+    harness.advance(601)
+    assert ("has not joined" in str(findings(captf, "tfc/prod"))) == control_plane
 
 
 @pytest.mark.parametrize(

@@ -18,6 +18,7 @@ from captf_controllers.cli.diagnosis import Finding
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.owner_health import kubelet_mismatch
 from captf_controllers.cli.problems import problem_conditions
+from captf_controllers.cli.why.control_plane import component_failure
 from captf_controllers.cli.why.first_boot import manual_replacement
 from captf_controllers.cli.why.network_plugin import missing_network_plugin
 from captf_controllers.cli.why.owner_deletion import deletion_progress
@@ -27,7 +28,15 @@ from captf_controllers.observe.owners import owner_reference
 from captf_controllers.observe.recovery import RecoveryOption
 from captf_controllers.status.conditions import CONSEQUENCES, Conditions, clamp, legible
 from captf_controllers.status.transitions import is_abnormal
-from captf_runtime.objects import Kind, Object, deletion_timestamp_of, is_deleting, labels_of, name_of
+from captf_runtime.objects import (
+    Kind,
+    Object,
+    deletion_timestamp_of,
+    is_deleting,
+    labels_of,
+    name_of,
+    parse_time,
+)
 
 _MAX_NAMED: Final = 5
 _MAX_PROBLEM_BYTES: Final = 600
@@ -35,6 +44,8 @@ _MAX_PROBLEM_BYTES: Final = 600
 _HARMLESS: Final = (types.DRIFT_JOB_SUCCEEDED, types.DRIFT_DETECTED, types.OUTPUTS_PUBLISHED)
 #: A drain or a hook that takes longer than this is a problem rather than a step of a rollout.
 _SLOW_DELETION: Final = timedelta(minutes=10)
+#: A control plane Machine without a Node blocks every rollout, so it is a problem long before its health check fails.
+_SLOW_JOIN: Final = timedelta(minutes=10)
 _TRANSIENT: Final = reasons.REASONS.that(Is.TRANSIENT)
 
 
@@ -95,7 +106,7 @@ def _entries(inspection: Inspection) -> Iterator[_Entry]:
         for obj in inspection.objects_of_cluster(kind):
             reference = owner_reference(obj, MACHINE)
             machine = machines.get(reference.name, {}) if reference else {}
-            problems = [*_own_problems(obj), *_node_problems(machine)]
+            problems = [*_own_problems(obj), *_node_problems(machine, inspection.now)]
             if not is_deleting(obj):
                 problems += _deletion_problems(machine, inspection.now)
             if problems:
@@ -119,13 +130,23 @@ def _deletion_problems(machine: Object, now: datetime) -> Iterator[_Problem]:
         yield _Problem(text, is_wait=now - deleted < _SLOW_DELETION)
 
 
-def _node_problems(machine: Object) -> Iterator[_Problem]:
+def _node_problems(machine: Object, now: datetime) -> Iterator[_Problem]:
     if not machine.get("status") or is_deleting(machine):
         return
     if node := unhealthy_node(machine):
         yield _Problem(f"Node {node_name(machine)} is unhealthy. {node.condition.get('message') or ''}")
     elif not node_name(machine):
         failed = owner_condition(machine, "HealthCheckSucceeded").get("status") == types.FALSE
-        yield _Problem("its Node has not joined the cluster", is_wait=not failed)
+        yield _Problem(
+            "its Node has not joined the cluster", is_wait=not (failed or _is_slow_to_join(machine, now))
+        )
+    elif failure := component_failure(machine):
+        yield _Problem(failure)
     elif mismatch := kubelet_mismatch(machine):
         yield _Problem(mismatch)
+
+
+def _is_slow_to_join(machine: Object, now: datetime) -> bool:
+    provisioned = owner_condition(machine, "InfrastructureReady")
+    since = provisioned.get("lastTransitionTime") if provisioned.get("status") == types.TRUE else None
+    return labels.CONTROL_PLANE in labels_of(machine) and bool(since and now - parse_time(since) > _SLOW_JOIN)

@@ -23,7 +23,7 @@ _PLAIN_VM = "captf://"
 _NO_MESSAGE = (reasons.HEALTHY.lower(), reasons.REASONS[reasons.HEALTHY].description)
 
 
-def missing_node_advice(obj: Object, cluster: Object) -> Iterator[str]:
+def missing_node_advice(obj: Object, machine: Object, cluster: Object) -> Iterator[str]:
     """Yield the lines that explain how to find out why a provisioned TerraformMachine has no Node."""
     provider_id = obj["spec"].get("providerID", "")
     if address := _address(obj):
@@ -46,6 +46,12 @@ def missing_node_advice(obj: Object, cluster: Object) -> Iterator[str]:
     if not _has_api_server(cluster):
         yield "Cluster API cannot reach an API server of the workload cluster."
         return
+    if CONTROL_PLANE in labels_of(machine):
+        yield (
+            "The instance may already be a member of etcd, and Cluster API would destroy it without removing "
+            "that member. Do not delete the Machine or revert the edit that created it until it has left etcd. "
+            "On plain VMs, the first boot leaves etcd when the join fails, and then logs that."
+        )
     yield "If the boot has succeeded, run this command on the workload cluster:"
     yield "  kubectl get nodes -o custom-columns=NAME:.metadata.name,ID:.spec.providerID"
     yield (

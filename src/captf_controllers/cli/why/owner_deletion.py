@@ -10,6 +10,7 @@ from captf_controllers.api.kinds import MACHINE, OWNER_KINDS, TERRAFORM_MACHINE
 from captf_controllers.api.labels import CONTROL_PLANE
 from captf_controllers.cli.diagnosis import Finding
 from captf_controllers.cli.inspection import Inspection
+from captf_controllers.cli.why.control_plane import has_unhealthy_member
 from captf_controllers.cli.why.first_boot import may_hold_cluster_data
 from captf_controllers.observe.node_health import node_name, owner_condition
 from captf_controllers.observe.recovery import RecoveryOption
@@ -105,7 +106,7 @@ def _is_only_control_plane_machine(inspection: Inspection) -> bool:
         return False
     machines = inspection.objects_of_cluster(MACHINE)
     return bool(machines) and not any(
-        CONTROL_PLANE in labels_of(other) and node_name(other) and not is_deleting(other)
+        node_name(other) and not is_deleting(other) and not has_unhealthy_member(other)
         for other in machines
-        if name_of(other) != name_of(machine)
+        if CONTROL_PLANE in labels_of(other) and name_of(other) != name_of(machine)
     )
