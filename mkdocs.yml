@@ -72,6 +72,7 @@ nav:
           - TerraformClusterIdentity: identities.md
           - ClusterClass for VMs: vms-class.md
           - Recipes: recipes.md
+          - Back up a control plane: control-plane-recovery.md
           - ip-addresses.md
           - gitops.md
       - Operate:

@@ -189,6 +189,17 @@
     - op: add
       path: /spec/template/spec/files/-
       valueFrom: *settings
+# This patch replaces the whole object, so it repeats the template's field and comes before the next patch.
+- name: clusterConfiguration
+  enabledIf: "{{ not (empty .clusterConfiguration) }}"
+  definitions:
+  - selector: *control-plane
+    jsonPatches:
+    - op: replace
+      path: /spec/template/spec/kubeadmConfigSpec/clusterConfiguration
+      valueFrom:
+        template: |
+          {{ merge (dict "certificatesDir" "/etc/kubernetes/pki") .clusterConfiguration | toJson }}
 - name: imageRepository
   enabledIf: "{{ not (empty .imageRepository) }}"
   definitions:

@@ -391,3 +391,104 @@
       items:
         type: string
         enum: [addon/kube-proxy, addon/coredns]
+- name: clusterConfiguration
+  required: false
+  schema:
+    openAPIV3Schema:
+      description: The fields of kubeadm's ClusterConfiguration. A change replaces the control plane.
+      type: object
+      properties:
+        apiServer:
+          type: object
+          minProperties: 1
+          properties:
+            certSANs:
+              description: Further DNS names and IP addresses for the API server's certificate.
+              type: array
+              minItems: 1
+              maxItems: 64
+              items:
+                type: string
+                maxLength: 253
+                x-kubernetes-validations:
+                - rule: isIP(self) || self.matches('^([*][.])?[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$')
+                  message: must be one lowercase DNS name or IP address, without a scheme or a port
+            extraArgs:
+              <<: &arguments
+                type: array
+                minItems: 1
+                maxItems: 64
+              items:
+                <<: &argument
+                  type: object
+                  required: [name, value]
+                  properties:
+                    name:
+                      type: string
+                      maxLength: 256
+                      x-kubernetes-validations:
+                      - rule: self.matches('^[a-z][a-z0-9-]*$')
+                        message: must be a flag without its leading hyphens, such as audit-log-path
+                    value:
+                      type: string
+                      maxLength: 1024
+                      x-kubernetes-validations:
+                      - rule: self.matches(r'^[^{\pC\p{Zl}\p{Zp}]*$')
+                        message: must be one line without braces, which cloud-init would expand
+                x-kubernetes-validations:
+                - rule: >-
+                    !(self.name in ['secure-port', 'advertise-address']) &&
+                    (self.name != 'anonymous-auth' || self.value == 'true') &&
+                    (self.name != 'bind-address' || self.value in ['0.0.0.0', '::'])
+                  message: breaks the health checks, which call /readyz on port 6443 of each node without credentials; remove this flag
+                - rule: "!(self.name in ['etcd-servers', 'etcd-servers-overrides', 'etcd-prefix'])"
+                  message: would hide the cluster's existing objects; remove this flag
+            extraVolumes: &volumes
+              type: array
+              minItems: 1
+              maxItems: 32
+              items:
+                type: object
+                required: [name, hostPath, mountPath]
+                properties:
+                  name:
+                    type: string
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                  hostPath: &path
+                    type: string
+                    maxLength: 512
+                    x-kubernetes-validations:
+                    - rule: self.matches('^/[a-zA-Z0-9/._@+=-]*$')
+                      message: must be an absolute path without spaces, such as /var/log/kubernetes
+                  mountPath: *path
+                  readOnly:
+                    type: boolean
+                  pathType:
+                    type: string
+                    enum: [Directory, DirectoryOrCreate, File, FileOrCreate, Socket]
+        controllerManager: &component
+          type: object
+          minProperties: 1
+          properties:
+            extraArgs:
+              <<: *arguments
+              items: *argument
+            extraVolumes: *volumes
+        scheduler: *component
+        etcd:
+          type: object
+          required: [local]
+          properties:
+            local:
+              type: object
+              required: [extraArgs]
+              properties:
+                extraArgs:
+                  <<: *arguments
+                  items:
+                    <<: *argument
+                    x-kubernetes-validations:
+                    - rule: >-
+                        !self.name.matches('^(name|data-dir|config-file|force-new-cluster|enable-grpc-gateway|discovery.*|initial-(cluster|advertise).*|(listen|advertise)-(client|peer).*)$')
+                      message: could keep a machine from joining or leaving the cluster's etcd; remove this flag

@@ -1,10 +1,12 @@
 """Follows the tutorial: nodes that boot with cloud-init, take their addresses from claims, and share a virtual IP.
 
-With ON_REQUEST=1, the control plane grows to three nodes and loses one. With OLD_NODE_VERSION it is also upgraded.
+With ON_REQUEST=1, the control plane gets its recipes, is restored from a snapshot, grows to three nodes, and loses one
+and then two. With OLD_NODE_VERSION it is also upgraded.
 """
 
 from __future__ import annotations
 
+import base64
 import re
 import time
 from collections.abc import Iterator
@@ -14,6 +16,15 @@ import trustme
 from hack.management import KIND_CLUSTER
 from tests.e2e.artifacts import Artifacts
 from tests.e2e.cluster import Cluster, CommandFailed, Report, run, status
+from tests.e2e.control_plane import (
+    CONTROL_PLANE_RECIPES,
+    RUNBOOKS,
+    SNAPSHOT_RECIPE,
+    SNAPSHOT_URL,
+    api_server_flag,
+    etcd_members,
+    stored_value,
+)
 from tests.e2e.real_cluster import (
     CONTROL_PLANE,
     NEW_VERSION,
@@ -24,6 +35,7 @@ from tests.e2e.real_cluster import (
     docker,
     needs_two_versions,
 )
+from tests.e2e.snapshot_server import SnapshotServer, serve_snapshots
 from tests.e2e.test_logs import problems_in_logs
 from tests.e2e.tutorial import (
     COMMANDS,
@@ -77,6 +89,12 @@ def vms(reader: Reader, artifacts: Artifacts, report: Report) -> Iterator[RealCl
         reader.remove_leftovers()
 
 
+@pytest.fixture(scope="module")
+def snapshots(vms: RealCluster) -> Iterator[SnapshotServer]:
+    with serve_snapshots("172.18.0.1") as server:
+        yield server
+
+
 def test_typo_on_the_first_machine_is_corrected_by_an_edit(
     vms: RealCluster, reader: Reader, report: Report
 ) -> None:
@@ -128,11 +146,44 @@ def test_only_stock_images_install_packages(vms: RealCluster) -> None:
     )
 
 
-def test_edit_of_the_size_and_the_ssh_key_replaces_the_vms(
+def test_bootstrap_data_fits_into_32_kib(vms: RealCluster) -> None:
+    (first,) = vms.machines(CONTROL_PLANE)
+    data = vms.kubectl("get", "secret", first, "--output=jsonpath={.data.value}")
+    assert len(base64.b64decode(data)) < 32 * 1024
+
+
+def test_mistyped_flag_leaves_the_cluster_working(vms: RealCluster, reader: Reader, report: Report) -> None:
+    (old,) = vms.nodes(CONTROL_PLANE)
+    report("the API server gets the flag audit-log-maxag")
+    reader.override_for_control_plane(api_server_flag("audit-log-maxag", "7"))
+    reader.run(COMMANDS.change)
+    (new,) = vms.management.until("the new machine has a Node", lambda: vms.nodes(CONTROL_PLANE) - {old})
+    # From here on, Cluster API would remove the member before it destroys the machine.
+    vms.management.until("it is a member of etcd", lambda: etcd_members(old) == {old, new})
+
+    def explanation() -> str:
+        printed = " ".join(vms.captf("why", "cluster", NAME).split())
+        return (
+            printed if re.search(f"{new}: it failed to join .* kube-apiserver keeps exiting", printed) else ""
+        )
+
+    report(vms.management.until("captf why names the failed join", explanation))
+    until_written(vms, "during-the-join")
+    logs = ("logs", "--namespace=kube-system", f"kube-apiserver-{new}")
+    vms.workload.until("the log has the error", lambda: "unknown flag" in vms.workload.kubectl(*logs))
+    report("end kubeadm, instead of waiting four minutes for its timeout")
+    docker("exec", new, "sh", "-c", "kill $(pidof kubeadm) || true")
+    until_left_etcd(vms, new)
+    assert etcd_members(old) == {old}
+    until_written(vms, "after-the-join")
+
+
+def test_edit_of_the_flag_the_size_and_the_ssh_key_replaces_the_vms(
     vms: RealCluster, reader: Reader, report: Report
 ) -> None:
     before = vms.nodes()
-    report("four CPUs, and another SSH key")
+    report("the correct flag, four CPUs, and another SSH key")
+    reader.edit("audit-log-maxag", "audit-log-maxage")
     reader.edit("cpus: 2", "cpus: 4")
     reader.edit(KEY, NEW_KEY)
     reader.run(COMMANDS.change)
@@ -141,6 +192,7 @@ def test_edit_of_the_size_and_the_ssh_key_replaces_the_vms(
     for node in vms.nodes():
         assert authorized_keys(node) == [NEW_KEY]
         assert docker("inspect", "--format={{.HostConfig.CpuShares}}", node) == "2048\n"
+    assert has_object(vms, "during-the-join")
     report(f"both VMs are replaced, and {holder_among(vms, vms.nodes())} has the virtual IP")
 
 
@@ -182,13 +234,96 @@ def test_edit_customizes_the_nodes_of_one_group(vms: RealCluster, reader: Reader
 
 
 @pytest.mark.on_request
-def test_scaled_control_plane_keeps_its_vms(vms: RealCluster, reader: Reader, report: Report) -> None:
+def test_machine_that_gets_no_node_leaves_etcd(vms: RealCluster, reader: Reader, report: Report) -> None:
+    (old,) = vms.nodes(CONTROL_PLANE)
+    report("the new API server runs, but rejects the token of its own kubelet")
+    reader.edit("audit-log-maxage", "enable-bootstrap-token-auth")
+    reader.edit("value: '7'", "value: 'false'")
+    reader.run(COMMANDS.change)
+    (new,) = vms.management.until("a Machine is created", lambda: set(vms.machines(CONTROL_PLANE)) - {old})
+    vms.management.until("it is a member of etcd", lambda: etcd_members(old) == {old, new})
+    until_left_etcd(vms, new)
+    assert vms.nodes(CONTROL_PLANE) == {old}
+
+    report("the edit is reverted")
+    reader.override_for_control_plane(api_server_flag("audit-log-maxage", "7"))
+    reader.run(COMMANDS.change)
+    until_complete(vms, 2)
+    until_written(vms, "after-the-revert")
+    assert etcd_members(old) == {old}
+
+
+@pytest.mark.on_request
+def test_recipes_configure_the_control_plane(
+    vms: RealCluster, reader: Reader, snapshots: SnapshotServer, report: Report
+) -> None:
+    report("all recipes for the control plane, and snapshots")
+    reader.run(RUNBOOKS["secret"] + RUNBOOKS["encryption-key"])
+    vms.workload.kubectl("create", "secret", "generic", "old", "--from-literal=text=readable")
+    reader.override_for_control_plane(*CONTROL_PLANE_RECIPES, SNAPSHOT_RECIPE)
+    reader.edit(SNAPSHOT_URL, snapshots.url)
+    node = roll_out_control_plane(vms, reader)
+    assert vms.workload.kubectl("get", "--raw=/readyz", "--tls-server-name=k8s.example.com") == "ok"
+    assert '"kind":"Event"' in docker("exec", node, "head", "-n1", "/var/log/kubernetes/audit.log")
+    (worker,) = vms.nodes(WORKERS)
+    for url in (
+        f"https://{node}:10257/healthz",
+        f"https://{node}:10259/healthz",
+        f"http://{node}:2381/metrics",
+    ):
+        docker("exec", worker, "curl", "-fsSk", url.replace(node, address_of(vms, node)))
+    assert "encryption" not in docker("exec", worker, "ls", "/etc/kubernetes/pki")
+
+    report("the second edit for encryption")
+    reader.edit("key: read", "key: write")
+    node = roll_out_control_plane(vms, reader)
+    assert b"readable" in stored_value(node, "/registry/secrets/default/old")
+    reader.run(f"export KUBECONFIG={NAME}.kubeconfig; kubectl get secrets -A -o json | kubectl replace -f -")
+    assert stored_value(node, "/registry/secrets/default/old").startswith(b"k8s:enc:secretbox:")
+    vms.management.until(
+        "the timer uploads a snapshot", lambda: any(node in name for name in snapshots.files)
+    )
+
+
+@pytest.mark.on_request
+def test_lost_control_plane_is_restored_from_a_snapshot(
+    vms: RealCluster, reader: Reader, snapshots: SnapshotServer, report: Report
+) -> None:
+    (lost,) = vms.nodes(CONTROL_PLANE)
+    workers = vms.nodes(WORKERS)
+    until_written(vms, "before-the-snapshot")
+    docker("exec", lost, "systemctl", "start", "etcd-snapshot")
+    snapshot = max(snapshots.files)
+    until_written(vms, "after-the-snapshot")
+    report(f"docker rm --force {lost}, and restore {snapshot}")
+    docker("rm", "--force", "--volumes", lost)
+    steps = (RUNBOOKS[name] for name in ("prepare", "delete", "initialize", "clean-up", "resume"))
+    report(reader.run("".join(steps), cluster=NAME, snapshot=snapshot))
+
+    until_complete(vms, 2)
+    assert vms.nodes(WORKERS) == workers
+    assert has_object(vms, "before-the-snapshot")
+    assert not has_object(vms, "after-the-snapshot")
+    assert (
+        base64.b64decode(vms.workload.kubectl("get", "secret/old", "-ojsonpath={.data.text}")) == b"readable"
+    )
+    until_written(vms, "after-the-restore")
+    # A user may forget to clear the name.
+    reader.run(RUNBOOKS["prepare"].splitlines()[-1], cluster=NAME, snapshot=snapshot)
+
+
+@pytest.mark.on_request
+def test_scaled_control_plane_keeps_its_vms_and_its_data(
+    vms: RealCluster, reader: Reader, snapshots: SnapshotServer, report: Report
+) -> None:
     before = vms.nodes()
     report("three control plane nodes")
     reader.edit("controlPlane:\n      replicas: 1", "controlPlane:\n      replicas: 3")
     reader.run(COMMANDS.change)
     until_complete(vms, 4)
     assert before < vms.nodes()
+    assert len(snapshots.downloads) == 1
+    assert has_object(vms, "after-the-restore")
 
 
 @pytest.mark.on_request
@@ -212,6 +347,22 @@ def test_cluster_survives_the_loss_of_the_node_with_the_virtual_ip(vms: RealClus
     vms.management.until("the dead Machine is deleted", lambda: holder not in vms.machines())
     until_complete(vms, 4)
     report("the Machine was replaced")
+
+
+@pytest.mark.on_request
+def test_cluster_recovers_from_the_loss_of_two_members(
+    vms: RealCluster, reader: Reader, report: Report
+) -> None:
+    survivor, *lost = sorted(vms.nodes(CONTROL_PLANE))
+    until_written(vms, "before-the-loss")
+    report(f"docker rm --force {' '.join(lost)}")
+    docker("rm", "--force", "--volumes", *lost)
+    # The image has no sudo.
+    docker("exec", survivor, "bash", "-ec", f'sudo() {{ "$@"; }}\n{RUNBOOKS["survivor"]}')
+    reader.run(RUNBOOKS["replace"], lost=" ".join(lost))
+    until_complete(vms, 4)
+    assert etcd_members(survivor) == vms.nodes(CONTROL_PLANE)
+    assert has_object(vms, "before-the-loss")
 
 
 @needs_two_versions
@@ -246,6 +397,39 @@ def test_deleted_cluster_leaves_no_vm_or_claim(
     report(clean)
     reader.run(clean)
     assert KIND_CLUSTER not in run("kind", "get", "clusters").split()
+
+
+def roll_out_control_plane(vms: RealCluster, reader: Reader) -> str:
+    """Apply the file, wait until the only control plane machine is replaced, and return the new one."""
+    (old,) = vms.machines(CONTROL_PLANE)
+    reader.run(COMMANDS.change)
+    vms.management.until("the old Machine is deleted", lambda: old not in vms.machines())
+    until_complete(vms, 2)
+    (new,) = vms.nodes(CONTROL_PLANE)
+    return new
+
+
+def until_left_etcd(vms: RealCluster, node: str) -> None:
+    log = ("exec", node, "cat", "/var/log/cloud-init-output.log")
+    vms.management.until(f"{node} has left etcd", lambda: "has left etcd" in docker(*log))
+
+
+def until_written(vms: RealCluster, name: str) -> None:
+    manifest = f"{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}}}}}"
+    apply = ("apply", "--server-side", "--request-timeout=10s", "--filename=-")
+    vms.workload.until("a write is accepted", lambda: vms.workload.kubectl(*apply, stdin=f"---\n{manifest}"))
+
+
+def has_object(vms: RealCluster, name: str) -> bool:
+    listed = vms.workload.until(
+        "the ConfigMaps are listed", lambda: vms.workload.list("configmap", "default")
+    )
+    return name in map(name_of, listed)
+
+
+def address_of(vms: RealCluster, node: str) -> str:
+    addresses = status(vms.workload.get("node", "", node))["addresses"]
+    return next(item["address"] for item in addresses if item["type"] == "InternalIP")
 
 
 def authorized_keys(node: str) -> list[str]:

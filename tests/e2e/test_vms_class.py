@@ -21,7 +21,8 @@ from hack import release
 from hack.compat.releases import RELEASES, check_out
 from tests.e2e.cluster import Cluster, CommandFailed, is_true, run, status
 from tests.e2e.conftest import make_namespace
-from tests.e2e.tutorial import tutorial_objects, yaml_blocks
+from tests.e2e.control_plane import CONTROL_PLANE_RECIPES, SNAPSHOT_RECIPE
+from tests.e2e.tutorial import extra_args, tutorial_objects, yaml_blocks
 from tests.unit.project.test_first_boot import APT, Machine
 
 from captf_runtime.objects import Object, labels_of
@@ -244,6 +245,25 @@ def test_guides_cluster_has_the_settings_of_the_flavor(topology: Topology) -> No
         ),
         ("nodeRegistration", {"taints": [TAINT | {"effect": "Never"}]}, "NoSchedule"),
         ("skipPhases", ["preflight"], "addon/kube-proxy"),
+        *(
+            ("clusterConfiguration", {"apiServer": extra_args({name: value})}, message)
+            for name, value, message in (
+                ("anonymous-auth", "false", "breaks the health checks"),
+                ("secure-port", "443", "breaks the health checks"),
+                ("bind-address", "192.168.200.11", "breaks the health checks"),
+                ("etcd-prefix", "/other", "hide the cluster's existing objects"),
+                ("--v", "2", "leading hyphens"),
+                ("v", "{{ v }}", "without braces"),
+            )
+        ),
+        (
+            "clusterConfiguration",
+            {"etcd": {"local": extra_args({"force-new-cluster": "true"})}},
+            "joining or leaving",
+        ),
+        ("clusterConfiguration", {"apiServer": {"certSANs": ["https://k8s.test"]}}, "without a scheme"),
+        ("clusterConfiguration", {"apiServer": {"certSAN": ["k8s.test"]}}, "certSAN"),
+        ("clusterConfiguration", {"scheduler": {"extraArgs": {"v": "2"}}}, "must be of type array"),
         ("sshAuthorizedKey", KEY, "variable is not defined"),
     ],
 )
@@ -343,7 +363,7 @@ def test_line_break_after_an_ssh_key_changes_nothing(restored: Topology) -> None
 
 def test_each_recipe_changes_the_expected_groups(restored: Topology) -> None:
     longhorn, ca, cilium, single_node, csi = (
-        {each["name"]: each["value"] for each in block} for block in yaml_blocks("docs/recipes.md")
+        {each["name"]: each["value"] for each in block} for block in yaml_blocks("docs/recipes.md")[:5]
     )
     assert restored.changed_by(restored.overridden("workers", **longhorn)) == {"workers bootstrap"}
     assert restored.changed_by(restored.overridden("workers", **csi)) == {"workers bootstrap"}
@@ -355,6 +375,18 @@ def test_each_recipe_changes_the_expected_groups(restored: Topology) -> None:
     assert config["initConfiguration"]["skipPhases"] == ["addon/kube-proxy"]
     assert config["initConfiguration"]["nodeRegistration"]["taints"] == []
     assert config["joinConfiguration"]["nodeRegistration"]["taints"] == []
+
+
+@pytest.mark.parametrize("recipe", [*CONTROL_PLANE_RECIPES, SNAPSHOT_RECIPE])
+def test_recipe_for_the_control_plane_reaches_only_kubeadm_on_its_machines(
+    restored: Topology, recipe: list[Object]
+) -> None:
+    values = {each["name"]: each["value"] for each in recipe}
+    manifest = restored.overridden("control-plane", **values, imageRepository="mirror.test")
+    assert restored.changed_by(manifest) == {"control-plane bootstrap"}
+    ours = {"certificatesDir": "/etc/kubernetes/pki", "imageRepository": "mirror.test"}
+    configuration = restored.parts()["control-plane bootstrap"]["clusterConfiguration"]
+    assert configuration == ours | values.get("clusterConfiguration", {})
 
 
 def test_resource_set_of_the_tutorial_selects_its_cluster(topology: Topology, tmp_path: Path) -> None:
@@ -439,6 +471,10 @@ def test_new_class_replaces_no_machine_of_a_release(
         "capacity": {"cpu": 2, "memory": "4Gi"},
         "architecture": "arm64",
         "skipPhases": ["addon/coredns"],
+        "clusterConfiguration": {
+            "apiServer": {"certSANs": ["k8s.test"]},
+            "scheduler": extra_args({"v": "2"}),
+        },
     }
     namespace = f"{NAMESPACE}-upgrade"
     plain = Topology(management, guides_cluster(tmp_path), namespace)

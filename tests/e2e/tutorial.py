@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import shutil
 import sys
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import yaml
 from hack.management import KIND_CLUSTER
@@ -70,6 +69,15 @@ def shell_blocks(page: str) -> list[str]:
 def yaml_blocks(page: str) -> list[list[Object]]:
     blocks = re.findall(r"```yaml\n(.*?)```", (REPOSITORY / page).read_text(), re.DOTALL)
     return [yaml.safe_load(block) for block in blocks]
+
+
+def merged(first: Any, second: Any) -> Any:
+    """Merge the values of two recipes: mappings by key, and lists one after the other."""
+    if isinstance(first, list):
+        return first + second
+    return first | {
+        key: merged(first[key], value) if key in first else value for key, value in second.items()
+    }
 
 
 COMMANDS = Commands(*shell_blocks("docs/tutorial-module.md"), *shell_blocks("docs/own-module.md"))
@@ -154,9 +162,7 @@ class Reader:
         if os.environ.get("PLAIN_HTTP_REGISTRY"):
             # The option applies only to the registry of the tag.
             options += f" --plain-http --tag {self._base_image.rpartition('/')[0]}/{NAME}:v1"
-        output = self.run(COMMANDS.build, ARGS=options)
-        self._tolerate_slow_host()
-        return output
+        return self.run(COMMANDS.build, ARGS=options)
 
     def create_credentials(self) -> None:
         """Give the Jobs access to the Docker engine, through a proxy like the quick start's."""
@@ -176,6 +182,7 @@ class Reader:
         del values["clusterVariables"]
         values["machineVariables"] = {"cpus": values["machineVariables"]["cpus"]}
         values |= {"virtualIP": {"address": VIRTUAL_IP}, "nameServers": ["172.18.0.1"]}
+        values["clusterConfiguration"] = SLOW_HOST_SETTINGS
         if PACKAGE_REPOSITORY:
             override = {"name": "machineVariables", "value": dict(values["machineVariables"])}
             topology["workers"]["machineDeployments"][0]["variables"] = {"overrides": [override]}
@@ -197,31 +204,18 @@ class Reader:
         workers["variables"] = {"overrides": variables}
         self._file.write_text(yaml.safe_dump_all([pool, cluster, *plugin], width=1000))
 
+    def override_for_control_plane(self, *recipes: list[Object]) -> None:
+        """Replace the overrides of the control plane in the tutorial's file with the merged entries of recipes."""
+        values: Object = {"clusterConfiguration": SLOW_HOST_SETTINGS}
+        for recipe in recipes:
+            values = merged(values, {each["name"]: each["value"] for each in recipe})
+        pool, cluster, *plugin = yaml.safe_load_all(self._file.read_text())
+        overrides = [{"name": name, "value": value} for name, value in values.items()]
+        cluster["spec"]["topology"]["controlPlane"]["variables"] = {"overrides": overrides}
+        self._file.write_text(yaml.safe_dump_all([pool, cluster, *plugin], width=1000))
+
     def remove_leftovers(self) -> None:
         """Remove the proxy, and the management cluster that a failed scenario leaves."""
         Kind(KIND_CLUSTER, KUBECONFIG).delete()
         shutil.rmtree(KUBECONFIG.parent, ignore_errors=True)
         self._engine.remove_containers()
-
-    def _tolerate_slow_host(self) -> None:
-        path = "/spec/template/spec/kubeadmConfigSpec/clusterConfiguration"
-        definition = {
-            "selector": {
-                "apiVersion": "controlplane.cluster.x-k8s.io/v1beta2",
-                "kind": "KubeadmControlPlaneTemplate",
-                "matchResources": {"controlPlane": True},
-            },
-            "jsonPatches": [
-                {"op": "add", "path": f"{path}/{name}", "value": value}
-                for name, value in SLOW_HOST_SETTINGS.items()
-            ],
-        }
-        change = {
-            "op": "add",
-            "path": "/spec/patches/-",
-            "value": {"name": "slowHost", "definitions": [definition]},
-        }
-        self.run(
-            'kubectl patch clusterclass terraform-vms --type=json --patch="$PATCH"',
-            PATCH=json.dumps([change]),
-        )

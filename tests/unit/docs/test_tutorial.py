@@ -34,7 +34,7 @@ def test_file_contains_the_unchanged_manifest_of_the_network_plugin(tmp_path: Pa
 
 
 def test_cilium_recipe_puts_the_output_of_helm_into_the_file(tmp_path: Path) -> None:
-    (recipe,) = shell_blocks("docs/recipes.md")
+    recipe, _ = shell_blocks("docs/recipes.md")
     before, _, after = re.split(r"(?m)^(.*curl.*\n)", COMMANDS.write)
     config_map = before.rpartition("---\n")[2]
     helm = 'helm() { echo ---; printf "%s\\n" "$@"; }'
