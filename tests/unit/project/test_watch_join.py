@@ -1,4 +1,4 @@
-"""The script that runs beside `kubeadm join`, with a stub for curl. tests/e2e/test_plain_vms.py runs it on real nodes."""
+"""The script that runs beside `kubeadm join`, with a stub for curl. test_plain_vms.py runs it on real nodes."""
 
 from __future__ import annotations
 
