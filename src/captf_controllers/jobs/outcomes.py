@@ -19,7 +19,9 @@ from captf_controllers.jobs.result import RunResult, parse_result
 from captf_controllers.jobs.views import JobPhase, JobView, PodFacts, list_pods, newest_pod
 from captf_controllers.ledger.unfinished import Progress
 from captf_controllers.metrics import JobResult
+from captf_controllers.runner.origin import JOB_UID_FILE
 from captf_controllers.state.lock import lock_unchanged, lock_version
+from captf_controllers.state.parsing import data_of
 from captf_controllers.state.restore import StateEdit, parse_edit
 from captf_controllers.verification.protocol import VerificationReport
 from captf_runtime.client.errors import ApiError, Conflict, Invalid, NotFound
@@ -275,7 +277,11 @@ def delete_run_secret(client: Verbs, job: JobView) -> bool:
     name = names.per_run_secret(job.name)
     try:
         secret = client.get(SECRET, name, job.namespace, metadata_only=True)
-        if all(reference.uid != job.uid for reference in owner_references(secret)):
+        owners = [reference.uid for reference in owner_references(secret)]
+        if not owners:  # The reference was removed while the Job ran. The data also has the Job's UID.
+            secret = client.get(SECRET, name, job.namespace)
+            owners = [data_of(secret, JOB_UID_FILE).decode(errors="replace")]
+        if job.uid not in owners:
             return False
         client.delete(SECRET, name, job.namespace, propagation_policy="Background", uid=uid_of(secret))
     except (NotFound, Conflict):

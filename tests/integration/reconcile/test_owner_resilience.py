@@ -1,6 +1,6 @@
 """Every object that CAPTF creates regains its owner references, as Cluster API's own check requires.
 
-That check is `ValidateOwnerReferencesResilience`. The tests find the objects in the API server's store, not by name.
+The tests find the objects in the API server's store, not by name.
 """
 
 from __future__ import annotations
@@ -13,34 +13,37 @@ from tests.support import situations
 from tests.support.deletion_case import Case
 from tests.support.environment import KINDS, OUTPUTS, TEAM, Harness
 from tests.support.ipam import Allocator, pool_ref
+from tests.support.owner_graph import (
+    Graph,
+    owner_graph,
+    remove_references,
+    restore_foreign_references,
+    set_paused,
+)
 from tests.support.pool_machines import MemberPool
 
 from captf_controllers.api import ledger_keys, names
-from captf_controllers.api.kinds import CAPI_GROUP, TERRAFORM_PLAN
+from captf_controllers.api.kinds import TERRAFORM_PLAN
 from captf_controllers.api.labels import PLAN_PHASE
-from captf_runtime.objects import JOB, SECRET, Kind, Object, annotations_of, labels_of, name_of
+from captf_runtime.objects import JOB, SECRET, annotations_of, labels_of, name_of
 
 PLAN = {"hash": "p2:" + "a" * 64, "create": 1}
 
 
-def owners(harness: Harness) -> dict[tuple[Kind, str], list[Object]]:
-    """Return the references of the dependents that CAPTF is responsible for.
-
-    Cluster API owns the references of its own objects and of the workload objects. Jobs and their dependents are
-    never moved, and a restored Job must not run.
-    """
-    found = {}
-    for kind, obj in harness.server.objects.everything():
-        references = sorted(obj["metadata"].get("ownerReferences", ()), key=lambda one: one["uid"])
-        foreign = kind.group == CAPI_GROUP or kind in KINDS.values() or kind.kind == "IPAddress"
-        if references and not foreign and JOB.kind not in (kind.kind, references[0]["kind"]):
-            found[kind, name_of(obj)] = references
-    return found
+def owners(harness: Harness) -> Graph:
+    return owner_graph(harness.server.objects.everything())
 
 
 def remove_owners(harness: Harness) -> None:
-    for kind, name in owners(harness):
-        harness.client.patch(kind, name, {"metadata": {"ownerReferences": None}}, TEAM)
+    """Remove all references while the Clusters are paused, and restore those of Cluster API after a reconcile."""
+    client, graph = harness.client, owners(harness)
+    set_paused(client, TEAM, True)
+    settle_all(harness)
+    remove_references(client, TEAM, graph)
+    settle_all(harness)
+    set_paused(client, TEAM, False)
+    settle_all(harness)
+    restore_foreign_references(client, TEAM, graph)
 
 
 def settle_all(harness: Harness) -> None:
@@ -56,10 +59,11 @@ def assert_owners_return(harness: Harness, *expected: str) -> None:
     assert [
         part for part in expected if not any(part in f"{kind.kind}/{name}" for kind, name in before)
     ] == []
+    jobs = harness.reader.list(JOB, TEAM)
     remove_owners(harness)
     settle_all(harness)
-    after = owners(harness)
-    assert {key: after.get(key) for key in before} == before
+    assert owners(harness) == before
+    assert harness.reader.list(JOB, TEAM) == jobs
 
 
 def save_reports(case: Case) -> None:
@@ -75,6 +79,20 @@ def save_reports(case: Case) -> None:
 def test_owners_return_in_every_situation(case: Case, name: str) -> None:
     situations.LIVE[name](case)
     assert_owners_return(case.harness)
+
+
+def test_owners_return_and_the_files_of_a_running_job_are_deleted_when_it_ends(case: Case) -> None:
+    case.add()
+    case.settle()
+    files = names.per_run_secret(name_of(case.job()))
+    before = owners(case.harness)
+    del before[SECRET, files]
+    remove_owners(case.harness)
+    case.settle()
+    case.end()
+    settle_all(case.harness)
+    assert before.items() <= owners(case.harness).items()
+    assert not case.has_secret(files)
 
 
 def test_reports_and_published_outputs_regain_their_owner(case: Case) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+
 import pytest
 from tests.support.job_objects import at, job, job_object, pod, pod_object, result
 from tests.support.memory_api import MemoryApi
@@ -17,6 +19,7 @@ from captf_controllers.jobs.outcomes import (
 )
 from captf_controllers.jobs.summaries import apply_observation
 from captf_controllers.jobs.views import JobPhase, active_job, list_jobs, pod_facts, view_job
+from captf_controllers.runner.origin import JOB_UID_FILE
 from captf_runtime.objects import JOB, SECRET
 from captf_runtime.testing.clock import VirtualClock
 
@@ -193,6 +196,16 @@ class TestPerRunSecret:
         api.put(SECRET, self.secret("another"))
         assert not delete_run_secret(api, job(outcome="Complete"))
         assert len(api.all(SECRET)) == 1
+
+    @pytest.mark.parametrize("own", [True, False])
+    def test_secret_without_an_owner_is_recognized_by_the_uid_in_its_data(self, api, own):
+        view = job(outcome="Complete")
+        secret = self.secret("")
+        del secret["metadata"]["ownerReferences"]
+        uid = view.uid if own else "another"
+        api.put(SECRET, secret | {"data": {JOB_UID_FILE: base64.b64encode(uid.encode()).decode()}})
+        assert delete_run_secret(api, view) == own
+        assert len(api.all(SECRET)) == (0 if own else 1)
 
 
 SHA = "sha256:" + "a" * 64
