@@ -1,4 +1,4 @@
-"""The local environment with the admission webhooks, as production has them."""
+"""The local environment with the admission webhooks and policies, as production has them."""
 
 from __future__ import annotations
 
@@ -6,14 +6,15 @@ import base64
 from collections.abc import Iterable
 from contextlib import ExitStack
 
+import yaml
 from tests.support.forked import forked_managers
 
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.localenv import manifests
-from captf_controllers.localenv.environment import LocalEnvironment, ManagerProcess
+from captf_controllers.localenv.environment import CONFIG, LocalEnvironment, ManagerProcess
 from captf_controllers.webhooks.configuration import webhook_configuration
 from captf_runtime.client.errors import ApiError
-from captf_runtime.objects import VALIDATING_WEBHOOK_CONFIGURATION
+from captf_runtime.objects import VALIDATING_WEBHOOK_CONFIGURATION, name_of
 from captf_runtime.testing.front.certificates import new_ca
 from captf_runtime.testing.real_control_plane import reserved_port
 from captf_runtime.testing.waiting import eventually
@@ -38,6 +39,17 @@ class Installation(LocalEnvironment):
             "caBundle": base64.b64encode(ca.cert_pem.bytes()).decode(),
         }
         self.client.create(VALIDATING_WEBHOOK_CONFIGURATION, webhook_configuration(client_config))
+        self._install_policies(stack)
+
+    def _install_policies(self, stack: ExitStack) -> None:
+        """Create the ValidatingAdmissionPolicies. They take effect within a second, before a manager has started."""
+        folder = CONFIG / "admission-policy"
+        for name in yaml.safe_load((folder / "kustomization.yaml").read_text())["resources"]:
+            for obj in yaml.safe_load_all((folder / name).read_text()):
+                kind = self.client.kind(obj["apiVersion"], obj["kind"])
+                self.client.create(kind, obj)
+                # The next test reuses the API server, which needs the same time to forget a policy.
+                stack.callback(self.client.delete, kind, name_of(obj), propagation_policy="Background")
 
     def start_manager(self, *flags: str, wrapper: Iterable[str] = ()) -> ManagerProcess:
         """Start a manager, and wait until the webhooks respond. A second manager needs `--webhook-port=0`."""

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 from uuid import uuid4
 
 from click.testing import CliRunner
@@ -145,14 +145,14 @@ class Tenant:
         )
         return cluster
 
-    def drain(self, name: str) -> None:
+    def drain(self, name: str, policy: Literal["Background", "Foreground"] = "Background") -> None:
         """Delete a Machine and report the end of its drain. Its finalizer keeps it until `release_machine`."""
         machine = self.client.get(MACHINE, name, self.namespace)
         if not is_deleting(machine):
             self.client.patch(
                 MACHINE, name, {"metadata": {"finalizers": [MACHINE_FINALIZER]}}, self.namespace
             )
-            self.client.delete(MACHINE, name, self.namespace, propagation_policy="Background")
+            self.client.delete(MACHINE, name, self.namespace, propagation_policy=policy)
         drained = {
             "type": "Deleting",
             "status": "True",

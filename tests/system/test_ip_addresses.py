@@ -34,11 +34,12 @@ def test_address_survives_a_foreground_deletion_until_the_destroy(tenant: Tenant
         )
         tenant.wait(lambda: ipam.allocated() == allocated, "the second address is free")
 
-        # Without a manager, the garbage collector reaches everything that the machine owns.
+        # Without a manager, the garbage collector reaches everything that the Machine and the machine own.
         tenant.local_env.stop_manager()
         with pytest.raises(ApiError, match="failed calling webhook"):
             machine.touch()
-        tenant.drain("m1")
+        tenant.drain("m1", "Foreground")
+        # The webhook is down, so the garbage collector cannot send this deletion itself.
         client.delete(TERRAFORM_MACHINE, "m1", namespace, propagation_policy="Foreground")
         tenant.wait(
             lambda: all(map(is_deleting, machine.retainable_secrets())), "the Secrets are terminating"
