@@ -101,18 +101,16 @@ def test_failing_apply_names_the_cause_and_the_resource(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("op", "named"), [("apply", "Extraneous JSON object"), ("plan", "Unsupported attribute")]
 )
-def test_broken_contract_fails_in_validate(tmp_path: Path, op: str, named: str) -> None:
+def test_broken_contract_fails_before_the_plan(tmp_path: Path, op: str, named: str) -> None:
     image = ModuleImage(tmp_path)
     if op == "apply":
         image.configure(undeclared="x")
     else:
         (image.config / "more.tf").write_text('output "missing" { value = module.role.missing }')
     failed = image.run(op)
-    assert (failed.error["kind"], failed.error["step"], failed.steps[1:]) == (
-        "step",
-        "validate",
-        [("validate", 1)],
-    )
+    assert (failed.error["kind"], failed.steps[-1]) == ("step", (failed.error["step"], 1))
+    # Terraform 1.15 already checks the module's arguments in init.
+    assert [step for step, _ in failed.steps] in (["init", "validate"], ["init"])
     assert named in failed.error["tail"]
     assert named in failed.stderr
 
