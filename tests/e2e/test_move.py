@@ -121,7 +121,6 @@ def test_cluster_moves_to_another_management_cluster_and_back(
     static.until_moved(other)
 
 
-@pytest.mark.on_request
 @pytest.mark.parametrize("other", ["kubectl"], indirect=True)
 def test_cluster_is_restored_from_a_move_directory(
     demo: Demo, other: Cluster, tmp_path: Path, report: Report

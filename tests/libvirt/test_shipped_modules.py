@@ -25,7 +25,8 @@ from captf_controllers.localenv.manifests import CLUSTER_IMAGE, MACHINE_IMAGE
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("CI")) and not current_provider_mirror(),
-    reason="CI cannot build provider 0.9. Set CAPTF_PROVIDER_MIRROR, or unset CI to use the registry.",
+    reason="Provider 0.9 needs CAPTF_PROVIDER_MIRROR, or the registry if CI is unset. "
+    "Each change is tested with a stand-in in tests/system/vm_modules.",
 )
 
 

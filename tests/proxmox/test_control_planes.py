@@ -9,10 +9,10 @@ import yaml
 from hack import release
 from tests.e2e.tutorial import KEY
 from tests.proxmox import guests
-from tests.proxmox.page import write_command
 from tests.proxmox.simulator import IMAGE
 from tests.proxmox.site import ENDPOINT, RUNBOOKS, TIMEOUT, Guest, Site, decode
 from tests.support.modules import write_files
+from tests.system.vm_modules.proxmox_page import write_command
 
 from captf_runtime.objects import SECRET
 from captf_runtime.testing.waiting import eventually

@@ -116,7 +116,11 @@ class StandIn(Platform):
 
     def __init__(self, name: str, folder: Path) -> None:
         super().__init__(name, _VARIABLES[name], folder / "mirror", {"known_hosts": _KNOWN_HOSTS})
-        self._folder = write_files(folder, {"schema.json": json.dumps(SCHEMAS[name]), "faults": ""})
+        files = {"schema.json": json.dumps(SCHEMAS[name]), "credentials.json": "{}"}
+        self._folder = write_files(folder, files | dict.fromkeys(("faults", "snapshots", "unreachable"), ""))
+        #: A runtime that can start the provider.
+        self.runtime = folder / "runtime"
+        write_runtime_without_tls(self.runtime, find_runtime())
         self._vm = "team-a_web" if name == "libvirt" else "web"
         (folder / "resources").mkdir()
         write_provider(folder / "mirror", *required_provider(name), f"{__package__}.provider", str(folder))
@@ -124,12 +128,32 @@ class StandIn(Platform):
     def fail_creation_of(self, *names: str) -> None:
         (self._folder / "faults").write_text(" ".join(names))
 
+    def set_snapshots(self, *vms: str) -> None:
+        (self._folder / "snapshots").write_text(" ".join(vms))
+
+    def set_unreachable(self, *uris_or_nodes: str) -> None:
+        (self._folder / "unreachable").write_text(" ".join(uris_or_nodes))
+
+    def require_credentials(self, variables: Mapping[str, str]) -> None:
+        """Reject a Job without these environment variables. For a name `*_FILE`, the value is the file's content."""
+        (self._folder / "credentials.json").write_text(json.dumps(variables))
+
+    def _files(self) -> dict[str, Path]:
+        return {path.name: path for path in (self._folder / "resources").rglob("*") if path.is_file()}
+
+    def libvirt_host_of(self, name: str) -> str:
+        return self._files()[name].parent.name
+
+    def edit(self, name: str, **attributes: Any) -> None:
+        """Change a resource without Terraform."""
+        self._files()[name].write_text(json.dumps(self.read(name) | attributes))
+
     def read(self, name: str) -> dict[str, Any]:
         """Return the attributes of a resource."""
-        return json.loads((self._folder / "resources" / name).read_text())
+        return json.loads(self._files()[name].read_text())
 
     def resources(self) -> list[str]:
-        return sorted(path.name for path in (self._folder / "resources").iterdir())
+        return sorted(self._files())
 
     def disks_gib(self) -> list[int]:
         vm = self.read(self._vm)
@@ -139,4 +163,4 @@ class StandIn(Platform):
         return [volume["capacity"] >> 30 for volume in volumes if volume["capacity"]]
 
     def remove_vm(self) -> None:
-        (self._folder / "resources" / self._vm).unlink()
+        self._files()[self._vm].unlink()

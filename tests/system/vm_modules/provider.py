@@ -1,7 +1,12 @@
 """A stand-in for the providers of the shipped VM modules. Usage: provider.py FOLDER.
 
 FOLDER has the provider's part of `schemas.yaml` as `schema.json`, and a file in `resources` for each resource.
-The file `faults` lists the names whose creation fails. The provider connects to nothing.
+A libvirt host has its own folder in `resources`. The provider connects to nothing. These files configure it:
+
+- `faults` lists the names whose creation fails.
+- `snapshots` lists the VMs that cannot be deleted.
+- `unreachable` lists libvirt URIs and Proxmox nodes.
+- `credentials.json` has the environment variables that the provider requires.
 """
 
 from __future__ import annotations
@@ -12,6 +17,7 @@ import sys
 import tempfile
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import grpc
 from tests.system.hypervisor_provider import (
@@ -28,6 +34,7 @@ from tests.system.hypervisor_provider import (
 
 Values = dict[str, Any]
 
+ERROR = 1
 OPTIONAL = 5
 SINGLE = 1
 LIST = 2
@@ -112,9 +119,16 @@ def computed_values(type_: str, values: Values) -> Values:
     }[type_]
 
 
+def credential(name: str) -> str:
+    """Return the value of an environment variable, or the content of the file that it names."""
+    value = os.environ.get(name, "")
+    return Path(value).read_text() if value and name.endswith("_FILE") else value
+
+
 class StandIn(Provider):
     def __init__(self, folder: Path) -> None:
         self.folder = folder
+        self.host = ""
         self.schema = json.loads((folder / "schema.json").read_text())
 
     def handle(self, method: str, request: Message, rpc: grpc.ServicerContext) -> bytes:
@@ -127,13 +141,15 @@ class StandIn(Provider):
                     for name, members in self.schema[section].items()
                 )
                 return encode((1, encode((2, encode_block(self.schema["provider"])))), *types)
+            case "ConfigureProvider":
+                error = self.configure(unpack(request[2]).get("uri") or "")
+                return encode((1, encode((1, ERROR), (2, error)))) if error else b""
             case "UpgradeResourceState":
                 return super().handle(method, request, rpc)
             case "ReadDataSource":
                 return respond(unpack(request[2]) | DATA[type_])
             case "ReadResource":
-                file = self.file(type_, unpack(request[2]))
-                return respond(json.loads(file.read_text()) if file.exists() else None)
+                return self.read_resource(self.file(type_, unpack(request[2])))
             case "PlanResourceChange":
                 return respond(self.plan(type_, unpack(request[2]), unpack(request[3]))) + LEGACY_PLAN
             case "ApplyResourceChange":
@@ -142,8 +158,29 @@ class StandIn(Provider):
                 os._exit(0)
         return b""
 
+    def listed(self, file: str) -> list[str]:
+        return (self.folder / file).read_text().split()
+
+    def configure(self, uri: str) -> str:
+        """Select the host of a libvirt URI. Return an error, or an empty string."""
+        if uri in self.listed("unreachable"):
+            return f"Cannot connect to {uri}"
+        self.host = urlsplit(uri).hostname or ""
+        (self.folder / "resources" / self.host).mkdir(exist_ok=True)
+        required = json.loads((self.folder / "credentials.json").read_text())
+        wrong = [name for name, value in required.items() if credential(name) != value]
+        return f"Wrong credentials: {', '.join(wrong)}" if wrong else ""
+
     def file(self, type_: str, values: Values) -> Path:
-        return Path(values["path"]) if type_ == SEED else self.folder / "resources" / name_of(values)
+        if type_ == SEED:
+            return Path(values["path"])
+        return self.folder / "resources" / self.host / name_of(values)
+
+    def read_resource(self, file: Path) -> bytes:
+        values = json.loads(file.read_text()) if file.exists() else None
+        if values and values.get("node_name") in self.listed("unreachable"):
+            return respond(values, 2, f"The node {values['node_name']} is offline")
+        return respond(values)
 
     def plan(self, type_: str, before: Values | None, wanted: Values | None) -> Values | None:
         if wanted is None:
@@ -154,10 +191,12 @@ class StandIn(Provider):
 
     def apply(self, type_: str, before: Values | None, after: Values | None) -> bytes:
         if after is None:
+            if type_ == "libvirt_domain" and name_of(before) in self.listed("snapshots"):
+                return respond(before, 3, "cannot delete inactive domain with 1 snapshots")
             self.file(type_, before).unlink(missing_ok=True)
             return respond(None)
         if before is None:
-            if name_of(after) in (self.folder / "faults").read_text().split():
+            if name_of(after) in self.listed("faults"):
                 return respond(None, 3, "No space left on the storage")
             after |= computed_values(type_, after)
         self.file(type_, after).write_text(json.dumps(after))

@@ -39,6 +39,21 @@ def test_vm_gets_its_data_disks_has_no_drift_and_leaves_nothing(platform: Platfo
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("platform", ["libvirt", "vsphere"], indirect=True)
+def test_vm_of_the_first_vm_modules_has_no_drift_and_leaves_nothing(
+    platform: Platform, tmp_path: Path
+) -> None:
+    machine = Machine(tmp_path / "image", platform)
+    release = check_out("v0.5.0", tmp_path / "release", f"examples/modules/{platform.name}")
+    machine.use_modules(release / "examples/modules")
+    machine.run("apply")
+    machine.use_modules(EXAMPLES)
+    machine.assert_no_drift()
+    machine.run("destroy")
+    assert platform.resources() == []
+
+
+@pytest.mark.long
 def test_vm_of_the_last_release_has_no_drift_and_is_terminated_once_it_is_deleted(
     platform: Platform, tmp_path: Path
 ) -> None:

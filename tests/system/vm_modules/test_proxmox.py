@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
 from tests.system.vm_modules.platforms import Machine, StandIn
+from tests.system.vm_modules.proxmox_page import RUNBOOKS
 
 pytestmark = pytest.mark.long
 
@@ -55,6 +57,19 @@ def test_retry_does_not_spread_the_snippets_over_two_nodes(machine: Machine, pro
     assert proxmox.resources() == SNIPPETS[:2]
     machine.run("destroy")
     assert proxmox.resources() == []
+
+
+def test_confined_token_has_a_role_on_everything_that_the_vm_uses(machine: Machine, proxmox: StandIn) -> None:
+    (pool,) = re.findall(r"pool add (\S+)", RUNBOOKS["confine"])
+    machine.configure(resource_pool=pool)
+    machine.run("apply")
+    vm = proxmox.read("web")
+    stored = [*vm["disk"], *vm["initialization"], *map(proxmox.read, SNIPPETS)]
+    assert set(re.findall(r"acl modify (\S+)", RUNBOOKS["confine"])) == {
+        f"/pool/{vm['pool_id']}",
+        *(f"/storage/{each['datastore_id']}" for each in stored),
+        *(f"/sdn/zones/localnetwork/{each['bridge']}" for each in vm["network_device"]),
+    }
 
 
 def test_values_that_proxmox_cannot_use_are_rejected_with_a_remedy(
