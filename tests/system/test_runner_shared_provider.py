@@ -71,6 +71,7 @@ exec {binary}
 """
 #: Shell code that lets a request of the provider block, and then runs a command.
 DURING_REQUEST = "mkfifo api; (exec 3>api >&- 2>&-; {command}) &"
+WRONG_SOCKET = "echo '1|5|unix|/nonexistent|grpc|'; exec sleep 600"
 SHORT_LIMIT = """
 import sys
 from captf_controllers.runner import cli
@@ -207,7 +208,7 @@ def test_missing_resource_is_confirmed_once(image: LargeImage) -> None:
     [
         pytest.param("mkdir -p ../a/b/c; cd ../a/b/c", id="looks in the wrong place"),
         pytest.param("exit 1", id="does not start"),
-        pytest.param("echo '1|5|unix|/nonexistent|grpc|'; exec sleep 600", id="does not attach"),
+        pytest.param(WRONG_SOCKET, id="does not attach"),
         pytest.param(DURING_REQUEST.format(command="kill -KILL $$"), id="crashes"),
     ],
 )
@@ -229,11 +230,11 @@ def test_slow_check_keeps_its_provider(image: LargeImage) -> None:
     assert (checked.exit, checked.steps, image.started_by("terraform")) == (0, CLEAN, [])
 
 
-def test_process_that_does_not_start_is_killed_and_the_check_runs_again(image: LargeImage) -> None:
+def test_process_that_does_not_start_is_killed_and_no_step_is_repeated(image: LargeImage) -> None:
     image.runner = (sys.executable, "-Sc", SHORT_LIMIT)
     image.inject("exec sleep 600")
     checked = image.check()
-    assert (checked.exit, checked.steps) == (0, CLEAN)
+    assert (checked.exit, checked.steps, checked.log.count(INITIALIZED)) == (0, CLEAN, 1)
     assert image.started_by("terraform")
     assert not any(map(is_alive, image.started_by("runner")))
 
@@ -257,9 +258,9 @@ def test_provider_ends_with_the_pod(image: LargeImage, number: int) -> None:
 @both_runtimes
 def test_second_init_accepts_the_providers_that_the_first_one_installed(image: LargeImage) -> None:
     image.add_small_provider()
-    image.inject("exit 1")
+    image.inject(WRONG_SOCKET)
     checked = image.check("refresh")
-    assert (checked.exit, checked.steps[0]) == (0, ("init", 0))
+    assert (checked.exit, checked.steps[0], checked.log.count(INITIALIZED)) == (0, ("init", 0), 2)
     assert image.started_by("runner")
     assert image.started_by("terraform")
 

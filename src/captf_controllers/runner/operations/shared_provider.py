@@ -6,27 +6,24 @@ would then share that process, and the last one would win. A check could read an
 
 Guarantees:
 
-- Only a refresh or a drift check with verified settings and credentials shares a process.
+- Only a refresh or a drift check with unchanged settings and credentials shares a process.
 - The provider has one configuration in the module tree and in the state. Each command gets a new process, so no
   process is configured twice.
 - No other provider of the image can run a program. A nested Terraform would inherit the variable, and would
   configure the process again.
 - The process has the environment and the working directory that Terraform would give it, and ends with its command.
   Its output is discarded. Terraform would show that output only after a crash or in a debug log.
-- After an error or a newly missing resource, the check starts again in the ordinary way, and only that result counts.
+- The first process starts before `init`. If it does not listen, the check runs only in the ordinary way.
+- After a failed command or a newly missing resource, the check is repeated in the ordinary way. Only that result counts.
 """
 
 from __future__ import annotations
 
 import json
-import mmap
 import os
 import re
-import shutil
 import signal
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
-from functools import partial
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -36,6 +33,7 @@ from captf_controllers.runner.plan.provider_table import WITHOUT_PROGRAMS
 from captf_controllers.runner.plan.refresh_result import State
 from captf_controllers.runner.report.document import Failure
 from captf_controllers.runner.service_account import ApiError
+from captf_controllers.runner.terraform.layout import is_plain_runtime
 from captf_controllers.runner.terraform.process import Companion
 from captf_controllers.runner.terraform.provider_blocks import configuring_module
 from captf_controllers.runner.terraform.runtime import Runtime
@@ -55,9 +53,6 @@ _HANDSHAKE = {
 }
 # Terraform attaches without TLS, so a TCP port would be open to the other containers of the pod.
 _LISTENING = re.compile(r"1\|(?P<protocol>[56])\|unix\|(?P<socket>[^|]+)\|grpc\|?")
-# The line of Go's build information that names the main package. It is near the end of the binary.
-_MAIN_PACKAGES = (b"path\tgithub.com/hashicorp/terraform\n", b"path\tgithub.com/opentofu/opentofu/cmd/tofu\n")
-_SEARCHED_BYTES = 32 << 20
 
 
 class _Provider(NamedTuple):
@@ -74,17 +69,17 @@ def check_with_shared_provider(run: Run, check: Callable[[Run], bool]) -> bool:
     Raises:
         Failure: the check was interrupted, or failed for a reason that does not involve the provider.
     """
-    provider = _choose(run)
-    if provider is None or provider.configuration != _proven_configuration(run.runtime, provider):
+    runtime, provider = run.runtime, _choose(run)
+    if provider is None or provider.configuration != _proven_configuration(runtime, provider):
         return False
-    runtime = run.runtime
-    environment = runtime.workspace.environment
+    if (first := _start(runtime, provider)) is None:
+        run.log.info("not sharing a provider process, because it did not start", provider=provider.source)
+        return False
+    unused = [first]
     try:
-        # `init` does not connect to providers.
-        environment[_REATTACH] = _reattach(provider, str(run.root / "not-started"))
         run.backend.initialise()
         run.log.info("sharing one provider process per command", provider=provider.source)
-        runtime.shared_provider = partial(_serve, runtime, provider)
+        runtime.shared_provider = lambda: unused.pop() if unused else _start(runtime, provider)
         if check(run):
             return True
         reason = "a resource was not found"
@@ -94,7 +89,9 @@ def check_with_shared_provider(run: Run, check: Callable[[Run], bool]) -> bool:
         reason = failure.tail
     finally:
         runtime.shared_provider = None
-        environment.pop(_REATTACH, None)
+        runtime.workspace.environment.pop(_REATTACH, None)
+        if unused:
+            first.close()
     run.log.info("starting the check again without a shared provider process", reason=reason)
     run.result.steps.clear()
     run.result.verification = run.verification.report()
@@ -110,7 +107,7 @@ def _choose(run: Run) -> _Provider | None:
         return None
     try:
         programs = _large_providers(Path(settings.providers).absolute())
-        if not programs or not _is_plain_runtime(settings.command):
+        if not programs or not is_plain_runtime(settings.command):
             return None
         # This harmless signal fails on a node that denies signals, where no provider process could be ended.
         os.kill(os.getpid(), signal.SIGURG)
@@ -140,18 +137,6 @@ def _large_providers(mirror: Path) -> list[tuple[str, Path]]:
     return found
 
 
-def _is_plain_runtime(command: list[str]) -> bool:
-    """Return whether the command is Terraform or OpenTofu itself. A wrapper may give providers other credentials."""
-    if len(command) != 1:
-        return False
-    with (
-        open(shutil.which(command[0]) or command[0], "rb") as file,
-        mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as binary,
-    ):
-        start = max(len(binary) - _SEARCHED_BYTES, 0)
-        return binary[:4] == b"\x7fELF" and any(binary.rfind(line, start) >= 0 for line in _MAIN_PACKAGES)
-
-
 def _configurations(state: State) -> set[str]:
     """Return the provider configurations in a state. With `for_each`, OpenTofu records them on the instances."""
     resources = list_at(state, "resources")
@@ -166,26 +151,24 @@ def _proven_configuration(runtime: Runtime, provider: _Provider) -> str | None:
     return "".join(f"module.{name}." for name in key.split(".") if name) + f'provider["{provider.source}"]'
 
 
-@contextmanager
-def _serve(runtime: Runtime, provider: _Provider) -> Iterator[Companion]:
-    """Run the provider for one command. Raise `Failure` if it does not listen in time."""
+def _start(runtime: Runtime, provider: _Provider) -> Companion | None:
+    """Start the provider, and point the next commands at it. Return None if it does not listen in time."""
     root, environment = runtime.workspace.root, runtime.workspace.environment
-    variables = {name: value for name, value in environment.items() if name != _REATTACH} | _HANDSHAKE
+    environment.pop(_REATTACH, None)
     try:
-        process = Companion([str(provider.program)], cwd=str(root), env=variables)
+        process = Companion([str(provider.program)], cwd=str(root), env=environment | _HANDSHAKE)
     except (OSError, ValueError):
-        raise Failure("step", runtime.current, "the provider cannot be executed") from None
-    with closing(process):
-        if not (listening := _LISTENING.fullmatch(process.first_line(runtime.interruption, START_SECONDS))):
-            raise Failure("step", runtime.current, "the provider did not start")
-        environment[_REATTACH] = _reattach(
-            provider, listening["socket"], int(listening["protocol"]), process.pid
-        )
-        yield process
-
-
-def _reattach(provider: _Provider, socket: str, protocol: int = 0, pid: int = 0) -> str:
-    """Return the value of `TF_REATTACH_PROVIDERS`. `Test` keeps Terraform from stopping the process after a phase."""
-    address = {"Network": "unix", "String": socket}
-    entry = {"Protocol": "grpc", "ProtocolVersion": protocol, "Pid": pid, "Test": True, "Addr": address}
-    return json.dumps({provider.source: entry})
+        return None
+    if not (listening := _LISTENING.fullmatch(process.first_line(runtime.interruption, START_SECONDS))):
+        process.close()
+        return None
+    address = {"Network": "unix", "String": listening["socket"]}
+    entry = {
+        "Protocol": "grpc",
+        "ProtocolVersion": int(listening["protocol"]),
+        "Pid": process.pid,
+        "Addr": address,
+    }
+    # `Test` keeps Terraform from stopping the process after a phase.
+    environment[_REATTACH] = json.dumps({provider.source: entry | {"Test": True}})
+    return process

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import json
+import mmap
 import os
 import re
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
 CONFIGURATION_SUFFIXES = (".tf", ".tf.json", ".tofu", ".tofu.json")
 # For each role, an output that the contract requires only of that role.
 _ROLES = {"failure_domains": "cluster", "interruptible": "machine", "provider_id_list": "machinepool"}
 _OUTPUT = re.compile(r'^\s*output\s+"?(\w+)', re.MULTILINE)
+# The line of Go's build information that names the main package. It is near the end of the binary.
+_MAIN_PACKAGES = (b"path\tgithub.com/hashicorp/terraform\n", b"path\tgithub.com/opentofu/opentofu/cmd/tofu\n")
+_SEARCHED_BYTES = 32 << 20
 
 
 class LayoutError(Exception):
@@ -85,6 +90,22 @@ def check_runtime(program: str) -> None:
         raise LayoutError(
             f"the image's runtime {program} is not executable by user {os.geteuid()}: give it mode 0755"
         )
+
+
+def is_plain_runtime(command: list[str]) -> bool:
+    """Return whether the command is Terraform or OpenTofu itself.
+
+    A wrapper may give providers other credentials, or buffer the output.
+    """
+    with (
+        suppress(OSError, ValueError),
+        open(shutil.which(command[0]) or command[0], "rb") as file,
+        mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as binary,
+    ):
+        start = max(len(binary) - _SEARCHED_BYTES, 0)
+        is_program = len(command) == 1 and binary[:4] == b"\x7fELF"
+        return is_program and any(binary.rfind(line, start) >= 0 for line in _MAIN_PACKAGES)
+    return False
 
 
 def explain_unreadable(error: str, *directories: str) -> str:

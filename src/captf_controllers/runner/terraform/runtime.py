@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn
@@ -34,7 +34,7 @@ class Runtime:
     """Runs the Terraform or OpenTofu commands of one Job.
 
     Each step is appended to `steps`. `current` is the name of the latest step, and `ended` is its outcome.
-    If `shared_provider` is set, each step runs in its context. See `operations.shared_provider`.
+    If `shared_provider` is set, it returns the provider process of each step. See `operations.shared_provider`.
     """
 
     settings: Settings
@@ -46,7 +46,7 @@ class Runtime:
     mounted_secrets: MountedSecrets
     current: str = "prepare"
     ended: Exit | None = None
-    shared_provider: Callable[[], AbstractContextManager[Companion]] | None = None
+    shared_provider: Callable[[], Companion | None] | None = None
 
     @property
     def crashed(self) -> bool:
@@ -122,7 +122,10 @@ class Runtime:
             errors.feed(data)
             stderr.feed(data)
 
-        with self.shared_provider() if self.shared_provider else nullcontext() as provider:
+        provider = None
+        if self.shared_provider and (provider := self.shared_provider()) is None:
+            raise Failure("step", name, "the provider did not start")
+        with closing(provider) if provider else nullcontext():
             self.ended = ended = self._spawn(arguments, on_stdout, on_stderr, companion=provider)
         stdout.close()
         stderr.close()
