@@ -3,10 +3,14 @@
 The module is `examples/modules/aws/cluster`. A Job stores its state through its sidecar in a fake API server, and the
 bare commands use a local file. The results include the runner, the sidecar, the runtime and the provider, but not the
 servers. Memory is the highest sum of their resident sets. The exit status is 1 if a Job misses its target.
+
+A machine's speed varies over minutes, so each side has its own cluster, and the two runs of an operation follow each
+other directly. The sides take turns to run first. A ratio is the median of the ratios of those pairs.
 """
 
 from __future__ import annotations
 
+import compileall
 import json
 import os
 import shutil
@@ -20,6 +24,7 @@ from typing import NamedTuple
 
 import click
 
+from captf_controllers import runner as runner_package
 from captf_controllers.inputs.rendering import MAIN_FILE, TFVARS_FILE, render
 from captf_controllers.localenv.environment import MODULES, find_runtime
 from captf_controllers.runner.plan.verification import REQUEST_FILE
@@ -36,19 +41,22 @@ TARGETS = {"apply": 1.05, "drift": 0.65}
 MEMORY_TARGET = 1.15
 
 _RUNNER = (sys.executable, "-m", "captf_controllers.runner")
-_INPUTS = {
-    "captf_contract": "v1alpha1",
-    "captf_cluster": {"name": "bench", "namespace": "bench"},
-    "captf_object": {"kind": "TerraformCluster", "name": "bench", "namespace": "bench"},
-    "captf_tags": {f"captf.io/{key}": "bench" for key in ("cluster", "namespace", "kind", "name")},
-    "control_plane_endpoint": None,
-    "kubernetes_version": None,
-    "control_plane_initialized": False,
-    "cluster_network": None,
-}
 _VARIABLES = {"region": "eu-west-1", "account": "123456789012"}
 #: The command that a user of plain Terraform runs after `init`, for each operation of a Job.
 _BARE = {"apply": ("apply", "-auto-approve"), "drift": ("plan",), "destroy": ("destroy", "-auto-approve")}
+
+
+def _inputs(name: str) -> dict[str, object]:
+    return {
+        "captf_contract": "v1alpha1",
+        "captf_cluster": {"name": name, "namespace": "bench"},
+        "captf_object": {"kind": "TerraformCluster", "name": name, "namespace": "bench"},
+        "captf_tags": {f"captf.io/{key}": name for key in ("cluster", "namespace", "kind", "name")},
+        "control_plane_endpoint": None,
+        "kubernetes_version": None,
+        "control_plane_initialized": False,
+        "cluster_network": None,
+    }
 
 
 class Pair(NamedTuple):
@@ -60,7 +68,10 @@ class Pair(NamedTuple):
 
 
 class Module:
-    """The module in the file layout of a Job's pod. Each run starts with an empty working directory, as a pod does."""
+    """One cluster, named after its folder, in the file layout of a Job's pod.
+
+    Each run starts with an empty working directory, as a pod does.
+    """
 
     def __init__(
         self, folder: Path, mirror: Path, credentials: Mapping[str, str], runtime: Path, runner: Sequence[str]
@@ -80,7 +91,7 @@ class Module:
             **credentials,
         }
         shutil.copytree(MODULES / "aws" / "cluster", folder / "module")
-        files = render("cluster", _INPUTS, _VARIABLES)
+        files = render("cluster", _inputs(folder.name), _VARIABLES)
         backend = {"terraform": {"backend": {"local": {"path": str(folder / "state")}}}}
         self._config.mkdir()
         (self._config / MAIN_FILE).write_text(json.dumps(json.loads(files.main) | backend))
@@ -133,6 +144,12 @@ class Module:
                 self._run([str(self._runtime), *words, "-input=false"], root)
         return usage
 
+    def warm_up(self) -> None:
+        """Compile the runner's source and read the programs into the page cache, for which one run would pay."""
+        compileall.compile_dir(Path(runner_package.__file__).parent, quiet=1)
+        root = shutil.copytree(self._config, self._work / "root")
+        self._run([str(self._runtime), "init", f"-plugin-dir={self._mirror}"], root)
+
     def reset(self) -> None:
         """Remove what a destroy has left, so that the next apply is a first apply."""
         (self._folder / "state").unlink(missing_ok=True)
@@ -144,19 +161,29 @@ class Module:
             raise click.ClickException(f"{' '.join(command)} failed:\n{done.stderr}")
 
 
-def _measure(module: Module, repeat: int, only_drift: bool) -> dict[str, list[Pair]]:
-    """Return the pairs of each operation. The drift checks alternate, so that other load affects both sides."""
+def _run_pair(job: Module, bare: Module, operation: str, *, job_first: bool) -> Pair:
+    if job_first:
+        return Pair(*job.run_job(operation), bare.run_bare(operation))
+    usage = bare.run_bare(operation)
+    return Pair(*job.run_job(operation), usage)
+
+
+def _measure(job: Module, bare: Module, repeat: int, only_drift: bool) -> dict[str, list[Pair]]:
+    """Return the pairs of each operation."""
     pairs: dict[str, list[Pair]] = {operation: [] for operation in (["drift"] if only_drift else _BARE)}
-    for _ in range(1 if only_drift else repeat):
-        module.reset()
-        applied = module.run_job("apply")
-        for _ in range(repeat if only_drift else 1):
-            pairs["drift"].append(Pair(*module.run_job("drift"), module.run_bare("drift")))
-        destroyed = module.run_job("destroy")
+    job.warm_up()
+    if only_drift:
+        job.run_job("apply")
+        bare = job  # A plan changes nothing, so both sides can read one cluster.
+    for repetition in range(repeat):
+        for operation, measured in pairs.items():
+            measured.append(pair := _run_pair(job, bare, operation, job_first=repetition % 2 == 0))
+            click.echo(f"{operation}: Job {pair.job.seconds:.1f} s, bare {pair.bare.seconds:.1f} s", err=True)
         if not only_drift:
-            module.reset()
-            pairs["apply"].append(Pair(*applied, module.run_bare("apply")))
-            pairs["destroy"].append(Pair(*destroyed, module.run_bare("destroy")))
+            job.reset()
+            bare.reset()
+    if only_drift:
+        job.run_job("destroy")
     return pairs
 
 
@@ -166,7 +193,7 @@ def _report(runtime: Path, operation: str, pairs: Sequence[Pair]) -> list[tuple[
     seconds = [median(usage.seconds for usage in side) for side in (job, bare)]
     memory = [median(usage.memory for usage in side) for side in (job, bare)]
     without_runner = median(usage.selected_memory for usage in job)
-    ratio = seconds[0] / seconds[1]
+    ratio = median(pair.job.seconds / pair.bare.seconds for pair in pairs)
     click.echo(
         f"| {runtime.name} | {operation} | {', '.join(max(steps, key=len))} | {seconds[0]:.1f} | {seconds[1]:.1f} "
         f"| {ratio:.2f} | {memory[0]:.0f} | {without_runner:.0f} | {memory[1]:.0f} |"
@@ -210,8 +237,11 @@ def main(repeat: int, only_drift: bool, names: Sequence[str], runner: str | None
     with mock_aws() as credentials:
         for runtime in runtimes:
             with TemporaryDirectory() as folder:
-                module = Module(Path(folder), mirror, credentials, runtime, [runner] if runner else _RUNNER)
-                for operation, pairs in _measure(module, repeat, only_drift).items():
+                job, bare = (
+                    Module(Path(folder, side), mirror, credentials, runtime, [runner] if runner else _RUNNER)
+                    for side in ("job", "bare")
+                )
+                for operation, pairs in _measure(job, bare, repeat, only_drift).items():
                     targets += _report(runtime, operation, pairs)
     for name, ratio, limit in targets:
         click.echo(
