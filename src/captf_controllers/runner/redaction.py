@@ -12,14 +12,14 @@ import json
 import re
 import stat
 import unicodedata
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, quote_plus
 
 from captf_controllers.runner.search import Needles, Phrases
-from captf_controllers.runner.text import HCL_COMMENT, at, json_object, list_at, quoted
+from captf_controllers.runner.text import HCL_COMMENT, at, json_object, list_at, members, quoted
 
 REPLACEMENT = "(sensitive)"
 #: The prefix of the keys of the credentials that set variables.
@@ -152,11 +152,11 @@ def add_credential(redactor: Redactor, name: str, value: str) -> None:
             redactor.add(_unescaped(text))
             with suppress(ValueError):  # The module may read a string variable with jsondecode.
                 redactor.add(json.loads(f'"{text}"'))
-    members = list((json_object(value) or {}).items())
-    while members:
-        key, member = members.pop()
+    pending = list((json_object(value) or {}).items())
+    while pending:
+        key, member = pending.pop()
         if isinstance(member, dict):
-            members += member.items()
+            pending += member.items()
         elif isinstance(member, str) and _has_secret_name(key):
             redactor.add(member, line_minimum=MIN_BULK_LINE_BYTES)
 
@@ -186,20 +186,11 @@ def credentials_directory(config: Path) -> Path:
 class MountedSecrets:
     """The files in a pod that may hold credentials. The kubelet updates them during a run when a Secret is rotated."""
 
-    def __init__(self, patterns: Iterable[tuple[Path, str]]) -> None:
-        """Take the files as pairs of a directory and a glob pattern."""
-        self._patterns = list(patterns)
-        self._registered: set[tuple[int, int, int]] = set()
-
-    @classmethod
-    def of_pod(cls, config: Path, service_account: Path) -> MountedSecrets:
-        """Return the mounted files whose content must be redacted from logs.
-
-        They are the credentials, the extra volumes and the ServiceAccount token. `config` is the directory at which the
-        Job's inputs are mounted.
-        """
+    def __init__(self, config: Path, service_account: Path) -> None:
+        """Cover the credentials, the extra volumes and the ServiceAccount token. `config` has the Job's inputs."""
         volumes = config.absolute().parent / "volumes"
-        return cls([(credentials_directory(config), "*"), (volumes, "*/*"), (service_account, "token")])
+        self._patterns = [(credentials_directory(config), "*"), (volumes, "*/*"), (service_account, "token")]
+        self._registered: set[tuple[int, int, int]] = set()
 
     def scan(self, redactor: Redactor) -> None:
         """Add the content of new or changed credential files to the values that are redacted.
@@ -231,8 +222,7 @@ def add_variables(redactor: Redactor, main: Mapping[str, Any], values: Mapping[s
 
     `main` is the generated root module, which declares the variables, and `values` holds their values.
     """
-    variables = main.get("variable")
-    for name, declaration in variables.items() if isinstance(variables, dict) else ():
+    for name, declaration in members(main.get("variable")).items():
         if at(declaration, "sensitive") is True:
             for leaf in _strings(values.get(name)):
                 redactor.add(leaf)
@@ -266,12 +256,9 @@ def _add_marked(redactor: Redactor, value: object, marker: object) -> None:
     if marker is True:
         for leaf in _strings(value):
             redactor.add(leaf, line_minimum=MIN_BULK_LINE_BYTES)
-    elif isinstance(marker, dict) and isinstance(value, dict):
-        for key, part in marker.items():
-            _add_marked(redactor, value.get(key), part)
-    elif isinstance(marker, list) and isinstance(value, list):
-        for item, part in zip(value, marker, strict=False):
-            _add_marked(redactor, item, part)
+    elif parts := members(marker):
+        for key, member in members(value).items():
+            _add_marked(redactor, member, parts.get(key))
 
 
 def _strings(value: object) -> Iterator[str]:
@@ -279,9 +266,8 @@ def _strings(value: object) -> Iterator[str]:
         yield value
     elif isinstance(value, int) and abs(value) >= _SMALLEST_SECRET_NUMBER:
         yield str(value)
-    elif isinstance(value, dict | list):
-        for part in value.values() if isinstance(value, dict) else value:
-            yield from _strings(part)
+    for part in members(value).values():
+        yield from _strings(part)
 
 
 def _object(path: Path) -> dict[str, Any]:

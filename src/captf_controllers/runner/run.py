@@ -51,7 +51,7 @@ def execute(settings: Settings, environ: Mapping[str, str], interruption: Interr
         check_runtime(settings.command[0])
         workspace = prepare(settings, environ, log)
         add_inputs(redactor, workspace.root)
-        mounted = MountedSecrets.of_pod(Path(settings.config), service_account_directory(environ))
+        mounted = MountedSecrets(Path(settings.config), service_account_directory(environ))
         mounted.scan(redactor)
         runtime = Runtime(settings, workspace, interruption, redactor, log, result.steps, mounted)
         _operate(Run(runtime, environ, result))

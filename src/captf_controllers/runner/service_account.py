@@ -42,15 +42,11 @@ _HEADERS = {
 class ApiError(Exception):
     """A request failed. `status` is the HTTP status, or 0 without a response. The message quotes no object content."""
 
-    def __init__(self, text: str, status: int = 0) -> None:
+    def __init__(self, text: str, status: int = 0, retry_after: float = 0.0) -> None:
         super().__init__(text)
         self.status = status
-
-
-class _ThrottledError(ApiError):
-    def __init__(self, text: str, status: int, retry_after: str) -> None:
-        super().__init__(text, status)
-        self.delay = max(float(retry_after), 1.0) if retry_after.isdecimal() else 1.0
+        #: The seconds to wait if the API server has throttled the request, and otherwise 0.
+        self.retry_after = retry_after
 
 
 def service_account_directory(environ: Mapping[str, str]) -> Path:
@@ -103,18 +99,15 @@ class ServiceAccount:
             about: the name of the requested object in the message of an `ApiError`.
             timeout: the seconds to wait for the response to start, and for each later read.
         """
-        error_delays = list(_ERROR_DELAYS)
+        error_delays = iter(_ERROR_DELAYS)
         while True:
             try:
                 return self._attempt(method, path, body, about, timeout)
             except ApiError as error:
-                if isinstance(error, _ThrottledError):
-                    delay = error.delay
-                elif error_delays and (error.status == 0 or error.status >= HTTPStatus.INTERNAL_SERVER_ERROR):
-                    delay = error_delays.pop(0)
-                else:
-                    raise
-                if time.monotonic() + delay > self.retry_until:
+                delay = error.retry_after
+                if not delay and (error.status == 0 or error.status >= HTTPStatus.INTERNAL_SERVER_ERROR):
+                    delay = next(error_delays, 0.0)
+                if not delay or time.monotonic() + delay > self.retry_until:
                     raise
             time.sleep(delay)
 
@@ -139,7 +132,7 @@ class ServiceAccount:
             connection.close()
         text = f"{about} could not be {done}: {cause}"
         if retry_after or status == HTTPStatus.TOO_MANY_REQUESTS:
-            raise _ThrottledError(text, status, retry_after)
+            raise ApiError(text, status, max(float(retry_after), 1.0) if retry_after.isdecimal() else 1.0)
         raise ApiError(text, status)
 
 

@@ -87,6 +87,11 @@ def at(value: object, *path: str) -> Any:
     return value
 
 
+def members(value: object) -> dict[Any, Any]:
+    """Return the members of a JSON object or list by key or index. Any other value has none."""
+    return value if isinstance(value, dict) else dict(enumerate(list_at(value)))
+
+
 def text_at(value: object, *path: str) -> str:
     """Return the string at a path of object keys, or "" if there is none."""
     return found if isinstance(found := at(value, *path), str) else ""

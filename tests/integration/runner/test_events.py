@@ -96,7 +96,7 @@ def test_failed_event_does_not_affect_the_run(pod: Pod) -> None:
 def test_unusable_reference_turns_events_off(pod: Pod, reference: str) -> None:
     ran = pod.image.run("refresh", f"--event-object={reference}")
     assert ran.exit == 0
-    assert ran.stderr.count("cannot post Kubernetes Events") == 1
+    assert ran.stderr.count("--event-object is not") == 1
     assert events(pod) == []
 
 

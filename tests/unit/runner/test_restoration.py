@@ -16,7 +16,7 @@ STATE = b'{"version": 4, "serial": 7}'
 def test_chunks_are_joined_in_numeric_order_and_trailing_data_is_ignored(tmp_path: Path) -> None:
     image, data = FakeImage(tmp_path), gzip.compress(STATE) + gzip.compress(b"ignored") + b"junk"
     image.backup(*(data[start : start + 3] for start in range(0, 93, 3)))
-    assert assemble(read_chunks(image.config, 31))[0] == STATE
+    assert assemble(read_chunks(image.config, 31)) == STATE
     for count, expected in ((0, "--restore-chunks"), (33, "--restore-chunks"), (32, "chunk 31")):
         with pytest.raises(PrepareError, match=expected):
             read_chunks(image.config, count)
@@ -31,7 +31,7 @@ def test_damaged_backup_is_rejected_without_quoting_it() -> None:
 
 def test_size_is_bounded_after_decompression() -> None:
     exact = b'"' + b"a" * MAX_STATE_BYTES + b'"'  # captf state rm backs up a state of this size.
-    assert assemble([gzip.compress(exact, 1)])[0] == exact
+    assert assemble([gzip.compress(exact, 1)]) == exact
     with pytest.raises(PrepareError, match="more than"):
         assemble([gzip.compress(exact + b" ", 1)], len(exact))
     with pytest.raises(PrepareError, match="values"):

@@ -38,7 +38,6 @@ from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.runner.state import restoration
 from captf_controllers.runner.state.backend import Backend
 from captf_controllers.runner.state.state_upload import STEP as UPLOAD_STEP
-from captf_controllers.runner.state.state_upload import UploadError
 from captf_controllers.runner.terraform.diagnostics import UiReader
 from captf_controllers.runner.terraform.lines import Capture, LineSplitter
 from captf_controllers.runner.terraform.runtime import Runtime
@@ -75,7 +74,7 @@ class Run:
         if settings.op == "restore" or settings.store_edit:
             backup = restoration.read_chunks(Path(settings.config), settings.restore_chunks)
             try:
-                write_private(self.backup_file, restoration.assemble(backup)[0])
+                write_private(self.backup_file, restoration.assemble(backup))
             except OSError as error:
                 raise PrepareError(f"the restored state cannot be written: {error.strerror}") from None
         self.expected_job_uid = origin.expected_job_uid(self.root)
@@ -248,7 +247,8 @@ class Run:
             return None
         job_uid = self.expected_job_uid and self.environ.get(origin.JOB_UID_VARIABLE, "")
         sidecar = Sidecar.of(self.environ)
-        return Progress(sidecar, settings.attempt_record, settings.job_name, self.log, job_uid)
+        side_effects = SideEffects([Path(settings.module), self.root.parent / ".terraform" / "modules"])
+        return Progress(sidecar, settings.attempt_record, settings.job_name, self.log, side_effects, job_uid)
 
     def _begin_apply(self, ui: UiReader, plan: Plan) -> Progress | None:
         """Write the start of the apply, and the resources that it will create, to the progress annotation.
@@ -258,23 +258,19 @@ class Run:
         Raises:
             Failure: the start could not be recorded, so the apply must not run.
         """
-        side_effects = SideEffects([Path(self.settings.module), self.root.parent / ".terraform" / "modules"])
         try:
             if self.runtime.interruption or (progress := self.progress()) is None:
                 return None
-
-            def plan_creation(address: str, replaces: bool) -> None:
-                if side_effects.outside_state(address):
-                    progress.plan_creation(address, replaces)
-
             for change in plan.resources:
                 if "create" in change.actions:
-                    plan_creation(self.redact(change.name), len(change.actions) > 1)
+                    progress.plan_creation(self.redact(change.name), len(change.actions) > 1)
             progress.begin()
         except (ApiError, RecordMismatchError) as error:
             text = f"the start of the apply could not be recorded, so nothing was applied: {error}"
             raise Failure("step", "apply", text) from None
-        ui.on_plan_create, ui.on_create, ui.on_caught_up = plan_creation, progress.creating, progress.count
+        ui.on_plan_create = progress.plan_creation
+        ui.on_create = progress.creating
+        ui.on_caught_up = progress.count
         return progress
 
     def save_state(self, failure: Failure | None = None, progress: Progress | None = None) -> bool:
@@ -299,7 +295,7 @@ class Run:
 
         try:
             self.backend.save(path, on_delay)
-        except UploadError as error:
+        except ApiError as error:
             self.result.unsaved_state = cause = self.redact(str(error))
             self.log.error("the local copy of the state could not be uploaded and is lost", reason=cause)
             if progress:

@@ -20,7 +20,7 @@ from itertools import zip_longest
 from typing import Any
 
 from captf_controllers.runner.plan.summary import Number, canonical, normalise_marker
-from captf_controllers.runner.text import encoded
+from captf_controllers.runner.text import encoded, members
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,11 +63,11 @@ def masked_values(details: dict[str, Any], redact: Callable[[str], str]) -> tupl
             return [mask(*item) for item in items]
         if isinstance(value, dict):
             sensitive, unknown = _like({}, sensitive), _like({}, unknown)
-            members = {
+            masked = {
                 name: mask(value.get(name), sensitive.get(name), unknown.get(name))
                 for name in sorted({*value, *unknown})
             }
-            return {name: member for name, member in members.items() if member is not None}
+            return {name: member for name, member in masked.items() if member is not None}
         if isinstance(value, str) and value.startswith("{"):
             with suppress(ValueError):
                 parsed = mask(json.loads(value, parse_float=Number, parse_int=Number, parse_constant=Number))
@@ -87,12 +87,9 @@ def _marked(value: Any, marker: Any) -> Iterator[str]:
     """
     if marker is True and value and value is not True:
         yield canonical(value)
-    if isinstance(value, dict) and marker:
-        for name, member in value.items():
-            yield from _marked(member, marker is True or _like({}, marker).get(name))
-    elif isinstance(value, list) and marker:
-        for item, part in zip_longest(value, _like([], marker)):
-            yield from _marked(item, marker is True or part)
+    parts = members(marker)
+    for key, member in members(value).items() if marker else ():
+        yield from _marked(member, marker is True or parts.get(key))
 
 
 def _contains_secret(value: object, redact: Callable[[str], str]) -> bool:

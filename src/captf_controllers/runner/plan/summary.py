@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Any, NamedTuple, NoReturn
 
 from captf_controllers.runner.plan.provider_table import is_job_file
-from captf_controllers.runner.text import at, encoded, join_limited, quoted, text_at
+from captf_controllers.runner.text import at, encoded, join_limited, members, quoted, text_at
 
 EMPTY_PLAN_HASH = "p2:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
 
@@ -301,7 +301,7 @@ def _changed_attributes(change: Change) -> Iterator[_Ordered]:
 
 def _leaves(value: object, path: AttributePath) -> Iterator[tuple[AttributePath, object]]:
     if isinstance(value, dict | list):
-        for part, member in _members(value, like=value).items():
+        for part, member in members(value).items():
             yield from _leaves(member, (*path, part))
     else:
         yield path, value
@@ -317,15 +317,13 @@ def _masked(value: object, path: AttributePath, varying: tuple[AttributePath, ..
 
 def _attribute_name(change: Change, path: AttributePath) -> str:
     """Return the address of an attribute. It ends at a sensitive value, because the keys in that may be secret too."""
-    name, markers = (
-        change.name,
-        [change.details.get(side) for side in ("before_sensitive", "after_sensitive")],
-    )
+    name = change.name
+    markers = [change.details.get(side) for side in ("before_sensitive", "after_sensitive")]
     for part in path:
         if any(marker is True for marker in markers):
             break
         name += f"[{part}]" if isinstance(part, int) else f".{part}"
-        markers = [_members(marker, like=[] if isinstance(part, int) else {}).get(part) for marker in markers]
+        markers = [members(marker).get(part) for marker in markers]
     return name
 
 
@@ -339,8 +337,7 @@ def normalise_marker(marker: object) -> Any:
     if marker is True:
         return True
     if isinstance(marker, dict):
-        members = {name: normalise_marker(part) for name, part in marker.items()}
-        return {name: part for name, part in members.items() if part is not None} or None
+        return {name: kept for name, part in marker.items() if (kept := normalise_marker(part))} or None
     if isinstance(marker, list):
         items = [normalise_marker(part) for part in marker]
         return items if any(item is not None for item in items) else None
@@ -368,7 +365,9 @@ def _differences(path: list[str | int], before: Any, after: Any, markers: list[A
     if markers[0] is True:
         before = after = None
     if type(before) is type(after) and isinstance(before, dict | list) and (before or after):
-        old, new, *marked = (_members(each, like=before) for each in (before, after, *markers))
+        old, new, *marked = (
+            members(one) if type(one) is type(before) else {} for one in (before, after, *markers)
+        )
         for part in sorted({*old, *new, *marked[0]}):
             # A marker that is true applies to everything beneath it.
             beneath = [whole is True or parts.get(part) for whole, parts in zip(markers, marked, strict=True)]
@@ -383,16 +382,6 @@ def _differences(path: list[str | int], before: Any, after: Any, markers: list[A
         named = {"unknown": unknown, "before_sensitive": was, "after_sensitive": will}
         leaf.update((name, marker) for name, marker in named.items() if marker)
         yield leaf
-
-
-def _members(value: Any, like: Any) -> dict[Any, Any]:
-    """Return the members of a JSON object or list by key or index.
-
-    Return nothing if it is not the same type of container as `like`, the value that it is compared with.
-    """
-    if type(value) is not type(like):
-        return {}
-    return value if isinstance(value, dict) else dict(enumerate(value))
 
 
 def _change(item: object) -> Change:

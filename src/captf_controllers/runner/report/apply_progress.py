@@ -9,7 +9,7 @@ The annotation is a write-ahead log for that case:
   proves that nothing was changed.
 - Each creation is recorded again when it starts. This covers a first apply, which has no separate plan step.
 - When the runtime has exited, the list is reduced to the resources whose outcome is unknown. If there are none and the
-  state is stored, the apply is marked as ended.
+  state is stored, the apply is marked as ended. So is an apply whose runtime was killed before it had a plan.
 
 The runtime does not wait for these updates, and the API server may be unreachable. That is why the planned resources
 are recorded first.
@@ -33,6 +33,7 @@ from typing import Any
 
 from captf_controllers.runner.backoff import for_seconds, retry
 from captf_controllers.runner.log import Log
+from captf_controllers.runner.plan.resource_types import SideEffects
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.runner.text import truncate
@@ -68,6 +69,7 @@ class Progress:
     secret: str
     job: str
     log: Log
+    side_effects: SideEffects
     job_uid: str = ""
     _run_id: str = field(default_factory=lambda: uuid.uuid4().hex)
     _since: str = ""
@@ -90,20 +92,18 @@ class Progress:
         self._retry(self._write, _RETRY_SECONDS)
 
     def plan_creation(self, address: str, replaces: bool) -> None:
-        """Add a resource that the plan will create to the apply's progress record.
+        """Add a resource that the plan will create to the progress record, unless it exists only in the state.
 
         `replaces` means that the state already lists an older resource at the same address.
         """
-        if address not in self._planned:
+        if address not in self._planned and self.side_effects.outside_state(address):
             self._planned[address], self._dirty = _now(), True
         if replaces:
             self._replacing.add(address)
 
-    def creating(self, address: str, replaces: bool) -> None:
+    def creating(self, address: str) -> None:
         """Note in the apply's progress record that Terraform has started to create a resource."""
         self._creating.setdefault(address, _now())
-        if replaces:
-            self._replacing.add(address)
         self._dirty = True
 
     def count(self, done: int, planned: int) -> None:

@@ -36,15 +36,8 @@ def post(
     """
     if not settings.event_object:
         return
-    try:
-        if regarding(settings) is None:
-            raise ApiError("--event-object is not <apiVersion>/<kind>/<namespace>/<name>/<uid>")
-        sidecar = Sidecar.of(environ)
-    except ApiError as error:
-        log.warning("this Job cannot post Kubernetes Events", reason=str(error))
-        return
     event = {"reason": reason, "note": truncate(note, MAX_NOTE_BYTES), "warning": warning}
     try:
-        sidecar.call("POST", "/events", event, timeout=_TIMEOUT)
+        Sidecar.of(environ).call("POST", "/events", event, timeout=_TIMEOUT)
     except ApiError as error:
         log.warning("an event could not be posted", reason=str(error))

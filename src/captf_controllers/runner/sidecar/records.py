@@ -104,7 +104,7 @@ class Records:
         """Post an Event about the Job's object, with the `reason`, `note` and `warning` of the request."""
         request, settings = _object(body), self._settings
         if (about := events.regarding(settings)) is None:
-            raise _invalid("this Job posts no events")
+            raise _invalid("--event-object is not <apiVersion>/<kind>/<namespace>/<name>/<uid>")
         if not _REASON.fullmatch(reason := text_at(request, "reason")):
             raise _invalid("the reason of an event must be 1 to 64 letters")
         if self._events >= MAX_EVENTS:
@@ -138,10 +138,7 @@ class Records:
         """Return the name of the Secret and of the annotation that this Job's operation may write."""
         if self._settings.op == "destroy":
             return self._environ.get("CAPTF_PROGRESS_RECORD", ""), keys.DESTROY_PROGRESS
-        return (
-            self._settings.attempt_record if self._settings.op == "apply" else "",
-            keys.APPLY_PROGRESS,
-        )
+        return self._settings.attempt_record if self._settings.op == "apply" else "", keys.APPLY_PROGRESS
 
     def _secret(
         self, method: str, name: str, body: object = None, timeout: float = _TIMEOUT

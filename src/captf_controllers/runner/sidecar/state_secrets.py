@@ -12,7 +12,8 @@ from urllib.parse import quote
 
 from captf_controllers.runner import keys
 from captf_controllers.runner.service_account import ApiError, ServiceAccount, path_of
-from captf_controllers.runner.state.restoration import state_of
+from captf_controllers.runner.state.chunks import unpack
+from captf_controllers.runner.state.restoration import MAX_STORED_BYTES, parse_state
 
 _TIMEOUT = 30.0
 _LABEL = re.compile(r'"((?:[^"\\]|\\.)*)"="((?:[^"\\]|\\.)*)"')
@@ -94,7 +95,8 @@ class StateSecrets:
 
     def document(self, secrets: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None:
         """Return the parsed state in the Secrets, or None if it is unreadable."""
-        return state_of(self.chunks(secrets))
+        content, _, problem = unpack(self.chunks(secrets), MAX_STORED_BYTES)
+        return None if problem else parse_state(content)
 
     def lineage(self, secrets: Sequence[Mapping[str, Any]]) -> str | None:
         """Return the lineage (unique ID) of the Terraform state in the Secrets, or None if it is unreadable."""

@@ -24,8 +24,8 @@ from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.state_lock import StateLock
 from captf_controllers.runner.sidecar.state_secrets import StateSecrets
-from captf_controllers.runner.state.chunks import pack
-from captf_controllers.runner.state.restoration import MAX_STORED_BYTES, decompress, parse_state, read_chunks
+from captf_controllers.runner.state.chunks import pack, unpack
+from captf_controllers.runner.state.restoration import MAX_STORED_BYTES, parse_state, read_chunks
 from captf_controllers.runner.terraform.workspace import PrepareError
 
 _SERIAL = re.compile(rb'"serial":\s*\d+')
@@ -106,11 +106,9 @@ class StateStore:
         """Return the JSON of the state. Once the lock has been requested, it always comes from the API server."""
         if self.lock.requested:
             self._opened = ()
-        chunks = self._opened or self.secrets.chunks(self._present())
-        try:
-            content = decompress(chunks, MAX_STORED_BYTES)
-        except PrepareError:
-            raise _conflict("the stored state is missing or cannot be read") from None
+        content, _, problem = unpack(self._opened or self.secrets.chunks(self._present()), MAX_STORED_BYTES)
+        if problem:
+            raise _conflict("the stored state is missing or cannot be read")
         if (version := _Version.of(parse_state(content))) is None:
             raise _conflict("the stored state cannot be read")
         if self.settings.state_lineage not in ("", version.lineage):

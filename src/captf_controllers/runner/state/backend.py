@@ -19,7 +19,7 @@ from captf_controllers.runner.plan.summary import Number, canonical
 from captf_controllers.runner.report.document import Failure, Step
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
-from captf_controllers.runner.state.state_upload import STATE_TIMEOUT, StateUploader
+from captf_controllers.runner.state.state_upload import STATE_TIMEOUT, upload
 from captf_controllers.runner.terraform.runtime import Runtime
 from captf_controllers.runner.terraform.workspace import PrepareError, drop_checksums, write_private
 from captf_controllers.runner.text import encoded
@@ -85,10 +85,10 @@ class Backend:
         return self._errored if self._errored.exists() else None
 
     def save(self, path: Path, on_delay: Callable[[str], None]) -> None:
-        """Upload the state file that exists only in the pod, as found by `unsaved_file`. See `StateUploader.upload`."""
+        """Upload the state file that exists only in the pod, as found by `unsaved_file`. See `state_upload.upload`."""
         self.log.info("uploading a Terraform state that exists only in this pod", file=path.name)
         self._may_hold_lock = True
-        StateUploader(self.runtime, self._sidecar, self.runtime.crashed).upload(path, on_delay)
+        upload(self.runtime, self._sidecar, path, on_delay)
         path.unlink()
 
     def explain(self, failure: Failure) -> None:

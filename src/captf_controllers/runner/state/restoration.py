@@ -43,25 +43,13 @@ def parse_state(content: bytes) -> dict[str, Any] | None:
     """Parse a state. Return None unless it is an unencrypted state of version 4 with at most `MAX_STORED_VALUES`."""
     if _has_too_many_values(content):
         return None
-    document = json_object(content)
-    return (
-        document
-        if document and document.get("version") == 4 and "encryption_version" not in document
-        else None
-    )
+    document = json_object(content) or {}
+    return document if document.get("version") == 4 and "encryption_version" not in document else None
 
 
-def state_of(chunks: Sequence[bytes]) -> dict[str, Any] | None:
-    """Decompress and parse a Terraform state from the data of its Secrets. Return None if it is unreadable."""
-    try:
-        return parse_state(decompress(chunks, MAX_STORED_BYTES))
-    except PrepareError:
-        return None
-
-
-def decompress(chunks: Sequence[bytes], limit: int) -> bytes:
-    """Return the first gzip member of the chunks. Raise `PrepareError` if it is damaged or exceeds `limit` bytes."""
-    content, count, problem = unpack(chunks, limit)
+def assemble(chunks: Sequence[bytes], limit: int = MAX_STORED_BYTES) -> bytes:
+    """Return the JSON in the chunks of a backup. Raise `PrepareError`, which quotes no content, if there is none."""
+    state, count, problem = unpack(chunks, limit)
     match problem:
         case "damaged":
             raise PrepareError(f"chunk {count - 1} of the backup is not valid gzip data")
@@ -69,21 +57,13 @@ def decompress(chunks: Sequence[bytes], limit: int) -> bytes:
             raise PrepareError(f"the backup holds more than {limit} bytes when decompressed")
         case "truncated":
             raise PrepareError(f"the backup ends in the middle of its gzip data after {count} chunks")
-    return content
-
-
-def assemble(chunks: Sequence[bytes], limit: int = MAX_STORED_BYTES) -> tuple[bytes, object]:
-    """Decompress the chunks of a state or backup, and return the JSON both as text and parsed.
-
-    Raise `PrepareError`, whose message quotes no content, if that fails.
-    """
-    state = decompress(chunks, limit)
     if _has_too_many_values(state):
         raise PrepareError(f"the backup holds more than {MAX_STORED_VALUES} values")
     try:
-        return state, json.loads(state)
+        json.loads(state)
     except (ValueError, RecursionError):
         raise PrepareError("the backup does not hold valid JSON") from None
+    return state
 
 
 def managed_count(listing: str) -> int:

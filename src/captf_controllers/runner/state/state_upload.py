@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
 
@@ -28,54 +27,34 @@ STEP = "state-push"
 UPLOAD_GRACE = 20.0
 
 
-class UploadError(Exception):
-    """The state could not be uploaded. The message gives the cause and contains no value from the state."""
+def upload(runtime: Runtime, sidecar: Sidecar, path: Path, on_delay: Callable[[str], None]) -> None:
+    """Upload a state file, and report this as the step `state-push` in the Job's result.
 
+    The sidecar takes the state lock for the upload, and still holds it afterwards. `on_delay` is called with the cause
+    when an attempt fails for a new reason.
 
-@dataclass(frozen=True, slots=True)
-class StateUploader:
-    """Uploads a Terraform state file from the pod to the state backend."""
+    Raises:
+        ApiError: the pod is being stopped, the file is too large, or the stored state conflicts with it.
+    """
+    started, causes = time.monotonic(), set[str]()
+    status = 1
+    # A file that the runtime wrote while it crashed may have an outdated serial.
+    endpoint = "/state/crashed" if runtime.crashed else "/state"
 
-    runtime: Runtime
-    sidecar: Sidecar
-    #: Whether the runtime wrote the file while it crashed, so that its serial may be outdated.
-    after_crash: bool = False
+    def should_retry(error: ApiError) -> bool:
+        if error.status == HTTPStatus.PRECONDITION_FAILED:
+            return False
+        runtime.log.warning("the state upload failed", reason=str(error))
+        if str(error) not in causes:
+            causes.add(str(error))
+            on_delay(str(error))
+        stopped = runtime.interruption.since
+        return stopped is None or time.monotonic() < max(stopped, started) + UPLOAD_GRACE
 
-    def upload(self, path: Path, on_delay: Callable[[str], None]) -> None:
-        """Upload the state file, and report this as the step `state-push` in the Job's result.
-
-        The sidecar takes the state lock for the upload, and still holds it afterwards.
-
-        Args:
-            path: the state file.
-            on_delay: called with the cause when an attempt fails for a new reason.
-
-        Raises:
-            UploadError: the pod is being stopped, or the stored state conflicts with the file.
-        """
-        runtime, started, causes = self.runtime, time.monotonic(), set[str]()
-        status = 1
-
-        def should_retry(error: ApiError) -> bool:
-            if error.status == HTTPStatus.PRECONDITION_FAILED:
-                return False
-            runtime.log.warning("the state upload failed", reason=str(error))
-            if str(error) not in causes:
-                causes.add(str(error))
-                on_delay(str(error))
-            stopped = runtime.interruption.since
-            return stopped is None or time.monotonic() < max(stopped, started) + UPLOAD_GRACE
-
-        try:
-            retry(lambda: self._attempt(path), should_retry)
-            status = 0
-        except ApiError as error:
-            raise UploadError(str(error)) from None
-        finally:
-            runtime.steps.append(Step(STEP, status, time.monotonic() - started))
-
-    def _attempt(self, path: Path) -> None:
+    try:
         if path.stat().st_size > MAX_STORED_BYTES:
-            raise UploadError(f"the state is larger than {MAX_STORED_BYTES} bytes")
-        endpoint = "/state/crashed" if self.after_crash else "/state"
-        self.sidecar.call("POST", endpoint, path.read_bytes(), timeout=STATE_TIMEOUT)
+            raise ApiError(f"the state is larger than {MAX_STORED_BYTES} bytes")
+        retry(lambda: sidecar.call("POST", endpoint, path.read_bytes(), timeout=STATE_TIMEOUT), should_retry)
+        status = 0
+    finally:
+        runtime.steps.append(Step(STEP, status, time.monotonic() - started))

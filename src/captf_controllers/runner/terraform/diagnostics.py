@@ -162,8 +162,8 @@ class UiReader:
 
     Attributes:
         redact: applied to all text that is stored or returned.
-        on_create: called when a creation starts, with the address and whether it replaces a resource.
-        on_plan_create: called with the same arguments when a creation is planned.
+        on_plan_create: called when a creation is planned, with the address and whether it replaces a resource.
+        on_create: called with the address when a creation starts.
         on_wait: called with the runtime's progress line when a resource has taken 2 minutes, then 4, 8 and so on.
         on_caught_up: called with the numbers of completed and planned changes after all pending output is read.
         diagnostics: the errors and warnings, in order.
@@ -181,8 +181,8 @@ class UiReader:
     """
 
     redact: Callable[[str], str]
-    on_create: Callable[[str, bool], None] = lambda _address, _replaces: None
     on_plan_create: Callable[[str, bool], None] = lambda _address, _replaces: None
+    on_create: Callable[[str], None] = lambda _address: None
     on_wait: Callable[[str], None] = lambda _line: None
     on_caught_up: Callable[[int, int], None] = lambda _done, _planned: None
     diagnostics: list[Diagnostic] = field(default_factory=list)
@@ -197,7 +197,6 @@ class UiReader:
     planned: dict[str, int] = field(default_factory=dict)
     done: int = 0
     _next_wait_seconds: int = 120
-    _replaced: set[str] = field(default_factory=set)
     _in_state_only: set[str] = field(default_factory=set)
     _creating: set[str] = field(default_factory=set)
 
@@ -275,8 +274,6 @@ class UiReader:
                 self.planned[address] = self.planned.get(address, 0) + steps
             if action in ("create", "replace"):
                 self.on_plan_create(address, action == "replace")
-            if action == "replace":
-                self._replaced.add(address)
             elif action in ("remove", "forget"):
                 self.forgotten.append(address)
         elif (
@@ -287,7 +284,7 @@ class UiReader:
         elif action == "create" or address in self._in_state_only:
             self._in_state_only.discard(address)
             self._creating.add(address)
-            self.on_create(address, address in self._replaced)
+            self.on_create(address)
 
     def _summarise(self, counts: object) -> None:
         if at(counts, "operation") in ("apply", "destroy"):
