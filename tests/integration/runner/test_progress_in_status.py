@@ -18,7 +18,6 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.ledger.encoding import decode_durable
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.runner.log import Log
-from captf_controllers.runner.plan.resource_types import SideEffects
 from captf_controllers.runner.report import apply_progress as runner_progress
 from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.runner.terraform.diagnostics import UiReader
@@ -62,7 +61,7 @@ def test_runner_writes_the_count_with_other_updates_or_every_30_seconds(
 
     now = 100
     monkeypatch.setattr(runner_progress, "time", SimpleNamespace(monotonic=lambda: now))
-    progress = runner_progress.Progress(Sidecar.of(pod.image.environ), RECORD, JOB, Log(), SideEffects([]))
+    progress = runner_progress.Progress(Sidecar.of(pod.image.environ), RECORD, JOB, Log())
     progress.begin()
     for seconds, done, writes in ((29, 1, 0), (1, 1, 1), (29, 2, 0), (1, 3, 1), (600, 3, 0)):
         now += seconds

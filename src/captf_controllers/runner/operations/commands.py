@@ -19,7 +19,7 @@ from captf_controllers.runner.plan.refresh_result import (
     resource_types,
     tainted_addresses,
 )
-from captf_controllers.runner.plan.resource_types import SideEffects
+from captf_controllers.runner.plan.resource_types import provisioned_blocks
 from captf_controllers.runner.plan.summary import NO_CHANGES, Plan, PlanError, parse_plan
 from captf_controllers.runner.plan.verification import (
     Step,
@@ -41,7 +41,7 @@ from captf_controllers.runner.state.state_upload import STEP as UPLOAD_STEP
 from captf_controllers.runner.terraform.diagnostics import UiReader
 from captf_controllers.runner.terraform.lines import Capture, LineSplitter
 from captf_controllers.runner.terraform.runtime import Runtime
-from captf_controllers.runner.terraform.workspace import PrepareError, write_private
+from captf_controllers.runner.terraform.workspace import PrepareError, configuration_texts, write_private
 from captf_controllers.runner.text import join_limited
 
 # The plan is parsed in memory. A larger one could exceed the container's memory limit.
@@ -247,8 +247,7 @@ class Run:
             return None
         job_uid = self.expected_job_uid and self.environ.get(origin.JOB_UID_VARIABLE, "")
         sidecar = Sidecar.of(self.environ)
-        side_effects = SideEffects([Path(settings.module), self.root.parent / ".terraform" / "modules"])
-        return Progress(sidecar, settings.attempt_record, settings.job_name, self.log, side_effects, job_uid)
+        return Progress(sidecar, settings.attempt_record, settings.job_name, self.log, job_uid)
 
     def _begin_apply(self, ui: UiReader, plan: Plan) -> Progress | None:
         """Write the start of the apply, and the resources that it will create, to the progress annotation.
@@ -261,6 +260,8 @@ class Run:
         try:
             if self.runtime.interruption or (progress := self.progress()) is None:
                 return None
+            texts = configuration_texts(self.settings.module, self.runtime.workspace)
+            progress.provisioned = set(provisioned_blocks(texts))
             for change in plan.resources:
                 if "create" in change.actions:
                     progress.plan_creation(self.redact(change.name), len(change.actions) > 1)

@@ -14,7 +14,8 @@ Guarantees:
 - The process has the environment and the working directory that Terraform would give it, and ends with its command.
   Its output is discarded. Terraform would show that output only after a crash or in a debug log.
 - The first process starts before `init`. If it does not listen, the check runs only in the ordinary way.
-- After a failed command or a newly missing resource, the check is repeated in the ordinary way. Only that result counts.
+- After a failed command or a newly missing resource, the check is repeated in the ordinary way. Only that
+  result counts.
 """
 
 from __future__ import annotations

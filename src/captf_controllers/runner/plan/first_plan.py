@@ -10,7 +10,7 @@ import json
 import re
 
 from captf_controllers.runner.plan.provider_table import PUBLIC_DATA_SOURCES
-from captf_controllers.runner.terraform.workspace import Workspace, module_tree_matches
+from captf_controllers.runner.terraform.workspace import Workspace, configuration_texts
 
 _SENSITIVE = re.compile(
     r"sensitive|password|passphrase|secret|ssm_parameter"
@@ -27,4 +27,5 @@ def needs_first_plan(module: str, workspace: Workspace) -> bool:
     """Return whether a plan of the module might import a resource from the spec, or have a sensitive value."""
     main = json.loads((workspace.root / "main.tf.json").read_bytes())
     from_secret = any(declaration.get("sensitive") for declaration in main.get("variable", {}).values())
-    return "import" in main or from_secret or module_tree_matches(_SENSITIVE, module, workspace)
+    texts = configuration_texts(module, workspace)
+    return "import" in main or from_secret or any(map(_SENSITIVE.search, texts))

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from captf_controllers.runner.plan.summary import Plan
 from captf_controllers.runner.terraform.layout import LayoutError
-from captf_controllers.runner.terraform.workspace import Workspace, module_tree_matches
+from captf_controllers.runner.terraform.workspace import Workspace, configuration_texts
 from captf_controllers.runner.text import join_limited
 
 # This matches every block, and also its text in a comment.
@@ -21,7 +21,7 @@ _IMPORT = re.compile(r'\bimport[ \t]*(?:\{|/\*)|"import"\s*:')
 
 def may_import(module: str, workspace: Workspace) -> bool:
     """Return whether the module, or a module that it calls, might have an `import` block. Only a plan can show that."""
-    return module_tree_matches(_IMPORT, module, workspace)
+    return any(map(_IMPORT.search, configuration_texts(module, workspace)))
 
 
 def reject_module_imports(plan: Plan, root: Path) -> None:

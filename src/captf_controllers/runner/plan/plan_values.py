@@ -20,7 +20,7 @@ from itertools import zip_longest
 from typing import Any
 
 from captf_controllers.runner.plan.summary import Number, canonical, normalise_marker
-from captf_controllers.runner.text import encoded, members
+from captf_controllers.runner.text import at, encoded, list_at, members
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,14 +59,11 @@ def masked_values(details: dict[str, Any], redact: Callable[[str], str]) -> tupl
         if unknown is True:
             return Unknown()
         if isinstance(value, list):
-            items = zip_longest(value, _like([], sensitive), _like([], unknown))
+            items = zip_longest(value, list_at(sensitive), list_at(unknown))
             return [mask(*item) for item in items]
         if isinstance(value, dict):
-            sensitive, unknown = _like({}, sensitive), _like({}, unknown)
-            masked = {
-                name: mask(value.get(name), sensitive.get(name), unknown.get(name))
-                for name in sorted({*value, *unknown})
-            }
+            names = sorted({*value, *(unknown if isinstance(unknown, dict) else ())})
+            masked = {name: mask(value.get(name), at(sensitive, name), at(unknown, name)) for name in names}
             return {name: member for name, member in masked.items() if member is not None}
         if isinstance(value, str) and value.startswith("{"):
             with suppress(ValueError):
@@ -101,8 +98,3 @@ def _contains_secret(value: object, redact: Callable[[str], str]) -> bool:
     with suppress(ValueError):
         forms.append(base64.b64decode(text, validate=True).decode(errors="replace"))
     return any(redact(form) != form for form in forms)
-
-
-def _like(empty: Any, marker: Any) -> Any:
-    """Return the marker if it is the same type of container as `empty`, and otherwise `empty`."""
-    return marker if isinstance(marker, type(empty)) else empty

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
-from pathlib import Path
+from collections.abc import Collection, Iterable, Iterator
 
 from captf_controllers.runner.plan.provider_table import STATE_ONLY_PROVIDERS
 
@@ -29,32 +28,16 @@ def is_data_source(address: str) -> bool:
     return block_of(address)[0] == "data"
 
 
-class SideEffects:
-    """Knows which resources of a configuration have provisioners. The files are read on first use."""
-
-    def __init__(self, directories: Iterable[Path]) -> None:
-        self._directories = list(directories)
-        self._provisioned: set[str] | None = None
-
-    def outside_state(self, address: str) -> bool:
-        """Return whether creating the resource at `address` may change something outside the state."""
-        block = ".".join(block_of(address)[-2:])
-        if block.partition("_")[0] not in STATE_ONLY_PROVIDERS:
-            return True
-        if self._provisioned is None:
-            self._provisioned = {name for folder in self._directories for name in _provisioned(folder)}
-        return not self._provisioned.isdisjoint((block, _ANY_RESOURCE))
+def has_side_effects(address: str, provisioned: Collection[str]) -> bool:
+    """Return whether creating a resource may change something outside the state. See `provisioned_blocks`."""
+    block = ".".join(block_of(address)[-2:])
+    is_state_only = block.partition("_")[0] in STATE_ONLY_PROVIDERS
+    return not is_state_only or block in provisioned or _ANY_RESOURCE in provisioned
 
 
-def _provisioned(directory: Path) -> Iterator[str]:
+def provisioned_blocks(configuration: Iterable[str]) -> Iterator[str]:
     """Yield `<type>.<name>` of each resource with a provisioner, or `*` where a file does not show which one has it."""
-    for path in directory.rglob("*"):
-        if not path.name.endswith((".tf", ".tofu", ".tf.json", ".tofu.json")):
-            continue
-        try:
-            text = path.read_text("utf-8", "replace")
-        except OSError:
-            continue  # The runtime cannot read the file either.
+    for text in configuration:
         before_first, *parts = _RESOURCE_HEADER.split(text)
         if _PROVISIONER.search(before_first):
             yield _ANY_RESOURCE

@@ -33,7 +33,7 @@ from typing import Any
 
 from captf_controllers.runner.backoff import for_seconds, retry
 from captf_controllers.runner.log import Log
-from captf_controllers.runner.plan.resource_types import SideEffects
+from captf_controllers.runner.plan.resource_types import has_side_effects
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.runner.text import truncate
@@ -69,8 +69,9 @@ class Progress:
     secret: str
     job: str
     log: Log
-    side_effects: SideEffects
     job_uid: str = ""
+    #: The result of `provisioned_blocks`.
+    provisioned: Collection[str] = ()
     _run_id: str = field(default_factory=lambda: uuid.uuid4().hex)
     _since: str = ""
     _ended: bool = False
@@ -96,7 +97,7 @@ class Progress:
 
         `replaces` means that the state already lists an older resource at the same address.
         """
-        if address not in self._planned and self.side_effects.outside_state(address):
+        if address not in self._planned and has_side_effects(address, self.provisioned):
             self._planned[address], self._dirty = _now(), True
         if replaces:
             self._replacing.add(address)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -142,13 +142,10 @@ def installed_modules(workspace: Workspace) -> dict[str, Path]:
     return {entry["Key"]: workspace.root / entry["Dir"] for entry in entries if entry["Key"]}
 
 
-def module_tree_matches(pattern: re.Pattern[str], module: str, workspace: Workspace) -> bool:
-    """Return whether a configuration file of the module, or of a module that it calls, contains the pattern."""
-    return any(
-        pattern.search(file.read_text("utf-8-sig", "replace"))
-        for directory in {Path(module), *installed_modules(workspace).values()}
-        for file in configuration_files(directory)
-    )
+def configuration_texts(module: str, workspace: Workspace) -> Iterator[str]:
+    """Yield the text of each configuration file of the module, and of the modules that it calls."""
+    for directory in {Path(module), *installed_modules(workspace).values()}:
+        yield from (file.read_text("utf-8-sig", "replace") for file in configuration_files(directory))
 
 
 def drop_checksums(root: Path) -> None:
