@@ -95,6 +95,7 @@ REPLACED = ui_line("planned_change", "aws_a.x", "replace") + ui_line("apply_star
         (CREATED + ERRORED + prints(failure("Quota exceeded", address="aws_b.y")) + "exit 1", None),
         (CREATED + ERRORED + prints(CANCELLED) + "exit 1", {"aws_b.y"}),
         (CREATED + "kill -9 $$", {"aws_a.x", "aws_b.y"}),
+        ("kill -9 $$", set()),
         (CREATED + "exit 11", {"aws_a.x", "aws_b.y"}),
         (REPLACED + "exit 2", {"aws_a.x"}),
         (ui_line("apply_start", "aws_a.x", "update") + ui_line("apply_start", "aws_b.y", "delete") + "exit 2", set()),
@@ -108,8 +109,8 @@ REPLACED = ui_line("planned_change", "aws_a.x", "replace") + ui_line("apply_star
         ('''echo '{"version": 4}' >errored.tfstate\n''' + CREATED + "exit 1", None),
     ],
     ids=[
-        "succeeded", "failed", "provider died", "killed", "panicked", "replacing", "no creation", "in the state only",
-        "provisioner", "state pushed after all",
+        "succeeded", "failed", "provider died", "killed", "killed wrapper without output", "panicked", "replacing",
+        "no creation", "in the state only", "provisioner", "state pushed after all",
     ],
 )  # fmt: skip
 def test_record_keeps_only_creations_with_unknown_outcome(

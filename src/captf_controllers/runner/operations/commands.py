@@ -39,6 +39,7 @@ from captf_controllers.runner.state import restoration
 from captf_controllers.runner.state.backend import Backend
 from captf_controllers.runner.state.state_upload import STEP as UPLOAD_STEP
 from captf_controllers.runner.terraform.diagnostics import UiReader
+from captf_controllers.runner.terraform.layout import is_plain_runtime
 from captf_controllers.runner.terraform.lines import Capture, LineSplitter
 from captf_controllers.runner.terraform.runtime import Runtime
 from captf_controllers.runner.terraform.workspace import PrepareError, configuration_texts, write_private
@@ -187,7 +188,10 @@ class Run:
             self.runtime.step(self.settings.op, "apply", *self.locking, "-json", *arguments, ui=ui)
         except Failure as error:
             failure = error
-        crashed, uploads = self.runtime.crashed, self.backend.unsaved_file() is not None
+        # Terraform prints a change before it starts it. Its complete output therefore shows that it was still planning.
+        no_change = failure and not (ui.planned or ui.started) and is_plain_runtime(self.settings.command)
+        crashed = self.runtime.crashed and not no_change
+        uploads = self.backend.unsaved_file() is not None
         # Neither runtime reports the forgotten half of a replacement in its machine-readable output.
         changes = plan.resources if plan else ()
         replaced = (self.redact(change.name) for change in changes if change.abandons_old_object)
@@ -207,7 +211,7 @@ class Run:
         if failure:
             if saved and not crashed:  # Otherwise the progress record names the resources.
                 self.result.failed_creations = self._untracked(ui.failed_creations)
-            if ui.diagnostics and not (crashed or uploads or plan):
+            if (ui.diagnostics or no_change) and not (crashed or uploads or plan):
                 self._attribute_early_failure(failure, ui)
             raise failure
 
