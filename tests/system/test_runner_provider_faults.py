@@ -43,6 +43,7 @@ def address(name: str) -> str:
     return f"module.role.hv_vm.this[{json.dumps(name)}]"
 
 
+@pytest.mark.long
 def test_destroy_skips_the_refresh_for_a_failing_expression_but_not_for_an_outage(image: VmImage) -> None:
     (image.module / "ip.tf").write_text('\noutput "ip" { value = hv_vm.this["web"].ips[0] }\n')
     assert image.run("apply").exit == 0

@@ -69,6 +69,7 @@ def pass_history(image: VmImage, *conclusions: str, ready: bool = False) -> None
     (image.config / REQUEST_FILE).write_text(json.dumps(request | {"ready": ["web"] * ready}))
 
 
+@pytest.mark.long
 def test_new_name_is_accepted_only_after_the_node_has_shown_that_the_vm_exists(image: VmImage) -> None:
     state = image.state_file.read_bytes()
     pass_history(image, ready=True)
@@ -106,6 +107,7 @@ def test_destroy_without_a_refresh_spares_the_other_vm(image: VmImage) -> None:
     assert destroyed.result["verification"]["notFound"] == WEB
 
 
+@pytest.mark.long
 def test_destroy_without_a_refresh_deletes_a_vm_that_returned_powered_off(image: VmImage) -> None:
     (image.module / "ip.tf").write_text('output "ip" { value = hv_vm.this["web"].ips[0] }')
     image.hypervisor.edit(100, name="web", ips=[])
@@ -131,6 +133,7 @@ def test_apply_creates_a_new_vm_and_changes_nothing_else(image: VmImage) -> None
     assert "captf_missing" not in image.outputs()
 
 
+@pytest.mark.long
 def test_check_keeps_the_vm_in_the_state_and_still_reports_it(image: VmImage) -> None:
     checked = image.run("drift", image.existing_state())
     assert checked.result["drift"]["resources"] == image.outputs()["captf_missing"]["addresses"] == [WEB]
@@ -138,6 +141,7 @@ def test_check_keeps_the_vm_in_the_state_and_still_reports_it(image: VmImage) ->
     assert [one["attributes"]["name"] for one in vm["instances"]] == ["web"]
 
 
+@pytest.mark.long
 def test_destroy_waits_for_a_ready_node_whose_vm_an_earlier_job_has_removed(image: VmImage) -> None:
     state = json.loads(image.state_file.read_bytes())
     state["resources"] = [one for one in state["resources"] if one["type"] != "hv_vm"]
@@ -148,6 +152,7 @@ def test_destroy_waits_for_a_ready_node_whose_vm_an_earlier_job_has_removed(imag
     assert json.loads(image.state_file.read_bytes())["resources"] == state["resources"]
 
 
+@pytest.mark.long
 def test_failed_apply_keeps_a_helm_release_to_which_access_is_denied(tmp_path: Path, runtime: str) -> None:
     image = verifying_image(tmp_path, runtime)
     (image.module / "helm.tf").write_text('resource "helm_release" "cni" {\n provider = hv\n name = "cni"\n}')

@@ -56,6 +56,7 @@ def test_check_block_and_lasting_drift_need_one_reading(image: DriftingImage) ->
     assert image.check(drifted=True) == ONE_READING
 
 
+@pytest.mark.long
 def test_outputs_that_a_failed_apply_has_only_planned_are_corrected(image: DriftingImage) -> None:
     failing = 'provisioner "local-exec" { command = "grep small ../../size" }'
     gate = f'resource "terraform_data" "gate" {{\ntriggers_replace = file("../../size")\n{failing}\n}}\n'
@@ -68,6 +69,7 @@ def test_outputs_that_a_failed_apply_has_only_planned_are_corrected(image: Drift
 
 
 @pytest.mark.parametrize("argument", ["", "depends_on = [terraform_data.server]"], ids=["read", "postponed"])
+@pytest.mark.long
 def test_changed_data_source_is_read_again_during_lasting_drift(image: DriftingImage, argument: str) -> None:
     image.create(READ % ("vm", argument))
     image.change(size="large", spot=True)

@@ -189,6 +189,7 @@ FILES = {
 
 
 @pytest.mark.parametrize("name", FILES)
+@pytest.mark.long
 def test_same_request_for_a_kubeconfig(user: Workstation, name: str) -> None:
     user.save(FILES[name].replace("UPPER", user.url.upper()))
     user.assert_same_request()
@@ -218,6 +219,7 @@ def test_same_request_for_a_kubeconfig_from_windows(user: Workstation, encoding:
         "echo 'current-context: other' >first; KUBECONFIG=missing:first::.kube/config PROGRAM COMMAND",
     ],
 )
+@pytest.mark.long
 def test_same_request_for_a_command_line(user: Workstation, line: str) -> None:
     user.assert_same_request(line)
 

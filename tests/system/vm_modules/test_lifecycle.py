@@ -22,6 +22,7 @@ def platform(request: pytest.FixtureRequest, tmp_path: Path) -> Platform:
     return StandIn(request.param, tmp_path / "platform")
 
 
+@pytest.mark.long
 def test_vm_gets_its_data_disks_has_no_drift_and_leaves_nothing(platform: Platform, tmp_path: Path) -> None:
     machine = Machine(tmp_path / "image", platform)
     machine.configure(data_disks_gib=[2, 1], captf_addresses=[ADDRESS])
