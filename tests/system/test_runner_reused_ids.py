@@ -23,6 +23,11 @@ data "terraform_remote_state" "image" {
   config  = { path = "retired.tfstate" }
 }
 """
+# Both values are tuples, whose types have an entry for each item.
+POOL_OUTPUTS = """
+output "provider_id_list" { value = [for vm in hv_vm.this : "hv://${vm.id}"] }
+output "instances" { value = [for name, vm in hv_vm.this : { member = name, provider_id = "hv://${vm.id}" }] }
+"""
 
 
 def verifying_image(folder: Path, runtime: str) -> VmImage:
@@ -139,6 +144,19 @@ def test_check_keeps_the_vm_in_the_state_and_still_reports_it(image: VmImage) ->
     assert checked.result["drift"]["resources"] == image.outputs()["captf_missing"]["addresses"] == [WEB]
     (vm,) = (one for one in json.loads(image.state_file.read_bytes())["resources"] if one["type"] == "hv_vm")
     assert [one["attributes"]["name"] for one in vm["instances"]] == ["web"]
+
+
+@pytest.mark.long
+def test_check_of_a_pool_omits_the_other_vm_from_a_state_that_stays_readable(image: VmImage) -> None:
+    (image.module / "pool.tf").write_text(POOL_OUTPUTS)
+    root = json.loads((image.config / "main.tf.json").read_text())
+    root["output"] |= {
+        name: {"value": f"${{module.role.{name}}}"} for name in ("provider_id_list", "instances")
+    }
+    (image.config / "main.tf.json").write_text(json.dumps(root))
+    for _ in range(2):
+        assert image.run("refresh", image.existing_state()).exit == 0
+        assert (image.outputs()["provider_id_list"], image.outputs()["instances"]) == ([], [])
 
 
 @pytest.mark.long

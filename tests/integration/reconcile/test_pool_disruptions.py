@@ -149,6 +149,25 @@ def test_member_that_is_restored_under_another_name_stays_tracked(harness: Harne
     assert (pool.published(), pool.destroyed) == (set(pool.servers), [])
 
 
+def test_other_members_follow_the_checks_while_one_is_renamed(harness: Harness) -> None:
+    pool = CloudPool(harness)
+    pool.start(3, "a")
+    pool.run_until_ready(seconds=1)
+    renamed, returns, dies = pool.servers
+    pool.hidden = {renamed, returns}
+    for member in pool.hidden:
+        pool.set_conditions(member, NodeReady="Unknown/NodeReadyUnknown")
+    pool.run(3, seconds=301)
+    assert pool.published() == {dies}
+
+    pool.hidden = set()
+    pool.new_names = {renamed: "other"}
+    pool.set_conditions(returns, NodeReady="True/NodeReady")
+    del pool.servers[dies]
+    pool.run(4, seconds=301)
+    assert (pool.published(), harness.get(POOL, NAME)["status"]["replicas"]) == ({returns}, 1)
+
+
 def test_apply_that_keeps_missing_what_a_refresh_finds_does_not_loop(pool: CloudPool) -> None:
     pool.change(replicas=3)
     operations = []

@@ -8,9 +8,10 @@ from __future__ import annotations
 import re
 import zipfile
 import zlib
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from itertools import compress
 from typing import Any, NamedTuple
 
 from captf_controllers.runner.plan.missing import OUTLIVED, History, MissingResource, Stage, resource_id
@@ -203,10 +204,7 @@ class RefreshResult:
             return state | {"outputs": {k: v for k, v in state["outputs"].items() if k != MISSING_OUTPUT}}
         outputs = dict(self.before.get("outputs") or {}) | {"health": _DEGRADED}
         outputs.pop("provider_id", None)
-        observed = self.outputs
-        if self.renamed:
-            # The outputs may describe someone else's resource, unlike those of the check that missed it.
-            observed = self.before.get("outputs") if self.renamed <= self.missing_before else None
+        observed = self._outputs_without_renamed() if self.renamed else self.outputs
         outputs |= {name: one for name in _OBSERVED_OUTPUTS if (one := at(observed, name))}
         stages = {self.missing[address].stage for address in self.instances_by_state}
         value = {
@@ -217,6 +215,29 @@ class RefreshResult:
         }
         outputs[MISSING_OUTPUT] = {"value": value, "type": ["object", _MISSING_TYPES]}
         return state | {"outputs": outputs, "resources": self._put_back(self.after, self.missing)}
+
+    def _outputs_without_renamed(self) -> dict[str, Any]:
+        """Return the outputs of the check that missed the renamed resources. New ones may describe someone else's.
+
+        A pool's lists follow the refresh for the members that were listed, or are the key of found resources only.
+        """
+        earlier = dict(self.before["outputs"]) if self.renamed <= self.missing_before else {}
+        if not (earlier and self.outputs and self.outputs.keys() >= {"provider_id_list", "instances"}):
+            return earlier
+        ids, instances = self.outputs["provider_id_list"], self.outputs["instances"]
+        keys = _keys(self.found) - _keys(self.renamed)
+        own = set(map(str, list_at(earlier, "provider_id_list", "value")))
+        own |= {
+            text_at(one, "provider_id")
+            for one in list_at(instances, "value")
+            if text_at(one, "member") in keys
+        }
+        ids = _filtered(ids, lambda one: str(one) in own)
+        return earlier | {
+            "provider_id_list": ids,
+            "instances": _filtered(instances, lambda one: text_at(one, "provider_id") in own),
+            "replicas": {"value": len(list_at(ids, "value")), "type": "number"},
+        }
 
     def _put_back(self, state: State, addresses: Collection[str]) -> list[dict[str, Any]]:
         """Return the resources of a state, with the given ones as they were before the refresh."""
@@ -345,6 +366,18 @@ def _index(instance: object) -> str:
     key, deposed = at(instance, "index_key"), text_at(instance, "deposed")
     index = "" if key is None else f"[{quoted(key) if isinstance(key, str) else key}]"
     return f"{index} (deposed object {deposed})" if deposed else index
+
+
+def _keys(addresses: Iterable[str]) -> set[str]:
+    return {key for address in addresses for key in address.split('"')[1::2]}
+
+
+def _filtered(output: dict[str, Any], keep: Callable[[object], bool]) -> dict[str, Any]:
+    """Return a list output without some of its items. The type of a tuple has an entry for each item."""
+    kept = [*map(keep, list_at(output, "value"))]
+    if output["type"][0] == "tuple":
+        output = output | {"type": ["tuple", [*compress(output["type"][1], kept)]]}
+    return output if all(kept) else output | {"value": [*compress(output["value"], kept)]}
 
 
 def _members(outputs: object) -> set[str]:
