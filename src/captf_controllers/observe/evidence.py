@@ -16,13 +16,7 @@ from captf_controllers.api import names, reasons
 from captf_controllers.api.commands import kubectl
 from captf_controllers.api.definitions import RESOURCES
 from captf_controllers.api.finalizers import finalizer_of
-from captf_controllers.api.kinds import (
-    MUTABLE_KINDS,
-    TERRAFORM_CLUSTER,
-    TERRAFORM_MACHINE,
-    TERRAFORM_MACHINE_POOL,
-    workload_kind,
-)
+from captf_controllers.api.kinds import MUTABLE_KINDS, workload_kind
 from captf_controllers.api.labels import CLUSTER_NAME, RETAINED_FROM_UID
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import DeletionPolicy, WorkspaceSpec, WorkspaceStatus
@@ -58,12 +52,6 @@ from captf_runtime.objects import (
 )
 from captf_runtime.resources import spec_of, status_of
 
-_SHORT_NAMES: Final = {
-    TERRAFORM_CLUSTER.kind: "tfc",
-    TERRAFORM_MACHINE.kind: "tfm",
-    TERRAFORM_MACHINE_POOL.kind: "tfmp",
-}
-
 
 class Subject(Owner):
     """The kind, namespace, name and UID of the object that messages and suggested commands refer to."""
@@ -75,7 +63,7 @@ class Subject(Owner):
     @property
     def details(self) -> str:
         """The last sentence of a message about a wait: the command that prints all recovery options."""
-        return f"Details: captf why {_SHORT_NAMES[self.kind]}/{self.name} -n {self.namespace}"
+        return f"Details: captf why {RESOURCES[self.kind].short_names[0]}/{self.name} -n {self.namespace}"
 
     def command(self, verb: str, change: str) -> str:
         """Return a kubectl command for this object that a user can paste into a shell."""

@@ -69,8 +69,5 @@ def _fingerprints(role: Role, inputs: RunInputs, salt: str) -> dict[str, str]:
         "exports": values.get("captf_cluster_outputs"),
         **(variables if len(variables) <= _MAX_NAMED_VARIABLES else {"variables": variables}),
     }
-    return {path: _fingerprint(salt, path, value) for path, value in settings.items()}
-
-
-def _fingerprint(salt: str, path: str, value: Json) -> str:
-    return hmac.digest(salt.encode(), canonical([path, value]).encode(), "sha256").hex()[:16]
+    texts = {path: canonical([path, value]).encode() for path, value in settings.items()}
+    return {path: hmac.digest(salt.encode(), text, "sha256").hex()[:16] for path, text in texts.items()}

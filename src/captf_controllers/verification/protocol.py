@@ -40,8 +40,7 @@ class VerificationRequest(msgspec.Struct, frozen=True, omit_defaults=True, renam
         rejected: for a first apply, the credentials with which the witnesses found none of their resources.
         ready, is_first_destroy, outputs_current: see `runner.plan.verification.Verification`.
         history: see `runner.plan.missing.encode_history`.
-        node_down: whether the machine's Node is down. Only the runner of v0.4.1 reads it.
-        observe, peers: see `older_runners`.
+        node_down, observe, peers: see `older_runners`.
     """
 
     salt: str

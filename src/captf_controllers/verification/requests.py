@@ -9,12 +9,9 @@ from msgspec.structs import replace
 from captf_controllers import delays
 from captf_controllers.api import causes, reasons
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
-from captf_controllers.api.workspace import Operation
-from captf_controllers.cache.reads import CacheReader
 from captf_controllers.identity.pod_credentials import referenced_variables
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.ledger.stored_inputs import AccountGroup
-from captf_controllers.ledger.values import JobValues
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.observe.node_health import is_node_condition_stale, is_node_ready
 from captf_controllers.runner.plan.missing import encode_history
@@ -29,23 +26,17 @@ from captf_runtime.client.verbs import Verbs
 
 
 def prepare_verification(
-    client: Verbs,
-    cache: CacheReader,
-    evidence: Evidence,
-    op: Operation,
-    values: JobValues,
-    credentials_secret: str,
+    client: Verbs, facts: JobFacts, credentials_secret: str
 ) -> VerificationRequest | Blocker | None:
     """Return the instructions for the runner of a new Job, or None for a restore, which contacts no cloud.
 
     Only a first apply makes requests. It gets a blocker while it waits for witnesses, and so does any Job of a
     machine or pool with a Node whose condition is from before a pause.
     """
-    if op == "restore":
+    if facts.op == "restore":
         return None
-    facts = JobFacts(cache, evidence, op, values)
-    unpaused = evidence.previous.pause_changed_at
-    if any(is_node_condition_stale(one, unpaused, evidence.now) for one in facts.machines.values()):
+    unpaused = facts.evidence.previous.pause_changed_at
+    if any(is_node_condition_stale(one, unpaused, facts.evidence.now) for one in facts.machines.values()):
         text = "A pause has just ended. Waiting up to one minute for Cluster API to report whether the Node is Ready"
         return Blocker(reasons.WAITING_FOR_CLUSTER_OPERATION, text, delays.LAG, cause=causes.AWAITING_NODE)
     request = older_runners.extend(_for_every_job(facts), facts)

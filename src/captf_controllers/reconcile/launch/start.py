@@ -39,6 +39,7 @@ from captf_controllers.reconcile.next_job import PERIODIC
 from captf_controllers.reconcile.results import StartRequest
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.verification.blocked_jobs import accepted_version
+from captf_controllers.verification.job_facts import JobFacts
 from captf_controllers.verification.protocol import VerificationRequest
 from captf_controllers.verification.requests import prepare_verification
 from captf_runtime.client.errors import ApiError, Forbidden, NotFound
@@ -162,9 +163,8 @@ def _witnesses(attempt: _Attempt) -> Blocker | None:
     assert scope.start.credentials is not None
     secret = scope.start.credentials.secret_name
     version = accepted_version(scope.env.cache, scope)  # Read first, so that no later change is missed.
-    prepared = prepare_verification(
-        scope.client, scope.env.cache, scope, attempt.request.operation, attempt.values, secret
-    )
+    facts = JobFacts(scope.env.cache, scope, attempt.request.operation, attempt.values)
+    prepared = prepare_verification(scope.client, facts, secret)
     if isinstance(prepared, Blocker):
         return prepared
     attempt.verification = prepared

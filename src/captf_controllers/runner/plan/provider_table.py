@@ -9,17 +9,6 @@ from collections.abc import Container
 #: Source: the documentation of `terraform_data`, and of each provider in the namespace `hashicorp`.
 STATE_ONLY_PROVIDERS = frozenset({"terraform", "null", "random", "time", "tls"})
 
-#: The providers that have no account. Their resources can be missing anywhere, such as a local file or a timer.
-#: Source: the same documentation. OpenTofu publishes its own builds of these providers.
-WITHOUT_ACCOUNT = frozenset(
-    {"builtin/terraform"}
-    | {
-        f"{namespace}/{name}"
-        for namespace in ("hashicorp", "opentofu")
-        for name in ("archive", "cloudinit", "local", "null", "random", "time", "tls")
-    }
-)
-
 #: The providers that are known to run no other programs. Any other provider may do so, as `external` does, and `local`
 #: in its data source `local_command`. Source: the same documentation, and hashicorp/local 2.9.0.
 WITHOUT_PROGRAMS = frozenset(
@@ -27,6 +16,10 @@ WITHOUT_PROGRAMS = frozenset(
     for namespace in ("hashicorp", "opentofu")
     for name in ("archive", "cloudinit", "null", "random", "time", "tls")
 )
+
+#: The providers that have no account. Their resources can be missing anywhere, such as a local file or a timer.
+#: Source: the same documentation. OpenTofu publishes its own builds of these providers.
+WITHOUT_ACCOUNT = WITHOUT_PROGRAMS | {"builtin/terraform", "hashicorp/local", "opentofu/local"}
 
 #: The data sources that have no sensitive attribute. Source: the schema of hashicorp/aws 6.46, which a test reads.
 PUBLIC_DATA_SOURCES = tuple(

@@ -1,7 +1,6 @@
 """Decides whether the resources that a Job does not find count as deleted.
 
-Terraform assumes that they do. The cause may also be a wrong account, a wrong region or a fault of the cloud. An apply
-would then create the resources again, and a destroy would succeed without effect.
+In a wrong account or region, an apply would create them again, and a destroy would succeed without effect.
 
 The manager names the settings that have changed since a Job last found the resources. The runner compares the
 credentials, because they can change between the creation of the Job and the start of its pod.
