@@ -12,10 +12,11 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.api.references import pool_member_of
 from captf_controllers.api.workspace import Operation
 from captf_controllers.cache.reads import CacheReader
+from captf_controllers.inputs.contract import text_at
 from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.ledger.values import JobValues
 from captf_controllers.observe.evidence import Evidence
-from captf_controllers.observe.node_health import node_became_ready
+from captf_controllers.observe.node_health import is_node_ready, node_became_ready
 from captf_controllers.runner.plan.missing import History, MissingResource, Stage, resource_id
 from captf_controllers.state.missing import missing_in
 from captf_controllers.verification.candidates import cluster_of, read_candidates
@@ -87,8 +88,14 @@ class JobFacts:
         missing = missing_in(self.evidence.state).addresses
         if not missing:
             return {}
+        # A check drops a member from this list only while its Node is not Ready.
+        ids = self.evidence.obj["spec"].get("providerIDList")
+        listed = {"", *(ids or ())}
         returned = {
-            name for name, one in self.machines.items() if self.evidence.became_ready_after_check(one)
+            name
+            for name, one in self.machines.items()
+            if self.evidence.became_ready_after_check(one)
+            or (ids is not None and is_node_ready(one) and text_at(one, "spec", "providerID") not in listed)
         }
         return {
             resource_id(address): MissingResource(Stage.MISSING, accepts_new_name=True)

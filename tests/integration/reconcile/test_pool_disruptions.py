@@ -122,18 +122,22 @@ def test_member_with_a_ready_node_outlasts_false_responses(pool: CloudPool, repl
     assert (len(pool.servers), len(pool.destroyed)) == (replicas, max(0, 2 - replicas))
 
 
-@pytest.mark.parametrize("while_", ["running", "paused", "booting"])
+@pytest.mark.parametrize("while_", ["running", "paused", "booting", "not found"])
 def test_member_that_is_restored_under_another_name_stays_tracked(harness: Harness, while_: str) -> None:
     pool = CloudPool(harness)
     pool.start(2, "a")
     pool.run_until_ready(seconds=1)
     member = max(pool.servers)
+    pool.client.patch(MACHINE, member, {"spec": {"providerID": f"noop:///{member}"}}, TEAM)
     pool.client.patch(MACHINE, member, {"status": {"nodeRef": {"name": member}}}, TEAM, subresource="status")
     pool.set_conditions(member, NodeReady="Unknown/NodeReadyUnknown")
     pool.hidden = {member}
     pool.run(4, seconds=301)
     assert member not in pool.published()
 
+    if while_ == "not found":  # Checks still miss it after the Node has returned.
+        pool.set_conditions(member, NodeReady="True/NodeReady")
+        pool.run(4, seconds=301)
     pool.hidden = set()
     pool.new_names = {member: "restored"}
     if while_ == "booting":  # Checks run before the Node returns.
@@ -144,7 +148,8 @@ def test_member_that_is_restored_under_another_name_stays_tracked(harness: Harne
         pool.tick(seconds=3600)
         harness.patch(POOL, NAME, {"metadata": {"annotations": {"cluster.x-k8s.io/paused": None}}})
         pool.run(4)
-    pool.set_conditions(member, NodeReady="True/NodeReady")
+    if while_ != "not found":
+        pool.set_conditions(member, NodeReady="True/NodeReady")
     pool.run(4, seconds=301)
     assert (pool.published(), pool.destroyed) == (set(pool.servers), [])
 
