@@ -443,6 +443,10 @@
                   message: breaks the health checks, which call /readyz on port 6443 of each node without credentials; remove this flag
                 - rule: "!(self.name in ['etcd-servers', 'etcd-servers-overrides', 'etcd-prefix'])"
                   message: would hide the cluster's existing objects; remove this flag
+                - rule: "!(self.name in ['tls-cert-file', 'tls-private-key-file', 'client-ca-file'])"
+                  message: would lock out the kubelets and Cluster API; for your own certificate, use tls-sni-cert-key
+                - rule: self.name != 'authorization-mode' || (self.value.contains('Node') && self.value.contains('RBAC'))
+                  message: must include Node and RBAC, or the kubelets and Cluster API are locked out
             extraVolumes: &volumes
               type: array
               minItems: 1
@@ -490,5 +494,7 @@
                     <<: *argument
                     x-kubernetes-validations:
                     - rule: >-
-                        !self.name.matches('^(name|data-dir|config-file|force-new-cluster|enable-grpc-gateway|discovery.*|initial-(cluster|advertise).*|(listen|advertise)-(client|peer).*)$')
-                      message: could keep a machine from joining or leaving the cluster's etcd; remove this flag
+                        !self.name.matches('^(name|data-dir|wal-dir|config-file|force-new-cluster|enable-grpc-gateway|discovery.*|initial-(cluster|advertise).*|(listen|advertise)-(client|peer).*)$')
+                      message: could keep a machine from joining or leaving the cluster's etcd, or lose its data; remove this flag
+                    - rule: self.name != 'quota-backend-bytes' || self.value.matches('^([2-9][0-9]{9}|[1-9][0-9]{10,})$')
+                      message: must be at least 2000000000, because one full member stops the writes of all

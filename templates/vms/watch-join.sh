@@ -20,12 +20,12 @@ has_joined() {
       "$own_server/api/v1/nodes/$(etcd_flag name)"
 }
 
-# An API server that runs responds (0, 22), or keeps the connection open while it waits for etcd (28).
+# An API server that runs responds (0, 22, 60), or keeps the connection open while it waits for etcd (28).
 # One with a wrong setting can accept a connection too, but closes it as it exits.
 api_server_starts() {
   for _ in $(seq 20); do
     request pki/ca.crt --max-time 5 --output /dev/null "$own_server/livez"
-    case $? in 0 | 22 | 28) return 0 ;; esac
+    case $? in 0 | 22 | 28 | 60) return 0 ;; esac
     sleep 1
   done
   return 1
@@ -63,18 +63,20 @@ done
 own_server=$(server_in bootstrap-kubelet.conf || server_in kubelet.conf)
 is_redirected=
 if ! api_server_starts; then
-  echo "The API server of this machine does not start. The kubelet uses the cluster's endpoint until it does."
+  echo "The API server of this machine has not started, so the kubelet registers through the cluster's endpoint."
   is_redirected=true
   connect_kubelet "$(server_in admin.conf)"
 fi
-while is_joining && ! has_joined; do sleep 2; done
+# One failed request proves nothing, so the machine has another half minute after kubeadm has ended.
+failures=0
 until has_joined; do
-  if leave_etcd; then
+  is_joining || failures=$((failures + 1))
+  if [ $failures -gt 6 ] && leave_etcd; then
     echo "The join failed, and this machine has left etcd. Correct the cause. If the Machine then stays, delete it."
     # A Ready Node keeps the logs readable, but a MachineHealthCheck must replace the machine in the end.
     [ -z "$is_redirected" ] || sleep 3600
     break
   fi
-  sleep 10
+  sleep 5
 done
 [ -z "$is_redirected" ] || connect_kubelet "$own_server"

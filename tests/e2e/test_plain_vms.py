@@ -297,7 +297,8 @@ def test_lost_control_plane_is_restored_from_a_snapshot(
     until_written(vms, "after-the-snapshot")
     report(f"docker rm --force {lost}, and restore {snapshot}")
     docker("rm", "--force", "--volumes", lost)
-    steps = (RUNBOOKS[name] for name in ("prepare", "delete", "initialize", "clean-up", "resume"))
+    # The shell does not stop when a chain of commands fails in its middle.
+    steps = (f"{RUNBOOKS[name]}[ $? = 0 ]\n" for name in ("delete", "initialize", "clean-up", "resume"))
     report(reader.run("".join(steps), cluster=NAME, snapshot=snapshot))
 
     until_complete(vms, 2)
@@ -309,7 +310,7 @@ def test_lost_control_plane_is_restored_from_a_snapshot(
     )
     until_written(vms, "after-the-restore")
     # A user may forget to clear the name.
-    reader.run(RUNBOOKS["prepare"].splitlines()[-1], cluster=NAME, snapshot=snapshot)
+    vms.patch(f"secret/{NAME}-snapshots", {"stringData": {"restore": snapshot}})
 
 
 @pytest.mark.on_request

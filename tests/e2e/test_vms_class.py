@@ -252,6 +252,8 @@ def test_guides_cluster_has_the_settings_of_the_flavor(topology: Topology) -> No
                 ("secure-port", "443", "breaks the health checks"),
                 ("bind-address", "192.168.200.11", "breaks the health checks"),
                 ("etcd-prefix", "/other", "hide the cluster's existing objects"),
+                ("tls-cert-file", "/etc/ssl/own.crt", "use tls-sni-cert-key"),
+                ("authorization-mode", "RBAC", "must include Node and RBAC"),
                 ("--v", "2", "leading hyphens"),
                 ("v", "{{ v }}", "without braces"),
             )
@@ -260,6 +262,11 @@ def test_guides_cluster_has_the_settings_of_the_flavor(topology: Topology) -> No
             "clusterConfiguration",
             {"etcd": {"local": extra_args({"force-new-cluster": "true"})}},
             "joining or leaving",
+        ),
+        (
+            "clusterConfiguration",
+            {"etcd": {"local": extra_args({"quota-backend-bytes": "8000000"})}},
+            "at least 2",
         ),
         ("clusterConfiguration", {"apiServer": {"certSANs": ["https://k8s.test"]}}, "without a scheme"),
         ("clusterConfiguration", {"apiServer": {"certSAN": ["k8s.test"]}}, "certSAN"),

@@ -63,10 +63,11 @@ def removals(machine: Machine) -> list[str]:
     ("node", "files"),
     [
         ("", {}),
+        (ONCE, {}),
         ("exit 22", {"run/cluster-api/bootstrap-success.complete": ""}),
         ("exit 22", {"etc/kubernetes/manifests/etcd.yaml": ""}),
     ],
-    ids=["kubeadm-failed-later", "kubeadm-succeeded", "never-a-member"],
+    ids=["kubeadm-failed-later", "one-timeout", "kubeadm-succeeded", "never-a-member"],
 )
 def test_member_of_a_working_machine_stays(tmp_path: Path, node: str, files: dict[str, str]) -> None:
     machine = watch(tmp_path, node=node, files=files)
@@ -89,7 +90,14 @@ def test_failed_machine_asks_another_member_to_remove_it(tmp_path: Path, etcd: s
 
 
 def test_machine_that_recovers_while_etcd_is_unreachable_stays(tmp_path: Path) -> None:
-    assert removals(watch(tmp_path, node=ONCE, etcd=REFUSED, files={})) == []
+    assert removals(watch(tmp_path, node="[ -e called ] || exit 22", etcd=ONCE, files={})) == []
+
+
+def test_kubelet_is_not_redirected_around_an_untrusted_api_server(tmp_path: Path) -> None:
+    """With a Node, Cluster API would replace the working machines with such ones."""
+    machine = watch(tmp_path, api_server="exit 60", node="exit 60", files={})
+    assert machine.calls("systemctl") == []
+    assert len(removals(machine)) == 1
 
 
 @pytest.mark.parametrize(("configuration", "starts"), [("controlPlane: {}\n", 1), ("discovery: {}\n", 0)])

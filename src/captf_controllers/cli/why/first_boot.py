@@ -50,7 +50,9 @@ def missing_node_advice(obj: Object, machine: Object, cluster: Object) -> Iterat
         yield (
             "The instance may already be a member of etcd, and Cluster API would destroy it without removing "
             "that member. Do not delete the Machine or revert the edit that created it until it has left etcd. "
-            "On plain VMs, the first boot leaves etcd when the join fails, and then logs that."
+            "On plain VMs, a failed join does that and logs it. A boot that ended without writing "
+            "/etc/kubernetes/manifests/etcd.yaml has no member. If the Node exists with another ID, "
+            "run kubeadm reset on the instance."
         )
     yield "If the boot has succeeded, run this command on the workload cluster:"
     yield "  kubectl get nodes -o custom-columns=NAME:.metadata.name,ID:.spec.providerID"
