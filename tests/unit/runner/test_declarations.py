@@ -101,6 +101,15 @@ def test_key_sets_only_a_missing_required_variable_or_one_from_a_secret(tmp_path
     assert json.loads((workspace.root / "terraform.tfvars.json").read_text(), parse_float=str) == expected
 
 
+def test_variable_file_keeps_the_bytes_that_approved_plans_were_made_from(tmp_path: Path) -> None:
+    """`PlanDigests.shape` covers these bytes, so another encoding would invalidate an approval during an upgrade."""
+    write_files(tmp_path, {"a.tf": 'variable "secret" {}'})
+    main = render("machine", contract_inputs("machine"), {"secret": "old"}, {"secret"}).main
+    values = b'{\n  "z": {\n    "b": 1\n  },\n  "secret": "old",\n  "a": "<"\n}\n'
+    workspace, _ = prepared(tmp_path, Files(main, values), ["secret"])
+    assert (workspace.root / "terraform.tfvars.json").read_bytes() == b'{"z": {\n    "b": 1\n  },"a": "<"}'
+
+
 def test_restore_ignores_the_keys(tmp_path: Path) -> None:
     write_files(tmp_path, {"a.tf": 'variable "a" {}'})
     workspace, unused = prepared(tmp_path, BACKEND_ONLY, ["a"])

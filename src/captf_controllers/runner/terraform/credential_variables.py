@@ -11,11 +11,9 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any
 
-from captf_controllers.runner.plan.summary import Number, canonical
 from captf_controllers.runner.redaction import VARIABLE_PREFIX
 from captf_controllers.runner.terraform.declarations import Declaration, declared_variables
 from captf_controllers.runner.terraform.workspace import PrepareError, Workspace, write_private
-from captf_controllers.runner.text import encoded
 
 _RESERVED_PREFIX = "captf_"
 
@@ -32,18 +30,14 @@ def set_variables(
         return []
     main_file, values_file = workspace.root / "main.tf.json", workspace.root / "terraform.tfvars.json"
     try:
-        main = json.loads(main_file.read_bytes())
+        main, values = json.loads(main_file.read_bytes()), values_file.read_bytes()
         if "module" not in main:  # A restore does not call the module.
             return []
         declared = declared_variables(module, is_opentofu)
         names = declare_in_root(main, declared, workspace.variable_keys)
         if names:
             write_private(main_file, json.dumps(main).encode())
-            # A float would round long numbers.
-            values = json.loads(values_file.read_bytes(), parse_float=Number, parse_int=Number)
-            write_private(
-                values_file, encoded(canonical({key: values[key] for key in values.keys() - names}))
-            )
+            write_private(values_file, _without(values, names))
     except OSError as error:
         raise PrepareError(f"the variables of the credentials cannot be set: {error.strerror}") from None
     workspace.environment.update({VARIABLE_PREFIX + name: environ[VARIABLE_PREFIX + name] for name in names})
@@ -66,3 +60,18 @@ def declare_in_root(
             main["module"]["role"][name] = f"${{var.{name}}}"
             names.append(name)
     return names
+
+
+def _without(values: bytes, names: Collection[str]) -> bytes:
+    """Remove members from a JSON object. The others keep their text, because the digests of approved plans cover it."""
+    text, decoder = values.decode(), json.JSONDecoder(parse_int=str, parse_float=str)
+    members, position = [], text.index("{")
+    while (start := text.find('"', position)) >= 0:
+        name, end = decoder.raw_decode(text, start)
+        position = text.index(":", end) + 1
+        while text[position].isspace():
+            position += 1
+        _, position = decoder.raw_decode(text, position)
+        if name not in names:
+            members.append(text[start:position])
+    return f"{{{','.join(members)}}}".encode()
