@@ -149,7 +149,8 @@ def test_only_stock_images_install_packages(vms: RealCluster) -> None:
 def test_bootstrap_data_fits_into_32_kib(vms: RealCluster) -> None:
     (first,) = vms.machines(CONTROL_PLANE)
     data = vms.kubectl("get", "secret", first, "--output=jsonpath={.data.value}")
-    assert len(base64.b64decode(data)) < 32 * 1024
+    size = len(base64.b64decode(data))
+    assert size < 32 * 1024
 
 
 def test_mistyped_flag_leaves_the_cluster_working(vms: RealCluster, reader: Reader, report: Report) -> None:
