@@ -15,6 +15,7 @@ from captf_controllers.localenv import manifests
 
 #: Pages whose commands another test runs.
 OWN_TEST = (
+    "control-plane-recovery.md",
     "deletion-runbooks.md",
     "disaster-recovery.md",
     "first-controller.md",
@@ -31,6 +32,7 @@ ELSEWHERE = (
     r"kubectl .*(token.yaml|tokens|port-forward)",
     r"kubectl .*(terraform-vms|delete machine NAME)",
     r"kubectl create secret generic tutorial-credentials --from-file ",
+    r"kubectl .* tutorial-encryption ",
     # tests/proxmox applies this file, which needs the CRDs of other providers.
     r"kubectl apply -f cluster.yaml",
 )
