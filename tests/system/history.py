@@ -23,7 +23,7 @@ _MARKERS = {JOB: {"parallelism": 0, "template": {"spec": _IDLE}}, POD: _IDLE}
 
 @dataclass
 class Operation:
-    """A Job and the interval during which it, or one of its pods, was unfinished.
+    """A Job and the interval during which it, or the module's container in one of its pods, was unfinished.
 
     `ran` is false if its container never started, for example when the manager was killed before creating its Secret.
     """
@@ -99,10 +99,11 @@ class History(ExitStack):
                 found.setdefault(uid, Operation(view_job(obj), version))
             elif uid in jobs or controller_of(obj).uid in found:
                 jobs[uid] = jobs.get(uid) or controller_of(obj).uid
-                ended = status["phase"] in ("Succeeded", "Failed")
-                found[jobs[uid]].ran |= any(
-                    "waiting" not in c["state"] for c in status.get("containerStatuses", ())
-                )
+                states = [container["state"] for container in status.get("containerStatuses", ())]
+                # The pod stays Running until its sidecar has stopped. The manager does not wait for that.
+                has_exited = bool(states) and all("terminated" in state for state in states)
+                ended = has_exited or status["phase"] in ("Succeeded", "Failed")
+                found[jobs[uid]].ran |= any("waiting" not in state for state in states)
             else:
                 continue  # The pod is newer than the last `catch_up`, and its event arrived before its Job's.
             ends[uid] = min(ends.get(uid, math.inf), version if ended or type_ == "DELETED" else math.inf)
