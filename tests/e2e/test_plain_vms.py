@@ -235,7 +235,10 @@ def test_edit_customizes_the_nodes_of_one_group(vms: RealCluster, reader: Reader
 
 
 @pytest.mark.on_request
-def test_machine_that_gets_no_node_leaves_etcd(vms: RealCluster, reader: Reader, report: Report) -> None:
+@pytest.mark.parametrize("by_hand", [False, True])
+def test_machine_that_gets_no_node_leaves_etcd(
+    vms: RealCluster, reader: Reader, report: Report, by_hand: bool
+) -> None:
     (old,) = vms.nodes(CONTROL_PLANE)
     report("the new API server runs, but rejects the token of its own kubelet")
     reader.edit("audit-log-maxage", "enable-bootstrap-token-auth")
@@ -243,7 +246,15 @@ def test_machine_that_gets_no_node_leaves_etcd(vms: RealCluster, reader: Reader,
     reader.run(COMMANDS.change)
     (new,) = vms.management.until("a Machine is created", lambda: set(vms.machines(CONTROL_PLANE)) - {old})
     vms.management.until("it is a member of etcd", lambda: etcd_members(old) == {old, new})
-    until_left_etcd(vms, new)
+    if by_hand:
+        report("the machine does not leave etcd by itself, so the runbook removes its member")
+        docker("exec", new, "sh", "-c", "systemctl stop captf-watch-join && kill $(pidof kubeadm)")
+        members = reader.run(RUNBOOKS["members"], cluster=NAME, node=old)
+        (id_,) = re.findall(f"^(\\w+), started, {new},", members, re.MULTILINE)
+        reader.run(RUNBOOKS["members"] + RUNBOOKS["remove-member"], cluster=NAME, node=old, id=id_)
+    else:
+        until_left_etcd(vms, new)
+    assert etcd_members(old) == {old}
     assert vms.nodes(CONTROL_PLANE) == {old}
 
     report("the edit is reverted")

@@ -254,7 +254,9 @@ def test_control_plane_machine_without_a_node_is_reported_early_and_must_leave_e
     provisioned = condition("InfrastructureReady", "True", "Ready")
     provisioned["lastTransitionTime"] = format_time(harness.clock.now())
     set_owner_status(harness, KIND, "m1", BOOTING | {"conditions": [provisioned]})
-    assert ("until it has left etcd" in findings(captf)["WaitingForNode"]["message"]) == control_plane
+    message = findings(captf)["WaitingForNode"]["message"]
+    assert ("etcd does not list its address" in message) == control_plane
+    assert "kubeadm reset" not in message, "that would erase the data of the only control plane machine"
     assert not findings(captf, "tfc/prod")
     harness.advance(601)
     assert ("has not joined" in str(findings(captf, "tfc/prod"))) == control_plane

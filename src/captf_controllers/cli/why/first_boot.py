@@ -49,10 +49,9 @@ def missing_node_advice(obj: Object, machine: Object, cluster: Object) -> Iterat
     if CONTROL_PLANE in labels_of(machine):
         yield (
             "The instance may already be a member of etcd, and Cluster API would destroy it without removing "
-            "that member. Do not delete the Machine or revert the edit that created it until it has left etcd. "
-            "On plain VMs, a failed join does that and logs it. A boot that ended without writing "
-            "/etc/kubernetes/manifests/etcd.yaml has no member. If the Node exists with another ID, "
-            "run kubeadm reset on the instance."
+            "that member. Do not delete the Machine or revert the edit that created it until its boot has ended "
+            "and etcd does not list its address. If another control plane node works, check that there with "
+            "etcdctl member list, and remove the member with etcdctl member remove."
         )
     yield "If the boot has succeeded, run this command on the workload cluster:"
     yield "  kubectl get nodes -o custom-columns=NAME:.metadata.name,ID:.spec.providerID"
