@@ -20,13 +20,14 @@ has_joined() {
       "$own_server/api/v1/nodes/$(etcd_flag name)"
 }
 
+# api_server_starts ATTEMPTS SECONDS_BETWEEN
 # An API server that runs responds (0, 22, 60), or keeps the connection open while it waits for etcd (28).
 # One with a wrong setting can accept a connection too, but closes it as it exits.
 api_server_starts() {
-  for _ in $(seq 20); do
+  for _ in $(seq "$1"); do
     request pki/ca.crt --max-time 5 --output /dev/null "$own_server/livez"
     case $? in 0 | 22 | 28 | 60) return 0 ;; esac
-    sleep 1
+    sleep "$2"
   done
   return 1
 }
@@ -62,7 +63,7 @@ until [ -s manifests/etcd.yaml ]; do
 done
 own_server=$(server_in bootstrap-kubelet.conf || server_in kubelet.conf)
 is_redirected=
-if ! api_server_starts; then
+if ! api_server_starts 20 1; then
   echo "The API server of this machine has not started, so the kubelet registers through the cluster's endpoint."
   is_redirected=true
   connect_kubelet "$(server_in admin.conf)"
@@ -73,10 +74,12 @@ until has_joined; do
   is_joining || failures=$((failures + 1))
   if [ $failures -gt 6 ] && leave_etcd; then
     echo "The join failed, and this machine has left etcd. Correct the cause. If the Machine then stays, delete it."
-    # A Ready Node keeps the logs readable, but a MachineHealthCheck must replace the machine in the end.
-    [ -z "$is_redirected" ] || sleep 3600
     break
   fi
   sleep 5
 done
-[ -z "$is_redirected" ] || connect_kubelet "$own_server"
+[ -n "$is_redirected" ] || exit 0
+# A successful join does not prove that this API server runs: kubeadm 1.33.4 checks the cluster's endpoint instead.
+# A Ready Node keeps the logs readable, but after an hour a MachineHealthCheck must be able to replace the machine.
+api_server_starts 120 30
+connect_kubelet "$own_server"

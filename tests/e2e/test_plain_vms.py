@@ -173,9 +173,15 @@ def test_mistyped_flag_leaves_the_cluster_working(vms: RealCluster, reader: Read
     logs = ("logs", "--namespace=kube-system", f"kube-apiserver-{new}")
     vms.workload.until("the log has the error", lambda: "unknown flag" in vms.workload.kubectl(*logs))
     report("end kubeadm, instead of waiting four minutes for its timeout")
-    docker("exec", new, "sh", "-c", "kill $(pidof kubeadm) || true")
-    until_left_etcd(vms, new)
-    assert etcd_members(old) == {old}
+    end_boot = "kill $(pidof kubeadm); cloud-init status --wait; ls /run/cluster-api"
+    if "bootstrap-success.complete" in docker("exec", new, "sh", "-c", end_boot):
+        assert OLD_VERSION.startswith("v1.33."), (
+            "later releases of kubeadm check the machine's own API server"
+        )
+        assert etcd_members(old) == {old, new}
+    else:
+        until_left_etcd(vms, new)
+        assert etcd_members(old) == {old}
     until_written(vms, "after-the-join")
 
 

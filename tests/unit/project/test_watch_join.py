@@ -22,6 +22,7 @@ MEMBERS = {
     "header": {"member_id": "1"},
     "members": [{"ID": "1", "peerURLs": [f"{OTHER}:2380"]}, {"ID": "22", "peerURLs": [f"{OWN}:2380"]}],
 }
+SUCCEEDED = {"run/cluster-api/bootstrap-success.complete": ""}
 REFUSED = "exit 7"
 #: Fails on the first call only.
 ONCE = "[ -e called ] || { : >called; exit 22; }"
@@ -59,12 +60,16 @@ def removals(machine: Machine) -> list[str]:
     return [call.partition("--data ")[2] for call in machine.calls("curl") if call.endswith("/remove")]
 
 
+def seconds_slept(machine: Machine) -> int:
+    return sum(int(call.split()[1]) for call in machine.calls("sleep"))
+
+
 @pytest.mark.parametrize(
     ("node", "files"),
     [
         ("", {}),
         (ONCE, {}),
-        ("exit 22", {"run/cluster-api/bootstrap-success.complete": ""}),
+        ("exit 22", SUCCEEDED),
         ("exit 22", {"etc/kubernetes/manifests/etcd.yaml": ""}),
     ],
     ids=["kubeadm-failed-later", "one-timeout", "kubeadm-succeeded", "never-a-member"],
@@ -74,11 +79,23 @@ def test_member_of_a_working_machine_stays(tmp_path: Path, node: str, files: dic
     assert removals(machine) == machine.calls("systemctl") == []
 
 
-@pytest.mark.parametrize("api_server", [REFUSED, "exit 35"], ids=["refused", "closed"])
-def test_kubelet_returns_to_an_api_server_that_starts_late(tmp_path: Path, api_server: str) -> None:
+@pytest.mark.parametrize("failure", [REFUSED, "exit 35"], ids=["refused", "closed"])
+def test_kubelet_returns_to_an_api_server_that_starts_late(tmp_path: Path, failure: str) -> None:
+    api_server = f'read -r line <kubelet.conf; [ "$line" != "server: {OWN}:6443" ] || {failure}'
     machine = watch(tmp_path, api_server=api_server, files={})
     assert removals(machine) == []
+    assert seconds_slept(machine) < 60
     assert machine.calls("systemctl") == ["systemctl restart kubelet"] * 2
+    assert OWN in machine.read("etc/kubernetes/kubelet.conf")
+
+
+@pytest.mark.parametrize("files", [{}, SUCCEEDED], ids=["kubeadm-failed", "kubeadm-succeeded"])
+def test_kubelet_stays_connected_for_an_hour_if_the_api_server_never_starts(
+    tmp_path: Path, files: dict[str, str]
+) -> None:
+    machine = watch(tmp_path, api_server=REFUSED, node=REFUSED, files=files)
+    assert 3600 <= seconds_slept(machine) < 3700
+    assert len(removals(machine)) == (0 if files else 1)
     assert OWN in machine.read("etc/kubernetes/kubelet.conf")
 
 
