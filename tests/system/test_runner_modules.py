@@ -11,6 +11,7 @@ import pytest
 from tests.support.fake_runtime import RunnerResult
 from tests.support.state_secrets import SUFFIX, payload, state_secrets
 from tests.system.module_image import BOOTSTRAP, KINDS, ModuleImage, contract_inputs, render
+from tests.system.places import write_mirror
 
 from captf_controllers.api.workspace import PublishedOutputs
 from captf_controllers.inputs.published import root_outputs
@@ -241,3 +242,15 @@ def test_apply_warns_that_opentofu_ignores_the_encryption_block(tmp_path: Path) 
     applied = image.run("apply")
     assert (applied.exit, image.outputs()["health"]) == (0, HEALTHY), "the state must be plain JSON"
     assert "The encryption block in encryption.tf is ignored" in applied.stderr
+
+
+def test_refresh_of_an_ephemeral_resource_works_or_names_the_fixed_opentofu(tmp_path: Path) -> None:
+    image = ModuleImage(tmp_path, runtime=require("tofu"))
+    write_mirror(tmp_path / "providers")
+    (image.module / "token.tf").write_text('ephemeral "local_command" "token" { command = "true" }')
+    assert image.run("apply").exit == 0
+    refreshed = image.run("refresh", image.existing_state())
+    if re.fullmatch(r"1\.11\.[0-5]", refreshed.result["runtime"]["version"]):
+        assert refreshed.error["tail"].startswith("Rebuild the image with OpenTofu 1.11.6 or later")
+    else:
+        assert refreshed.exit == 0
