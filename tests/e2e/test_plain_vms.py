@@ -175,9 +175,8 @@ def test_mistyped_flag_leaves_the_cluster_working(vms: RealCluster, reader: Read
     report("end kubeadm, instead of waiting four minutes for its timeout")
     end_boot = "kill $(pidof kubeadm); cloud-init status --wait; ls /run/cluster-api"
     if "bootstrap-success.complete" in docker("exec", new, "sh", "-c", end_boot):
-        assert OLD_VERSION.startswith("v1.33."), (
-            "later releases of kubeadm check the machine's own API server"
-        )
+        # Later releases of kubeadm check the machine's own API server: kubernetes/kubernetes#134265.
+        assert [*map(int, OLD_VERSION[1:].split("."))] < [1, 34, 2]
         assert etcd_members(old) == {old, new}
     else:
         until_left_etcd(vms, new)

@@ -256,6 +256,7 @@ def test_control_plane_machine_without_a_node_is_reported_early_and_must_leave_e
     set_owner_status(harness, KIND, "m1", BOOTING | {"conditions": [provisioned]})
     message = findings(captf)["WaitingForNode"]["message"]
     assert ("etcd does not list its address" in message) == control_plane
+    assert ("or you have a snapshot" in message) == control_plane
     assert "kubeadm reset" not in message, "that would erase the data of the only control plane machine"
     assert not findings(captf, "tfc/prod")
     harness.advance(601)

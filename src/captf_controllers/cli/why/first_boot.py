@@ -50,8 +50,9 @@ def missing_node_advice(obj: Object, machine: Object, cluster: Object) -> Iterat
         yield (
             "The instance may already be a member of etcd, and Cluster API would destroy it without removing "
             "that member. Do not delete the Machine or revert the edit that created it until its boot has ended "
-            "and etcd does not list its address. If another control plane node works, check that there with "
-            "etcdctl member list, and remove the member with etcdctl member remove."
+            "and etcd does not list its address. If another control plane node works, leave the instance running, "
+            'and follow "Remove an etcd member" in the manual. If this is the only control plane machine, it has '
+            "the cluster's only data: delete it only if the cluster is new or you have a snapshot."
         )
     yield "If the boot has succeeded, run this command on the workload cluster:"
     yield "  kubectl get nodes -o custom-columns=NAME:.metadata.name,ID:.spec.providerID"
