@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 from tests.libvirt.checks import check_drift, running_tenant
+from tests.libvirt.relay import relayed_uri
 from tests.support.ipam import Allocator
 from tests.support.libvirt_host import Host, host_command
 from tests.support.modules import captf_module
@@ -40,11 +41,14 @@ def tenant(host: Host, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ten
 
 
 def test_vm_is_created_checked_and_destroyed(tenant: Tenant, host: Host) -> None:
-    with Allocator(tenant.client, tenant.namespace, "nodes", ["192.0.2.5"], gateway="192.0.2.1") as allocator:
+    with (
+        relayed_uri(host) as uri,
+        Allocator(tenant.client, tenant.namespace, "nodes", ["192.0.2.5"], gateway="192.0.2.1") as allocator,
+    ):
         machine = tenant.machine(
             "vm-1",
             image=MACHINE_IMAGE,
-            variables={"uri": host.local_uri},
+            variables={"uri": uri},
             bootstrap="#cloud-config\nruncmd: [join]\n",
             addressesFromPools=[allocator.pool],
         )

@@ -39,8 +39,12 @@ class Host:
     folder: Path
 
     @property
+    def socket(self) -> Path:
+        return self.folder / "run" / "libvirt-sock"
+
+    @property
     def local_uri(self) -> str:
-        return f"qemu:///system?socket={self.folder}/run/libvirt-sock"
+        return f"qemu:///system?socket={self.socket}"
 
     @property
     def credentials(self) -> Path:
