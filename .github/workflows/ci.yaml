@@ -41,6 +41,12 @@ jobs:
         run: |
           sudo apt-get update
           sudo apt-get install --yes --no-install-recommends prometheus docker-registry patchelf binutils scons python3-venv
+      - name: Install clusterctl
+        env:
+          GITHUB_TOKEN: ${{ github.token }}
+        run: |
+          gh release download v1.14.2 --repo kubernetes-sigs/cluster-api --pattern clusterctl-linux-amd64 --dir "$RUNNER_TEMP"
+          sudo install "$RUNNER_TEMP/clusterctl-linux-amd64" /usr/local/bin/clusterctl
       - run: make runner run test PYTHON=python ON_REQUEST=1
       - run: .venv/bin/python -m hack.compat.behaviour
 
