@@ -385,8 +385,9 @@ def rescue(connection: Connection, to: str, retain: bool, yes: bool) -> None:
     Their states, backups, inputs and credentials Secrets are moved too. The command shows what will happen to each
     object and asks for confirmation. If it is interrupted, run it again.
 
-    Nothing moves unless the identity allows the target namespace. If spec.jobs names a ServiceAccount, create it
-    there first. While a CRD is terminating, --retain is required.
+    For a destroy, the identity must allow the target namespace. The command checks that first, if you may read the
+    identity. If spec.jobs names a ServiceAccount, create it there first. While a CRD is terminating, --retain is
+    required.
     """
     from captf_controllers.cli.rescue import Rescue
 

@@ -1,6 +1,6 @@
 """The life of a machine of each shipped VM module, with a stand-in provider.
 
-`tests/libvirt`, `tests/proxmox` and `tests/vsphere` run the same tests with the real providers.
+`tests/libvirt`, `tests/proxmox` and `tests/vsphere` repeat most of these tests with the real providers.
 """
 
 from __future__ import annotations
