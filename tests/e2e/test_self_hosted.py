@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
+from collections.abc import Callable
 from datetime import UTC, datetime
 
 import pytest
@@ -12,6 +14,10 @@ from tests.e2e.conftest import install
 from tests.e2e.real_cluster import CONTROL_PLANE, WORKERS, RealCluster
 from tests.e2e.repository import Repository
 from tests.e2e.test_move import changes
+
+from captf_controllers.api.names import applied_inputs_secret, durable_inputs_secret
+from captf_controllers.ledger.encoding import decode_inputs
+from captf_runtime.objects import Object, name_of
 
 pytestmark = [pytest.mark.real_nodes, pytest.mark.on_request]
 
@@ -33,15 +39,19 @@ def test_self_hosted_cluster_rolls_out_its_own_nodes(
 
     report("clusterctl move into the workload cluster")
     containers, before = real.containers(), real.nodes(CONTROL_PLANE) | real.nodes(WORKERS)
-    bootstrap_data = bootstrap_data_of_pools(real)
+    applied = pool_inputs(real, applied_inputs_secret)
     move(real, home, itself)
     assert real.containers() == containers
     jobs = changes(itself, real.name)
-    if bootstrap_data_of_pools(real) != bootstrap_data:
-        # Cluster API rotates an old token as soon as it sees the pool, which passes the new one to its module.
+    assert all(job.startswith(f"captf-mp-{real.name}-workers-apply-") for job in jobs), jobs
+    if jobs:
+        # Cluster API can rotate the token on either side of the move. A pool notices that only at its next reconcile.
+        def changed() -> set[str]:
+            attempted = pool_inputs(real, durable_inputs_secret)
+            return {name for name, value in attempted.items() if value != applied[name]}
+
+        assert itself.until("the pool has recorded other inputs", changed) == {"bootstrap_data"}
         report("Cluster API has rotated the pool's bootstrap token")
-        jobs = {job for job in jobs if not job.startswith(f"captf-mp-{real.name}-workers-apply-")}
-    assert jobs == set()
 
     now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     for target, label in (("kubeadmcontrolplane", CONTROL_PLANE), ("machinedeployment", WORKERS)):
@@ -56,11 +66,14 @@ def test_self_hosted_cluster_rolls_out_its_own_nodes(
     move(real, itself, home)
 
 
-def bootstrap_data_of_pools(real: RealCluster) -> list[str]:
-    """Return the bootstrap data of each MachinePool."""
-    pools = real.management.list("machinepool", real.name)
-    secrets = [pool["spec"]["template"]["spec"]["bootstrap"]["dataSecretName"] for pool in pools]
-    return [real.kubectl("get", "secret", name, "--output=jsonpath={.data.value}") for name in secrets]
+def pool_inputs(real: RealCluster, secret_name: Callable[[str, str], str]) -> Object:
+    """Return the module inputs in a Secret of the pool that an earlier scenario has added, or {} without a pool."""
+    for pool in real.management.list("terraformmachinepool", real.name):
+        secret = real.kubectl("get", "secret", secret_name(pool["kind"], name_of(pool)), "--output=json")
+        inputs = decode_inputs(json.loads(secret)).tfvars()
+        assert inputs
+        return inputs
+    return {}
 
 
 def move(real: RealCluster, source: Cluster, target: Cluster) -> None:
