@@ -48,6 +48,10 @@ class History:
         """Return the most recently finished Job of any of the given operations, or None."""
         return next((job for job in self.finished if job.op in ops), None)
 
+    def newest_not_replaced(self, *ops: str) -> FinishedJob | None:
+        """Like `newest`, but skip the Jobs that CAPTF stopped in order to replace them."""
+        return next((job for job in self.finished if job.op in ops and not job.replaced), None)
+
     def newest_success(self, op: str) -> FinishedJob | None:
         return next((job for job in self.finished if job.op == op and job.succeeded), None)
 

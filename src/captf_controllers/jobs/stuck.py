@@ -63,8 +63,10 @@ def never_started(job: JobView, pods: Sequence[PodFacts]) -> bool:
     return not job.had_pods
 
 
-def suspension(job: JobView) -> Stop:
-    """Return the explanation for a suspended Job."""
+def suspension(job: JobView, now: datetime) -> Stop | None:
+    """Return the explanation for a suspended Job, or None during the usual wait for a queueing system."""
+    if now - job.created < _NO_POD_AGE:
+        return None
     resume = f"""kubectl patch job -n {job.namespace} {job.name} -p '{{"spec":{{"suspend":false}}}}'"""
     return Stop(
         "CannotStart",
@@ -78,7 +80,7 @@ def find_start_blocker(job: JobView, pods: Sequence[PodFacts], now: datetime) ->
     if age < FIRST_CHECK_AGE or not never_started(job, pods):
         return None
     if job.suspended:
-        return suspension(job)
+        return suspension(job, now)
     if pod is None:
         detail = (
             "no pod was created, possibly because a quota, a policy or an admission webhook rejects it. Check the "

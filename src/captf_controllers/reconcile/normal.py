@@ -129,7 +129,7 @@ def _report_next_check(scope: Scope, snapshot: Snapshot) -> None:
 
 def _node_failed_after_blocked_refresh(evidence: Evidence, schedule: Schedule) -> bool:
     """Return whether the last refresh missed resources before the Node failed, so that a retry need not wait."""
-    last = evidence.jobs.newest("refresh")
+    last = evidence.jobs.newest_not_replaced("refresh")
     since = schedule.node_unhealthy_since
     return bool(last and last.resources_missing and since and last.job.created < since <= evidence.now)
 
@@ -214,16 +214,15 @@ def _schedule(
     due = finished is not None and (last_refresh is None or last_refresh < finished)
     if evidence.provisioned:
         pending = health == reasons.INSTANCE_PENDING
-    elif evidence.spec.adopt_retained_state and health == reasons.INSTANCE_TERMINATED:
-        pending = False  # The adopted state has no instance, so no refresh can complete its outputs.
     else:
         # The object was applied but its outputs are incomplete. Refresh until they are complete.
         pending = evidence.state is not None and not evidence.state_locked
     had_turn = slots.is_in_line(evidence.owner) or (refresh is not None and not refresh.succeeded)
+    last_check = evidence.jobs.newest_not_replaced("refresh", "drift")
     return Schedule(
         requested=run_requests.requested_check(evidence),
         refresh_after_apply=due and adapter.refresh_after_apply,
-        resources_missing=refresh is not None and refresh.resources_missing,
+        resources_missing=last_check is not None and last_check.resources_missing,
         converging=adapter.is_converging(evidence),
         health_pending=pending,
         pending_refreshes=evidence.status.pending_refreshes or 0,

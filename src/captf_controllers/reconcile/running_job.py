@@ -102,7 +102,7 @@ def _check_active_job(scope: Scope, job: JobView) -> bool:
     if not job.op or (scope.now - job.created < stuck.FIRST_CHECK_AGE and not job.ready):
         return False
     if job.suspended:
-        scope.active.pod_blocker = stuck.suspension(job)
+        scope.active.pod_blocker = stuck.suspension(job, scope.now)
     elif job.stop is not None:
         return False  # Kubernetes is about to end it.
     signals = (

@@ -446,8 +446,9 @@ def _map_machine(collector: _Collector, facts: OutputFacts) -> OutputsResult:
     result = collector.result(machine=MachineOutputs(provider_id, addresses, domain, interruptible))
     if provider_id == "" and _will_never_provision(result.health, facts):
         return _terminated(
-            "the state has no provider ID, and a machine is never applied again. Delete its Machine, which destroys "
-            "the remaining resources unless spec.deletionPolicy is Retain"
+            "the state has no provider ID, and a machine is never applied again. Check at the provider that the "
+            "instance is deleted. Then delete its Machine, which destroys the "
+            "remaining resources unless spec.deletionPolicy is Retain"
         )
     return result
 
@@ -462,7 +463,8 @@ def _will_never_provision(health: Health | None, facts: OutputFacts) -> bool:
     state = health.state if health is not None else None
     if state == "terminated":
         return True
-    return facts.adopted_and_checked and state != "pending"
+    # A module that cannot observe health always reports "running". Any other state comes from an existing instance.
+    return facts.adopted_and_checked and state in (None, "running")
 
 
 def _terminated(how: str) -> OutputsResult:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import pytest
-from tests.support.deletion_case import Case, arguments_of, credentials_of, image_of
+from tests.support.deletion_case import Case, CaseNamedProd, arguments_of, credentials_of, image_of
 from tests.support.environment import DIGEST, IMAGE, TEAM, Harness, Outcome, secret
 from tests.support.owned_objects import MIRROR, reference_to, runner_objects
 from tests.support.situations import LOCK_ID, lock
 from tests.support.steps import Scenario, check, delays, do, given, inject, reconcile, run_steps, scenarios
 
 from captf_controllers.api import ledger_keys, names, storage_keys
-from captf_controllers.api.annotations import BLOCK_MOVE
+from captf_controllers.api.annotations import BLOCK_MOVE, REFRESH_REQUESTED_AT
 from captf_controllers.api.labels import OP
 from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES
 from captf_controllers.jobs import stuck
@@ -100,6 +100,26 @@ def test_destroy_does_not_inherit_the_fallback_of_a_check(case: Case) -> None:
     assert image_of(case.job("destroy")) == PINNED
 
 
+def test_pool_without_its_digest_checks_for_drift_and_tries_the_digest_later(harness: Harness) -> None:
+    case = Case(harness, "TerraformMachinePool")
+    run_steps(case, given.provisioned, do.wait_for_drift_check, do.settle, fail_to_pull)
+    for operation in ("refresh", "drift"):
+        assert image_of(case.job(operation)) == IMAGE
+        run_steps(case, do.wait(seconds=1), do.succeed_job, do.settle)
+    run_steps(case, do.wait(seconds=600), do.settle)
+    assert image_of(case.job()) == PINNED
+
+
+def test_retry_of_a_check_that_missed_resources_survives_a_fallback(machine_case: Case) -> None:
+    case = machine_case
+    case.provision()
+    case.patch({"metadata": {"annotations": {REFRESH_REQUESTED_AT: "now"}}})
+    run_steps(case, do.settle, do.wait(seconds=1))
+    case.end("blocked", steps=("init", "plan"), verification={"blocked": True, "missing": 1})
+    run_steps(case, do.settle, do.wait(delays.FIRST_BACKOFF), do.settle, fail_to_pull)
+    assert image_of(case.job("refresh")) == IMAGE
+
+
 def test_retry_of_a_destroy_tries_the_digest_again(case: Case) -> None:
     run_steps(case, given.running_destroy, fail_to_pull, do.wait(seconds=1), do.fail_job_on_image_pull)
     run_steps(case, do.settle, do.wait(delays.FIRST_BACKOFF), reconcile.starts("destroy"))
@@ -171,8 +191,17 @@ def stop_job_by_its_deadline(case: Case) -> None:
     ),
 )
 def test_job_that_is_suspended_before_it_has_a_pod_blocks_nothing(case: Case, scenario: Scenario) -> None:
-    run_steps(case, given.running_destroy, suspend_job, reconcile.requeues(delays.POLL, "JobCannotStart"))
+    run_steps(case, given.running_destroy, suspend_job, do.wait(seconds=110))
+    run_steps(case, reconcile.requeues(delays.POLL, "JobCannotStart"))
     run_steps(case, check.message_contains("ApplyJobSucceeded", "is suspended"), scenario)
+
+
+def test_short_wait_in_a_queue_is_no_failure_even_if_the_cluster_waits(harness: Harness) -> None:
+    pool = Case(harness, "TerraformMachinePool")
+    run_steps(pool, given.provisioned, do.change_variables, do.settle, suspend_job, do.wait(seconds=100))
+    run_steps(pool, do.settle, check.condition("Ready", "True", "Ready"))
+    run_steps(CaseNamedProd(harness, "TerraformCluster"), do.change_variables, do.settle)
+    assert not pool.stopped
 
 
 def test_suspended_first_apply_does_not_delay_a_deletion(case: Case) -> None:

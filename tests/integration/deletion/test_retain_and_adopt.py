@@ -714,9 +714,17 @@ def test_adopted_state_without_its_instance_is_reported_and_not_remediated(
     run_steps(case, check.condition("InfrastructureHealthy", "False", "InstanceTerminated"))
     assert [finding["code"] for finding in captf.why(case)["findings"]] == ["InstanceTerminated"]
     assert REMEDIATION_REQUESTED not in annotations_of(case.harness.client.get(MACHINE, case.name, TEAM))
-    run_steps(case, do.wait(seconds=600), do.settle)
-    assert case.unfinished_jobs() == []
     run_steps(case, do.delete, reconcile.starts("destroy"))
+
+
+def test_adopted_machine_is_refreshed_until_it_has_a_provider_id(machine_case: Case) -> None:
+    case = machine_case
+    adopt_half_destroyed_state(case, WITHOUT_INSTANCE | {"health": {"state": "running", "healthy": True}})
+    run_steps(case, do.wait(seconds=30), do.settle)
+    assert case.job("refresh")
+    case.harness.write_state(case.kind, case.name, outputs=OUTPUTS[case.kind])
+    run_steps(case, do.succeed_job, do.settle, check.condition("Ready", "True", "Ready"))
+    assert REMEDIATION_REQUESTED not in annotations_of(case.harness.client.get(MACHINE, case.name, TEAM))
 
 
 def test_adopted_state_whose_destroy_has_spared_the_instance_becomes_provisioned(machine_case: Case) -> None:
@@ -724,8 +732,9 @@ def test_adopted_state_whose_destroy_has_spared_the_instance_becomes_provisioned
     run_steps(machine_case, check.provisioned)
 
 
-def test_adopted_state_with_a_pending_instance_keeps_waiting(machine_case: Case) -> None:
+@pytest.mark.parametrize("state", ["pending", "stopped", "degraded", "unknown"])
+def test_adopted_state_with_an_existing_instance_keeps_waiting(machine_case: Case, state: str) -> None:
     adopt_half_destroyed_state(
-        machine_case, WITHOUT_INSTANCE | {"health": {"state": "pending", "healthy": False}}
+        machine_case, WITHOUT_INSTANCE | {"health": {"state": state, "healthy": False}}
     )
     run_steps(machine_case, check.condition("InfrastructureHealthy", "False", "Provisioning"))
