@@ -82,6 +82,7 @@ class Informer:
         self._listed = False
         self._absent = False
         self._denied = False
+        self._has_reported_denial = False
         self._is_empty: Callable[[], bool] = lambda: False
         self._on_installed: list[Callable[[], None]] = []
         self._initial_delivered = 0
@@ -126,7 +127,7 @@ class Informer:
     def on_installed(self, callback: Callable[[], None]) -> None:
         """Register a function that is called when an absent or denied kind has been listed.
 
-        It must not block or raise.
+        It is also called when a scope for which `is_denied` was True turns out to be empty. It must not block or raise.
         """
         self._on_installed.append(callback)
 
@@ -141,6 +142,11 @@ class Informer:
             if not self._listed and when():
                 _logger.error("listing is forbidden: continuing without these objects", kind=str(self.scope))
                 self._replace((), "", denied=True)
+            elif self._denied and self._has_reported_denial and is_empty():
+                # The denied reads would succeed now, but no list will announce that.
+                self._has_reported_denial = False
+                for callback in self._on_installed:
+                    callback()
 
         self._is_empty = is_empty
         self._reflector.on_forbidden = on_forbidden
@@ -148,7 +154,10 @@ class Informer:
     @property
     def is_denied(self) -> bool:
         """Whether the store is empty because of `tolerate_denial`, although objects may exist."""
-        return self._denied and not self._is_empty()
+        is_denied = self._denied and not self._is_empty()
+        if is_denied:
+            self._has_reported_denial = True
+        return is_denied
 
     @property
     def is_absent(self) -> bool:

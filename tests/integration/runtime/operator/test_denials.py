@@ -11,6 +11,7 @@ from captf_runtime import Client, Operator
 from captf_runtime.client import Forbidden
 from captf_runtime.objects import CONFIG_MAP, EVENTS_V1, NAMESPACE, ROLE_BINDING, SECRET
 from captf_runtime.testing.apiserver import ApiServer
+from captf_runtime.testing.clock import VirtualClock
 from captf_runtime.testing.fake import FakeApiServer
 from captf_runtime.testing.faults import Match, error, forbidden, internal_error
 from captf_runtime.testing.waiting import eventually
@@ -109,7 +110,7 @@ def test_list_of_all_namespaces_omits_one_that_is_known_not_to_exist(
     operator = Operator("notes", watch_namespaces=["missing", "served"], cluster_rbac_rules=[rule])
     operator.reconcile(NOTE)(lambda note, run: NoteStatus(ticks=len(run.list(NOTE))))
     api_server.faults.add(Match(verb="list,watch", user=USER, namespace="missing"), forbidden())
-    start_operator(operator)
+    start_operator(operator, clock=VirtualClock())  # The handler must not wait for the end of its backoff.
     create_note(client, "a", namespace="served")
     wait_for_ready(client, "a", "in namespace missing", "served")
     client.delete(NAMESPACE, "missing", propagation_policy="Background")
