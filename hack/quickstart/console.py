@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
+from captf_runtime.testing.programs import ProgramMissing
 from hack.commands import CommandError
 from hack.quickstart import QuickstartError
 from hack.release import ReleaseError
@@ -35,7 +36,7 @@ def run_command(module: str, **commands: Callable[[Mapping[str, str]], None]) ->
     command = commands[parser.parse_args().command]
     try:
         command(os.environ)
-    except (QuickstartError, CommandError, ReleaseError, OSError) as error:
+    except (QuickstartError, CommandError, ReleaseError, ProgramMissing, OSError) as error:
         print(f"Error: {error}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 from hack import conda, images, shellcheck
+from hack.quickstart.console import run_command
+from hack.quickstart.module_images import copy_provider
 from hack.workers import GIB, count_workers
 from tests.support.modules import write_files
 from tests.support.paths import REPOSITORY
@@ -72,3 +74,16 @@ def test_shellcheck_without_conda_forge(
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setenv("CI", ci)
     assert shellcheck.main() == status
+
+
+def test_quick_start_reports_a_failed_download_without_a_traceback(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def fail(*_: object) -> None:
+        raise OSError("the channel is unreachable")
+
+    monkeypatch.setattr(conda, "run_in_child", fail)
+    monkeypatch.setattr(sys, "prefix", str(tmp_path))
+    monkeypatch.setattr(sys, "argv", ["quickstart", "create"])
+    assert run_command("hack.quickstart", create=lambda _: copy_provider(tmp_path)) == 1
+    assert "Error: cannot download terraform-provider-docker" in capsys.readouterr().err
