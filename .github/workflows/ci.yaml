@@ -47,7 +47,15 @@ jobs:
         run: |
           gh release download v1.14.2 --repo kubernetes-sigs/cluster-api --pattern clusterctl-linux-amd64 --dir "$RUNNER_TEMP"
           sudo install "$RUNNER_TEMP/clusterctl-linux-amd64" /usr/local/bin/clusterctl
-      - run: make runner run test PYTHON=python ON_REQUEST=1
+      - run: make runner run PYTHON=python
+      - run: make test PYTHON=python ON_REQUEST=1
+        env:
+          # These tests need root, and the first two also need a build of Cluster API. .ci/run runs them.
+          ARGS: >-
+            --ignore=tests/system/test_backup_and_restore.py
+            --ignore=tests/system/test_stateful_workers.py
+            --ignore=tests/integration/project/test_dual_stack.py
+            --deselect=tests/integration/runtime/manager/test_manager.py::test_empty_host_accepts
       - run: .venv/bin/python -m hack.compat.behaviour
 
   lowest-versions:
