@@ -220,8 +220,20 @@ def test_record_that_looks_like_a_vm_is_not_taken_for_the_instance(
         {"dependencies": [vm] if dependent == "record" else [], "attributes": {"id": "7", "memory": 2048}}
     ]
     refreshed = replace(RefreshResult.of(before, state(found)), outputs=outputs)
-    assert pod("old").report(refreshed)["losses"] == {resource_id(missing): vm_is_missing}
-    assert refreshed.without_instance(["m"]) == ["m"] * vm_is_missing
+    # Nothing distinguishes this record from a VM that depends on nothing and has the provider ID.
+    is_ambiguous = dependent == "vm" and provider_id == "inventory://7" and record.endswith("_vm.a")
+    may_be_instance = vm_is_missing or is_ambiguous
+    assert pod("old").report(refreshed)["losses"] == {resource_id(missing): may_be_instance}
+    assert refreshed.without_instance(["m"]) == ["m"] * may_be_instance
+
+
+def test_vm_with_the_provider_id_is_the_instance_beside_a_vm_of_a_known_type() -> None:
+    outputs = {"health": {"value": {"state": "running"}}, "provider_id": {"value": "xen://7"}}
+    before = state("xenorchestra_vm.a aws_instance.gateway") | {"outputs": outputs}
+    before["resources"][0]["instances"] = [{"attributes": {"id": "7"}}]
+    refreshed = replace(RefreshResult.of(before, state("aws_instance.gateway")), outputs=outputs)
+    assert pod("old").report(refreshed)["losses"] == {resource_id("xenorchestra_vm.a"): True}
+    assert refreshed.without_instance(["m"]) == ["m"]
 
 
 @pytest.mark.parametrize("other", ["libvirt_domain.router", "aws_instance.gateway"])

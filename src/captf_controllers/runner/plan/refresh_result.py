@@ -141,17 +141,24 @@ class RefreshResult:
         return self.found_providers - {type_.provider for type_ in unseen}
 
     @cached_property
-    def _candidates(self) -> set[str]:
-        """The found or missing resources with the best evidence of being a machine's instance, if any has evidence."""
+    def _evidence(self) -> dict[str, _InstanceEvidence]:
         id_ = text_at(self.before, "outputs", "provider_id", "value").rpartition("/")[2]
         attributes = {address: at(one, "attributes") or {} for address, _, one in _instances(self.before)}
-
-        ranks = {
+        return {
             address: _instance_evidence(block_of(address)[0], attributes.get(address, {}), id_)
             for address in (*self.found, *self.missing)
         }
-        best = max(ranks.values(), default=())
-        return {address for address, rank in ranks.items() if rank == best and any(rank)}
+
+    @cached_property
+    def _candidates(self) -> set[str]:
+        """The found or missing resources with the best evidence of being a machine's instance, if any has evidence."""
+        best = max(self._evidence.values(), default=())
+        return {address for address, rank in self._evidence.items() if rank == best and any(rank)}
+
+    @cached_property
+    def _named_vms(self) -> set[str]:
+        """The VMs that the provider ID names. One of them may run the Node beside a gateway of a known type."""
+        return {address for address, rank in self._evidence.items() if rank.looks_like_vm and rank.has_id}
 
     @property
     def instances_by_state(self) -> set[str]:
@@ -165,7 +172,7 @@ class RefreshResult:
             found = set(map(without_keys, self._candidates & self.found.keys()))
             return {
                 address
-                for address in self._candidates & self.missing.keys()
+                for address in (self._candidates | self._named_vms) & self.missing.keys()
                 if block_of(address)[0] in KNOWN_VM_TYPES or found.isdisjoint(needs.get(address, ()))
             }
         needed = {block for address in self.found for block in needs[address]}
@@ -191,8 +198,11 @@ class RefreshResult:
                 return []
             return sorted(_members(self.before["outputs"]).intersection(names) - _members(self.outputs))
         # Generated outputs do not depend on the instance.
-        is_missing = self._candidates and self._candidates.isdisjoint(self.found)
-        return sorted(names) if is_missing or not self._outputs_show_instance else []
+        if self._candidates and self._candidates.isdisjoint(self.found):
+            return sorted(names)
+        if self._named_vms and self._named_vms <= self.instances_by_state:
+            return sorted(names)
+        return [] if self._outputs_show_instance else sorted(names)
 
     def state_after_check(self) -> dict[str, Any] | None:
         """Return `state_with_missing`, or None if neither an output nor a name has changed."""
