@@ -2,7 +2,8 @@
 
 A restore creates all objects before it moves any Cluster past `CREATING`. One Cluster in a later phase therefore shows
 that its namespace is complete. A repeated restore creates nothing there, because an object that is missing now was
-deleted on purpose.
+deleted on purpose. A restore of the whole backup also records that fact, which covers the namespaces that have no
+Cluster left.
 """
 
 from __future__ import annotations
@@ -27,15 +28,29 @@ class Phase(StrEnum):
     DONE = "done"
 
 
-def annotation(fingerprint: str, phase: Phase) -> dict[str, str]:
-    """Return the annotation for a Cluster from the backup with this fingerprint."""
-    return {RESTORE_PROGRESS: f"{fingerprint}/{phase}"}
+def annotation(fingerprint: str, phase: Phase, *, is_whole: bool = False) -> dict[str, str]:
+    """Return the annotation for a Cluster from the backup with this fingerprint.
+
+    Args:
+        is_whole: the objects of all namespaces in the backup have been created.
+    """
+    scope = "/all" if is_whole else ""
+    return {RESTORE_PROGRESS: f"{fingerprint}{scope}/{phase}"}
+
+
+def is_whole_restored(cluster: Object, fingerprint: str) -> bool:
+    """Return whether a Cluster records that the objects of all namespaces in this backup have been created."""
+    return annotations_of(cluster).get(RESTORE_PROGRESS, "").startswith(f"{fingerprint}/all/")
 
 
 def phase_of(cluster: Object, fingerprint: str) -> Phase | None:
     """Return the phase of a Cluster, or None if it was not restored from the backup with this fingerprint."""
     found = annotations_of(cluster).items()
-    return next((phase for phase in Phase if annotation(fingerprint, phase).items() <= found), None)
+    is_whole = is_whole_restored(cluster, fingerprint)
+    for phase in Phase:
+        if annotation(fingerprint, phase, is_whole=is_whole).items() <= found:
+            return phase
+    return None
 
 
 def is_incomplete(obj: Object) -> bool:

@@ -53,6 +53,7 @@ class Plan:
         clusters: all selected Clusters of the backup, including those in complete namespaces.
         claims: all selected IPAddressClaims of the backup.
         conflicts: why the restore cannot begin. Each entry is a sentence about one object.
+        is_whole: this restore or an earlier one covers all namespaces of the backup.
     """
 
     fingerprint: str
@@ -63,6 +64,7 @@ class Plan:
     claims: Sequence[Object]
     deletions: Deletions
     conflicts: Sequence[str]
+    is_whole: bool
 
     def kind_of(self, obj: Object) -> Kind:
         """Return the kind of an object of the backup."""
@@ -114,7 +116,11 @@ def plan_restore(client: Client, backup: Backup, namespace: str) -> Plan:
     complete = progress.namespaces_in(found_clusters, fingerprint, Phase.COMPARING, Phase.DONE)
     begun = progress.namespaces_in(found_clusters, fingerprint, Phase.CREATING)
     objects = [obj for obj in selected if home_of(obj) not in complete]
-    if clusters and complete.issuperset(map(namespace_of, clusters)):
+    was_whole = any(progress.is_whole_restored(cluster, fingerprint) for cluster in found_clusters)
+    if was_whole:
+        # A missing object was deleted or moved to another management cluster, so its saved state is outdated.
+        objects = [obj for obj in objects if home_of(obj) in begun]
+    elif clusters and complete.issuperset(map(namespace_of, clusters)):
         # Shared objects, such as the credentials of an identity, may have been changed since the restore.
         objects = [obj for obj in objects if Key.of(obj) not in found]
     existing = {key: found[key] for key in map(Key.of, objects) if key in found}
@@ -135,6 +141,7 @@ def plan_restore(client: Client, backup: Backup, namespace: str) -> Plan:
         claims=[obj for obj in selected if is_a(obj, IP_ADDRESS_CLAIM)],
         deletions=Deletions(repeated, deletions.undecided),
         conflicts=list(filter(None, conflicts)),
+        is_whole=was_whole or not namespace,
     )
 
 
@@ -269,7 +276,8 @@ def _find_differences(
 
 
 def _finish(client: Client, plan: Plan, saved: Object) -> Outcome:
-    patch: Object = {"metadata": {"annotations": progress.annotation(plan.fingerprint, Phase.DONE)}}
+    annotation = progress.annotation(plan.fingerprint, Phase.DONE, is_whole=plan.is_whole)
+    patch: Object = {"metadata": {"annotations": annotation}}
     if not is_cluster_paused(saved):
         patch["spec"] = {"paused": None}
     client.patch(plan.kind_of(saved), name_of(saved), patch, namespace_of(saved), field_manager=FIELD_MANAGER)
@@ -283,11 +291,14 @@ def _start_comparing(client: Client, plan: Plan, saved: Object) -> Object | None
     except NotFound:
         return None
     phase = progress.phase_of(cluster, plan.fingerprint)
+    if phase is None:
+        return None
     if phase is Phase.CREATING:
-        _patch_metadata(
-            client, plan, saved, {"annotations": progress.annotation(plan.fingerprint, Phase.COMPARING)}
-        )
-    is_waiting = phase in (Phase.CREATING, Phase.COMPARING) and is_cluster_paused(cluster)
+        phase = Phase.COMPARING
+    annotation = progress.annotation(plan.fingerprint, phase, is_whole=plan.is_whole)
+    if not annotation.items() <= annotations_of(cluster).items():
+        _patch_metadata(client, plan, saved, {"annotations": annotation})
+    is_waiting = phase is Phase.COMPARING and is_cluster_paused(cluster)
     return cluster if is_waiting else None
 
 

@@ -173,10 +173,12 @@ def _images(objects: Sequence[Object]) -> Iterator[str]:
 def _describe_plan(plan: Plan) -> Iterator[str]:
     if not plan.objects:
         yield "Its objects are already restored. Only the Clusters that are still paused will be compared again."
+        yield "To restore a namespace that was lost again, add -n with its name."
         return
     yield from _summary(plan.objects)
     missing = len(plan.objects) - len(plan.existing)
     yield f"To create: {_count(missing, 'object')}. Already present: {len(plan.existing)}."
+    yield "A Cluster that you have deleted or moved since the backup comes back too, with its outdated state."
     for obj in plan.deletions.repeated:
         yield f"{Key.of(obj)} was being deleted. That deletion will continue."
     if plan.deletions.repeated:

@@ -145,6 +145,28 @@ def test_finished_restore_brings_no_deleted_object_back_and_ends_no_pause(site: 
     assert site.writes() == []
 
 
+@pytest.mark.parametrize("first", [(), ("-n", TEAM)], ids=["all at once", "one namespace first"])
+def test_repeated_restore_does_not_bring_back_the_last_cluster_of_a_namespace(
+    site: Site, first: tuple[str, ...]
+) -> None:
+    """A Cluster that was moved to another management cluster still matches its Nodes, and would be resumed."""
+    harness = site.harness
+    harness.create(CLUSTER, {"metadata": {"name": "unreachable"}, "spec": {"paused": False}}, "default")
+    site.back_up()
+    harness.client.delete(CLUSTER, "unreachable", "default", propagation_policy="Background")
+    site.lose()
+    site.restore(*first, expect=0 if first else 3)
+    site.restore(expect=3)
+    harness.client.delete(CLUSTER, "prod", TEAM, propagation_policy="Background")
+    harness.forget_requests()
+
+    output = site.restore(expect=3)
+
+    assert site.writes() == []
+    assert "add -n" in output
+    assert f"Cluster {TEAM}/prod is resumed" in site.restore("-n", TEAM)
+
+
 def test_one_namespace_of_a_backup_can_be_restored_first(site: Site) -> None:
     site.back_up()
     site.lose()
