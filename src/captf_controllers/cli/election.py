@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
@@ -9,7 +10,7 @@ from typing import Final, NamedTuple
 from captf_controllers.api import names
 from captf_controllers.cli.diagnosis import age
 from captf_runtime.client import Client
-from captf_runtime.client.errors import Forbidden, NotFound
+from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import LEASE, Object, namespace_of, parse_time
 
 _DEFAULT_NAMESPACE: Final = "captf-system"
@@ -27,13 +28,21 @@ class Manager(NamedTuple):
 
 
 def read_managers(client: Client, now: datetime) -> list[Manager] | None:
-    """Return the managers that use leader election, or None if the user may not read their Leases."""
-    with suppress(Forbidden):
+    """Return the managers that use leader election, or None if their Leases cannot be read."""
+    with suppress(ApiError):
         leases = client.list(LEASE, field_selector=f"metadata.name={names.ELECTION_LEASE}")
-        return [_manager(lease, now) for lease in leases]
-    with suppress(Forbidden, NotFound):
-        return [_manager(client.get(LEASE, names.ELECTION_LEASE, _DEFAULT_NAMESPACE), now)]
+        return _managers(leases, now)
+    with suppress(ApiError):
+        return _managers([client.get(LEASE, names.ELECTION_LEASE, _DEFAULT_NAMESPACE)], now)
     return None
+
+
+def _managers(leases: Iterable[Object], now: datetime) -> list[Manager]:
+    managers = []
+    for lease in leases:
+        with suppress(ValueError):  # Any namespace can have a Lease of this name, with a time out of range.
+            managers.append(_manager(lease, now))
+    return managers
 
 
 def _manager(lease: Object, now: datetime) -> Manager:

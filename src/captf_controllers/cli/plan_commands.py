@@ -23,7 +23,7 @@ from captf_controllers.cli.screens.canvas import Span, as_text, table
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.watching import ask
 from captf_controllers.runner.text import printable
-from captf_runtime.client.errors import Conflict, Forbidden, NotFound
+from captf_runtime.client.errors import ApiError, Conflict, Forbidden, NotFound
 from captf_runtime.objects import (
     JOB,
     Kind,
@@ -255,6 +255,8 @@ def _complete_plan(connection: Connection, plan: StoredPlan) -> str:
         jobs = connection.client.list(JOB, connection.namespace, label_selector=selector, metadata_only=True)
     except Forbidden:
         return "The complete plan is in the log of its Job. Ask a user who may list Jobs to run this command."
+    except ApiError as error:
+        return one_line(f"The complete plan is in the log of its Job, but the Jobs cannot be listed: {error}")
     for job in map(name_of, jobs):
         if plan_name(owner.name, job, view.plan_hash) == view.name:
             command = f"kubectl logs -n {connection.namespace} job/{job} -c source"

@@ -189,6 +189,31 @@ def test_top_works_without_permission_for_machines_and_leases(captf: CommandLine
     assert rows(captf)[machine_case.name]["state"] == "ready"
 
 
+def fail_lists(harness: Harness, *resources: str) -> None:
+    """Fail with an error that the client does not retry, so that the test does not wait."""
+    for resource in resources:
+        harness.server.faults.add(Match(resource=resource, verb="list"), error(400, "BadRequest"))
+
+
+def test_failure_of_an_optional_read_fails_no_command(captf: CommandLine, machine_case: Case) -> None:
+    node_down(case := machine_case)
+    fail_lists(case.harness, "leases", "machinehealthchecks")
+    assert [one["code"] for one in captf.why(case)["findings"]] == ["NodeUnhealthy"]
+    fail_lists(case.harness, "machines")
+    assert case.name in rows(captf)
+    case.harness.delete("TerraformCluster", case.cluster)
+    case.harness.settle("TerraformCluster", case.cluster)
+    assert [one["code"] for one in why_cluster(captf, case)["findings"]] == ["DependentsExist"]
+
+
+def test_lease_with_an_invalid_time_is_ignored(captf: CommandLine, cluster_case: Case) -> None:
+    (case := cluster_case).provision()
+    lease = {"metadata": {"name": ELECTION_LEASE}, "spec": {"renewTime": "0000-01-01T00:00:00.000000Z"}}
+    case.harness.client.create(LEASE, lease, TEAM)
+    assert captf.why(case)["healthy"]
+    assert captf.run("top", "-o", "json").json["warnings"] == []
+
+
 def add_election_lease(
     harness: Harness, holder: str = "manager-0", duration: int = 15, namespace: str = SYSTEM
 ) -> None:

@@ -23,7 +23,7 @@ from captf_controllers.runner.plan.plan_diff import MAX_DIFF_BYTES, render_diff
 from captf_controllers.runner.plan.summary import parse_plan
 from captf_runtime.client.errors import Invalid
 from captf_runtime.objects import CLUSTER_ROLE, JOB, ROLE_BINDING, Object, name_of
-from captf_runtime.testing.faults import Match, forbidden
+from captf_runtime.testing.faults import Match, error, forbidden
 from captf_runtime.testing.waiting import eventually
 
 DATABASE = {"id": "db-1", "engine": "postgres", "subnet": "private-a", "password": "old", "port": 5432}
@@ -246,5 +246,7 @@ def test_shortened_plan_names_the_job_whose_log_has_all_of_it(captf: CommandLine
     assert f"kubectl logs -n {TEAM} job/{job} -c source\n" in captf.run("plan", "show", name).text
     case.harness.client.delete(JOB, job, TEAM, propagation_policy="Background")
     assert "its Job was deleted" in captf.run("plan", "show", name).text
+    case.harness.server.faults.add(Match(resource="jobs", verb="list"), error(400, "BadRequest"), times=1)
+    assert "the Jobs cannot be listed" in captf.run("plan", "show", name).text
     case.harness.server.faults.add(Match(resource="jobs"), forbidden())
     assert "Ask a user who may list Jobs" in captf.run("plan", "show", name).text

@@ -1,6 +1,6 @@
 """``captf top``: show the status of all clusters, machines and pools on one screen.
 
-It also reads the Machines and the managers' Leases, if the user may.
+It also reads the Machines and the managers' Leases, but works without them.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from captf_controllers.observe.classification import (
     machine_name,
     with_machine,
 )
-from captf_runtime.client.errors import ApiError, Forbidden, NotFound
+from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import Kind, Object, format_time, labels_of, name_of, namespace_of
 
 if TYPE_CHECKING:
@@ -143,7 +143,7 @@ def read(connection: Connection, namespace: str) -> list[Row]:
     fleet = Fleet()
     for kind in WORKLOAD_KINDS:
         _read_kind(connection, kind, namespace, fleet)
-    with suppress(Forbidden, NotFound):
+    with suppress(ApiError):
         _read_kind(connection, MACHINE, namespace, fleet)
     return fleet.rows(connection.clock.now())
 
@@ -183,8 +183,7 @@ def follow(connection: Connection, namespace: str) -> None:
         while True:
             if clock.monotonic() >= next_lease_read and not _watch_error(cache):
                 next_lease_read = clock.monotonic() + _LEASE_READ_SECONDS
-                with suppress(ApiError):  # The footer reports an outage of the API server.
-                    warnings = _warnings(connection)
+                warnings = _warnings(connection)
             width, height = shutil.get_terminal_size()
             lines = [part for line in _banner(warnings) for part in wrapped(line, width)]
             footer, rows = _footer(cache), fleet.rows(clock.now())
@@ -221,7 +220,7 @@ def _watch(connection: Connection, namespace: str, fleet: Fleet) -> Cache:
     kinds = list(WORKLOAD_KINDS)
     for kind in kinds:
         next(connection.client.pages(kind, namespace, limit=1))
-    with suppress(Forbidden, NotFound):
+    with suppress(ApiError):
         next(connection.client.pages(MACHINE, namespace, limit=1))
         kinds.append(MACHINE)
     cache = Cache(connection.client, resync_period=0)

@@ -124,7 +124,9 @@ def _manager_down(manager: Manager, managers: list[Manager]) -> Finding:
 
 def _describe_managers(managers: list[Manager] | None) -> str:
     if managers is None:
-        return "You may not list Leases, so it is unknown whether a manager is running."
+        return (
+            "You may not list Leases, or the request failed, so it is unknown whether a manager is running."
+        )
     if not managers:
         return "No manager with leader election was found."
     return f"Managers: {'; '.join(one.description for one in managers)}."

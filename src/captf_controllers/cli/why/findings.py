@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterator
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -39,6 +40,7 @@ from captf_controllers.runner.redaction import VARIABLE_PREFIX
 from captf_controllers.runner.text import join_limited
 from captf_controllers.status.conditions import CONSEQUENCES
 from captf_controllers.status.observation import Observation
+from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import deletion_timestamp_of, finalizers_of
 
 #: The operations whose Job the object waits for. Refresh and drift Jobs run in the background.
@@ -65,10 +67,15 @@ def diagnose(inspection: Inspection) -> Diagnosis:
 
 
 def _findings(inspection: Inspection) -> Iterator[Finding]:
-    """Yield the findings of the object itself, then those of a cluster's machines, then those of its owner."""
-    yield from _deleting(inspection) if inspection.deleting else _live(inspection)
+    """Yield the findings about the object itself, a cluster's machines and the object's owner, in this order."""
+    if inspection.deleting:
+        yield from _deleting(inspection)
+        with suppress(ApiError):  # The deletion is already explained, and the machines only add details.
+            yield from failing_machines(inspection)
+        return
+    yield from _live(inspection)
     yield from failing_machines(inspection)
-    if not (inspection.deleting or inspection.external):
+    if not inspection.external:
         yield from owner_findings(inspection)
         yield from replacement_findings(inspection)
 

@@ -21,7 +21,7 @@ from captf_controllers.observe.node_health import owner_condition, unhealthy_nod
 from captf_controllers.observe.recovery import RecoveryOption
 from captf_controllers.observe.vms_class import data_disk_warnings, uses_class
 from captf_controllers.runner.text import at, list_at, text_at
-from captf_runtime.client.errors import Forbidden, NotFound
+from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import Object, is_deleting, labels_of, name_of, namespace_of
 
 _MAX_NAMED: Final = 5
@@ -90,9 +90,9 @@ def _machines_with_data_disks(inspection: Inspection) -> list[Object]:
 
 
 def _health_checks(inspection: Inspection) -> list[Object]:
-    """Return the cluster's MachineHealthChecks. The permission to list them is optional."""
+    """Return the cluster's MachineHealthChecks, or none if they cannot be listed."""
     selector = f"{labels.CLUSTER_NAME}={names.label_value(inspection.cluster_name)}"
-    with suppress(Forbidden, NotFound):
+    with suppress(ApiError):
         return inspection.client.list(
             MACHINE_HEALTH_CHECK, inspection.namespace, label_selector=selector
         ).items
