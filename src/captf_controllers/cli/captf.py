@@ -541,7 +541,7 @@ def retained(connection: Connection, all_namespaces: bool, output: str) -> None:
     These resources keep running, and no object manages them.
 
     The JSON is a list. Each entry has namespace, kind, name, uid, cluster, resources and complete, which is false if
-    the state is missing or unreadable. The resources are then those of the newest backup. Each resource has address,
+    the state is missing or unreadable. The resources then come from the newest backup. Each resource has address,
     name and id.
     """
     from captf_controllers.cli.state_retained import list_retained
