@@ -19,6 +19,12 @@ REPOSITORY = Path(__file__).resolve().parent.parent
 COPIES = "repository/"
 #: The path of a relative Markdown link, without its fragment.
 _LINK = re.compile(r"(?<=\]\()(?![a-z]+:)[^)#\s]+")
+#: The alerts link to monitoring.md, so that a plain copy of docs/ serves them too. This page keeps the fragment.
+_RUNBOOK_REDIRECT = """<!doctype html>
+<title>Runbooks</title>
+<script>location.replace(location.href.replace(/monitoring\\.md[^#]*/, "monitoring.html"))</script>
+<a href="../monitoring.html">Runbooks</a>
+"""
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
@@ -46,6 +52,13 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
     uri = page.file.src_uri
     folder = posixpath.dirname(uri) or "."
     return _LINK.sub(lambda link: posixpath.relpath(_site_uri(uri, link[0]), folder), markdown)
+
+
+def on_post_build(config: MkDocsConfig) -> None:
+    """Redirect the alerts' links. In a folder of that name, a web server serves the page as HTML."""
+    folder = Path(config.site_dir, "monitoring.md")
+    folder.mkdir(exist_ok=True)
+    (folder / "index.html").write_text(_RUNBOOK_REDIRECT, encoding="utf-8")
 
 
 def _site_uri(page: str, link: str) -> str:

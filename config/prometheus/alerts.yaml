@@ -18,7 +18,7 @@ spec:
       annotations:
         summary: Terraform Jobs keep failing
         description: '{{ $labels.op }} Jobs of {{ $labels.kind }} objects failed {{ printf "%.0f" $value }} times in 30 minutes.'
-        runbook_url: https://captf.invalid/docs/monitoring.html#captfjobfailing
+        runbook_url: https://captf.invalid/docs/monitoring.md#captfjobfailing
         dashboard_path: /d/captf?viewPanel=1
     - alert: CAPTFDestroyStuck
       expr: >-
@@ -31,7 +31,7 @@ spec:
       annotations:
         summary: A destroy keeps failing
         description: Destroy Jobs of {{ $labels.kind }} objects have been failing for 30 minutes. The infrastructure still exists and may incur costs. Run captf why on the deleting objects.
-        runbook_url: https://captf.invalid/docs/monitoring.html#captfdestroystuck
+        runbook_url: https://captf.invalid/docs/monitoring.md#captfdestroystuck
         dashboard_path: /d/captf?viewPanel=2
     - alert: CAPTFClusterDrift
       expr: captf_drift_detected{kind="TerraformCluster"} == 1
@@ -41,7 +41,7 @@ spec:
       annotations:
         summary: The infrastructure of a cluster has drifted from its configuration
         description: TerraformCluster {{ $labels.namespace }}/{{ $labels.name }} has had drift for an hour.
-        runbook_url: https://captf.invalid/docs/monitoring.html#captfclusterdrift
+        runbook_url: https://captf.invalid/docs/monitoring.md#captfclusterdrift
         dashboard_path: /d/captf?viewPanel=3
     - alert: CAPTFStateUnreadable
       expr: sum by (kind, reason) (increase(captf_state_read_errors_total[15m])) > 0
@@ -50,7 +50,7 @@ spec:
       annotations:
         summary: A Terraform state cannot be read
         description: The state of a {{ $labels.kind }} became unreadable ({{ $labels.reason }}). No apply or destroy runs for the object until the state is readable again.
-        runbook_url: https://captf.invalid/docs/monitoring.html#captfstateunreadable
+        runbook_url: https://captf.invalid/docs/monitoring.md#captfstateunreadable
         dashboard_path: /d/captf?viewPanel=4
     - alert: CAPTFForceUnlocks
       expr: sum by (kind) (increase(captf_lock_force_unlocks_total[1h])) > 0
@@ -59,7 +59,7 @@ spec:
       annotations:
         summary: A stale state lock was force-unlocked
         description: A Job of a {{ $labels.kind }} removed a state lock that an interrupted run had left behind.
-        runbook_url: https://captf.invalid/docs/monitoring.html#captfforceunlocks
+        runbook_url: https://captf.invalid/docs/monitoring.md#captfforceunlocks
         dashboard_path: /d/captf?viewPanel=5
     - alert: CAPTFReconcileErrors
       expr: sum by (controller) (rate(controller_runtime_reconcile_errors_total{controller=~"terraform.*"}[10m])) > 0.1
@@ -69,7 +69,7 @@ spec:
       annotations:
         summary: A controller keeps failing
         description: The controller {{ $labels.controller }} fails {{ printf "%.1f" $value }} reconciles per second.
-        runbook_url: https://captf.invalid/docs/monitoring.html#captfreconcileerrors
+        runbook_url: https://captf.invalid/docs/monitoring.md#captfreconcileerrors
         dashboard_path: /d/captf?viewPanel=6
     - alert: CAPTFJobSlow
       expr: >-
@@ -81,7 +81,7 @@ spec:
       annotations:
         summary: Terraform Jobs are slow
         description: One in ten {{ $labels.op }} Jobs of {{ $labels.kind }} objects takes {{ $value | humanizeDuration }} or longer.
-        runbook_url: https://captf.invalid/docs/monitoring.html#captfjobslow
+        runbook_url: https://captf.invalid/docs/monitoring.md#captfjobslow
         dashboard_path: /d/captf?viewPanel=7
     - alert: CAPTFJobQueueSlow
       expr: >-
@@ -92,7 +92,7 @@ spec:
       annotations:
         summary: Pods of Terraform Jobs are slow to start
         description: One in ten {{ $labels.op }} Jobs of {{ $labels.kind }} objects waits {{ $value | humanizeDuration }} or longer for its pod to start.
-        runbook_url: https://captf.invalid/docs/monitoring.html#captfjobqueueslow
+        runbook_url: https://captf.invalid/docs/monitoring.md#captfjobqueueslow
         dashboard_path: /d/captf?viewPanel=8
     - alert: CAPTFStateNearSecretLimit
       expr: captf_state_bytes > 900 * 1024
@@ -102,7 +102,7 @@ spec:
       annotations:
         summary: A Terraform state is close to the size limit of a Secret
         description: The compressed state of {{ $labels.kind }} {{ $labels.namespace }}/{{ $labels.name }} has {{ $value | humanize1024 }}B.
-        runbook_url: https://captf.invalid/docs/monitoring.html#captfstatenearsecretlimit
+        runbook_url: https://captf.invalid/docs/monitoring.md#captfstatenearsecretlimit
         dashboard_path: /d/captf?viewPanel=9
     - alert: CAPTFInputsNearLimit
       expr: captf_inputs_bytes > 900000
@@ -112,7 +112,7 @@ spec:
       annotations:
         summary: The inputs of a module are close to their size limit
         description: The rendered inputs of {{ $labels.kind }} {{ $labels.namespace }}/{{ $labels.name }} have {{ $value | humanize }} bytes. No Job can start if they exceed 1000000 bytes.
-        runbook_url: https://captf.invalid/docs/monitoring.html#captfinputsnearlimit
+        runbook_url: https://captf.invalid/docs/monitoring.md#captfinputsnearlimit
         dashboard_path: /d/captf?viewPanel=10
     - alert: CAPTFNoRecentSuccess
       expr: time() - captf_last_success_timestamp_seconds{op=~"drift|refresh"} > 6 * 3600
@@ -122,7 +122,7 @@ spec:
       annotations:
         summary: A scheduled drift check or refresh has not succeeded for hours
         description: The last successful {{ $labels.op }} of {{ $labels.kind }} {{ $labels.namespace }}/{{ $labels.name }} was {{ $value | humanizeDuration }} ago.
-        runbook_url: https://captf.invalid/docs/monitoring.html#captfnorecentsuccess
+        runbook_url: https://captf.invalid/docs/monitoring.md#captfnorecentsuccess
         dashboard_path: /d/captf?viewPanel=11
     - alert: CAPTFManagerDown
       expr: >-
@@ -134,7 +134,7 @@ spec:
       annotations:
         summary: No CAPTF manager is reconciling
         description: No manager is running or holds the leader Lease. No machine is created, replaced or destroyed.
-        runbook_url: https://captf.invalid/docs/monitoring.html#captfmanagerdown
+        runbook_url: https://captf.invalid/docs/monitoring.md#captfmanagerdown
         dashboard_path: /d/captf?viewPanel=12
     - alert: CAPTFDeletionWaiting
       expr: max by (kind, namespace, name) (captf_deletion_waiting) == 1
@@ -144,7 +144,7 @@ spec:
       annotations:
         summary: A deletion waits without a Job
         description: '{{ $labels.kind }} {{ $labels.namespace }}/{{ $labels.name }} has been terminating for an hour without a Job. Its infrastructure may incur costs. Run captf why on it.'
-        runbook_url: https://captf.invalid/docs/monitoring.html#captfdeletionwaiting
+        runbook_url: https://captf.invalid/docs/monitoring.md#captfdeletionwaiting
         dashboard_path: /d/captf?viewPanel=13
     - alert: CAPTFNeedsAttention
       # The series is absent during a restart of the manager, so an alert that already fires continues for five minutes.
@@ -160,5 +160,5 @@ spec:
       annotations:
         summary: An object needs a person
         description: '{{ $labels.kind }} {{ $labels.namespace }}/{{ $labels.name }} needs you to act ({{ $labels.reason }}). Run: captf why {{ $labels.kind | toLower }} {{ $labels.name }} -n {{ $labels.namespace }}'
-        runbook_url: https://captf.invalid/docs/monitoring.html#captfneedsattention
+        runbook_url: https://captf.invalid/docs/monitoring.md#captfneedsattention
         dashboard_path: /d/captf?viewPanel=14

@@ -124,8 +124,8 @@ def test_the_rule_points_to_its_runbook_and_to_a_panel_of_its_series(rule: dict[
     assert (url.scheme, url.netloc) == ("https", "captf.invalid"), "the placeholder host cannot be registered"
     assert url.fragment == rule["alert"].lower()
     page = REPOSITORY / url.path.removeprefix("/")
-    assert page.suffix == ".html", "the built site has no Markdown files"
-    headings = re.findall(r"^#+ (.*)$", page.with_suffix(".md").read_text(), re.MULTILINE)
+    assert page.suffix == ".md", "released overlays point to a copy of the folder docs"
+    headings = re.findall(r"^#+ (.*)$", page.read_text(), re.MULTILINE)
     assert rule["alert"] in headings
 
 
@@ -150,7 +150,7 @@ def test_overlay_replaces_the_runbook_host(tmp_path: Path) -> None:
     objects = documented_overlay(tmp_path, "runbook_url")
     rules = of_kind(objects, "PrometheusRule")["spec"]["groups"][0]["rules"]
     assert [rule["annotations"]["runbook_url"] for rule in rules] == [
-        f"https://wiki.example.com/platform/captf/docs/monitoring.html#{rule['alert'].lower()}"
+        f"https://wiki.example.com/platform/captf/docs/monitoring.md#{rule['alert'].lower()}"
         for rule in rules
     ]
     assert "runbooks" not in [obj["metadata"]["name"] for obj in objects], "the ConfigMap is not deployed"
