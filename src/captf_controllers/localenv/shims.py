@@ -38,8 +38,10 @@ def problem_in_image(binary: Path) -> str | None:
         # Some shims choose the real binary by their own file name.
         renamed = Path(home, "runtime")
         renamed.symlink_to(binary)
+        # The base image provides the libraries of a dynamically linked binary.
+        variables = {"PATH": os.devnull, "LD_LIBRARY_PATH": os.environ.get("LD_LIBRARY_PATH", "")}
         try:
-            error = _version_error(renamed, home, {"PATH": os.devnull})
+            error = _version_error(renamed, home, variables)
         except OSError:
             return None
     return None if error is None else _describe(binary, error)

@@ -56,6 +56,15 @@ def test_try_rejects_a_shim(shim: Path) -> None:
     assert "No version is set" in result.stderr
 
 
+def test_binary_for_an_image_may_need_the_library_path(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    binary = write_files(tmp_path, {"tofu": '#!/bin/sh\n[ "$LD_LIBRARY_PATH" = /opt/lib ]\n'}) / "tofu"
+    binary.chmod(0o755)
+    monkeypatch.setenv("LD_LIBRARY_PATH", "/opt/lib")
+    assert shims.problem_in_image(binary) is None
+
+
 def test_shim_is_accepted_if_the_job_gets_its_variables(shim: Path, tmp_path: Path) -> None:
     assert shims.problem_in_job(shim, {"MANAGER_HOME": str(tmp_path)}) is None
 
