@@ -13,6 +13,7 @@ from datetime import datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from captf_controllers.backup.folder import backups_in
 from captf_runtime.objects import Object, name_of, namespace_of
 from hack import release
 from hack.commands import CommandError, run
@@ -102,9 +103,13 @@ def back_up(environment: Mapping[str, str]) -> None:
         raise QuickstartError(f"The kind cluster {KIND_CLUSTER} does not exist, so nothing was saved.")
     _connect_to_own_cluster(kind, management)
     options = shlex.split(environment.get("ARGS", ""))
-    if not _run_captf(management, "backup", str(destination), *options):
+    earlier = _backup_files(destination)
+    is_complete = _run_captf(management, "backup", str(destination), *options)
+    # A backup that lacks a namespace fails, but a restore would use its file.
+    if is_complete or _backup_files(destination) != earlier:
+        SavedBackup(destination).save_images(f"{KIND_CLUSTER}-control-plane")
+    if not is_complete:
         raise QuickstartError("The backup failed. Earlier backups are unchanged.")
-    SavedBackup(destination).save_images(f"{KIND_CLUSTER}-control-plane")
     report(f"The objects and their module images are saved in {shown(destination)}")
 
 
@@ -124,6 +129,10 @@ def clean(_environment: Mapping[str, str]) -> None:
 
 def _folder() -> Path:
     return release.DIST / "management"
+
+
+def _backup_files(folder: Path) -> list[Path]:
+    return backups_in(folder) if folder.is_dir() else []
 
 
 def _platform(value: str) -> Path:

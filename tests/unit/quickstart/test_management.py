@@ -137,6 +137,19 @@ def test_backup_saves_each_local_image_once_and_a_restore_loads_it_before_any_jo
     assert "apply --server-side --filename" not in calls
 
 
+def test_backup_that_fails_after_writing_its_file_saves_the_images(
+    host: Stubs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder = prepare_backup(host, OLD_IMAGE)
+    failing = host.folder / "failing-captf"
+    failing.write_text('#!/bin/sh\n"${0%/*}/bin/captf" "$@"\nexit 1\n')
+    failing.chmod(0o755)
+    monkeypatch.setattr(management, "CAPTF", failing)
+    with pytest.raises(QuickstartError, match="The backup failed"):
+        management.back_up({"DIR": str(folder)})
+    assert [path.name for path in (folder / "images").iterdir()] == ["machine-module-aaaaaaaaaaaa.tar"]
+
+
 def test_failed_save_leaves_no_archive(host: Stubs, monkeypatch: pytest.MonkeyPatch) -> None:
     folder = prepare_backup(host, OLD_IMAGE)
     monkeypatch.setenv("FAIL", "docker save")
