@@ -18,6 +18,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from captf_controllers.runner import origin
+from captf_controllers.runner.errors import PrepareError
 from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.operations.apply import apply, reject_unaccepted_access, submit_for_approval
@@ -37,7 +38,7 @@ from captf_controllers.runner.terraform.encryption import encryption_warning
 from captf_controllers.runner.terraform.layout import LayoutError, check_module, check_role, check_runtime
 from captf_controllers.runner.terraform.process import Interruption
 from captf_controllers.runner.terraform.runtime import Runtime
-from captf_controllers.runner.terraform.workspace import DEBUG_LOG_FILE, PrepareError, prepare
+from captf_controllers.runner.terraform.workspace import DEBUG_LOG_FILE, prepare
 from captf_controllers.runner.text import join_limited
 
 

@@ -6,8 +6,9 @@ from pathlib import Path
 import pytest
 from tests.support.fake_runtime import FakeImage
 
-from captf_controllers.runner.state.restoration import MAX_STORED_VALUES, assemble, managed_count, read_chunks
-from captf_controllers.runner.terraform.workspace import PrepareError
+from captf_controllers.runner.errors import PrepareError
+from captf_controllers.runner.operations.restore import managed_count
+from captf_controllers.runner.state.restoration import MAX_STORED_VALUES, assemble, read_chunks
 from captf_controllers.state.parsing import MAX_STATE_BYTES
 
 STATE = b'{"version": 4, "serial": 7}'

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from captf_controllers.runner import origin
+from captf_controllers.runner.errors import PrepareError
 from captf_controllers.runner.plan.module_imports import may_import, reject_module_imports
 from captf_controllers.runner.plan.refresh_result import (
     NO_REFRESH,
@@ -42,7 +43,7 @@ from captf_controllers.runner.terraform.diagnostics import UiReader
 from captf_controllers.runner.terraform.layout import is_plain_runtime
 from captf_controllers.runner.terraform.lines import Capture, LineSplitter
 from captf_controllers.runner.terraform.runtime import MAX_VERSION_BYTES, Runtime
-from captf_controllers.runner.terraform.workspace import PrepareError, configuration_texts, write_private
+from captf_controllers.runner.terraform.workspace import configuration_texts, write_private
 from captf_controllers.runner.text import join_limited, text_at, truncate
 
 # The plan is parsed in memory. A larger one could exceed the container's memory limit.

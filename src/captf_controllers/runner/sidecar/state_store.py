@@ -20,13 +20,13 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from captf_controllers.runner.errors import PrepareError
 from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.state_lock import StateLock
 from captf_controllers.runner.sidecar.state_secrets import StateSecrets
 from captf_controllers.runner.state.chunks import pack, unpack
 from captf_controllers.runner.state.restoration import MAX_STORED_BYTES, parse_state, read_chunks
-from captf_controllers.runner.terraform.workspace import PrepareError
 
 _SERIAL = re.compile(rb'"serial":\s*\d+')
 

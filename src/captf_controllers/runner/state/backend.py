@@ -15,13 +15,14 @@ from pathlib import Path
 from typing import Any
 
 from captf_controllers.runner.backoff import retry
+from captf_controllers.runner.errors import PrepareError
 from captf_controllers.runner.plan.summary import Number, canonical
 from captf_controllers.runner.report.document import Failure, Step
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.runner.state.state_upload import STATE_TIMEOUT, upload
 from captf_controllers.runner.terraform.runtime import Runtime
-from captf_controllers.runner.terraform.workspace import PrepareError, drop_checksums, write_private
+from captf_controllers.runner.terraform.workspace import drop_checksums, write_private
 from captf_controllers.runner.text import encoded
 
 _EXPLAIN_TIMEOUT = 2.0

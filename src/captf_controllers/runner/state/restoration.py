@@ -7,9 +7,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from captf_controllers.runner.plan.resource_types import is_data_source
+from captf_controllers.runner.errors import PrepareError
 from captf_controllers.runner.state.chunks import unpack
-from captf_controllers.runner.terraform.workspace import PrepareError
 from captf_controllers.runner.text import json_object
 
 MAX_CHUNKS = 32
@@ -64,8 +63,3 @@ def assemble(chunks: Sequence[bytes], limit: int = MAX_STORED_BYTES) -> bytes:
     except (ValueError, RecursionError):
         raise PrepareError("the backup does not hold valid JSON") from None
     return state
-
-
-def managed_count(listing: str) -> int:
-    """Count the managed resources in the output of `terraform state list`."""
-    return sum(not is_data_source(line.strip()) for line in listing.splitlines() if line.strip())

@@ -11,9 +11,10 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any
 
+from captf_controllers.runner.errors import PrepareError
 from captf_controllers.runner.redaction import VARIABLE_PREFIX
 from captf_controllers.runner.terraform.declarations import Declaration, declared_variables
-from captf_controllers.runner.terraform.workspace import PrepareError, Workspace, write_private
+from captf_controllers.runner.terraform.workspace import Workspace, write_private
 
 _RESERVED_PREFIX = "captf_"
 

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
+from captf_controllers.runner.errors import PrepareError
 from captf_controllers.runner.flags import LOG_LEVEL_VARIABLE, PARALLELISM_VARIABLE, Settings
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.redaction import VARIABLE_PREFIX, credentials_directory
@@ -31,10 +32,6 @@ _MIRROR_ONLY = """provider_installation {
   }
 }
 """
-
-
-class PrepareError(Exception):
-    """The run cannot be prepared. The message names a path or a flag, and quotes no file content."""
 
 
 class Workspace(NamedTuple):
