@@ -73,9 +73,9 @@ start_service() {
   echo $! >"$home/run/$1.pid"
 }
 
-# stop_services SUFFIX: terminates the services whose names end with the suffix, and kills them after ten seconds.
+# stop_services PREFIX: terminates the services whose names start with the prefix, and kills them after ten seconds.
 stop_services() {
-  local files=("$home"/run/*"$1".pid)
+  local files=("$home"/run/"$1"*.pid)
   local pids
   [ -f "${files[0]}" ] || return 0
   mapfile -t pids < <(cat "${files[@]}")
