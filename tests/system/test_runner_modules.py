@@ -252,10 +252,9 @@ def test_refresh_of_an_ephemeral_resource_works_or_names_the_fixed_opentofu(tmp_
     image = ModuleImage(tmp_path, runtime=require("tofu"))
     write_mirror(tmp_path / "providers")
     (image.module / "token.tf").write_text('ephemeral "local_command" "token" { command = "true" }')
-    applied = image.run("apply")
-    assert applied.exit == 0
+    assert image.run("apply").exit == 0
     refreshed = image.run("refresh", image.existing_state())
-    if re.fullmatch(r"1\.11\.[0-5]", applied.result["runtime"]["version"]):
+    if re.fullmatch(r"1\.11\.[0-5]", refreshed.result["runtime"]["version"]):
         assert refreshed.error["tail"].startswith("Rebuild the image with OpenTofu 1.11.6 or later")
     else:
         assert refreshed.exit == 0

@@ -171,7 +171,7 @@ def _reject_restored_job(run: Run) -> None:
 def _announce(run: Run) -> None:
     op, image = run.settings.op, run.settings.image
     description = f"Run of {op} with {image or 'an unnamed image'}"
-    if op in ("refresh", "drift"):
+    if op in ("refresh", "drift") and run.verification.wanted:
         # Checks are frequent, so they skip the command `version`. `Run.verify` finds the version in their plan.
         run.log.info("run started", op=op, image=image, runtime="runtime version not read yet")
         run.post_event("RunStarted", description)

@@ -225,7 +225,7 @@ def test_run_does_not_start_on_an_unexpected_state(
         f"the state is not the one that the {'drift check' if op == 'drift' else op} was started for: "
         f"{found}; nothing was {NOT_DONE[op]}"
     )
-    assert set(pod.called()) <= {"version"}, "the runtime's init would make an empty state of a missing one"
+    assert pod.called() == ["version"], "the runtime's init would make an empty state of a missing one"
     assert pod.stored() == present
 
 
@@ -236,7 +236,7 @@ def test_run_does_not_start_if_the_state_cannot_be_checked(pod: Pod, op: str) ->
     ran = pod.image.run(op, *CONFIG, f"--state-lineage={LINEAGE}")
     assert (ran.exit, ran.error["step"]) == (1, op)
     assert "could not be listed" in ran.error["tail"]
-    assert set(pod.called()) <= {"version"}
+    assert pod.called() == ["version"]
 
 
 #: For each operation: the step during which the state is deleted, and the end of the failure message.
