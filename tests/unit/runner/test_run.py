@@ -13,6 +13,7 @@ import pytest
 from tests.support.fake_runtime import SOURCE, FakeImage, change, failure, prints, runner
 
 from captf_controllers.runner.plan.summary import EMPTY_PLAN_HASH
+from captf_controllers.runner.plan.verification import REQUEST_FILE
 
 COMMON = ["-input=false", "-no-color", "-lock-timeout=300s"]
 FILE = "-var-file=terraform.tfvars.json"
@@ -111,11 +112,17 @@ class TestSequences:
         allowed = image.run("destroy", "--allow-forget")
         assert (allowed.exit, allowed.result["forgotten"]) == (0, "disk.a")
 
+    @pytest.mark.parametrize("op", ["refresh", "drift"])
+    def test_check_that_verifies_its_plan_runs_no_version_command(self, image: FakeImage, op: str) -> None:
+        (image.config / REQUEST_FILE).write_text("{}")
+        assert [call[0] for call in image.run(op).calls][:2] == ["init", "plan"]
+
     def test_drift(self, image: FakeImage) -> None:
         image.plan(change("a", "update", before={"x": 1}, after={"x": 2}), change("b", "delete", before={}))
         ran = image.run("drift")
         plan = f"{image.directory}/work/drift.tfplan"
         assert ran.calls == [
+            ["version", "-json"],
             ["init", *COMMON],
             ["plan", *COMMON, "-detailed-exitcode", FILE, f"-out={plan}"],
             ["show", "-json", "-no-color", plan],
