@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from captf_controllers.api import labels
@@ -51,6 +51,7 @@ class Inventory:
 
 def compare(inventory: Inventory, nodes: Sequence[Object]) -> list[Difference]:
     """Return the Nodes that have no Machine, and the Machines that have no Node. Both are matched by provider ID."""
+    inventory = replace(inventory, machines=list(_machines_with_provider_ids(inventory)))
     running = set(map(_provider_id, nodes)) - {""}
     of_machines = set(map(_provider_id, inventory.machines)) - {""}
     of_pools = {
@@ -118,6 +119,14 @@ def undecided_deletion(saved: Object) -> Difference:
         "its deletion.",
         [*checks, ("To continue the deletion, which destroys its infrastructure:", [command])],
     )
+
+
+def _machines_with_provider_ids(inventory: Inventory) -> Iterator[Object]:
+    """Yield the Machines. One that Cluster API had not updated yet gets the provider ID of its TerraformMachine."""
+    provider_ids = {name_of(one): _provider_id(one) for one in inventory.terraform_machines}
+    for machine in inventory.machines:
+        provider_id = _provider_id(machine) or provider_ids.get(_terraform_machine_of(machine), "")
+        yield machine | {"spec": machine.get("spec", {}) | {"providerID": provider_id}}
 
 
 def _has_working_control_plane(inventory: Inventory, nodes: Sequence[Object]) -> bool:

@@ -199,6 +199,14 @@ def test_cluster_stays_paused_until_its_nodes_can_be_read(site: Site) -> None:
     assert not site.is_paused
 
 
+def test_node_matches_a_machine_that_has_not_copied_its_provider_id_yet(site: Site) -> None:
+    site.harness.client.patch(MACHINE, "m1", {"spec": {"providerID": None}}, TEAM)
+    site.back_up()
+    site.lose()
+    site.restore()
+    assert not site.is_paused
+
+
 def test_backup_during_an_apply_holds_the_machine(site: Site) -> None:
     harness = site.harness
     harness.add("TerraformMachine", "m2")

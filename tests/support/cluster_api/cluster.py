@@ -123,5 +123,8 @@ class ClassCluster:
 
 
 def _is_ready(machine: Object) -> bool:
+    # Cluster API writes the conditions first, then the spec, and then the rest of the status.
+    if "nodeRef" not in machine.get("status", {}):
+        return False
     statuses = {condition(machine, type_).get("status") for type_ in ("Ready", "NodeReady")}
     return statuses == {"True"} and not is_deleting(machine)
