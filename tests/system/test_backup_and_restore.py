@@ -18,6 +18,7 @@ from captf_controllers.api.kinds import (
     CLUSTER,
     MACHINE,
     MACHINE_DEPLOYMENT,
+    MACHINE_POOL,
     TERRAFORM_MACHINE,
     WORKLOAD_KINDS,
 )
@@ -69,6 +70,12 @@ def create_cluster(management: ManagementCluster) -> ClassCluster:
     cluster.add_machine("retained", deletionPolicy="Retain")
     management.wait(lambda: len(cluster.objects(MACHINE)) == 6, "the pool and the workers have Machines")
     cluster.wait_for_workers(2)
+    # The next backup is compared with a later one, so no spec may still change.
+    management.wait(
+        lambda: "providerIDList" in management.client.get(MACHINE_POOL, "pool", management.namespace)["spec"],
+        "Cluster API has copied the pool's provider IDs",
+    )
+    management.wait(lambda: not objects_that_are_not_ready(cluster), "all objects of CAPTF are Ready")
     return cluster
 
 
