@@ -22,7 +22,7 @@ build_guest() {
   mkdir -p "$root"
   install_system "$root"
   add_package_sources "$root"
-  preload_images "$1" "$2/node" "$root"
+  preload_images "$1" "$root"
   configure_guest "$root"
   add_clock_service "$root"
   write_disk "$root" "$2/disk"
@@ -71,20 +71,11 @@ add_package_sources() {
   printf 'deb [trusted=yes] %s ./\n' file:/srv/debian http://172.18.0.1:8080/debian >"$1/etc/apt/sources.list"
 }
 
-# preload_images ARCHIVE FOLDER ROOT: the guest has no registry, and an emulated CPU would need minutes for the import.
+# preload_images ARCHIVE ROOT: the guest has no registry, so it gets the images of the node image.
 preload_images() {
-  mkdir "$2"
-  tar --extract --file "$1" --directory "$2"
-  unshare --mount --net --pid --kill-child --mount-proc="$2/proc" chroot "$2" sh -ec '
-    containerd &
-    ctr --connect-timeout 2m version
-    node-images
-    kill $!
-    wait'
-  mv "$2/var/lib/containerd" "$3/var/lib/"
-  # The network plugin of the tests runs this script on the node.
-  mv "$2/usr/local/bin/pod-network" "$3/usr/local/bin/"
-  mkdir -p "$3/etc/cni/net.d"
+  # The network plugin of the tests runs pod-network on the node.
+  tar --extract --file "$1" --directory "$2" ./var/lib/containerd ./usr/local/bin/pod-network
+  mkdir -p "$2/etc/cni/net.d"
 }
 
 # configure_guest ROOT

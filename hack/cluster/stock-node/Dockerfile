@@ -4,7 +4,7 @@ FROM captf-vm:${VERSION}
 ARG PACKAGE_REPOSITORY
 
 RUN echo force-unsafe-io >/etc/dpkg/dpkg.cfg.d/no-fsync \
-    && systemctl disable containerd kubelet node-images \
+    && systemctl disable containerd kubelet \
     && dpkg --purge containerd runc containernetworking-plugins keepalived \
     && rm -rf /usr/bin/kube* /etc/systemd/system/kubelet.service* /etc/containerd /opt/cni /usr/sbin/policy-rc.d \
     && echo "deb [trusted=yes] ${PACKAGE_REPOSITORY}/debian/ /" >/etc/apt/sources.list \
@@ -12,4 +12,4 @@ RUN echo force-unsafe-io >/etc/dpkg/dpkg.cfg.d/no-fsync \
     && echo 'DPkg::Post-Invoke { "cp /usr/local/lib/kubeadm /usr/local/bin/"; };' >/etc/apt/apt.conf.d/kubeadm-wrapper \
     && sed -i 's#--cgroup-root=/kubelet ##' /etc/default/kubelet
 
-COPY containerd.conf /etc/systemd/system/containerd.service.d/offline.conf
+COPY containerd.conf /etc/systemd/system/containerd.service.d/oom-score.conf
