@@ -220,11 +220,23 @@ def test_record_that_looks_like_a_vm_is_not_taken_for_the_instance(
         {"dependencies": [vm] if dependent == "record" else [], "attributes": {"id": "7", "memory": 2048}}
     ]
     refreshed = replace(RefreshResult.of(before, state(found)), outputs=outputs)
-    # Nothing distinguishes this record from a VM that depends on nothing and has the provider ID.
-    is_ambiguous = dependent == "vm" and provider_id == "inventory://7" and record.endswith("_vm.a")
-    may_be_instance = vm_is_missing or is_ambiguous
-    assert pod("old").report(refreshed)["losses"] == {resource_id(missing): may_be_instance}
-    assert refreshed.without_instance(["m"]) == ["m"] * may_be_instance
+    # Nothing distinguishes this record from a VM that depends on nothing.
+    is_ambiguous = dependent == "vm" and record.endswith("_vm.a")
+    assert pod("old").report(refreshed)["losses"] == {resource_id(missing): vm_is_missing or is_ambiguous}
+    is_lost = vm_is_missing or (is_ambiguous and provider_id == "inventory://7")
+    assert refreshed.without_instance(["m"]) == ["m"] * is_lost
+
+
+@pytest.mark.parametrize(("provider_id", "is_protected"), [("captf://m", True), ("libvirt://7", False)])
+def test_vm_beside_a_known_type_is_protected_unless_the_provider_id_names_the_other(
+    provider_id: str, is_protected: bool
+) -> None:
+    outputs = {"health": {"value": {"state": "running"}}, "provider_id": {"value": provider_id}}
+    before = state("libvirt_domain.b xenorchestra_vm.a") | {"outputs": outputs}
+    before["resources"][0]["instances"] = [{"attributes": {"id": "7"}}]
+    refreshed = replace(RefreshResult.of(before, state("libvirt_domain.b")), outputs=outputs)
+    assert pod("old").report(refreshed)["losses"] == {resource_id("xenorchestra_vm.a"): is_protected}
+    assert refreshed.without_instance(["m"]) == []
 
 
 def test_vm_with_the_provider_id_is_the_instance_beside_a_vm_of_a_known_type() -> None:

@@ -156,9 +156,13 @@ class RefreshResult:
         return {address for address, rank in self._evidence.items() if rank == best and any(rank)}
 
     @cached_property
+    def _vms(self) -> set[str]:
+        return {address for address, rank in self._evidence.items() if rank.looks_like_vm}
+
+    @cached_property
     def _named_vms(self) -> set[str]:
         """The VMs that the provider ID names. One of them may run the Node beside a gateway of a known type."""
-        return {address for address, rank in self._evidence.items() if rank.looks_like_vm and rank.has_id}
+        return {address for address in self._vms if self._evidence[address].has_id}
 
     @property
     def instances_by_state(self) -> set[str]:
@@ -169,10 +173,12 @@ class RefreshResult:
         """
         needs = {address: list_at(one, "dependencies") for address, _, one in _instances(self.before)}
         if self._candidates:
+            # If the provider ID names no VM, each of them may run the Node.
+            possible = self._candidates | (self._named_vms or self._vms)
             found = set(map(without_keys, self._candidates & self.found.keys()))
             return {
                 address
-                for address in (self._candidates | self._named_vms) & self.missing.keys()
+                for address in possible & self.missing.keys()
                 if block_of(address)[0] in KNOWN_VM_TYPES or found.isdisjoint(needs.get(address, ()))
             }
         needed = {block for address in self.found for block in needs[address]}
