@@ -20,6 +20,8 @@ _TIMEOUT = 60.0
 
 def problem_in_job(binary: Path, variables: Mapping[str, str] = {}) -> str | None:
     """Return why the binary cannot run in a local Job, which has the user's PATH and `variables`, or None."""
+    # The runner does not pass these on. With TF_CLI_ARGS, the command `version` would reject its arguments.
+    variables = {name: value for name, value in variables.items() if not name.startswith("TF_CLI_")}
     with TemporaryDirectory() as home:
         try:
             error = _version_error(binary, home, {"PATH": os.environ.get("PATH", os.defpath), **variables})

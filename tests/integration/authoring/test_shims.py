@@ -69,6 +69,10 @@ def test_shim_is_accepted_if_the_job_gets_its_variables(shim: Path, tmp_path: Pa
     assert shims.problem_in_job(shim, {"MANAGER_HOME": str(tmp_path)}) is None
 
 
+def test_arguments_that_a_job_does_not_get_are_ignored(runtime: Runtime) -> None:
+    assert shims.problem_in_job(runtime.path, {"TF_CLI_ARGS": "-input=false"}) is None
+
+
 def test_build_rejects_a_script(shim: Path) -> None:
     assert_names_cause_and_fix(build("--runtime terraform").stderr, shim)
     assert not Path("image").exists()
