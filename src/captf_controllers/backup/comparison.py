@@ -9,8 +9,8 @@ from typing import Final
 
 from captf_controllers.api import labels
 from captf_controllers.api.commands import kubectl
-from captf_controllers.api.kinds import MACHINE, TERRAFORM_MACHINE
-from captf_controllers.api.references import infrastructure_reference
+from captf_controllers.api.kinds import MACHINE, MACHINE_POOL, TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL
+from captf_controllers.api.references import infrastructure_reference, pool_member_of
 from captf_controllers.backup.contents import Key, cluster_of, is_a
 from captf_controllers.ipam.providers import is_cluster_scoped
 from captf_controllers.ledger.encoding import decode_marks
@@ -42,6 +42,8 @@ class Inventory:
     machines: Sequence[Object] = ()
     terraform_machines: Sequence[Object] = ()
     pools: Sequence[Object] = ()
+    terraform_pools: Sequence[Object] = ()
+    pool_members: Sequence[Object] = ()
 
     @property
     def is_deleted(self) -> bool:
@@ -54,9 +56,7 @@ def compare(inventory: Inventory, nodes: Sequence[Object]) -> list[Difference]:
     inventory = replace(inventory, machines=list(_machines_with_provider_ids(inventory)))
     running = set(map(_provider_id, nodes)) - {""}
     of_machines = set(map(_provider_id, inventory.machines)) - {""}
-    of_pools = {
-        one: pool for pool in inventory.pools for one in _provider_ids(pool) if one not in of_machines
-    }
+    of_pools = {one: pool for one, pool in _instances_of_pools(inventory) if one not in of_machines}
     unknown = [
         node for node in nodes if _provider_id(node) not in of_machines and _provider_id(node) not in of_pools
     ]
@@ -67,8 +67,9 @@ def compare(inventory: Inventory, nodes: Sequence[Object]) -> list[Difference]:
             return [_replaced_control_plane(unknown)]
         if unmatched := [one for one in without_node if labels.CONTROL_PLANE in labels_of(one)]:
             return [_unmatched_control_plane(unmatched, unknown)]
+    list_states = _list_states_of_applies(inventory)
     return [
-        *(_unknown_node(inventory, node) for node in unknown),
+        *(_unknown_node(inventory, node, list_states) for node in unknown),
         *map(_missing_node, without_node),
         *(_missing_instance(pool, one) for one, pool in of_pools.items() if one not in running),
     ]
@@ -122,11 +123,28 @@ def undecided_deletion(saved: Object) -> Difference:
 
 
 def _machines_with_provider_ids(inventory: Inventory) -> Iterator[Object]:
-    """Yield the Machines. One that Cluster API had not updated yet gets the provider ID of its TerraformMachine."""
+    """Yield the Machines. One that Cluster API had not updated yet gets the provider ID of its infrastructure."""
     provider_ids = {name_of(one): _provider_id(one) for one in inventory.terraform_machines}
+    of_members = {name_of(one): _provider_id(one) for one in inventory.pool_members}
     for machine in inventory.machines:
-        provider_id = _provider_id(machine) or provider_ids.get(_terraform_machine_of(machine), "")
+        provider_id = (
+            _provider_id(machine)
+            or provider_ids.get(_terraform_machine_of(machine))
+            or of_members.get(pool_member_of(machine), "")
+        )
         yield machine | {"spec": machine.get("spec", {}) | {"providerID": provider_id}}
+
+
+def _instances_of_pools(inventory: Inventory) -> Iterator[tuple[str, Object]]:
+    """Yield each provider ID with its MachinePool, including those that Cluster API had not copied to it yet."""
+    published = {name_of(one): _provider_ids(one) for one in inventory.terraform_pools}
+    for pool in inventory.pools:
+        provider_ids = _provider_ids(pool)
+        reference = infrastructure_reference(pool, MACHINE_POOL)
+        if reference.get("kind") == TERRAFORM_MACHINE_POOL.kind:
+            provider_ids += published.get(text_at(reference, "name"), [])
+        for provider_id in provider_ids:
+            yield provider_id, pool
 
 
 def _has_working_control_plane(inventory: Inventory, nodes: Sequence[Object]) -> bool:
@@ -158,7 +176,14 @@ def _unmatched_control_plane(machines: Sequence[Object], unknown: Sequence[Objec
     return Difference(problem, [(step, ())], has_untracked_vm=bool(unknown))
 
 
-def _unknown_node(inventory: Inventory, node: Object) -> Difference:
+def _list_states_of_applies(inventory: Inventory) -> list[str]:
+    """Return a command for each state that may have a VM whose provider ID was not published yet."""
+    owners = (*inventory.terraform_machines, *inventory.terraform_pools)
+    applying = (one for one in owners if decode_marks(one).started_apply)
+    return [_list_state(one["kind"], name_of(one), namespace_of(one)) for one in applying]
+
+
+def _unknown_node(inventory: Inventory, node: Object, list_states: Sequence[str]) -> Difference:
     cluster = inventory.cluster
     name = shlex.quote(name_of(node))
     file = shlex.quote(f"{name_of(cluster)}.kubeconfig")
@@ -173,13 +198,17 @@ def _unknown_node(inventory: Inventory, node: Object) -> Difference:
         steps.append(
             ("If the platform itself added it to a MachinePool, it is harmless. Skip these steps.", ())
         )
+    if list_states:
+        check = "An apply ran during the backup. Skip the other steps if its state lists this VM:"
+        steps.append((check, list_states))
     steps.append(("Drain the Node:", drain))
     if _is_control_plane(node):
         steps.append(("Remove its etcd member, for example with kubeadm reset on the VM.", ()))
     steps.append(("Delete its VM and disks on your platform. Save the data that you need first.", ()))
     steps.append(("Delete the Node:", [f"kubectl --kubeconfig {file} delete node {name}"]))
+    verb = "may be" if list_states else "is"
     return Difference(
-        f"Node {_describe(node)} has no Machine. Its VM is in no state, and another machine could get its address.",
+        f"Node {_describe(node)} has no Machine. Its VM {verb} in no state, and another machine could get its address.",
         steps,
         has_untracked_vm=True,
     )
@@ -214,14 +243,13 @@ def _steps_for_reused_ids(machine: Object) -> list[tuple[str, Sequence[str]]]:
     """
     if not (name := _terraform_machine_of(machine)):
         return []
-    name = shlex.quote(name)
     namespace = namespace_of(machine)
     retain = """--type merge -p '{"spec":{"deletionPolicy":"Retain"}}'"""
     return [
-        ("Show the IDs in its state:", [f"captf state list terraformmachine {name} -n {namespace} -o wide"]),
+        ("Show the IDs in its state:", [_list_state(TERRAFORM_MACHINE.kind, name, namespace)]),
         (
             "Only if your platform has reused one of them, or gives free IDs to the next VM, prevent the destroy:",
-            [kubectl("patch", "terraformmachine", namespace, name, retain)],
+            [kubectl("patch", "terraformmachine", namespace, shlex.quote(name), retain)],
         ),
     ]
 
@@ -235,6 +263,10 @@ def _terraform_machine_of(machine: Object) -> str:
 def _missing_instance(pool: Object, provider_id: str) -> Difference:
     step = "If the platform replaced or removed the instance, resume the Cluster. The pool's next refresh records that."
     return Difference(f"The instance {provider_id} of MachinePool {name_of(pool)} has no Node.", [(step, ())])
+
+
+def _list_state(kind: str, name: str, namespace: str) -> str:
+    return f"captf state list {kind.lower()} {shlex.quote(name)} -n {namespace} -o wide"
 
 
 def _delete(resource: str, obj: Object) -> str:

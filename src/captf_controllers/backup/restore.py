@@ -13,7 +13,15 @@ from typing import Final
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.commands import FIELD_MANAGER
-from captf_controllers.api.kinds import CLUSTER, IP_ADDRESS_CLAIM, MACHINE, MACHINE_POOL, TERRAFORM_MACHINE
+from captf_controllers.api.kinds import (
+    CLUSTER,
+    IP_ADDRESS_CLAIM,
+    MACHINE,
+    MACHINE_POOL,
+    TERRAFORM_MACHINE,
+    TERRAFORM_MACHINE_POOL,
+    TERRAFORM_MACHINE_POOL_MACHINE,
+)
 from captf_controllers.backup import comparison, discovery, manifests, progress
 from captf_controllers.backup.comparison import Difference, Inventory
 from captf_controllers.backup.conflicts import find_conflict
@@ -326,11 +334,14 @@ class _Members:
         self._listed: dict[tuple[Kind, str], dict[Key, list[Object]]] = {}
 
     def of(self, cluster: Object) -> Inventory:
+        pools = self._list(MACHINE_POOL, cluster)
         return Inventory(
             cluster,
             machines=self._list(MACHINE, cluster),
             terraform_machines=self._list(TERRAFORM_MACHINE, cluster),
-            pools=self._list(MACHINE_POOL, cluster),
+            pools=pools,
+            terraform_pools=self._list(TERRAFORM_MACHINE_POOL, cluster) if pools else [],
+            pool_members=self._list(TERRAFORM_MACHINE_POOL_MACHINE, cluster) if pools else [],
         )
 
     def _list(self, kind: Kind, cluster: Object) -> list[Object]:

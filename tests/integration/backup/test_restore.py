@@ -207,6 +207,20 @@ def test_node_matches_a_machine_that_has_not_copied_its_provider_id_yet(site: Si
     assert not site.is_paused
 
 
+@pytest.mark.parametrize("has_machines", [False, True])
+def test_nodes_match_a_pool_whose_provider_ids_were_not_copied_yet(site: Site, has_machines: bool) -> None:
+    if has_machines:
+        MemberPool(site.harness).create(replicas=1)
+    else:
+        site.harness.provisioned(POOL, NAME)
+    for index, provider_id in enumerate(site.harness.get(POOL, NAME)["spec"]["providerIDList"]):
+        site.add_node(f"worker-{index}", provider_id)
+    site.back_up()
+    site.lose()
+    site.restore()
+    assert not site.is_paused
+
+
 def test_backup_during_an_apply_holds_the_machine(site: Site) -> None:
     harness = site.harness
     harness.add("TerraformMachine", "m2")
@@ -219,6 +233,30 @@ def test_backup_during_an_apply_holds_the_machine(site: Site) -> None:
     site.reconcile()
     assert harness.status_and_reason("TerraformMachine", "m2", "StateReadable") == "False/ApplyOutcomeUnknown"
     assert_no_apply_or_destroy(site)
+
+
+def test_user_can_keep_a_vm_that_only_the_state_of_a_finished_apply_names(site: Site) -> None:
+    harness = site.harness
+    harness.add("TerraformMachine", "m2")
+    harness.settle("TerraformMachine", "m2")
+    harness.finish_job(harness.running_job("m2", op="apply"))
+    site.back_up()
+    site.add_node("m2", "noop:///m2")
+    site.lose()
+
+    advice = site.restore(expect=3).partition("Drain the Node")[0]
+    assert "Skip the other steps if its state lists this VM" in advice
+    command = f"state list terraformmachine m2 -n {TEAM} -o wide"
+    assert f"captf {command}" in advice
+    assert site.captf(*command.split()).exit_code == 0
+
+    harness.client.patch(CLUSTER, "prod", {"spec": {"paused": None}}, TEAM)
+    site.reconcile()
+    assert harness.status_and_reason("TerraformMachine", "m2", "StateReadable") == "True/StateRead"
+    harness.finish_job(harness.running_job("m2", op="apply"))
+    site.reconcile()
+    assert "providerID" in harness.get("TerraformMachine", "m2")["spec"]
+    assert harness.jobs(op="destroy") == []
 
 
 def test_pool_comes_back_with_its_members(site: Site) -> None:
