@@ -220,10 +220,11 @@ def test_record_that_looks_like_a_vm_is_not_taken_for_the_instance(
         {"dependencies": [vm] if dependent == "record" else [], "attributes": {"id": "7", "memory": 2048}}
     ]
     refreshed = replace(RefreshResult.of(before, state(found)), outputs=outputs)
-    # Nothing distinguishes this record from a VM that depends on nothing.
-    is_ambiguous = dependent == "vm" and record.endswith("_vm.a")
+    # Nothing distinguishes this record from a VM that depends on nothing, or that has the provider ID.
+    is_named = provider_id == "inventory://7"
+    is_ambiguous = record.endswith("_vm.a") and (dependent == "vm" or is_named)
     assert pod("old").report(refreshed)["losses"] == {resource_id(missing): vm_is_missing or is_ambiguous}
-    is_lost = vm_is_missing or (is_ambiguous and provider_id == "inventory://7")
+    is_lost = vm_is_missing or (is_ambiguous and is_named)
     assert refreshed.without_instance(["m"]) == ["m"] * is_lost
 
 
@@ -239,10 +240,11 @@ def test_vm_beside_a_known_type_is_protected_unless_the_provider_id_names_the_ot
     assert refreshed.without_instance(["m"]) == []
 
 
-def test_vm_with_the_provider_id_is_the_instance_beside_a_vm_of_a_known_type() -> None:
+@pytest.mark.parametrize("needs", [[], ["aws_instance.gateway"]])
+def test_vm_with_the_provider_id_is_the_instance_beside_a_vm_of_a_known_type(needs: list[str]) -> None:
     outputs = {"health": {"value": {"state": "running"}}, "provider_id": {"value": "xen://7"}}
     before = state("xenorchestra_vm.a aws_instance.gateway") | {"outputs": outputs}
-    before["resources"][0]["instances"] = [{"attributes": {"id": "7"}}]
+    before["resources"][0]["instances"] = [{"attributes": {"id": "7"}, "dependencies": needs}]
     refreshed = replace(RefreshResult.of(before, state("aws_instance.gateway")), outputs=outputs)
     assert pod("old").report(refreshed)["losses"] == {resource_id("xenorchestra_vm.a"): True}
     assert refreshed.without_instance(["m"]) == ["m"]

@@ -174,16 +174,20 @@ class RefreshResult:
         needs = {address: list_at(one, "dependencies") for address, _, one in _instances(self.before)}
         if self._candidates:
             # If the provider ID names no VM, each of them may run the Node.
-            possible = self._candidates | (self._named_vms or self._vms)
-            found = set(map(without_keys, self._candidates & self.found.keys()))
-            return {
-                address
-                for address in possible & self.missing.keys()
-                if block_of(address)[0] in KNOWN_VM_TYPES or found.isdisjoint(needs.get(address, ()))
-            }
+            vms = self._named_vms or self._vms
+            return self._instances_among(self._candidates, needs) | self._instances_among(vms, needs)
         needed = {block for address in self.found for block in needs[address]}
         unneeded = (address for address in self.missing if without_keys(address) not in needed)
         return {address for address in unneeded if not is_entry(block_of(address)[0])}
+
+    def _instances_among(self, group: set[str], needs: Mapping[str, Iterable[str]]) -> set[str]:
+        """Return the group's missing resources that have a known type, or depend on none of its found resources."""
+        found = set(map(without_keys, group & self.found.keys()))
+        return {
+            address
+            for address in group & self.missing.keys()
+            if block_of(address)[0] in KNOWN_VM_TYPES or found.isdisjoint(needs.get(address, ()))
+        }
 
     @property
     def missing_instances(self) -> set[str]:
