@@ -19,18 +19,21 @@ from captf_runtime.objects import Object, is_deleting, labels_of, name_of, names
 
 _CONTROL_PLANE_NODE: Final = "node-role.kubernetes.io/control-plane"
 
+#: A sentence and its shell commands.
+Step = tuple[str, Sequence[str]]
+
 
 @dataclass(frozen=True, slots=True)
 class Difference:
     """One reason why a Cluster stays paused.
 
     Attributes:
-        steps: what the user does about it, in order. Each step is a sentence and its shell commands.
+        steps: what the user does about it, in order.
         has_untracked_vm: a VM is in no state, so no claim reserves its address.
     """
 
     problem: str
-    steps: Sequence[tuple[str, Sequence[str]]] = ()
+    steps: Sequence[Step] = ()
     has_untracked_vm: bool = False
 
 
@@ -61,15 +64,15 @@ def compare(inventory: Inventory, nodes: Sequence[Object]) -> list[Difference]:
         node for node in nodes if _provider_id(node) not in of_machines and _provider_id(node) not in of_pools
     ]
     without_node = list(_machines_without_node(inventory, running))
+    state_checks = _steps_for_running_applies(inventory)
     if not _has_working_control_plane(inventory, nodes):
         # The usual steps delete a VM, which may now have the only copy of etcd.
         if any(map(_is_control_plane, unknown)):
-            return [_replaced_control_plane(unknown)]
+            return [_replaced_control_plane(unknown, state_checks)]
         if unmatched := [one for one in without_node if labels.CONTROL_PLANE in labels_of(one)]:
             return [_unmatched_control_plane(unmatched, unknown)]
-    list_states = _list_states_of_applies(inventory)
     return [
-        *(_unknown_node(inventory, node, list_states) for node in unknown),
+        *(_unknown_node(inventory, node, state_checks) for node in unknown),
         *map(_missing_node, without_node),
         *(_missing_instance(pool, one) for one, pool in of_pools.items() if one not in running),
     ]
@@ -154,14 +157,15 @@ def _has_working_control_plane(inventory: Inventory, nodes: Sequence[Object]) ->
     return any(_provider_id(machine) in ready and not is_deleting(machine) for machine in control_plane)
 
 
-def _replaced_control_plane(unknown: Sequence[Object]) -> Difference:
+def _replaced_control_plane(unknown: Sequence[Object], state_checks: Sequence[Step]) -> Difference:
     step = (
         "Do not delete their VMs: the control plane Nodes have the only copy of etcd. Restore a newer backup, or "
         'follow "The whole control plane is newer than the backup" in the manual\'s page on disaster recovery.'
     )
     names = ", ".join(map(_describe, unknown))
-    problem = f"No control plane Machine has a Ready Node. These Nodes are in no state: {names}."
-    return Difference(problem, [(step, ())], has_untracked_vm=True)
+    verb = "may be" if state_checks else "are"
+    problem = f"No control plane Machine has a Ready Node. These Nodes {verb} in no state: {names}."
+    return Difference(problem, [*state_checks, (step, ())], has_untracked_vm=True)
 
 
 def _unmatched_control_plane(machines: Sequence[Object], unknown: Sequence[Object]) -> Difference:
@@ -176,14 +180,16 @@ def _unmatched_control_plane(machines: Sequence[Object], unknown: Sequence[Objec
     return Difference(problem, [(step, ())], has_untracked_vm=bool(unknown))
 
 
-def _list_states_of_applies(inventory: Inventory) -> list[str]:
-    """Return a command for each state that may have a VM whose provider ID was not published yet."""
+def _steps_for_running_applies(inventory: Inventory) -> list[Step]:
+    """Return the step that shows each state that may have a VM whose provider ID was not published yet."""
     owners = (*inventory.terraform_machines, *inventory.terraform_pools)
     applying = (one for one in owners if decode_marks(one).started_apply)
-    return [_list_state(one["kind"], name_of(one), namespace_of(one)) for one in applying]
+    commands = [_list_state(one["kind"], name_of(one), namespace_of(one)) for one in applying]
+    check = "An apply ran during the backup. Skip the other steps for a VM that its state lists:"
+    return [(check, commands)] if commands else []
 
 
-def _unknown_node(inventory: Inventory, node: Object, list_states: Sequence[str]) -> Difference:
+def _unknown_node(inventory: Inventory, node: Object, state_checks: Sequence[Step]) -> Difference:
     cluster = inventory.cluster
     name = shlex.quote(name_of(node))
     file = shlex.quote(f"{name_of(cluster)}.kubeconfig")
@@ -193,20 +199,17 @@ def _unknown_node(inventory: Inventory, node: Object, list_states: Sequence[str]
         f"(umask 077 && {get_kubeconfig} | base64 -d >{file})",
         f"kubectl --kubeconfig {file} drain {name} --ignore-daemonsets --delete-emptydir-data",
     ]
-    steps: list[tuple[str, Sequence[str]]] = []
+    steps = list(state_checks)
     if inventory.pools and not _is_control_plane(node):
         steps.append(
             ("If the platform itself added it to a MachinePool, it is harmless. Skip these steps.", ())
         )
-    if list_states:
-        check = "An apply ran during the backup. Skip the other steps if its state lists this VM:"
-        steps.append((check, list_states))
     steps.append(("Drain the Node:", drain))
     if _is_control_plane(node):
         steps.append(("Remove its etcd member, for example with kubeadm reset on the VM.", ()))
     steps.append(("Delete its VM and disks on your platform. Save the data that you need first.", ()))
     steps.append(("Delete the Node:", [f"kubectl --kubeconfig {file} delete node {name}"]))
-    verb = "may be" if list_states else "is"
+    verb = "may be" if state_checks else "is"
     return Difference(
         f"Node {_describe(node)} has no Machine. Its VM {verb} in no state, and another machine could get its address.",
         steps,
@@ -236,7 +239,7 @@ def _missing_node(machine: Object) -> Difference:
     )
 
 
-def _steps_for_reused_ids(machine: Object) -> list[tuple[str, Sequence[str]]]:
+def _steps_for_reused_ids(machine: Object) -> list[Step]:
     """Return the steps that keep the destroy of an outdated state away from other VMs.
 
     A Job detects a reused ID only if an earlier Job has missed the resource, and the backup has no such record.

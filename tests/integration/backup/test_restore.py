@@ -245,7 +245,7 @@ def test_user_can_keep_a_vm_that_only_the_state_of_a_finished_apply_names(site: 
     site.lose()
 
     advice = site.restore(expect=3).partition("Drain the Node")[0]
-    assert "Skip the other steps if its state lists this VM" in advice
+    assert "Skip the other steps for a VM that its state lists" in advice
     command = f"state list terraformmachine m2 -n {TEAM} -o wide"
     assert f"captf {command}" in advice
     assert site.captf(*command.split()).exit_code == 0

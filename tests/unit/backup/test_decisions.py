@@ -292,6 +292,15 @@ def test_nodes_are_compared_by_provider_id(
     assert [one.problem.partition(". ")[0].rstrip(".") for one in compare(inventory, nodes)] == problems
 
 
+@pytest.mark.parametrize("control_plane", [False, True])
+def test_first_step_shows_the_state_of_an_apply_that_ran_during_the_backup(control_plane: bool) -> None:
+    inventory = Inventory(PROD, [machine("a")], [APPLYING])
+    (difference,) = compare(inventory, [node("a", "1", control_plane=control_plane)])
+    _, (command,) = difference.steps[0]
+    assert command.startswith("captf state list terraformmachine a ")
+    assert "may be in no state" in difference.problem
+
+
 def test_no_step_deletes_an_etcd_member_that_the_cluster_needs() -> None:
     inventory, new = Inventory(PROD, [CONTROL_PLANE]), node("new", "2", control_plane=True)
     (only,) = compare(inventory, [new])
