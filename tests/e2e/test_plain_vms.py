@@ -256,7 +256,9 @@ def test_machine_that_gets_no_node_leaves_etcd(
         docker("exec", new, "sh", "-c", "systemctl stop captf-watch-join && kill $(pidof kubeadm)")
         members = reader.run(RUNBOOKS["members"], cluster=NAME, node=old)
         (id_,) = re.findall(f"^(\\w+), started, {new},", members, re.MULTILINE)
-        reader.run(RUNBOOKS["members"] + RUNBOOKS["remove-member"], cluster=NAME, node=old, id=id_)
+        remove = RUNBOOKS["members"] + RUNBOOKS["remove-member"]
+        # etcd rejects the removal until the two members have been connected for five seconds.
+        vms.management.until("it is removed", lambda: reader.run(remove, cluster=NAME, node=old, id=id_))
     else:
         until_left_etcd(vms, new)
     assert etcd_members(old) == {old}
