@@ -185,7 +185,7 @@ def _steps_for_running_applies(inventory: Inventory) -> list[Step]:
     owners = (*inventory.terraform_machines, *inventory.terraform_pools)
     applying = (one for one in owners if decode_marks(one).started_apply)
     commands = [_list_state(one["kind"], name_of(one), namespace_of(one)) for one in applying]
-    check = "An apply ran during the backup. Skip the other steps for a VM that its state lists:"
+    check = "An apply ran during the backup. Skip the other steps for a VM that its state lists, and keep it:"
     return [(check, commands)] if commands else []
 
 
