@@ -18,6 +18,7 @@ from captf_controllers.runner.text import list_at, text_at
 from captf_runtime.objects import Object, is_deleting, labels_of, name_of, namespace_of
 
 _CONTROL_PLANE_NODE: Final = "node-role.kubernetes.io/control-plane"
+_KEEP_LISTED_VM: Final = "If a state lists the VM's ID, keep the VM and skip the other steps. To check, run:"
 
 #: A sentence and its shell commands.
 Step = tuple[str, Sequence[str]]
@@ -39,7 +40,11 @@ class Difference:
 
 @dataclass(frozen=True, slots=True)
 class Inventory:
-    """A restored Cluster, and the objects of the management cluster that describe its instances."""
+    """A restored Cluster, and the objects of the management cluster that describe its instances.
+
+    Attributes:
+        has_retained_state: a deleted object of the Cluster has retained its state, so its VM may still run.
+    """
 
     cluster: Object
     machines: Sequence[Object] = ()
@@ -47,6 +52,7 @@ class Inventory:
     pools: Sequence[Object] = ()
     terraform_pools: Sequence[Object] = ()
     pool_members: Sequence[Object] = ()
+    has_retained_state: bool = False
 
     @property
     def is_deleted(self) -> bool:
@@ -64,16 +70,17 @@ def compare(inventory: Inventory, nodes: Sequence[Object]) -> list[Difference]:
         node for node in nodes if _provider_id(node) not in of_machines and _provider_id(node) not in of_pools
     ]
     without_node = list(_machines_without_node(inventory, running))
-    state_checks = _steps_for_running_applies(inventory)
+    state_checks = _steps_for_unpublished_vms(inventory)
     if not _has_working_control_plane(inventory, nodes):
         # The usual steps delete a VM, which may now have the only copy of etcd.
         if any(map(_is_control_plane, unknown)):
             return [_replaced_control_plane(unknown, state_checks)]
         if unmatched := [one for one in without_node if labels.CONTROL_PLANE in labels_of(one)]:
             return [_unmatched_control_plane(unmatched, unknown)]
+    with_state = {name_of(one) for one in inventory.terraform_machines if _may_have_unpublished_vm(one)}
     return [
-        *(_unknown_node(inventory, node, state_checks) for node in unknown),
-        *map(_missing_node, without_node),
+        *_unknown_nodes(inventory, unknown, state_checks),
+        *(_missing_node(one, has_state=_terraform_machine_of(one) in with_state) for one in without_node),
         *(_missing_instance(pool, one) for one, pool in of_pools.items() if one not in running),
     ]
 
@@ -176,17 +183,41 @@ def _unmatched_control_plane(machines: Sequence[Object], unknown: Sequence[Objec
     names = ", ".join(map(name_of, machines))
     problem = f"The control plane has no Ready Node. These Machines have no Node: {names}."
     if unknown:
-        problem += f" These Nodes are in no state: {', '.join(map(_describe, unknown))}."
+        problem += f" These Nodes have no Machine: {', '.join(map(_describe, unknown))}."
     return Difference(problem, [(step, ())], has_untracked_vm=bool(unknown))
 
 
-def _steps_for_running_applies(inventory: Inventory) -> list[Step]:
-    """Return the step that shows each state that may have a VM whose provider ID was not published yet."""
-    owners = (*inventory.terraform_machines, *inventory.terraform_pools)
-    applying = (one for one in owners if decode_marks(one).started_apply)
-    commands = [_list_state(one["kind"], name_of(one), namespace_of(one)) for one in applying]
-    check = "An apply ran during the backup. Skip the other steps for a VM that its state lists, and keep it:"
-    return [(check, commands)] if commands else []
+def _may_have_unpublished_vm(owner: Object) -> bool:
+    """Return whether the state of a machine or pool may list a VM whose provider ID is not in its spec.
+
+    Terraform stores a VM in the state at once, but its provider ID is published only after a successful apply.
+    """
+    marks = decode_marks(owner)
+    if marks.started_apply:
+        return True
+    if not marks.applied_as and not marks.unconfirmed_apply:
+        return False
+    # A pool applies again to grow, and its annotations do not show whether that apply has failed.
+    return is_a(owner, TERRAFORM_MACHINE_POOL) or not _provider_id(owner)
+
+
+def _steps_for_unpublished_vms(inventory: Inventory) -> list[Step]:
+    """Return the step that shows each state that may list the VM of a Node without a Machine."""
+    owners = filter(_may_have_unpublished_vm, (*inventory.terraform_machines, *inventory.terraform_pools))
+    commands = [_list_state(one["kind"], name_of(one), namespace_of(one)) for one in owners]
+    if inventory.has_retained_state:
+        commands.append(f"captf state retained -n {namespace_of(inventory.cluster)}")
+    return [(_KEEP_LISTED_VM, commands)] if commands else []
+
+
+def _unknown_nodes(
+    inventory: Inventory, nodes: Sequence[Object], state_checks: Sequence[Step]
+) -> Iterator[Difference]:
+    """Yield a difference for each Node. Only the first has the commands, because a large fleet can have hundreds."""
+    for node in nodes:
+        yield _unknown_node(inventory, node, state_checks)
+        if state_checks:
+            state_checks = [("If a state above lists the VM's ID, keep the VM and skip the other steps.", ())]
 
 
 def _unknown_node(inventory: Inventory, node: Object, state_checks: Sequence[Step]) -> Difference:
@@ -227,11 +258,17 @@ def _machines_without_node(inventory: Inventory, running: set[str]) -> Iterator[
         yield machine
 
 
-def _missing_node(machine: Object) -> Difference:
+def _missing_node(machine: Object, *, has_state: bool) -> Difference:
     delete = ("Delete the Machine, which destroys its VM and disks:", [_delete(MACHINE.resource, machine)])
     if not _provider_id(machine):
         problem = f"Machine {name_of(machine)} had no instance yet. It may have got one after the backup."
-        return Difference(problem, [("If your platform has a VM for it, delete that VM.", ()), delete])
+        steps: list[Step] = [("If your platform has a VM for it, delete that VM.", ()), delete]
+        if has_state:
+            command = _list_state(
+                TERRAFORM_MACHINE.kind, _terraform_machine_of(machine), namespace_of(machine)
+            )
+            steps.insert(0, (_KEEP_LISTED_VM, [command]))
+        return Difference(problem, steps)
     start = ("If its VM still exists, start it and wait for its Node. Skip the other steps.", ())
     return Difference(
         f"Machine {name_of(machine)} has no Node. It was probably deleted after the backup.",

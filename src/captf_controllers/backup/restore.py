@@ -5,13 +5,14 @@ Each step can be interrupted and repeated. No step changes the spec or the data 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Final
 
 from captf_controllers.api import annotations as keys
+from captf_controllers.api import labels
 from captf_controllers.api.commands import FIELD_MANAGER
 from captf_controllers.api.kinds import (
     CLUSTER,
@@ -42,6 +43,7 @@ from captf_runtime.objects import (
     Object,
     annotations_of,
     is_deleting,
+    labels_of,
     name_of,
     namespace_of,
     uid_of,
@@ -60,6 +62,7 @@ class Plan:
         existing: the entries of `objects` that exist already, as the API server returned them.
         clusters: all selected Clusters of the backup, including those in complete namespaces.
         claims: all selected IPAddressClaims of the backup.
+        retaining: the Clusters of which the backup has a retained state.
         conflicts: why the restore cannot begin. Each entry is a sentence about one object.
         is_whole: this restore or an earlier one covers all namespaces of the backup.
     """
@@ -70,6 +73,7 @@ class Plan:
     existing: Mapping[Key, Object]
     clusters: Sequence[Object]
     claims: Sequence[Object]
+    retaining: Set[Key]
     deletions: Deletions
     conflicts: Sequence[str]
     is_whole: bool
@@ -147,6 +151,7 @@ def plan_restore(client: Client, backup: Backup, namespace: str) -> Plan:
         existing=existing,
         clusters=clusters,
         claims=[obj for obj in selected if is_a(obj, IP_ADDRESS_CLAIM)],
+        retaining={cluster_of(obj) for obj in selected if labels.RETAINED_FROM_UID in labels_of(obj)},
         deletions=Deletions(repeated, deletions.undecided),
         conflicts=list(filter(None, conflicts)),
         is_whole=was_whole or not namespace,
@@ -274,7 +279,8 @@ def _find_differences(
     found: dict[Key, list[Difference]] = {}
     for cluster in clusters:
         report(f"Reading the Nodes of {Key.of(cluster)}")
-        found[Key.of(cluster)] = _compare_nodes(client, members.of(cluster))
+        inventory = replace(members.of(cluster), has_retained_state=Key.of(cluster) in plan.retaining)
+        found[Key.of(cluster)] = _compare_nodes(client, inventory)
     for obj in plan.deletions.undecided:
         if cluster_of(obj) in found and _is_live(client, plan.kind_of(obj), obj):
             found[cluster_of(obj)].append(comparison.undecided_deletion(obj))

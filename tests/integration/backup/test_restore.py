@@ -15,7 +15,7 @@ from tests.support.pool_machines import NAME, POOL, MemberPool
 
 from captf_controllers.api import labels, names
 from captf_controllers.api.annotations import PAUSED
-from captf_controllers.api.kinds import CLUSTER, IP_ADDRESS_CLAIM, MACHINE, TERRAFORM_MACHINE
+from captf_controllers.api.kinds import CLUSTER, IP_ADDRESS_CLAIM, MACHINE, MACHINE_POOL, TERRAFORM_MACHINE
 from captf_runtime.objects import (
     JOB,
     NAMESPACE,
@@ -235,6 +235,17 @@ def test_backup_during_an_apply_holds_the_machine(site: Site) -> None:
     assert_no_apply_or_destroy(site)
 
 
+def run_first_step(site: Site, output: str, problem: str) -> str:
+    """Run the command with which the first step for a problem shows a state, and return its output."""
+    step, command = output.partition(problem)[2].splitlines()[1:3]
+    assert "keep the VM and skip the other steps" in step
+    program, *arguments = command.partition(" --kubeconfig")[0].split()
+    assert program == "captf"
+    result = site.captf(*arguments)
+    assert result.exit_code == 0, result.output
+    return result.output
+
+
 def test_user_can_keep_a_vm_that_only_the_state_of_a_finished_apply_names(site: Site) -> None:
     harness = site.harness
     harness.add("TerraformMachine", "m2")
@@ -244,11 +255,9 @@ def test_user_can_keep_a_vm_that_only_the_state_of_a_finished_apply_names(site: 
     site.add_node("m2", "noop:///m2")
     site.lose()
 
-    advice = site.restore(expect=3).partition("Drain the Node")[0]
-    assert "Skip the other steps for a VM that its state lists" in advice
-    command = f"state list terraformmachine m2 -n {TEAM} -o wide"
-    assert f"captf {command}" in advice
-    assert site.captf(*command.split()).exit_code == 0
+    output = site.restore(expect=3)
+    assert f"captf state list terraformmachine m2 -n {TEAM} -o wide" in output
+    run_first_step(site, output, "Node m2")
 
     harness.client.patch(CLUSTER, "prod", {"spec": {"paused": None}}, TEAM)
     site.reconcile()
@@ -257,6 +266,61 @@ def test_user_can_keep_a_vm_that_only_the_state_of_a_finished_apply_names(site: 
     site.reconcile()
     assert "providerID" in harness.get("TerraformMachine", "m2")["spec"]
     assert harness.jobs(op="destroy") == []
+
+
+def test_user_can_keep_the_vm_of_a_first_apply_that_had_failed(site: Site) -> None:
+    harness = site.harness
+    harness.add("TerraformMachine", "m2")
+    harness.settle("TerraformMachine", "m2")
+    harness.write_state("TerraformMachine", "m2", outputs={}, resources=1)
+    harness.finish_job(harness.running_job("m2", op="apply"), "failed")
+    harness.settle("TerraformMachine", "m2")
+    listed = site.captf("state", "list", "tfm", "m2", "-n", TEAM, "-o", "wide").output
+    site.back_up()
+    site.add_node("m2", "noop:///m2")
+    site.lose()
+
+    output = site.restore(expect=3)
+    assert run_first_step(site, output, "Node m2") == listed
+    assert run_first_step(site, output, "Machine m2") == listed
+
+    harness.client.patch(CLUSTER, "prod", {"spec": {"paused": None}}, TEAM)
+    site.reconcile()
+    assert harness.status_and_reason("TerraformMachine", "m2", "StateReadable") == "True/StateRead"
+    harness.finish_job(harness.running_job("m2", op="apply"))
+    site.reconcile()
+    assert "providerID" in harness.get("TerraformMachine", "m2")["spec"]
+    assert harness.jobs(op="destroy") == []
+
+
+def test_first_step_shows_the_state_of_a_pool_whose_scale_up_had_failed(site: Site) -> None:
+    harness = site.harness
+    harness.provisioned(POOL, NAME)
+    harness.client.patch(MACHINE_POOL, NAME, {"spec": {"replicas": 5}}, TEAM)
+    harness.settle(POOL, NAME)
+    harness.finish_job(harness.running_job(NAME, op="apply"), "failed")
+    harness.settle(POOL, NAME)
+    site.back_up()
+    site.add_node("added", "noop:///added")
+    site.lose()
+
+    output = site.restore(expect=3)
+    assert f"captf state list terraformmachinepool {NAME} " in output
+    run_first_step(site, output, "Node added")
+
+
+def test_first_step_shows_the_retained_state_of_a_vm_that_is_still_a_node(
+    site: Site, machine_case: Case
+) -> None:
+    machine_case.spec(deletionPolicy="Retain")
+    delete_machine(site)
+    machine_case.settle()
+    site.harness.client.patch(MACHINE, "m1", {"metadata": {"finalizers": None}}, TEAM)
+    site.back_up()
+    site.lose()
+
+    listed = run_first_step(site, site.restore(expect=3), "Node m1")
+    assert f"TerraformMachine {TEAM}/m1 of Cluster prod was deleted, and its state was retained." in listed
 
 
 def test_pool_comes_back_with_its_members(site: Site) -> None:

@@ -301,6 +301,36 @@ def test_first_step_shows_the_state_of_an_apply_that_ran_during_the_backup(contr
     assert "may be in no state" in difference.problem
 
 
+def state_commands(difference: Difference) -> list[str]:
+    return [one for _, commands in difference.steps for one in commands if one.startswith("captf state")]
+
+
+@pytest.mark.parametrize("annotation", [ledger_keys.APPLIED_AS, ledger_keys.UNCONFIRMED_APPLY])
+def test_node_and_machine_of_a_failed_first_apply_both_show_its_state(annotation: str) -> None:
+    failed = make(TERRAFORM_MACHINE, "a", annotations={annotation: "set"})
+    of_node, of_machine = compare(Inventory(PROD, [machine("a")], [failed]), [node("a", "1")])
+    command = "captf state list terraformmachine a -n team -o wide"
+    assert of_node.steps[0][1] == of_machine.steps[0][1] == [command]
+
+
+def test_no_state_is_shown_for_machines_that_have_a_provider_id_or_never_applied() -> None:
+    applied = make(
+        TERRAFORM_MACHINE, "a", spec={"providerID": "1"}, annotations={ledger_keys.APPLIED_AS: "set"}
+    )
+    inventory = Inventory(PROD, [machine("a", "1"), machine("b")], [applied, make(TERRAFORM_MACHINE, "b")])
+    of_node, of_machine = compare(inventory, [node("a", "1"), node("new", "2")])
+    assert "Its VM is in no state" in of_node.problem
+    assert state_commands(of_node) == state_commands(of_machine) == []
+
+
+def test_only_the_first_node_has_the_commands_that_show_the_states() -> None:
+    inventory = Inventory(PROD, [machine("a")], [APPLYING])
+    first, second = compare(inventory, [node("x", "1"), node("y", "2")])
+    assert len(state_commands(first)) == 1
+    assert state_commands(second) == []
+    assert second.steps[0][0].startswith("If a state above lists the VM's ID, keep the VM")
+
+
 def test_no_step_deletes_an_etcd_member_that_the_cluster_needs() -> None:
     inventory, new = Inventory(PROD, [CONTROL_PLANE]), node("new", "2", control_plane=True)
     (only,) = compare(inventory, [new])
