@@ -18,7 +18,7 @@ from captf_controllers.runner.text import list_at, text_at
 from captf_runtime.objects import Object, is_deleting, labels_of, name_of, namespace_of
 
 _CONTROL_PLANE_NODE: Final = "node-role.kubernetes.io/control-plane"
-_KEEP_LISTED_VM: Final = "If a state lists the VM's ID, keep the VM and skip the other steps. To check, run:"
+_KEEP_VM: Final = "keep the VM, skip the other steps, and resume the Cluster yourself at the end"
 
 #: A sentence and its shell commands.
 Step = tuple[str, Sequence[str]]
@@ -70,17 +70,16 @@ def compare(inventory: Inventory, nodes: Sequence[Object]) -> list[Difference]:
         node for node in nodes if _provider_id(node) not in of_machines and _provider_id(node) not in of_pools
     ]
     without_node = list(_machines_without_node(inventory, running))
-    state_checks = _steps_for_unpublished_vms(inventory)
+    machine_states = _machine_state_commands(inventory, of_machines)
     if not _has_working_control_plane(inventory, nodes):
         # The usual steps delete a VM, which may now have the only copy of etcd.
         if any(map(_is_control_plane, unknown)):
-            return [_replaced_control_plane(unknown, state_checks)]
+            return [_replaced_control_plane(unknown, machine_states)]
         if unmatched := [one for one in without_node if labels.CONTROL_PLANE in labels_of(one)]:
             return [_unmatched_control_plane(unmatched, unknown)]
-    with_state = {name_of(one) for one in inventory.terraform_machines if _may_have_unpublished_vm(one)}
     return [
-        *_unknown_nodes(inventory, unknown, state_checks),
-        *(_missing_node(one, has_state=_terraform_machine_of(one) in with_state) for one in without_node),
+        *_unknown_nodes(inventory, unknown, [*machine_states, *_pool_state_commands(inventory)]),
+        *map(_missing_node, without_node),
         *(_missing_instance(pool, one) for one, pool in of_pools.items() if one not in running),
     ]
 
@@ -164,15 +163,21 @@ def _has_working_control_plane(inventory: Inventory, nodes: Sequence[Object]) ->
     return any(_provider_id(machine) in ready and not is_deleting(machine) for machine in control_plane)
 
 
-def _replaced_control_plane(unknown: Sequence[Object], state_checks: Sequence[Step]) -> Difference:
-    step = (
+def _replaced_control_plane(unknown: Sequence[Object], state_commands: Sequence[str]) -> Difference:
+    warning = (
         "Do not delete their VMs: the control plane Nodes have the only copy of etcd. Restore a newer backup, or "
         'follow "The whole control plane is newer than the backup" in the manual\'s page on disaster recovery.'
     )
+    steps: list[Step] = [(warning, ())]
+    if state_commands:
+        check = (
+            "If a state lists the name and ID of one of these VMs, CAPTF still tracks that VM. To check, run:"
+        )
+        steps.append((check, state_commands))
     names = ", ".join(map(_describe, unknown))
-    verb = "may be" if state_checks else "are"
+    verb = "may be" if state_commands else "are"
     problem = f"No control plane Machine has a Ready Node. These Nodes {verb} in no state: {names}."
-    return Difference(problem, [*state_checks, (step, ())], has_untracked_vm=True)
+    return Difference(problem, steps, has_untracked_vm=True)
 
 
 def _unmatched_control_plane(machines: Sequence[Object], unknown: Sequence[Object]) -> Difference:
@@ -187,37 +192,46 @@ def _unmatched_control_plane(machines: Sequence[Object], unknown: Sequence[Objec
     return Difference(problem, [(step, ())], has_untracked_vm=bool(unknown))
 
 
-def _may_have_unpublished_vm(owner: Object) -> bool:
-    """Return whether the state of a machine or pool may list a VM whose provider ID is not in its spec.
+def _machine_state_commands(inventory: Inventory, of_machines: set[str]) -> list[str]:
+    """Return the commands that show the states that may list a VM whose provider ID no Machine has.
 
-    Terraform stores a VM in the state at once, but its provider ID is published only after a successful apply.
+    An apply stores a VM in the state at once, but publishes its provider ID only if it succeeds. A state can also
+    outlive its Machine.
     """
-    marks = decode_marks(owner)
-    if marks.started_apply:
-        return True
-    if not marks.applied_as and not marks.unconfirmed_apply:
-        return False
-    # A pool applies again to grow, and its annotations do not show whether that apply has failed.
-    return is_a(owner, TERRAFORM_MACHINE_POOL) or not _provider_id(owner)
-
-
-def _steps_for_unpublished_vms(inventory: Inventory) -> list[Step]:
-    """Return the step that shows each state that may list the VM of a Node without a Machine."""
-    owners = filter(_may_have_unpublished_vm, (*inventory.terraform_machines, *inventory.terraform_pools))
-    commands = [_list_state(one["kind"], name_of(one), namespace_of(one)) for one in owners]
+    commands = [
+        _list_state(TERRAFORM_MACHINE.kind, name_of(one), namespace_of(one))
+        for one in inventory.terraform_machines
+        if _may_have_state(one) and _provider_id(one) not in of_machines
+    ]
     if inventory.has_retained_state:
         commands.append(f"captf state retained -n {namespace_of(inventory.cluster)}")
-    return [(_KEEP_LISTED_VM, commands)] if commands else []
+    return commands
+
+
+def _pool_state_commands(inventory: Inventory) -> list[str]:
+    """Return a command for the state of every pool, because no annotation shows that a scale-up has failed halfway."""
+    pools = filter(_may_have_state, inventory.terraform_pools)
+    return [_list_state(TERRAFORM_MACHINE_POOL.kind, name_of(one), namespace_of(one)) for one in pools]
+
+
+def _may_have_state(owner: Object) -> bool:
+    marks = decode_marks(owner)
+    return bool(marks.started_apply or marks.unconfirmed_apply or marks.applied_as)
 
 
 def _unknown_nodes(
-    inventory: Inventory, nodes: Sequence[Object], state_checks: Sequence[Step]
+    inventory: Inventory, nodes: Sequence[Object], state_commands: Sequence[str]
 ) -> Iterator[Difference]:
     """Yield a difference for each Node. Only the first has the commands, because a large fleet can have hundreds."""
-    for node in nodes:
-        yield _unknown_node(inventory, node, state_checks)
-        if state_checks:
-            state_checks = [("If a state above lists the VM's ID, keep the VM and skip the other steps.", ())]
+    for index, node in enumerate(nodes):
+        checks: list[Step]
+        if not state_commands:
+            checks = []
+        elif index == 0:
+            checks = [(f"If a state lists the VM's name and ID, {_KEEP_VM}. To check, run:", state_commands)]
+        else:
+            checks = [(f"If a state above lists the VM's name and ID, {_KEEP_VM}.", ())]
+        yield _unknown_node(inventory, node, checks)
 
 
 def _unknown_node(inventory: Inventory, node: Object, state_checks: Sequence[Step]) -> Difference:
@@ -258,22 +272,25 @@ def _machines_without_node(inventory: Inventory, running: set[str]) -> Iterator[
         yield machine
 
 
-def _missing_node(machine: Object, *, has_state: bool) -> Difference:
+def _missing_node(machine: Object) -> Difference:
     delete = ("Delete the Machine, which destroys its VM and disks:", [_delete(MACHINE.resource, machine)])
     if not _provider_id(machine):
         problem = f"Machine {name_of(machine)} had no instance yet. It may have got one after the backup."
-        steps: list[Step] = [("If your platform has a VM for it, delete that VM.", ()), delete]
-        if has_state:
-            command = _list_state(
-                TERRAFORM_MACHINE.kind, _terraform_machine_of(machine), namespace_of(machine)
-            )
-            steps.insert(0, (_KEEP_LISTED_VM, [command]))
-        return Difference(problem, steps)
+        new_vm = ("If an apply has created a VM for it since the backup, delete that VM.", ())
+        return Difference(problem, [*_steps_for_stored_vm(machine), new_vm, delete])
     start = ("If its VM still exists, start it and wait for its Node. Skip the other steps.", ())
     return Difference(
         f"Machine {name_of(machine)} has no Node. It was probably deleted after the backup.",
         [start, *_steps_for_reused_ids(machine), delete],
     )
+
+
+def _steps_for_stored_vm(machine: Object) -> list[Step]:
+    """Return the step that shows whether a Machine without a provider ID has a VM, for example from a failed apply."""
+    if not (name := _terraform_machine_of(machine)):
+        return []
+    check = f"If it has a state that lists the name and ID of an existing VM, {_KEEP_VM}. To check, run:"
+    return [(check, [_list_state(TERRAFORM_MACHINE.kind, name, namespace_of(machine))])]
 
 
 def _steps_for_reused_ids(machine: Object) -> list[Step]:

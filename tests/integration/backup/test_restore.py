@@ -238,7 +238,7 @@ def test_backup_during_an_apply_holds_the_machine(site: Site) -> None:
 def run_first_step(site: Site, output: str, problem: str) -> str:
     """Run the command with which the first step for a problem shows a state, and return its output."""
     step, command = output.partition(problem)[2].splitlines()[1:3]
-    assert "keep the VM and skip the other steps" in step
+    assert "keep the VM, skip the other steps" in step
     program, *arguments = command.partition(" --kubeconfig")[0].split()
     assert program == "captf"
     result = site.captf(*arguments)
@@ -309,18 +309,34 @@ def test_first_step_shows_the_state_of_a_pool_whose_scale_up_had_failed(site: Si
     run_first_step(site, output, "Node added")
 
 
-def test_first_step_shows_the_retained_state_of_a_vm_that_is_still_a_node(
-    site: Site, machine_case: Case
-) -> None:
+def retain_machine(site: Site, machine_case: Case) -> None:
     machine_case.spec(deletionPolicy="Retain")
     delete_machine(site)
     machine_case.settle()
     site.harness.client.patch(MACHINE, "m1", {"metadata": {"finalizers": None}}, TEAM)
+
+
+def test_first_step_shows_the_retained_state_of_a_vm_that_is_still_a_node(
+    site: Site, machine_case: Case
+) -> None:
+    retain_machine(site, machine_case)
     site.back_up()
     site.lose()
 
     listed = run_first_step(site, site.restore(expect=3), "Node m1")
     assert f"TerraformMachine {TEAM}/m1 of Cluster prod was deleted, and its state was retained." in listed
+
+
+def test_first_step_for_a_new_machine_shows_the_retained_state_that_it_could_adopt(
+    site: Site, machine_case: Case
+) -> None:
+    listed = site.captf("state", "list", "tfm", "m1", "-n", TEAM, "-o", "wide").output
+    retain_machine(site, machine_case)
+    machine_case.add()
+    machine_case.settle()
+    site.back_up()
+    site.lose()
+    assert run_first_step(site, site.restore(expect=3), "Machine m1") == listed
 
 
 def test_pool_comes_back_with_its_members(site: Site) -> None:

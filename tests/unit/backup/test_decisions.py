@@ -292,43 +292,54 @@ def test_nodes_are_compared_by_provider_id(
     assert [one.problem.partition(". ")[0].rstrip(".") for one in compare(inventory, nodes)] == problems
 
 
-@pytest.mark.parametrize("control_plane", [False, True])
-def test_first_step_shows_the_state_of_an_apply_that_ran_during_the_backup(control_plane: bool) -> None:
-    inventory = Inventory(PROD, [machine("a")], [APPLYING])
-    (difference,) = compare(inventory, [node("a", "1", control_plane=control_plane)])
-    _, (command,) = difference.steps[0]
-    assert command.startswith("captf state list terraformmachine a ")
-    assert "may be in no state" in difference.problem
+SHOW_STATE = "captf state list terraformmachine a -n team -o wide"
+APPLIED = {ledger_keys.APPLIED_AS: "suffix"}
 
 
 def state_commands(difference: Difference) -> list[str]:
     return [one for _, commands in difference.steps for one in commands if one.startswith("captf state")]
 
 
-@pytest.mark.parametrize("annotation", [ledger_keys.APPLIED_AS, ledger_keys.UNCONFIRMED_APPLY])
-def test_node_and_machine_of_a_failed_first_apply_both_show_its_state(annotation: str) -> None:
-    failed = make(TERRAFORM_MACHINE, "a", annotations={annotation: "set"})
-    of_node, of_machine = compare(Inventory(PROD, [machine("a")], [failed]), [node("a", "1")])
-    command = "captf state list terraformmachine a -n team -o wide"
-    assert of_node.steps[0][1] == of_machine.steps[0][1] == [command]
+@pytest.mark.parametrize(
+    "annotation", [ledger_keys.STARTED_APPLY, ledger_keys.UNCONFIRMED_APPLY, ledger_keys.APPLIED_AS]
+)
+def test_first_step_shows_the_state_of_a_first_apply_that_had_not_succeeded(annotation: str) -> None:
+    unfinished = make(TERRAFORM_MACHINE, "a", annotations={annotation: "set"})
+    differences = compare(Inventory(PROD, [machine("a")], [unfinished]), [node("a", "1")])
+    assert "may be in no state" in differences[0].problem
+    assert all(one.steps[0][1] == [SHOW_STATE] for one in differences)
 
 
-def test_no_state_is_shown_for_machines_that_have_a_provider_id_or_never_applied() -> None:
-    applied = make(
-        TERRAFORM_MACHINE, "a", spec={"providerID": "1"}, annotations={ledger_keys.APPLIED_AS: "set"}
-    )
+def test_first_step_shows_the_state_of_a_terraform_machine_that_has_outlived_its_machine() -> None:
+    orphan = make(TERRAFORM_MACHINE, "a", spec={"providerID": "1"}, annotations=APPLIED)
+    (difference,) = compare(Inventory(PROD, [], [orphan]), [node("a", "1")])
+    assert difference.steps[0][1] == [SHOW_STATE]
+
+
+def test_node_shows_no_state_of_a_machine_that_has_its_own_node_or_never_applied() -> None:
+    applied = make(TERRAFORM_MACHINE, "a", spec={"providerID": "1"}, annotations=APPLIED)
     inventory = Inventory(PROD, [machine("a", "1"), machine("b")], [applied, make(TERRAFORM_MACHINE, "b")])
-    of_node, of_machine = compare(inventory, [node("a", "1"), node("new", "2")])
+    of_node, _ = compare(inventory, [node("a", "1"), node("new", "2")])
     assert "Its VM is in no state" in of_node.problem
-    assert state_commands(of_node) == state_commands(of_machine) == []
+    assert state_commands(of_node) == []
 
 
 def test_only_the_first_node_has_the_commands_that_show_the_states() -> None:
-    inventory = Inventory(PROD, [machine("a")], [APPLYING])
-    first, second = compare(inventory, [node("x", "1"), node("y", "2")])
-    assert len(state_commands(first)) == 1
+    first, second = compare(Inventory(PROD, [machine("a")], [APPLYING]), [node("x", "1"), node("y", "2")])
+    assert state_commands(first) == [SHOW_STATE]
     assert state_commands(second) == []
-    assert second.steps[0][0].startswith("If a state above lists the VM's ID, keep the VM")
+    assert second.steps[0][0].startswith("If a state above lists the VM's name and ID, keep the VM")
+
+
+def test_warning_about_etcd_precedes_the_states_of_machines_and_is_never_skipped() -> None:
+    pool = make(kinds.TERRAFORM_MACHINE_POOL, "pool", annotations=APPLIED)
+    inventory = Inventory(PROD, [machine("a")], [APPLYING], terraform_pools=[pool])
+    (difference,) = compare(inventory, [node("a", "1", control_plane=True)])
+    (warning, _), (check, commands) = difference.steps
+    assert "may be in no state" in difference.problem
+    assert warning.startswith("Do not delete their VMs")
+    assert "skip" not in check
+    assert commands == [SHOW_STATE]
 
 
 def test_no_step_deletes_an_etcd_member_that_the_cluster_needs() -> None:
