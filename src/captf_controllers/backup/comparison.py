@@ -18,7 +18,10 @@ from captf_controllers.runner.text import list_at, text_at
 from captf_runtime.objects import Object, is_deleting, labels_of, name_of, namespace_of
 
 _CONTROL_PLANE_NODE: Final = "node-role.kubernetes.io/control-plane"
-_KEEP_VM: Final = "keep the VM, skip the other steps, and resume the Cluster yourself at the end"
+_KEEP_VM: Final = (
+    "keep the VM, skip the other steps, and resume the Cluster yourself at the end. If its apply had failed, drain "
+    "its Node and save its data before you resume, because the retry may replace the VM"
+)
 
 #: A sentence and its shell commands.
 Step = tuple[str, Sequence[str]]
@@ -228,7 +231,9 @@ def _unknown_nodes(
         if not state_commands:
             checks = []
         elif index == 0:
-            checks = [(f"If a state lists the VM's name and ID, {_KEEP_VM}. To check, run:", state_commands)]
+            checks = [
+                (f"If a state lists the VM's name and ID, {_KEEP_VM}. To show the states:", state_commands)
+            ]
         else:
             checks = [(f"If a state above lists the VM's name and ID, {_KEEP_VM}.", ())]
         yield _unknown_node(inventory, node, checks)
@@ -276,7 +281,7 @@ def _missing_node(machine: Object) -> Difference:
     delete = ("Delete the Machine, which destroys its VM and disks:", [_delete(MACHINE.resource, machine)])
     if not _provider_id(machine):
         problem = f"Machine {name_of(machine)} had no instance yet. It may have got one after the backup."
-        new_vm = ("If an apply has created a VM for it since the backup, delete that VM.", ())
+        new_vm = ("If an apply has created a VM for it that no state lists, delete that VM.", ())
         return Difference(problem, [*_steps_for_stored_vm(machine), new_vm, delete])
     start = ("If its VM still exists, start it and wait for its Node. Skip the other steps.", ())
     return Difference(
@@ -289,7 +294,7 @@ def _steps_for_stored_vm(machine: Object) -> list[Step]:
     """Return the step that shows whether a Machine without a provider ID has a VM, for example from a failed apply."""
     if not (name := _terraform_machine_of(machine)):
         return []
-    check = f"If it has a state that lists the name and ID of an existing VM, {_KEEP_VM}. To check, run:"
+    check = f"If it has a state that lists the name and ID of an existing VM, {_KEEP_VM}. To show the state:"
     return [(check, [_list_state(TERRAFORM_MACHINE.kind, name, namespace_of(machine))])]
 
 

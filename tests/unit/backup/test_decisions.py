@@ -307,7 +307,10 @@ def test_first_step_shows_the_state_of_a_first_apply_that_had_not_succeeded(anno
     unfinished = make(TERRAFORM_MACHINE, "a", annotations={annotation: "set"})
     differences = compare(Inventory(PROD, [machine("a")], [unfinished]), [node("a", "1")])
     assert "may be in no state" in differences[0].problem
-    assert all(one.steps[0][1] == [SHOW_STATE] for one in differences)
+    for difference in differences:
+        check, commands = difference.steps[0]
+        assert commands == [SHOW_STATE]
+        assert "drain its Node and save its data before you resume" in check
 
 
 def test_first_step_shows_the_state_of_a_terraform_machine_that_has_outlived_its_machine() -> None:
