@@ -31,7 +31,7 @@ management-clean: $(STAMP) ## Remove that management cluster, unless it has work
 ##@ Test
 
 test: $(STAMP) ## Run the tests that this machine supports (ARGS=... goes to pytest; ALL_KINDS=1 adds the long tests, and every kind for every table)
-	@$(if $(ALL_KINDS)$(ARGS),,echo 'The tests take about 10 minutes on two cores. "make test-quick" takes one minute.' >&2)
+	@$(if $(ALL_KINDS)$(ARGS),,echo 'The tests take about 12 minutes on two 2 GHz cores. "make test-quick" takes one minute.' >&2)
 	@$(BIN)/python -m captf_runtime.testing.programs >/dev/null || echo "Tests that need the missing binaries will be skipped." >&2
 	@$(TEST_GO) $(BATCH) $(BIN)/python -m pytest --numprocesses=$(WORKERS) --dist=worksteal $(if $(ALL_KINDS),,--rotate-kinds --skip-long) $(ARGS)
 
