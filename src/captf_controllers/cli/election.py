@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 from captf_controllers.api import names
-from captf_controllers.cli.diagnosis import age
+from captf_controllers.cli.why.diagnosis import age
 from captf_runtime.client import Client
 from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import LEASE, Object, namespace_of, parse_time

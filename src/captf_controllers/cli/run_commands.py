@@ -12,9 +12,9 @@ from captf_controllers.api import conditions as types
 from captf_controllers.api.kinds import workload_kind
 from captf_controllers.api.workspace import RequestType, RunRequest
 from captf_controllers.cli.connection import Connection, one_line
-from captf_controllers.cli.diagnosis import as_text
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.target import Target
+from captf_controllers.cli.why.diagnosis import as_text
 from captf_controllers.cli.why.findings import diagnose
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.observe.run_requests import ANNOTATIONS

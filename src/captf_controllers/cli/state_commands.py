@@ -18,11 +18,11 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import names
 from captf_controllers.api.owner import Owner
 from captf_controllers.cli.connection import Connection, one_line
-from captf_controllers.cli.diagnosis import age
 from captf_controllers.cli.documents import print_document
 from captf_controllers.cli.output_types import type_expression
 from captf_controllers.cli.screens.canvas import Span, as_text, on_terminal, table
 from captf_controllers.cli.target import Target
+from captf_controllers.cli.why.diagnosis import age
 from captf_controllers.observe.evidence import retained_by
 from captf_controllers.state.backups import BackupSet, list_backups, verify_backup
 from captf_controllers.state.descriptions import Resources, managed_resources

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from captf_controllers.cli.diagnosis import Diagnosis, Finding, age, as_json, as_text
 from captf_controllers.cli.output_types import type_expression
+from captf_controllers.cli.why.diagnosis import Diagnosis, Finding, age, as_json, as_text
 from captf_controllers.observe.recovery import RecoveryOption
 
 NOW = datetime(2026, 9, 25, 12, 0, tzinfo=UTC)

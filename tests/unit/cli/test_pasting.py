@@ -8,7 +8,7 @@ import pytest
 
 from captf_controllers.cli import pasting
 from captf_controllers.cli.captf import main
-from captf_controllers.cli.diagnosis import Diagnosis, Finding, as_text
+from captf_controllers.cli.why.diagnosis import Diagnosis, Finding, as_text
 from captf_controllers.observe.recovery import RecoveryOption
 
 

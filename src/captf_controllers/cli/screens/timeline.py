@@ -19,10 +19,10 @@ from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.kinds import TERRAFORM_PLAN
 from captf_controllers.approvals.plans import PlanView, owned_plans
 from captf_controllers.cli.connection import Connection, permission
-from captf_controllers.cli.diagnosis import age
 from captf_controllers.cli.documents import FORMATS, print_document
 from captf_controllers.cli.screens.canvas import PAGE, SHADED, SOLID, Line, Span, Tone, draw, table, wrapped
 from captf_controllers.cli.target import Target
+from captf_controllers.cli.why.diagnosis import age
 from captf_controllers.jobs.outcomes import outcome_from_annotations
 from captf_controllers.jobs.views import JobView, owner_selector, view_job
 from captf_controllers.observe.classification import Classification, classify

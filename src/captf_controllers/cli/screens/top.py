@@ -22,7 +22,6 @@ import msgspec
 from captf_controllers.api import labels
 from captf_controllers.api.kinds import MACHINE, WORKLOAD_KINDS
 from captf_controllers.cli.connection import Connection
-from captf_controllers.cli.diagnosis import age
 from captf_controllers.cli.documents import FORMATS, print_document
 from captf_controllers.cli.election import read_managers
 from captf_controllers.cli.screens.canvas import (
@@ -38,6 +37,7 @@ from captf_controllers.cli.screens.canvas import (
 )
 from captf_controllers.cli.screens.keyboard import has_keyboard, wait_for_key
 from captf_controllers.cli.target import Target
+from captf_controllers.cli.why.diagnosis import age
 from captf_controllers.observe.classification import (
     URGENCY,
     Classification,

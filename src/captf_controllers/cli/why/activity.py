@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
 from captf_controllers.api import labels, names, reasons
-from captf_controllers.cli.diagnosis import Finding
 from captf_controllers.cli.election import Manager
 from captf_controllers.cli.inspection import Inspection
+from captf_controllers.cli.why.diagnosis import Finding
 from captf_controllers.cli.why.explanation import explain, observed
 from captf_controllers.jobs.views import JobView
 from captf_controllers.observe import messages

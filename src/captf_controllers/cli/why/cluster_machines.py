@@ -13,8 +13,8 @@ from captf_controllers.api import conditions as types
 from captf_controllers.api import labels
 from captf_controllers.api.kinds import MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL
 from captf_controllers.cli.connection import one_line
-from captf_controllers.cli.diagnosis import Finding
 from captf_controllers.cli.inspection import Inspection
+from captf_controllers.cli.why.diagnosis import Finding
 from captf_controllers.cli.why.first_boot import manual_replacement
 from captf_controllers.cli.why.network_plugin import missing_network_plugin
 from captf_controllers.observe.classification import Classification, classify, classify_machine, machine_name

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 
-from captf_controllers.cli.diagnosis import Finding
+from captf_controllers.cli.why.diagnosis import Finding
 from captf_controllers.observe.machine_problems import component_failure, failed_pods
 from captf_controllers.observe.node_health import node_name
 from captf_controllers.observe.recovery import RecoveryOption

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from captf_controllers.api import causes, labels, names, reasons
 from captf_controllers.api import conditions as types
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
-from captf_controllers.cli.diagnosis import Finding, when
 from captf_controllers.cli.inspection import Inspection
+from captf_controllers.cli.why.diagnosis import Finding, when
 from captf_controllers.cli.why.explanation import explain, observed
 from captf_controllers.ipam.sharing import INDEXES, shared_addresses
 from captf_controllers.jobs.operations import BACKGROUND

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Final
 
-from captf_controllers.cli.diagnosis import Finding
 from captf_controllers.cli.inspection import Inspection
+from captf_controllers.cli.why.diagnosis import Finding
 from captf_controllers.observe.node_health import node_name, owner_condition, unhealthy_node
 from captf_controllers.observe.recovery import RecoveryOption
 from captf_controllers.runner.text import at, join_limited, list_at, text_at

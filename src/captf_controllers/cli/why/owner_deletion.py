@@ -9,8 +9,8 @@ from captf_controllers.api.commands import kubectl
 from captf_controllers.api.drain import ATTACHED_VOLUMES_RISK, WAITING_FOR_VOLUME_DETACH
 from captf_controllers.api.kinds import MACHINE, OWNER_KINDS, TERRAFORM_MACHINE
 from captf_controllers.api.labels import CONTROL_PLANE
-from captf_controllers.cli.diagnosis import Finding
 from captf_controllers.cli.inspection import Inspection
+from captf_controllers.cli.why.diagnosis import Finding
 from captf_controllers.cli.why.first_boot import may_hold_cluster_data
 from captf_controllers.observe.machine_problems import deletion_hooks, deletion_progress, has_unhealthy_member
 from captf_controllers.observe.node_health import node_name, owner_condition

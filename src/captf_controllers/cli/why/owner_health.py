@@ -10,9 +10,9 @@ from datetime import datetime
 
 from captf_controllers.api.conditions import FALSE, TRUE
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER, TERRAFORM_MACHINE
-from captf_controllers.cli.diagnosis import Finding, when
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.why.control_plane import component_findings
+from captf_controllers.cli.why.diagnosis import Finding, when
 from captf_controllers.cli.why.first_boot import manual_replacement, missing_node_advice
 from captf_controllers.cli.why.network_plugin import missing_network_plugin
 from captf_controllers.cli.why.owner_deletion import owner_deleting
