@@ -17,6 +17,8 @@ def runbooks_of(page: Path) -> dict[str, str]:
 
 
 PAGE = REPOSITORY / "docs" / "deletion-runbooks.md"
+#: The runbooks for deleted CRDs and outdated owner references, which test_disaster_recovery.py runs.
+RECOVERY_RUNBOOKS = ("reinstall", "retain-held", "adopt-held")
 #: A reader confirms these commands after their preview. A test has no terminal, so it passes `--yes`.
 RUNBOOKS = {
     name: re.sub(r"(?m)^captf (state restore|state rm|rescue) .*", r"\g<0> --yes", commands)

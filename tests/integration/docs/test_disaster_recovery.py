@@ -18,7 +18,7 @@ from tests.support.fake_server import definitions
 from tests.support.flux import sync_like_flux
 from tests.support.kubectl import Shell
 from tests.support.paths import REPOSITORY
-from tests.support.runbooks import runbooks_of
+from tests.support.runbooks import PAGE, RECOVERY_RUNBOOKS, runbooks_of
 from tests.support.uninstall import delete_crd, reinstall_crds, wait_until_crd_is_gone
 
 from captf_controllers.api import names
@@ -29,6 +29,7 @@ from captf_runtime.testing.programs import require
 
 PAGES = [REPOSITORY / "docs" / name for name in ("disaster-recovery.md", "uninstall.md")]
 RUNBOOKS = {name: commands for page in PAGES for name, commands in runbooks_of(page).items()}
+RUNBOOKS |= {name: runbooks_of(PAGE)[name] for name in RECOVERY_RUNBOOKS}
 OBJECTS = (("TerraformCluster", "prod"), ("TerraformMachine", "m1"))
 #: The blocks that are not run here, by their first words.
 NOT_RUN_HERE = {

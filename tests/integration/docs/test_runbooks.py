@@ -19,7 +19,7 @@ from tests.support.deletion_case import Case
 from tests.support.environment import IDENTITY, KINDS, TEAM, Harness
 from tests.support.flux import sync_like_flux
 from tests.support.kubectl import Shell
-from tests.support.runbooks import PAGE, RUNBOOKS, runbooks_of
+from tests.support.runbooks import PAGE, RECOVERY_RUNBOOKS, RUNBOOKS, runbooks_of
 from tests.support.situations import DELETIONS, Situation, found_retained, paused_deletion
 from tests.support.steps import do, given, inject, reconcile, run_steps
 
@@ -110,7 +110,7 @@ WITH = {
 
 def test_every_command_of_the_page_is_run() -> None:
     # The test of bring-back runs save first. tests/system/test_failed_destroys.py runs the other two.
-    assert set(RUNBOOKS) == {*WITH, "save", "give-up", "unprotect"}
+    assert set(RUNBOOKS) == {*WITH, *RECOVERY_RUNBOOKS, "save", "give-up", "unprotect"}
     marked = set(runbooks_of(PAGE).values())
     rest = [block for block in BLOCK.findall(PAGE.read_text()) if textwrap.dedent(block) not in marked]
     assert [block.splitlines()[0] for block in rest] == [
