@@ -9,7 +9,7 @@ RUN apt-get update \
 WORKDIR /source
 # Copy only the runner's sources, so that other changes do not invalidate this layer.
 COPY hack/__init__.py hack/runner.py hack/runner_link.py hack/runner_signals.c hack/runner-build-requirements.txt hack/runner-requirements.txt hack/
-COPY src/captf_controllers/__init__.py src/captf_controllers/
+COPY src/captf_controllers/__init__.py src/captf_controllers/json_paths.py src/captf_controllers/text.py src/captf_controllers/
 COPY src/captf_controllers/runner src/captf_controllers/runner
 RUN python3 -m hack.runner --output /runner
 

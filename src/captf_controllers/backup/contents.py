@@ -15,7 +15,7 @@ from captf_controllers.api.kinds import (
     WORKLOAD_KINDS,
 )
 from captf_controllers.api.workspace import DEFAULT_SERVICE_ACCOUNT_NAME
-from captf_controllers.runner.text import text_at
+from captf_controllers.json_paths import text_at
 from captf_runtime.objects import (
     CONFIG_MAP,
     NAMESPACE,

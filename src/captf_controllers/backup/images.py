@@ -8,8 +8,8 @@ from captf_controllers.api import labels
 from captf_controllers.api.annotations import DESTROY_IMAGE
 from captf_controllers.api.kinds import ALL_KINDS
 from captf_controllers.backup.contents import CLUSTER_CLASS, is_a
+from captf_controllers.json_paths import text_at
 from captf_controllers.ledger.encoding import decode_durable
-from captf_controllers.runner.text import text_at
 from captf_runtime.objects import SECRET, Object, annotations_of, labels_of, owner_references
 
 

@@ -15,7 +15,7 @@ from captf_controllers.backup import contents
 from captf_controllers.backup.contents import Key
 from captf_controllers.backup.errors import BackupError
 from captf_controllers.cli.connection import one_line
-from captf_controllers.runner.text import join_first
+from captf_controllers.text import join_first
 from captf_runtime.objects import Object, namespace_of
 
 #: The name for standard input or output.

@@ -28,11 +28,11 @@ from captf_controllers.jobs.views import (
     find_job,
     list_jobs,
     list_pods,
-    mapping_at,
     newest_pod,
 )
+from captf_controllers.json_paths import mapping_at
 from captf_controllers.runner.terraform.lines import LineSplitter
-from captf_controllers.runner.text import printable
+from captf_controllers.text import printable
 from captf_runtime.client.errors import ApiError, BadRequest, Forbidden, NotFound, TransportError
 from captf_runtime.objects import Object
 

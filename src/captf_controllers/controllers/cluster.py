@@ -17,7 +17,8 @@ from captf_controllers.api.cluster import (
     TerraformClusterStatus,
 )
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
-from captf_controllers.inputs.contract import at, valid_endpoint
+from captf_controllers.inputs.contract import valid_endpoint
+from captf_controllers.json_paths import at
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.results import Results
 from captf_controllers.reconcile.scope import Adapter, Publication

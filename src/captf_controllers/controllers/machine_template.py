@@ -23,7 +23,7 @@ from captf_controllers.api.labels import is_watched
 from captf_controllers.api.templates import TerraformMachineTemplateStatus
 from captf_controllers.images.capacity import parse_capacity, parse_node_info
 from captf_controllers.images.registry import CACHE_SECONDS, ImageLabels, ImageQuery, Registry
-from captf_controllers.jobs.views import mapping_at
+from captf_controllers.json_paths import mapping_at
 from captf_controllers.status.conditions import Conditions
 from captf_controllers.status.events import Events, EventSink
 from captf_controllers.status.observation import Observation

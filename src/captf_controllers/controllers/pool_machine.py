@@ -14,7 +14,7 @@ from captf_controllers.api.annotations import MANAGED_BY
 from captf_controllers.api.kinds import MACHINE_POOL, TERRAFORM_MACHINE_POOL, TERRAFORM_MACHINE_POOL_MACHINE
 from captf_controllers.api.names import is_valid_object_name, label_value
 from captf_controllers.api.references import infrastructure_reference, pool_member_of
-from captf_controllers.inputs.contract import text_at
+from captf_controllers.json_paths import optional_text_at
 from captf_controllers.observe.owners import owner_reference
 from captf_runtime.cache import Cache, Event
 from captf_runtime.client.errors import NotFound
@@ -40,7 +40,7 @@ def pool_of_machine(cache: Cache, machine: Object) -> Iterator[Request]:
 
 def pool_of_member(member: Object) -> Iterator[Request]:
     """Yield the TerraformMachinePool of a TerraformMachinePoolMachine."""
-    if name := text_at(member, "spec", "poolName"):
+    if name := optional_text_at(member, "spec", "poolName"):
         yield Request(namespace_of(member), name)
 
 
@@ -69,7 +69,7 @@ def release_member(client: Verbs, member: Object) -> bool:
 
 
 def _is_managed(client: Verbs, member: Object) -> bool:
-    name = text_at(member, "spec", "poolName") or ""
+    name = optional_text_at(member, "spec", "poolName") or ""
     if not is_valid_object_name(name):
         return False
     try:

@@ -22,7 +22,7 @@ from captf_controllers.api.kinds import WORKLOAD_KINDS
 from captf_controllers.api.workspace import IdentityRef, JobPolicy
 from captf_controllers.identity.pod_references import Copies, Reference, references_of
 from captf_controllers.identity.protection import protect, release
-from captf_controllers.inputs.contract import at
+from captf_controllers.json_paths import at
 from captf_controllers.ledger.access import Access, JobEnvironment, identity_of
 from captf_controllers.ledger.storage import inputs_in_secret
 from captf_controllers.status.rejections import safe_message

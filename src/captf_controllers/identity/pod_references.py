@@ -10,7 +10,7 @@ from msgspec import structs
 from captf_controllers.api import names
 from captf_controllers.api.workspace import JobVolume, LocalReference
 from captf_controllers.identity.reference import is_local_secret
-from captf_controllers.inputs.contract import at
+from captf_controllers.json_paths import at
 from captf_controllers.ledger.access import Access, JobEnvironment
 from captf_runtime.objects import CONFIG_MAP, SECRET, Kind, Object
 

@@ -18,7 +18,7 @@ from captf_controllers.api.identity import TerraformClusterIdentitySpec
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER, TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL
 from captf_controllers.api.references import infrastructure_reference, reference_group
 from captf_controllers.identity.allowed import namespace_allowed
-from captf_controllers.inputs.contract import at
+from captf_controllers.json_paths import at
 from captf_controllers.ledger.storage import inputs_in_secret
 from captf_runtime.client import NotFound, Reader
 from captf_runtime.client.nesting import cut, is_deep

@@ -20,7 +20,7 @@ from captf_controllers.api.hashes import CONTRACT
 from captf_controllers.api.kinds import Role
 from captf_controllers.api.machinepool import MAX_PROVIDER_IDS
 from captf_controllers.api.owner import Owner
-from captf_controllers.runner.text import at as at
+from captf_controllers.json_paths import at, integer_at, optional_text_at, strings_at
 from captf_controllers.state.parsing import data_of
 from captf_controllers.status.observation import Observation
 from captf_runtime.objects import Object, annotations_of, labels_of, name_of, namespace_of
@@ -156,24 +156,6 @@ def common_inputs(obj: Object, cluster: Object) -> dict[str, Json]:
 # Reading objects -----------------------------------------------------------------------------------
 
 
-def text_at(obj: Object, *path: str) -> str | None:
-    """Return the non-empty string at a path of nested keys, or None if there is no such string."""
-    found = at(obj, *path)
-    return found if isinstance(found, str) and found else None
-
-
-def strings_at(obj: Object, *path: str) -> list[str]:
-    """Return the strings of the list at a path of nested keys, or an empty list if there is no such list."""
-    found = at(obj, *path)
-    return [item for item in found if isinstance(item, str)] if isinstance(found, list) else []
-
-
-def integer_at(obj: Object, *path: str) -> int | None:
-    """Return the integer at a path of nested keys, or None if there is no such integer."""
-    found = at(obj, *path)
-    return found if isinstance(found, int) and not isinstance(found, bool) else None
-
-
 # Cluster -------------------------------------------------------------------------------------------
 
 
@@ -189,7 +171,7 @@ def cluster_inputs(obj: Object, cluster: Object, *, endpoint: Json, was_initiali
     return {
         **common_inputs(obj, cluster),
         "control_plane_endpoint": endpoint,
-        "kubernetes_version": text_at(cluster, "spec", "topology", "version"),
+        "kubernetes_version": optional_text_at(cluster, "spec", "topology", "version"),
         "control_plane_initialized": initialized or was_initialized,
         "cluster_network": cluster_network(cluster),
     }
@@ -200,7 +182,7 @@ def cluster_network(cluster: Object) -> Json:
     network = ("spec", "clusterNetwork")
     pods = strings_at(cluster, *network, "pods", "cidrBlocks")
     services = strings_at(cluster, *network, "services", "cidrBlocks")
-    domain = text_at(cluster, *network, "serviceDomain")
+    domain = optional_text_at(cluster, *network, "serviceDomain")
     port = integer_at(cluster, *network, "apiServerPort") or None
     if not pods and not services and domain is None and port is None:
         return None
@@ -223,7 +205,7 @@ class EndpointInput:
 
 def valid_endpoint(found: Any) -> dict[str, Json] | None:
     """Return the host and port of an endpoint, or None if either is missing."""
-    host, port = text_at(found, "host"), integer_at(found, "port")
+    host, port = optional_text_at(found, "host"), integer_at(found, "port")
     return {"host": host, "port": port} if host and port else None
 
 
@@ -315,8 +297,8 @@ def machine_inputs(
         "machine_name": name_of(machine),
         "bootstrap_data": bootstrap.data,
         "bootstrap_format": bootstrap.format,
-        "failure_domain": text_at(machine, "spec", "failureDomain"),
-        "kubernetes_version": text_at(machine, "spec", "version"),
+        "failure_domain": optional_text_at(machine, "spec", "failureDomain"),
+        "kubernetes_version": optional_text_at(machine, "spec", "version"),
         "control_plane": labels.CONTROL_PLANE in labels_of(machine),
         **({ADDRESSES_INPUT: list(addresses)} if addresses else {}),
     }
@@ -442,7 +424,7 @@ def pool_inputs(
         "bootstrap_format": bootstrap.format,
         "failure_domains": strings_at(pool, "spec", "failureDomains"),
         "cluster_failure_domains": sorted(cluster_domains),
-        "kubernetes_version": text_at(pool, "spec", "template", "spec", "version"),
+        "kubernetes_version": optional_text_at(pool, "spec", "template", "spec", "version"),
         "node_labels": dict(sorted(node_labels.items())),
         "autoscaling": {"enabled": autoscaling.enabled, "min": autoscaling.min, "max": autoscaling.max},
         **({} if members is None else {MEMBERS_INPUT: members}),

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from captf_controllers.json_paths import json_object
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.runner.redaction import Redactor, add_credential, add_variables
-from captf_controllers.runner.text import json_object
 
 
 def build_redactor(ledger: Ledger, credentials: Mapping[str, bytes]) -> Redactor:

@@ -10,8 +10,9 @@ import msgspec
 from captf_controllers.api import conditions as types
 from captf_controllers.api import labels, names, reasons
 from captf_controllers.api.machine import MAX_ADDRESS_POOLS, TerraformMachineSpec
-from captf_controllers.inputs.contract import ADDRESSES_INPUT, at, text_at
+from captf_controllers.inputs.contract import ADDRESSES_INPUT
 from captf_controllers.inputs.gate import Gate
+from captf_controllers.json_paths import at, optional_text_at
 from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.observe.evidence import Evidence
 from captf_runtime.objects import Object, is_deleting, labels_of
@@ -63,7 +64,7 @@ def _addresses_in(inputs: RunInputs) -> list[Object]:
         return []
     found = at(inputs.tfvars() or {}, ADDRESSES_INPUT)
     entries = found[:MAX_ADDRESS_POOLS] if isinstance(found, list) else []
-    return [entry for entry in entries if text_at(entry, "address")]
+    return [entry for entry in entries if optional_text_at(entry, "address")]
 
 
 def address_for(need: Need, claim: Object | None, address: Object | None, uid: str) -> Object | Gate:

@@ -10,8 +10,8 @@ from ipaddress import ip_address
 from typing import Final
 
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER, TERRAFORM_MACHINE
-from captf_controllers.inputs.contract import at, text_at
 from captf_controllers.ipam.conflicts import ADDRESS_INDEX, addresses_of, in_namespace, index_values
+from captf_controllers.json_paths import at, optional_text_at
 from captf_runtime.objects import Kind, Object, name_of, namespace_of
 
 #: The name of the index whose values come from `endpoint_values`.
@@ -65,7 +65,7 @@ def _value_with_port(cluster: Object, address: str) -> str:
 
 
 def _endpoint_address(cluster: Object) -> str:
-    host = text_at(cluster, "spec", "controlPlaneEndpoint", "host") or ""
+    host = optional_text_at(cluster, "spec", "controlPlaneEndpoint", "host") or ""
     try:
         return str(ip_address(host.strip("[]")))
     except ValueError:

@@ -17,7 +17,8 @@ from typing import Any, Final
 
 from captf_controllers.api import labels, storage_keys
 from captf_controllers.api.kinds import WORKLOAD_KINDS
-from captf_controllers.jobs.views import JobView, mapping_at, view_job
+from captf_controllers.jobs.views import JobView, view_job
+from captf_controllers.json_paths import mapping_at
 from captf_runtime.client import NotFound, Reader
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import JOB, POD, controller_of, format_time

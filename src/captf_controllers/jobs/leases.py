@@ -35,15 +35,8 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.operations import BACKGROUND, MUTATING
 from captf_controllers.jobs.outcomes import FinishedJob
-from captf_controllers.jobs.views import (
-    JobView,
-    created_at,
-    find_job,
-    list_pods,
-    mapping_at,
-    owner_selector,
-    time_of,
-)
+from captf_controllers.jobs.views import JobView, created_at, find_job, list_pods, owner_selector, time_of
+from captf_controllers.json_paths import mapping_at
 from captf_runtime.client.deletes import delete_as_read
 from captf_runtime.client.errors import AlreadyExists, ApiError, Conflict, NotFound
 from captf_runtime.client.verbs import Verbs

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from captf_controllers.inputs.contract import at
+from captf_controllers.json_paths import at
 from captf_runtime.objects import Object
 
 SAFE_SELINUX_TYPES: Final = frozenset(

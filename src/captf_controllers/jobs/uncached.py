@@ -16,7 +16,8 @@ from captf_controllers.api.kinds import workload_kind
 from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.podspec import controller_reference
-from captf_controllers.jobs.views import JobView, delete_job, find_job, mapping_at
+from captf_controllers.jobs.views import JobView, delete_job, find_job
+from captf_controllers.json_paths import mapping_at
 from captf_runtime.client.errors import Conflict, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import JOB, Object, controller_of, metadata, resource_version_of, uid_of

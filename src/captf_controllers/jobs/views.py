@@ -16,7 +16,7 @@ import msgspec
 from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.kinds import WORKLOAD_KINDS
 from captf_controllers.api.workspace import OPERATIONS, Operation
-from captf_controllers.runner.text import at
+from captf_controllers.json_paths import mapping_at
 from captf_runtime.client import Conflict, NotFound, Reader
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (
@@ -463,11 +463,6 @@ def _conditions(status: Mapping[str, Any], value: str) -> dict[str, Object]:
 
 def _source(containers: Iterable[Object] | None) -> Object:
     return next((one for one in containers or () if one.get("name") == SOURCE_CONTAINER), {})
-
-
-def mapping_at(obj: Mapping[str, Any], *path: str) -> Mapping[str, Any]:
-    """Return the mapping at a path of nested keys, or an empty mapping if any key is missing."""
-    return at(obj, *path) or {}
 
 
 def created_at(obj: Mapping[str, Any]) -> datetime:

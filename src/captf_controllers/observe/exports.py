@@ -6,7 +6,7 @@ from captf_controllers.api.canonical import Json
 from captf_controllers.api.hashes import exports_hash
 from captf_controllers.inputs.exports import read_cluster_exports
 from captf_controllers.inputs.gate import Gate
-from captf_controllers.jobs.views import mapping_at
+from captf_controllers.json_paths import mapping_at
 from captf_controllers.ledger.applied_values import find_applied_values
 from captf_controllers.ledger.corrections import wants_current_exports
 from captf_controllers.ledger.exports import exports_in

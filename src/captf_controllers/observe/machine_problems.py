@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Final
 
 from captf_controllers.api.conditions import FALSE, TRUE
-from captf_controllers.jobs.views import mapping_at
+from captf_controllers.json_paths import mapping_at
 from captf_controllers.observe.node_health import owner_condition
 from captf_controllers.status.conditions import legible
 from captf_runtime.objects import Object, annotations_of, parse_time

@@ -8,9 +8,9 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons
 from captf_controllers.api.kinds import TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL
 from captf_controllers.observe.evidence import Dependent, Subject
-from captf_controllers.runner.text import join_first
 from captf_controllers.status.conditions import MAX_NOTE_BYTES, clamp
 from captf_controllers.status.observation import Observation
+from captf_controllers.text import join_first
 from captf_runtime.objects import Object, name_of
 
 NAMES_SHOWN = 3

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from captf_controllers.api.conditions import TRUE
 from captf_controllers.api.labels import CONTROL_PLANE
-from captf_controllers.jobs.views import mapping_at
+from captf_controllers.json_paths import mapping_at
 from captf_controllers.status.conditions import clamp
 from captf_runtime.objects import Object, has_finalizer, is_deleting, labels_of, name_of, parse_time
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from captf_controllers.api import conditions as types
-from captf_controllers.jobs.views import mapping_at
+from captf_controllers.json_paths import mapping_at
 from captf_controllers.observe.messages import NAMES_SHOWN
 from captf_controllers.observe.node_health import owner_condition
-from captf_controllers.runner.text import join_first
+from captf_controllers.text import join_first
 from captf_runtime.objects import Object, is_deleting, name_of
 
 

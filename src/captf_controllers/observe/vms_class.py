@@ -12,9 +12,8 @@ from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from itertools import product
 from typing import Final
 
-from captf_controllers.inputs.contract import integer_at, strings_at
+from captf_controllers.json_paths import at, integer_at, list_at, strings_at, text_at
 from captf_controllers.observe.health_checks import has_data_disks, replaces_silent_node
-from captf_controllers.runner.text import at, list_at, text_at
 from captf_runtime.objects import Object, name_of
 
 CLASS_NAME: Final = "terraform-vms"

@@ -21,7 +21,7 @@ from captf_controllers.api.kinds import (
 )
 from captf_controllers.api.workspace import DEFAULT_SERVICE_ACCOUNT_NAME
 from captf_controllers.identity.copies import delete_unused_copies
-from captf_controllers.inputs.contract import at
+from captf_controllers.json_paths import at
 from captf_controllers.ledger.access import JobEnvironment
 from captf_controllers.ledger.per_run import delete_orphaned_per_run
 from captf_controllers.ledger.storage import inputs_in_secret

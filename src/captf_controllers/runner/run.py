@@ -39,7 +39,7 @@ from captf_controllers.runner.terraform.layout import LayoutError, check_module,
 from captf_controllers.runner.terraform.process import Interruption
 from captf_controllers.runner.terraform.runtime import Runtime
 from captf_controllers.runner.terraform.workspace import DEBUG_LOG_FILE, prepare
-from captf_controllers.runner.text import join_limited
+from captf_controllers.text import join_limited
 
 
 def execute(settings: Settings, environ: Mapping[str, str], interruption: Interruption, log: Log) -> int:

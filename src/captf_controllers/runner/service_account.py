@@ -23,9 +23,10 @@ from typing import Any
 from urllib.parse import quote
 
 from captf_controllers import __version__
+from captf_controllers.json_paths import json_object, list_at, text_at
 from captf_controllers.runner.executable import NAME
 from captf_controllers.runner.rejections import without_secret_data
-from captf_controllers.runner.text import elide_middle, json_object, list_at, printable, text_at
+from captf_controllers.text import elide_middle, printable
 
 DIRECTORY = "/var/run/secrets/kubernetes.io/serviceaccount"
 DIRECTORY_VARIABLE = "CAPTF_SERVICE_ACCOUNT_DIR"

@@ -12,7 +12,6 @@ from typing import ClassVar
 
 import msgspec
 
-from captf_controllers.runner.text import printable
 from captf_controllers.state.parsing import (
     MAX_STATE_BYTES,
     Entry,
@@ -22,6 +21,7 @@ from captf_controllers.state.parsing import (
     decode_limited,
     decompress,
 )
+from captf_controllers.text import printable
 from captf_runtime.objects import Object, name_of
 
 

@@ -15,11 +15,12 @@ from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
 
+from captf_controllers.json_paths import at, members
 from captf_controllers.runner.plan.provider_table import STATE_ONLY_PROVIDERS
 from captf_controllers.runner.redaction import MIN_BULK_LINE_BYTES, REPLACEMENT, Redactor
-from captf_controllers.runner.text import at, elide_middle, members, printable
 from captf_controllers.state.addresses import deposed_suffix, instance_address, managed_addresses
 from captf_controllers.state.parsing import Entry, StateUnreadable, assemble, decode_limited, decompress
+from captf_controllers.text import elide_middle, printable
 from captf_runtime.objects import Object
 
 #: The attributes that may have the name, most common first. An AWS instance has only the tag.

@@ -11,7 +11,7 @@ import msgspec
 
 from captf_controllers.api import names, storage_keys
 from captf_controllers.api.owner import Owner
-from captf_controllers.runner.text import printable
+from captf_controllers.text import printable
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import LEASE, POD, Object, annotations_of, resource_version_of

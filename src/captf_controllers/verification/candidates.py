@@ -19,8 +19,8 @@ from captf_controllers.api.kinds import (
 )
 from captf_controllers.api.owner import Owner
 from captf_controllers.cache.reads import CacheReader
-from captf_controllers.inputs.contract import at
 from captf_controllers.jobs.operations import BACKGROUND
+from captf_controllers.json_paths import at
 from captf_controllers.ledger.storage import applied_settings, witnessed_values
 from captf_controllers.ledger.stored_inputs import AccountGroup, RunInputs, WitnessedValues
 from captf_controllers.observe.evidence import Evidence

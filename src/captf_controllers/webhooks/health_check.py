@@ -8,8 +8,8 @@ from __future__ import annotations
 from captf_controllers.api.kinds import GROUP, MACHINE_DEPLOYMENT, TERRAFORM_MACHINE_TEMPLATE
 from captf_controllers.api.labels import DEPLOYMENT_NAME
 from captf_controllers.api.names import is_valid_object_name
+from captf_controllers.json_paths import at, text_at
 from captf_controllers.observe.health_checks import has_data_disks, replaces_silent_node
-from captf_controllers.runner.text import at, text_at
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import Object
 

@@ -41,13 +41,26 @@ def test_frozen_runner_copies_its_outer_file(tmp_path: Path, monkeypatch: pytest
     assert (tmp_path / "second").read_bytes() == b"the whole executable"
 
 
-def test_runner_imports_only_the_standard_library() -> None:
-    for source in (SOURCE / "captf_controllers/runner").rglob("*.py"):
+def sources_in_the_build_stage() -> dict[str, Path]:
+    """Return the modules that the Dockerfile copies to build the runner, by name."""
+    stage = (SOURCE.parent / "Dockerfile").read_text().partition("RUN python3 -m hack.runner")[0]
+    copies = [line.split()[1:-1] for line in stage.splitlines() if line.startswith("COPY src/")]
+    paths = [SOURCE.parent / name for names in copies for name in names]
+    files = [file for path in paths for file in (path.rglob("*.py") if path.is_dir() else [path])]
+    return {
+        ".".join(file.relative_to(SOURCE).with_suffix("").parts).removesuffix(".__init__"): file
+        for file in files
+    }
+
+
+def test_runner_imports_only_the_standard_library_and_what_its_build_stage_copies() -> None:
+    sources = sources_in_the_build_stage()
+    assert "captf_controllers.runner.cli" in sources
+    for source in sources.values():
         for name in re.findall(
             r"^ *(?:from|import) ([\w.]+)(?: import |$)", source.read_text(), re.MULTILINE
         ):
-            own = name == "captf_controllers" or name.startswith("captf_controllers.runner")
-            assert own or name.split(".")[0] in sys.stdlib_module_names
+            assert name in sources or name.split(".")[0] in sys.stdlib_module_names
 
 
 def test_runner_reports_the_project_version() -> None:

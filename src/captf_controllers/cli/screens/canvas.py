@@ -15,7 +15,7 @@ from typing import Final, Literal, NamedTuple
 
 import click
 
-from captf_controllers.runner.text import printable
+from captf_controllers.text import printable
 
 Tone = Literal["plain", "strong", "faint", "red", "yellow", "green", "blue", "magenta"]
 

@@ -16,7 +16,7 @@ from captf_controllers.cli.why.diagnosis import Finding, when
 from captf_controllers.cli.why.first_boot import manual_replacement, missing_node_advice
 from captf_controllers.cli.why.network_plugin import missing_network_plugin
 from captf_controllers.cli.why.owner_deletion import owner_deleting
-from captf_controllers.jobs.views import mapping_at
+from captf_controllers.json_paths import mapping_at
 from captf_controllers.observe.machine_problems import kubelet_mismatch, provisioned_at
 from captf_controllers.observe.node_health import (
     CONNECTION_DOWN,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from captf_controllers.api.kinds import MACHINE_POOL
-from captf_controllers.inputs.contract import at
+from captf_controllers.json_paths import at
 from captf_controllers.observe.owners import owner_reference
 from captf_runtime.objects import Object, is_deleting, uid_of
 

@@ -28,6 +28,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+from captf_controllers.json_paths import list_at, text_at
 from captf_controllers.runner.operations.checks import is_command_error
 from captf_controllers.runner.operations.commands import Run
 from captf_controllers.runner.plan.provider_table import WITHOUT_PROGRAMS
@@ -39,7 +40,6 @@ from captf_controllers.runner.terraform.process import Companion
 from captf_controllers.runner.terraform.provider_blocks import configuring_module
 from captf_controllers.runner.terraform.runtime import Runtime
 from captf_controllers.runner.terraform.workspace import installed_modules
-from captf_controllers.runner.text import list_at, text_at
 
 #: A smaller provider gains too little. The checks of the libvirt module, whose provider has 23 MiB, did not gain.
 MIN_PROVIDER_BYTES = 64 << 20

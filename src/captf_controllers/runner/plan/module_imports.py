@@ -13,7 +13,7 @@ from pathlib import Path
 from captf_controllers.runner.plan.summary import Plan
 from captf_controllers.runner.terraform.layout import LayoutError
 from captf_controllers.runner.terraform.workspace import Workspace, configuration_texts
-from captf_controllers.runner.text import join_limited
+from captf_controllers.text import join_limited
 
 # This matches every block, and also its text in a comment.
 _IMPORT = re.compile(r'\bimport[ \t]*(?:\{|/\*)|"import"\s*:')

@@ -10,10 +10,11 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import zip_longest
 from typing import Any
 
+from captf_controllers.json_paths import list_at, text_at
 from captf_controllers.runner.plan.attribute_diff import AttributeDiff
 from captf_controllers.runner.plan.plan_values import masked_values
 from captf_controllers.runner.plan.summary import Change, Number, Plan
-from captf_controllers.runner.text import encoded, list_at, printable, text_at
+from captf_controllers.text import encoded, printable
 
 #: The size limit of the text. It is stored in a TerraformPlan, and eleven of those may exist for each object.
 MAX_DIFF_BYTES = 128 << 10

@@ -19,8 +19,9 @@ from hashlib import sha256
 from itertools import zip_longest
 from typing import Any
 
+from captf_controllers.json_paths import at, list_at, members
 from captf_controllers.runner.plan.summary import Number, canonical, normalise_marker
-from captf_controllers.runner.text import at, encoded, list_at, members
+from captf_controllers.text import encoded
 
 
 @dataclass(frozen=True, slots=True)

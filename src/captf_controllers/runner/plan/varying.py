@@ -14,8 +14,9 @@ import json
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
+from captf_controllers.json_paths import at, json_object, list_at, text_at
 from captf_controllers.runner.plan.summary import AttributePath, Change, Plan, canonical, planned_values
-from captf_controllers.runner.text import at, encoded, json_object, list_at, text_at
+from captf_controllers.text import encoded
 
 #: With more attributes than this, an approver could not review the list, and every value stays part of the hash.
 MAX_VARYING = 100

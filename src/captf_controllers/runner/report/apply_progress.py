@@ -36,7 +36,7 @@ from captf_controllers.runner.log import Log
 from captf_controllers.runner.plan.resource_types import has_side_effects
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
-from captf_controllers.runner.text import truncate
+from captf_controllers.text import truncate
 
 #: The room for addresses. Kubernetes limits all annotations of an object to 256 KiB together.
 MAX_BYTES = 96 << 10

@@ -14,10 +14,11 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Literal
 
+from captf_controllers.json_paths import json_object, text_at
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
-from captf_controllers.runner.text import encoded, json_object, text_at
+from captf_controllers.text import encoded
 
 #: A JSON object with the name of the Job (`job`), the names of the Secrets (`plan`, `log`, `debug`) and their
 #: other `metadata`.

@@ -11,7 +11,7 @@ from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
-from captf_controllers.runner.text import truncate
+from captf_controllers.text import truncate
 
 CONTROLLER = "captf.io/runner"
 MAX_NOTE_BYTES = 1024

@@ -10,10 +10,11 @@ from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import Any
 
+from captf_controllers.json_paths import json_object, text_at
 from captf_controllers.runner import keys
 from captf_controllers.runner.service_account import ApiError, path_of
 from captf_controllers.runner.sidecar.state_secrets import StateSecrets
-from captf_controllers.runner.text import json_object, text_at, truncate
+from captf_controllers.text import truncate
 
 _MAX_OPERATION_BYTES = 64
 

@@ -23,7 +23,7 @@ from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.runner.state.state_upload import STATE_TIMEOUT, upload
 from captf_controllers.runner.terraform.runtime import Runtime
 from captf_controllers.runner.terraform.workspace import drop_checksums, write_private
-from captf_controllers.runner.text import encoded
+from captf_controllers.text import encoded
 
 _EXPLAIN_TIMEOUT = 2.0
 _SIDECAR_START_SECONDS = 120.0

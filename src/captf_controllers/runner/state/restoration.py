@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from captf_controllers.json_paths import json_object
 from captf_controllers.runner.errors import PrepareError
 from captf_controllers.runner.state.chunks import unpack
-from captf_controllers.runner.text import json_object
 
 MAX_CHUNKS = 32
 #: The limit for a state or backup. It exceeds the manager's limit, because a run can grow the state beyond that.

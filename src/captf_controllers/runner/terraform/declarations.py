@@ -7,8 +7,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from captf_controllers.json_paths import json_object
 from captf_controllers.runner.terraform.layout import configuration_files
-from captf_controllers.runner.text import HCL_COMMENT, json_object
+from captf_controllers.runner.terraform.syntax import HCL_COMMENT
 
 MAX_FILE_BYTES = 16 << 20
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn
 
+from captf_controllers.json_paths import json_object, text_at
 from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.redaction import MountedSecrets, Redactor
@@ -20,7 +21,7 @@ from captf_controllers.runner.terraform.layout import check_role, exec_error, ex
 from captf_controllers.runner.terraform.lines import Capture, LineSplitter, Tail
 from captf_controllers.runner.terraform.process import Companion, Exit, Interruption, run_child
 from captf_controllers.runner.terraform.workspace import Workspace
-from captf_controllers.runner.text import json_object, text_at, truncate
+from captf_controllers.text import truncate
 
 #: The limit of `status.source.runtimeVersion`.
 MAX_VERSION_BYTES = 64

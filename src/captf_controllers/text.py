@@ -1,16 +1,11 @@
-"""Truncates untrusted text to the size limits of results and events, and reads JSON and HCL of unknown structure."""
+"""Shortens untrusted text to a size limit, and makes it safe to print.
+
+The runner includes this module, so it imports only the standard library.
+"""
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any
-
-#: The pattern of a comment in HCL. A block comment that is not closed ends with the text.
-HCL_COMMENT = r"(?:#|//)[^\n]*|/\*(?s:.*?)(?:\*/|\Z)"
-
-# Go's JSON encoder escapes these five characters to make its output safe in HTML.
-_HTML = {ord(character): f"\\u{ord(character):04x}" for character in "<>&\u2028\u2029"}
+from collections.abc import Sequence
 
 
 def encoded(text: str) -> bytes:
@@ -62,41 +57,3 @@ def join_limited(entries: Sequence[str], limit: int) -> str:
             return f"{text} and {rest + 1} more" if shown else f"{rest + 1} with long addresses"
         text = longer
     return text
-
-
-def quoted(text: str) -> str:
-    """Encode a JSON string with the same escapes as Terraform and OpenTofu."""
-    return json.dumps(text, ensure_ascii=False).translate(_HTML)
-
-
-def json_object(
-    text: str | bytes, parse_float: Callable[[str], object] | None = None
-) -> dict[str, Any] | None:
-    """Parse a JSON object. Return None if the text is anything else. `parse_float` is passed to `json.loads`."""
-    try:
-        parsed = json.loads(text, parse_float=parse_float)
-    except (ValueError, RecursionError):
-        return None
-    return parsed if isinstance(parsed, dict) else None
-
-
-def at(value: object, *path: str) -> Any:
-    """Return the value at a path of object keys, or None if the path does not exist."""
-    for name in path:
-        value = value.get(name) if isinstance(value, (dict, Mapping)) else None
-    return value
-
-
-def members(value: object) -> dict[Any, Any]:
-    """Return the members of a JSON object or list by key or index. Any other value has none."""
-    return value if isinstance(value, dict) else dict(enumerate(list_at(value)))
-
-
-def text_at(value: object, *path: str) -> str:
-    """Return the string at a path of object keys, or "" if there is none."""
-    return found if isinstance(found := at(value, *path), str) else ""
-
-
-def list_at(value: object, *path: str) -> list[Any]:
-    """Return the list at a path of object keys, or an empty list if there is none."""
-    return found if isinstance(found := at(value, *path), list) else []
