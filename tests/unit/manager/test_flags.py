@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
+from captf_controllers.durations import format_duration, parse_duration
 from captf_controllers.manager import wiring
-from captf_controllers.manager.durations import format_duration, parse_duration
 from captf_controllers.manager.main import SectionedOption, main
 from captf_controllers.manager.options import ManagerOptions
 from captf_runtime import log
