@@ -19,6 +19,7 @@ RELEASES = {
     "v0.5.0": "4b12caea223428b78e4ef51fc0369ac29d0a7dce",
     "v0.6.0": "9d30929077b1e207ff2b85ed0580d7ab786af480",
     "v0.7.0": "b877e66e1675c74bfce5680cb9a524d5c0c3f7b8",
+    "v0.8.0": "eb4427b82ff0c6a6b4eca6eded0d7f7f5df16182",
 }
 
 
