@@ -23,7 +23,12 @@ from typing import TypeVar
 from msgspec import structs
 
 from captf_controllers.api.annotations import MANAGED_BY
-from captf_controllers.api.cluster import DEFAULT_APPLY_POLICY, ApplyPolicy, TerraformClusterSpec
+from captf_controllers.api.cluster import (
+    DEFAULT_APPLY_POLICY,
+    ApplyPolicy,
+    ClusterDefaults,
+    TerraformClusterSpec,
+)
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.api.machine import TerraformMachineSpec
 from captf_controllers.api.machinepool import TerraformMachinePoolSpec
@@ -67,6 +72,7 @@ DEFAULT_HEALTH_CHECK_SECONDS = 300
 DEFAULT_MEMBERSHIP_REFRESH_SECONDS = 60
 
 T = TypeVar("T")
+_Parent = ClusterDefaults | TerraformClusterSpec
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,45 +132,99 @@ def resolve_config(
     Args:
         accepted: the result of `read_accepted`.
     """
-    assert isinstance(spec, TerraformClusterSpec | TerraformMachineSpec | TerraformMachinePoolSpec)
-    member = not isinstance(spec, TerraformClusterSpec)
-    cluster = spec_of(terraform_cluster, TerraformClusterSpec) if terraform_cluster and member else None
+    if isinstance(spec, TerraformClusterSpec):
+        return _cluster_config(spec, drift_default)
+    assert isinstance(spec, TerraformMachineSpec | TerraformMachinePoolSpec)
+    cluster = spec_of(terraform_cluster, TerraformClusterSpec) if terraform_cluster else None
     if cluster is not None and accepted is not None:
         cluster = _as_accepted(cluster, accepted)
-    defaults = cluster.defaults if cluster else None
-    parents = [level for level in (defaults, cluster) if level is not None]
-    drifts = [level.drift for level in parents if level.drift]
-    own_interval = spec.drift.interval_seconds if spec.drift else None
-    interval = _first((drift.interval_seconds for drift in drifts), drift_default)
+    shared = _shared_config(spec, status, cluster, drift_default)
+    if isinstance(spec, TerraformMachineSpec):
+        return _machine_config(shared, spec, cluster)
+    return _pool_config(shared, spec, cluster, drift_default)
+
+
+def _cluster_config(spec: TerraformClusterSpec, drift_default: float) -> EffectiveConfig:
+    """Return the configuration of a TerraformCluster, which inherits nothing."""
+    return EffectiveConfig(
+        identity=effective_reference(spec.identity_ref, None),
+        jobs=merge_policies(spec.jobs),
+        deletion_policy=spec.deletion_policy or "Destroy",
+        remember_policy=True,
+        drift_interval=_drift_interval([spec], drift_default),
+        drift_action=_drift_action([spec]),
+        apply_policy=spec.apply_policy or DEFAULT_APPLY_POLICY,
+        max_active_jobs=spec.max_active_jobs or None,
+    )
+
+
+def _shared_config(
+    spec: TerraformMachineSpec | TerraformMachinePoolSpec,
+    status: WorkspaceStatus,
+    cluster: TerraformClusterSpec | None,
+    drift_default: float,
+) -> EffectiveConfig:
+    """Return the settings that a machine and a pool inherit in the same way."""
+    parents = _parents(cluster)
     # The policy in the status is used only if the TerraformCluster is missing. If it exists, unset means Destroy.
     policy = spec.deletion_policy or (inherited_policy(cluster) if cluster else None)
-    if isinstance(spec, TerraformClusterSpec):
-        policy = policy or "Destroy"
-    config = EffectiveConfig(
+    return EffectiveConfig(
         identity=effective_reference(spec.identity_ref, cluster),
         jobs=merge_policies(spec.jobs, *(level.jobs for level in parents)),
         deletion_policy=policy or status.effective_deletion_policy or "Destroy",
         remember_policy=policy is not None,
-        drift_interval=interval if own_interval is None else own_interval,
+        drift_interval=_drift_interval([spec, *parents], drift_default),
         drift_action="Report",
-        max_active_jobs=cluster.max_active_jobs or None if cluster else None,
+        max_active_jobs=(cluster.max_active_jobs or None) if cluster else None,
     )
-    if isinstance(spec, TerraformMachineSpec):
-        merged = _remediation(spec.remediation, defaults.remediation if defaults else None)
-        seconds = merged.health_check_seconds if merged.annotate_machine else 0
-        return replace(config, remediation=merged, health_check_interval=seconds)
-    actions = [spec.drift.action if spec.drift else None, *(drift.action for drift in drifts)]
-    config = replace(config, drift_action=_first(actions, DEFAULT_DRIFT_ACTION))
-    if isinstance(spec, TerraformClusterSpec):
-        apply_policy = spec.apply_policy or DEFAULT_APPLY_POLICY
-        return replace(config, apply_policy=apply_policy, max_active_jobs=spec.max_active_jobs or None)
+
+
+def _machine_config(
+    shared: EffectiveConfig, spec: TerraformMachineSpec, cluster: TerraformClusterSpec | None
+) -> EffectiveConfig:
+    defaults = cluster.defaults if cluster else None
+    remediation = _remediation(spec.remediation, defaults.remediation if defaults else None)
+    return replace(
+        shared,
+        remediation=remediation,
+        health_check_interval=remediation.health_check_seconds if remediation.annotate_machine else 0,
+    )
+
+
+def _pool_config(
+    shared: EffectiveConfig,
+    spec: TerraformMachinePoolSpec,
+    cluster: TerraformClusterSpec | None,
+    drift_default: float,
+) -> EffectiveConfig:
+    parents = _parents(cluster)
+    defaults = cluster.defaults if cluster else None
     membership = (level.membership_refresh_interval_seconds or None for level in (spec, defaults) if level)
     return replace(
-        config,
-        drift_interval=own_interval or interval or drift_default,  # A pool cannot disable drift checks.
+        shared,
+        # A pool cannot disable drift checks, so 0 selects the inherited interval, and then the default.
+        drift_interval=shared.drift_interval or _drift_interval(parents, drift_default) or drift_default,
+        drift_action=_drift_action([spec, *parents]),
         remediation=_remediation(defaults.remediation if defaults else None),
         membership_refresh_interval=_first(membership, DEFAULT_MEMBERSHIP_REFRESH_SECONDS),
     )
+
+
+def _parents(cluster: TerraformClusterSpec | None) -> list[_Parent]:
+    """Return the levels from which a machine or pool inherits, in the order of their precedence."""
+    if cluster is None:
+        return []
+    return [cluster.defaults, cluster] if cluster.defaults else [cluster]
+
+
+def _drift_interval(
+    levels: Iterable[TerraformMachineSpec | TerraformMachinePoolSpec | _Parent], default: float
+) -> float:
+    return _first((level.drift.interval_seconds for level in levels if level.drift), default)
+
+
+def _drift_action(levels: Iterable[TerraformMachinePoolSpec | _Parent]) -> DriftAction:
+    return _first((level.drift.action for level in levels if level.drift), DEFAULT_DRIFT_ACTION)
 
 
 def read_accepted(reader: Reader, obj: Object, terraform_cluster: Object | None) -> StoredInputs | None:
