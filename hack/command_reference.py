@@ -37,6 +37,8 @@ def _sections(context: click.Context, shared: list[tuple[str, str]]) -> Iterator
     yield _escape(inspect.cleandoc(command.help or "")) + "\n"
     if rows := [row for row in _options(context).values() if row not in shared]:
         yield table(["Option", "Description"], rows)
+    if command.epilog:
+        yield _escape(command.epilog) + "\n"
     if isinstance(command, click.Group):
         for name, subcommand in sorted(command.commands.items()):
             yield from _sections(click.Context(subcommand, context, name), shared)

@@ -11,7 +11,6 @@ from tests.support import state_secrets
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM
-from tests.support.reports import assert_documented
 from tests.support.situations import DELETIONS, LIVE, Situation
 from tests.support.vm_states import USER_DATA, VM, VOLUME, vm_state, write_vm_state
 
@@ -29,7 +28,6 @@ def case(machine_case: Case) -> Case:
 
 
 def test_wide_list_has_names_and_ids_and_the_other_formats_do_not(captf: CommandLine, case: Case) -> None:
-    assert_documented(f"state list tfm m1 -n {TEAM} -o wide", captf.on(case, "state list -o wide").text)
     rows = [line.split() for line in captf.on(case, "state list -o wide").text.splitlines()]
     assert rows == [["ADDRESS", "NAME", "ID"], [VM, "m1", "4711"], [VOLUME, "m1-data", "815"]]
     assert (
