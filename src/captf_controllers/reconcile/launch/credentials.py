@@ -17,6 +17,7 @@ from captf_controllers.identity.pod_references import Reference, references_of
 from captf_controllers.ledger.access import Access
 from captf_controllers.ledger.corrections import requested_paths
 from captf_controllers.ledger.values import choose_access
+from captf_controllers.observe import job_values
 from captf_controllers.observe.config import EffectiveConfig, job_access, situation_of
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.environment import Environment
@@ -85,7 +86,7 @@ def prepare_access(
         clock=env.clock,
     )
     failed = prepared.first_not_true
-    ignored = job_inputs.ignored_access_fields(access, config.access)
+    ignored = job_values.ignored_access_fields(access, config.access)
     if failed is not None and ignored and (evidence.deleting or not evidence.mutable):
         explained = failed._replace(
             message=f"{failed.message}; the Job {explain_ignored_fields(evidence, ignored)}"
