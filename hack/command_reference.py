@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import re
 from collections.abc import Iterator
 from typing import Final
 
@@ -11,19 +10,15 @@ import click
 
 from captf_controllers.authoring.findings import Rule
 from captf_controllers.cli.captf import main
-from hack.markdown import code, table
+from hack.markdown import code, escape, table
 
 _CONNECTION_OPTIONS: Final = ("namespace", "context", "kubeconfig")
-
-
-def _escape(text: str) -> str:
-    return re.sub(r"[*\[\]]", r"\\\g<0>", text).replace("<", "&lt;")
 
 
 def _options(context: click.Context) -> dict[str | None, tuple[str, str]]:
     """Return the table row of each visible option by its name."""
     return {
-        option.name: (code(record[0].replace("|", ", ")), _escape(record[1]))
+        option.name: (code(record[0].replace("|", ", ")), escape(record[1]))
         for option in context.command.params
         if isinstance(option, click.Option) and (record := option.get_help_record(context))
     }
@@ -34,11 +29,11 @@ def _sections(context: click.Context, shared: list[tuple[str, str]]) -> Iterator
     command = context.command
     usage = " ".join([context.command_path, *command.collect_usage_pieces(context)])
     yield f"## `{context.command_path}`\n\n```text\n{usage}\n```\n"
-    yield _escape(inspect.cleandoc(command.help or "")) + "\n"
+    yield escape(inspect.cleandoc(command.help or "")) + "\n"
     if rows := [row for row in _options(context).values() if row not in shared]:
         yield table(["Option", "Description"], rows)
     if command.epilog:
-        yield _escape(command.epilog) + "\n"
+        yield escape(command.epilog) + "\n"
     if isinstance(command, click.Group):
         for name, subcommand in sorted(command.commands.items()):
             yield from _sections(click.Context(subcommand, context, name), shared)

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
+_SPECIAL = re.compile(r"(`[^`]*`)|[*\[\]<]")
 _INCLUDE = re.compile(r"^(<!-- include: (\S+) -->\n```\w*\n).*?^```$", re.MULTILINE | re.DOTALL)
 
 
@@ -18,6 +19,11 @@ def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 def code(text: str) -> str:
     """Return `text` as inline code, or "" if it is empty."""
     return f"`{text}`" if text else ""
+
+
+def escape(text: str) -> str:
+    """Escape the characters of plain text that Markdown would interpret. Inline code stays as it is."""
+    return _SPECIAL.sub(lambda found: found[1] or ("&lt;" if found[0] == "<" else f"\\{found[0]}"), text)
 
 
 def include_files(page: str, root: Path) -> str:

@@ -1,4 +1,4 @@
-"""Generate docs/reference from the code: CRD fields, commands, flags, conditions, events, metrics and annotations.
+"""Generate docs/reference from the code: fields, variables, commands, flags, conditions, events, metrics and keys.
 
 `python -m hack.reference` writes the pages. With `--check` it writes nothing, and exits with status 1 if a page is
 out of date. The same applies to the files that hand-written pages include, such as those of config/samples.
@@ -22,7 +22,7 @@ from captf_controllers.api.labels import IDENTITY_SOURCE, LABELS, REFERENCE_COPY
 from captf_controllers.manager.main import SECTIONS, SectionedOption
 from captf_controllers.manager.main import main as manager_command
 from captf_runtime import metrics as runtime_metrics
-from hack import api_reference, command_reference
+from hack import api_reference, class_reference, command_reference
 from hack.markdown import code, include_files, table
 
 REPOSITORY: Final = Path(__file__).resolve().parent.parent
@@ -161,6 +161,7 @@ def pages() -> Mapping[Path, str]:
     content = {
         "api": api_reference.page(),
         "commands": command_reference.page(),
+        "class-variables": class_reference.page(),
         "flags": flag_page(),
         "conditions": condition_page(),
         "events": event_page(),

@@ -1,3 +1,4 @@
+# docs/reference/class-variables.md is generated from this file.
 # Defaults are in the patches. Cluster API would write a schema's default into the Cluster, which GitOps reports as drift.
 # Values reach shell commands, configuration files and cloud-init's Jinja, so the rules exclude their special characters.
 # Never tighten a rule: it would block every update of the running Clusters that violate it.
@@ -36,7 +37,9 @@
   required: false
   schema:
     openAPIV3Schema:
-      description: ConfigMaps and Secrets with further variables of the machine module.
+      description: >-
+        ConfigMaps and Secrets with further variables of the machine module. An example is `[{configMapRef: {name: vm},
+        format: JSON}]`. A change of a source's content replaces no machine.
       type: array
       maxItems: 16
       items:
@@ -63,7 +66,7 @@
   required: false
   schema:
     openAPIV3Schema:
-      description: The credentials of the modules. The default is the Secret <cluster>-credentials.
+      description: The credentials of the modules. The default is the Secret `<cluster>-credentials`.
       type: object
       required: [kind, name]
       properties:
@@ -75,7 +78,8 @@
   required: false
   schema:
     openAPIV3Schema:
-      description: The Secrets for private module images.
+      description: >-
+        The Secrets for private module images, such as `[{name: registry}]`.
       type: array
       maxItems: 10
       items: *reference
@@ -133,13 +137,17 @@
   required: false
   schema:
     openAPIV3Schema:
-      description: Whether the nodes forward IPv6, and report an IPv4 and an IPv6 address. A dual-stack cluster needs it.
+      description: >-
+        Whether the nodes forward IPv6, and report an IPv4 and an IPv6 address. Set it to true if the Cluster's
+        clusterNetwork has networks of both families.
       type: boolean
 - name: sshAuthorizedKeys
   required: false
   schema:
     openAPIV3Schema:
-      description: The public keys for the user captf, who can use sudo.
+      description: >-
+        The public keys for the user captf, who can use sudo. Cluster API limits all settings of the first boot to
+        10,240 characters, which is about twelve 4096-bit RSA keys.
       type: array
       maxItems: 32
       items:
@@ -178,19 +186,22 @@
   required: false
   schema:
     openAPIV3Schema:
-      description: The signing key of that repository. By default, the keys of later releases replace an expired key.
+      description: >-
+        The URL of the package repository's signing key. By default, the keys of later releases replace an expired key.
       <<: *url
 - name: proxy
   required: false
   schema:
     openAPIV3Schema:
-      description: The HTTP proxy for APT and containerd.
+      description: The HTTP proxy for APT and containerd. Its URL cannot have credentials.
       type: object
       required: [url]
       properties:
         url: *url
         noProxy:
-          description: Hosts, domains and subnets to reach directly, in addition to the cluster's own addresses.
+          description: >-
+            Hosts, domains and subnets to reach directly. The pod and service networks and the virtual IP are added. APT
+            ignores subnets.
           type: array
           maxItems: 32
           items:
@@ -203,7 +214,9 @@
   required: false
   schema:
     openAPIV3Schema:
-      description: The repository of Kubernetes' images, in place of registry.k8s.io.
+      description: >-
+        The repository of Kubernetes' images, including pause, in place of registry.k8s.io. Do not override it for one
+        group. A VM image that has its own containerd configuration keeps its pause image.
       type: string
       maxLength: 256
       x-kubernetes-validations:
@@ -213,7 +226,10 @@
   required: false
   schema:
     openAPIV3Schema:
-      description: The URL of a mirror for each registry, such as registry.k8s.io or docker.io.
+      description: >-
+        The URL of a mirror for each registry, such as `{registry.k8s.io: "https://mirror.example.com"}`. If the mirror
+        fails, containerd tries the registry. A VM image that has its own containerd configuration needs `config_path =
+        "/etc/containerd/certs.d"` in it.
       type: object
       maxProperties: 16
       additionalProperties: *url
@@ -224,7 +240,10 @@
   required: false
   schema:
     openAPIV3Schema:
-      description: The resources of one worker, which the autoscaler needs to scale a group from zero.
+      description: >-
+        The resources of one worker, which the autoscaler needs to scale a group from zero. A change replaces the
+        workers that use the value. Before 1.14, Cluster API ignores it, so put the autoscaler's own annotations into
+        the group's metadata.
       type: object
       maxProperties: 16
       additionalProperties:
@@ -239,7 +258,10 @@
   required: false
   schema:
     openAPIV3Schema:
-      description: The CPU architecture of a worker, if pods select it and the autoscaler scales a group from zero.
+      description: >-
+        The CPU architecture of a worker, if pods select it and the autoscaler scales a group from zero. A change
+        replaces the workers that use the value. Before 1.14, Cluster API ignores it, so put the autoscaler's own
+        annotations into the group's metadata.
       type: string
       enum: [amd64, arm64, ppc64le, s390x]
 - name: packages
@@ -260,7 +282,9 @@
   required: false
   schema:
     openAPIV3Schema:
-      description: The files to write before the packages are installed.
+      description: >-
+        The files to write before the packages are installed. Each has either up to 7,680 bytes of content, or
+        contentFrom.
       type: array
       maxItems: 64
       items:
@@ -289,6 +313,9 @@
             - rule: size(bytes(self)) <= 7680
               message: must have at most 7680 bytes; put a larger file into a Secret, and use contentFrom
           contentFrom:
+            description: >-
+              The key of a Secret with the content. A change of the Secret replaces no machine. Before a move, give it
+              the label `clusterctl.cluster.x-k8s.io/move=""`.
             type: object
             required: [secret]
             properties:
@@ -314,7 +341,9 @@
   required: false
   schema:
     openAPIV3Schema:
-      description: The scripts to run with sh -e before kubeadm. If one fails, the node does not join.
+      description: >-
+        The scripts to run as root with sh -e before kubeadm. If one fails, the first boot ends, and the node does not
+        join.
       <<: &commands
         type: array
         maxItems: 32
@@ -329,13 +358,15 @@
   required: false
   schema:
     openAPIV3Schema:
-      description: The scripts to run with sh -e after kubeadm has succeeded.
+      description: The scripts to run as root with sh -e after kubeadm has succeeded. If one fails, the first boot ends.
       <<: *commands
 - name: etcdSnapshots
   required: false
   schema:
     openAPIV3Schema:
-      description: Hourly snapshots of etcd. They need the Secret <cluster>-snapshots, with the keys curlrc and restore.
+      description: >-
+        Hourly snapshots of etcd, which each control plane node uploads. They need the Secret `<cluster>-snapshots`,
+        with the keys curlrc and restore.
       type: object
       required: [url]
       properties:
@@ -346,7 +377,8 @@
   required: false
   schema:
     openAPIV3Schema:
-      description: Fields of the KubeletConfiguration, such as maxPods. The kubelet ignores a mistyped name.
+      description: >-
+        Fields of the KubeletConfiguration, such as `{maxPods: 200}`. The kubelet ignores a mistyped name.
       type: object
       x-kubernetes-preserve-unknown-fields: true
 - name: nodeRegistration
@@ -381,7 +413,7 @@
             - rule: self.name != 'node-labels' || !self.value.contains('node-role.kubernetes.io/')
               message: the kubelet does not start with a node-role label; put it into the group's metadata.labels
         taints:
-          description: An empty list lets the control plane run workloads.
+          description: On the control plane, the list replaces the default taint, so an empty one lets it run workloads.
           type: array
           maxItems: 64
           items:
@@ -413,7 +445,9 @@
   required: false
   schema:
     openAPIV3Schema:
-      description: The fields of kubeadm's ClusterConfiguration. A change replaces the control plane.
+      description: >-
+        The fields of kubeadm's ClusterConfiguration. A change replaces the control plane. Flags that would break the
+        health checks or etcd's membership are rejected, such as anonymous-auth=false and secure-port.
       type: object
       properties:
         apiServer:

@@ -9,7 +9,10 @@ _WHY: Final = (
     f"get and list on {_KINDS}, and on TerraformPlans, Clusters, Machines, MachinePools, Jobs, Pods, Leases and "
     "Secrets."
 )
-_STOPPED_MANAGER: Final = "The command reports a stopped manager if you may list Leases in all namespaces, or get them in captf-system."
+_STOPPED_MANAGER: Final = (
+    "The command reports a stopped manager if you may list Leases in all namespaces, or get them in "
+    "captf-system."
+)
 _READ_STATE: Final = "get on the object, and get and list on Secrets."
 _REQUEST_RUN: Final = "get and patch on the object."
 _READ_PLANS: Final = "get and list on TerraformPlans."

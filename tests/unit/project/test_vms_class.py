@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import re
-
-from tests.support.paths import REPOSITORY
 from tests.unit.project.test_templates import generate
 from tests.unit.project.test_vms_flavor import bootstrap_configs
 
@@ -49,10 +46,3 @@ def test_every_patch_of_workers_also_selects_stateful() -> None:
     assert selected
     assert [name for name, classes in selected if classes != ["workers", "stateful"]] == []
     assert "machineDeployment.class" not in str(patches), "a change of the class would replace the machines"
-
-
-def test_guide_lists_every_variable() -> None:
-    table = (REPOSITORY / "docs/vms-class.md").read_text().partition("## Variables")[2]
-    listed = re.findall(r"`(\w+)`", "".join(re.findall(r"^\|([^|]*)", table, re.MULTILINE)))
-    variables = by_kind("clusterclass-terraform-vms.yaml")["ClusterClass"]["spec"]["variables"]
-    assert sorted(listed) == sorted(variable["name"] for variable in variables)
