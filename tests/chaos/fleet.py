@@ -17,12 +17,15 @@ from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, Module, ObjectRef
 from tests.chaos.cloud_environment import MACHINE_FINALIZER, ref_of
 from tests.chaos.invariants import conditions_of
+from tests.chaos.simulated_runner import pod_name
 from tests.support.environment import IDENTITY, OPERATOR, TEAM
 
 from captf_controllers.api import labels, names
 from captf_controllers.api.kinds import MACHINE, OWNER_KINDS
+from captf_controllers.jobs.views import view_job
 from captf_runtime.objects import (
     JOB,
+    POD,
     SECRET,
     Object,
     is_deleting,
@@ -65,6 +68,8 @@ class Fleet:
         self.hanging: set[ObjectRef] = set()
         #: The objects whose next Job fails after it has made its changes.
         self.failing: set[ObjectRef] = set()
+        #: The objects whose pinned digest the registry has deleted. Their tag can still be pulled.
+        self.without_digest: set[ObjectRef] = set()
         #: The seconds after which an operator replaces each key, or 0 if keys do not expire.
         self.key_lifetime = 0
         #: The seconds after which Cluster API reports a change of a Node.
@@ -180,7 +185,9 @@ class Fleet:
         if self.key_lifetime:
             yield "key", self.key_lifetime, self.rotate_key
         for job in env.unfinished_jobs():
-            if env.runner.start_pod(job) and ref_of(job) not in self.hanging:
+            if ref_of(job) in self.without_digest and "@" in view_job(job).image:
+                self._fail_to_pull(job)
+            elif env.runner.start_pod(job) and ref_of(job) not in self.hanging:
                 yield uid_of(job), JOB_SECONDS, partial(self._finish, job)
         for machine in env.stored(MACHINE):
             ref = ObjectRef("TerraformMachine", name_of(machine))
@@ -188,6 +195,19 @@ class Fleet:
                 yield (ref, change), self.node_seconds, partial(actions.update_node, env, ref)
             if env.is_draining(ref):
                 yield (ref, "drain"), self._draining[ref], partial(actions.end_drain, env, ref)
+
+    def _fail_to_pull(self, job: Object) -> None:
+        """Keep the Job's pod waiting for its image, and end the Job once it is stopped."""
+        env = self.env
+        if view_job(job).stop is not None:
+            env.remove(POD, pod_name(job))
+            env.end_job(job, succeeded=False, deadline=True)
+        elif env.peek(POD, pod_name(job)) is None:
+            pod = env.start_pod(job, phase="Pending")
+            (source,) = pod["status"]["containerStatuses"]
+            waiting = {"containerStatuses": [source | {"state": {"waiting": {"reason": "ErrImagePull"}}}]}
+            env.client.patch(POD, name_of(pod), {"status": waiting}, TEAM, subresource="status")
+            env.client.patch(JOB, name_of(job), {"status": {"ready": 0}}, TEAM, subresource="status")
 
     def _finish(self, job: Object) -> None:
         self.env.runner.finish(job, "failed" if ref_of(job) in self.failing else "succeeded", "recorded")

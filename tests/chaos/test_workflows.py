@@ -290,6 +290,23 @@ def test_wrong_key_creates_and_loses_nothing_until_it_is_corrected(fleet: Fleet)
     fleet.wait_until_destroyed(old, within=120)
 
 
+@pytest.mark.parametrize("situation", ["fallback is kept", "digest is due", "digest is being tried"])
+def test_wrong_key_is_tested_in_time_without_the_pinned_digests(fleet: Fleet, situation: str) -> None:
+    fleet.without_digest.update(fleet.refs)
+    check(fleet, *fleet.refs)
+    fleet.run(130 if situation == "fallback is kept" else 800)
+    if situation == "digest is being tried":
+        for ref in fleet.refs:
+            actions.request_run(fleet.env, ref, "drift", "now")
+        fleet.run(1)
+    use_wrong_key(fleet)
+    new = fleet.add_machine()
+    fleet.run(WITNESS_SECONDS + JOB_SECONDS + 5)
+    assert OTHER_ACCOUNT not in accounts(fleet)
+    fleet.rotate_key()
+    fleet.wait_until_ready(new, within=120)
+
+
 def test_wrong_key_is_tested_after_an_upgrade_from_v0_4_0(fleet: Fleet) -> None:
     env = fleet.env
     env.remove(SECRET, names.accepted_access_secret(CLUSTER_REF.name))

@@ -52,6 +52,10 @@ class History:
         """Like `newest`, but skip the Jobs that CAPTF stopped in order to replace them."""
         return next((job for job in self.finished if job.op in ops and not job.replaced), None)
 
+    def newest_outcome(self, *ops: str) -> FinishedJob | None:
+        """Like `newest`, but skip the Jobs that were stopped for a fallback image."""
+        return next((job for job in self.finished if job.op in ops and not job.fell_back), None)
+
     def newest_success(self, op: str) -> FinishedJob | None:
         return next((job for job in self.finished if job.op == op and job.succeeded), None)
 

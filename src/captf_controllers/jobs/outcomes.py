@@ -116,6 +116,11 @@ class FinishedJob:
         return self.interrupted and self.job.stop is not None and self.job.stop.cause == "Unwanted"
 
     @property
+    def fell_back(self) -> bool:
+        """Whether CAPTF stopped the Job in order to run a fallback image instead."""
+        return self.replaced and self.job.stop is not None and self.job.stop.for_fallback
+
+    @property
     def waits_for_approval(self) -> bool:
         """Whether the Job stopped because a user must approve its plan."""
         return self.blocked or self.plan_changed

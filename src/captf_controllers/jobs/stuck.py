@@ -30,9 +30,6 @@ FIRST_CHECK_AGE: Final = timedelta(seconds=10)
 STUCK_JOB_AGE: Final = timedelta(seconds=60)
 """How long a new Job may wait for its Secret, node and volumes before it counts as stuck."""
 
-FALLBACK_AGE: Final = timedelta(minutes=2)
-"""How long a Job may fail to pull its image before a fallback image is tried."""
-
 _NO_POD_AGE: Final = timedelta(minutes=2)
 _GIVE_UP_AGE: Final = timedelta(minutes=5)
 _SLOW_START_AGE: Final = timedelta(minutes=15)

@@ -97,7 +97,7 @@ class Stop(msgspec.Struct, frozen=True, omit_defaults=True):
     `image_id`.
 
     `at` is set if the Job counts as finished from that time on, without a condition from Kubernetes: its run had ended,
-    or it was suspended before it had a pod.
+    or it was suspended before it had a pod. `for_fallback` marks an `Unwanted` Job that could not pull its image.
     """
 
     cause: Literal["CannotPull", "CannotStart", "Unwanted", "RunSucceeded", "RunFailed"]
@@ -105,6 +105,7 @@ class Stop(msgspec.Struct, frozen=True, omit_defaults=True):
     at: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
     result: str = ""
     image_id: str = ""
+    for_fallback: bool = False
 
     @property
     def could_not_start(self) -> bool:

@@ -80,11 +80,11 @@ def _earlier_inputs(before: DurableInputs, inputs: RunInputs) -> RunInputs | Non
     return ran if size <= MAX_INPUTS_BYTES else replace(ran, files=Files(b"", b""))
 
 
-def image_unpullable(ledger: Ledger, image: str) -> Ledger:
-    """Remember that an image could not be pulled, so that the next Job runs a fallback."""
-    if image in ledger.unpullable_images:
-        return ledger
-    return with_durable(ledger, unpullable_images=(*ledger.unpullable_images, image)[-_MAX_UNPULLABLE:])
+def image_unpullable(ledger: Ledger, image: str, fallbacks: Sequence[str] = ()) -> Ledger:
+    """Remember that an image could not be pulled. The next Jobs try its `fallbacks`, even if those failed earlier."""
+    images = dict.fromkeys((*ledger.unpullable_images, image))
+    listed = tuple(one for one in images if one not in fallbacks)
+    return with_durable(ledger, unpullable_images=listed[-_MAX_UNPULLABLE:])
 
 
 def image_fallback_ended(ledger: Ledger) -> Ledger:

@@ -48,6 +48,7 @@ from captf_controllers.api.workspace import (
     WorkspaceStatus,
 )
 from captf_controllers.identity.reference import effective_reference
+from captf_controllers.jobs.fallback import is_retry_due
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.policy import EffectivePolicy, environment_of, is_reserved_env, merge_policies
 from captf_controllers.ledger.access import Access, JobEnvironment, identity_of, with_accepted_defaults
@@ -288,12 +289,13 @@ def inherited_policy(cluster: TerraformClusterSpec) -> DeletionPolicy:
 
 
 def situation_of(evidence: Evidence) -> Situation:
-    """Return the facts about the object, its state and its last destroy on which the values of a Job depend."""
+    """Return the facts about the object, its state and its last Jobs on which the values of a Job depend."""
     return Situation(
         obj=evidence.obj,
         state_hash=evidence.state_hash,
         state_is_empty=evidence.state is not None and not evidence.state.managed_resources,
         tries_upgrade_image=_tries_upgrade_image(evidence.jobs.newest("destroy"), evidence.status.last_run),
+        retries_images=not evidence.deleting and is_retry_due(evidence.jobs, evidence.status, evidence.now),
     )
 
 

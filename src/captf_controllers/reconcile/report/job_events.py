@@ -45,6 +45,8 @@ def job_events(
 def _outcome(job: FinishedJob, retry: str) -> EventSpec | None:
     if job.op in ("", "restore") or job.plan_changed or (job.op == "destroy" and job.replaced):
         return None
+    if job.fell_back:
+        return None  # The event of the fallback has reported it.
     if job.succeeded:
         return _succeeded(job) if job.op in ("apply", "destroy") else None
     if job.blocked:
