@@ -8,12 +8,13 @@ Cluster left.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence, Set
+from dataclasses import dataclass
 from enum import StrEnum
 
 from captf_controllers.api.kinds import CLUSTER
 from captf_controllers.api.storage_keys import RESTORE_PROGRESS
-from captf_controllers.backup.contents import is_a
+from captf_controllers.backup.contents import home_of, is_a
 from captf_runtime.objects import Object, annotations_of, namespace_of
 
 
@@ -58,6 +59,45 @@ def is_incomplete(obj: Object) -> bool:
     return is_a(obj, CLUSTER) and annotations_of(obj).get(RESTORE_PROGRESS, "").endswith(f"/{Phase.CREATING}")
 
 
-def namespaces_in(clusters: Iterable[Object], fingerprint: str, *phases: Phase) -> set[str]:
-    """Return the namespaces in which a Cluster from this backup has one of the phases."""
+@dataclass(frozen=True, slots=True)
+class EarlierRestore:
+    """How far earlier restores of the same backup have got.
+
+    Attributes:
+        begun: the namespaces in which a restore was interrupted while it created objects.
+        complete: the namespaces whose objects have all been created.
+        was_whole: the objects of all namespaces in the backup have been created.
+        has_all_clusters: the namespace of every selected Cluster is complete.
+    """
+
+    begun: Set[str]
+    complete: Set[str]
+    was_whole: bool
+    has_all_clusters: bool
+
+
+def earlier_restore(saved: Sequence[Object], existing: Sequence[Object], fingerprint: str) -> EarlierRestore:
+    """Return what the existing Clusters record about the saved Clusters of the backup with this fingerprint."""
+    complete = _namespaces_in(existing, fingerprint, Phase.COMPARING, Phase.DONE)
+    return EarlierRestore(
+        begun=_namespaces_in(existing, fingerprint, Phase.CREATING),
+        complete=complete,
+        was_whole=any(is_whole_restored(cluster, fingerprint) for cluster in existing),
+        has_all_clusters=bool(saved) and complete.issuperset(map(namespace_of, saved)),
+    )
+
+
+def must_exist(saved: Object, earlier: EarlierRestore, *, exists: bool) -> bool:
+    """Return whether this restore must create an object, or find an equal one."""
+    if home_of(saved) in earlier.complete:
+        return False  # Anything that is missing there was deleted on purpose.
+    if earlier.was_whole:
+        # A missing namespace was deleted or moved to another management cluster, so its saved states are outdated.
+        return home_of(saved) in earlier.begun
+    if earlier.has_all_clusters:
+        return not exists  # A shared object, such as the credentials of an identity, may have changed since.
+    return True
+
+
+def _namespaces_in(clusters: Iterable[Object], fingerprint: str, *phases: Phase) -> set[str]:
     return {namespace_of(cluster) for cluster in clusters if phase_of(cluster, fingerprint) in phases}
