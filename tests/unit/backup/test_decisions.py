@@ -18,8 +18,9 @@ from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE,
     TERRAFORM_MACHINE_TEMPLATE,
 )
-from captf_controllers.backup import manifests
-from captf_controllers.backup.comparison import Difference, Inventory, compare, shared_pools
+from captf_controllers.backup import comparison, manifests
+from captf_controllers.backup.advice import Difference, differences_of, shared_pools
+from captf_controllers.backup.comparison import Inventory
 from captf_controllers.backup.conflicts import find_conflict
 from captf_controllers.backup.contents import CLUSTER_CLASS, Key, is_provider_kind
 from captf_controllers.backup.deletions import find_deletions
@@ -226,6 +227,10 @@ def node(
     role = {"node-role.kubernetes.io/control-plane": ""} if control_plane else {}
     status = {"conditions": [{"type": "Ready", "status": ready}]}
     return make(NODE, name, spec={"providerID": provider_id}, labels=role) | {"status": status}
+
+
+def compare(inventory: Inventory, nodes: list[Object]) -> list[Difference]:
+    return differences_of(inventory, comparison.compare(inventory, nodes))
 
 
 PROD = make(CLUSTER, "prod")
