@@ -12,14 +12,13 @@ from captf_controllers.api.kinds import WORKLOAD_KINDS
 _KINDS = [kind.kind for kind in WORKLOAD_KINDS]
 #: The tests in these folders often wait for a timer or for another process, and rarely need CAPTF's CRDs.
 _WAITING = ("tests/integration/runtime/", "tests/integration/runner/", "tests/conformance/", "examples/")
-#: The tests in these folders use virtual time or timeouts of a minute, unless they have the marker `real_apiserver`.
-_VIRTUAL_TIME = (
-    "tests/chaos/",
-    *(
-        f"tests/integration/{folder}/"
-        for folder in ("approvals", "deletion", "inputs", "jobs", "ledger", "reconcile", "state")
-    ),
+#: The folders of the reconcile tests.
+RECONCILE_TESTS = tuple(
+    f"tests/integration/{folder}/"
+    for folder in ("approvals", "deletion", "inputs", "jobs", "ledger", "reconcile", "state")
 )
+#: The tests in these folders use virtual time or timeouts of a minute, unless they have the marker `real_apiserver`.
+_VIRTUAL_TIME = ("tests/chaos/", *RECONCILE_TESTS)
 
 
 def uses_virtual_time(item: pytest.Item) -> bool:
