@@ -1,4 +1,4 @@
-"""The pages on missing resources and on rotations quote the real messages, and their steps have the stated results.
+"""The page on missing resources quotes the real messages. Its steps and those of a rotation have the stated results.
 
 Run this file with `UPDATE_GOLDEN=1` to regenerate the samples.
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -23,7 +23,6 @@ from tests.support.paths import REPOSITORY
 from tests.support.samples import assert_sample, sample_names
 
 MISSING_RESOURCES = REPOSITORY / "docs" / "missing-resources.md"
-ROTATION = REPOSITORY / "docs" / "rotation.md"
 M1 = ObjectRef("TerraformMachine", "m1")
 
 Scenario = Callable[[CommandLine, Fleet], Samples]
@@ -125,23 +124,6 @@ def end_of_a_pause(captf: CommandLine, fleet: Fleet) -> Samples:
     yield "after-pause", message(captf, finding=2)
 
 
-def deletion_after_a_rotation(captf: CommandLine, fleet: Fleet) -> Samples:
-    fleet.rotate_key()
-    actions.delete_by_hand(fleet.env, M1, "server")
-    fleet.delete_machine(M1)
-    fleet.run(JOB_SECONDS + 5)
-    yield "untested-key", message(captf)
-    fleet.wait_until_destroyed(M1, within=BACKOFF_SECONDS)
-
-
-def new_machine_after_a_rotation(captf: CommandLine, fleet: Fleet) -> Samples:
-    fleet.rotate_key()
-    new = fleet.add_machine()
-    fleet.run(5)
-    yield "first-apply-waits", message(captf, new)
-    fleet.wait_until_ready(new)
-
-
 SCENARIOS: dict[Path, tuple[Scenario, ...]] = {
     MISSING_RESOURCES: (
         deleted_vm,
@@ -153,7 +135,6 @@ SCENARIOS: dict[Path, tuple[Scenario, ...]] = {
         renamed_vm,
         end_of_a_pause,
     ),
-    ROTATION: (deletion_after_a_rotation, new_machine_after_a_rotation),
 }
 
 
@@ -173,3 +154,28 @@ def test_samples_are_current(page: Path, scenario: Scenario, tmp_path: Path) -> 
 def test_every_sample_has_a_scenario(page: Path) -> None:
     source = "".join(map(inspect.getsource, SCENARIOS[page]))
     assert sorted(sample_names(page)) == sorted(re.findall(r'yield "([a-z-]+)"', source))
+
+
+@pytest.fixture
+def captf(tmp_path: Path) -> Iterator[CommandLine]:
+    with CheckedEnvironment() as env:
+        yield CommandLine(env, env.server.kubeconfig(tmp_path / "config"))
+
+
+def test_destroy_of_a_missing_vm_waits_for_a_witness_after_a_rotation(captf: CommandLine) -> None:
+    fleet = Fleet(captf.harness, PLAIN_VMS)
+    fleet.rotate_key()
+    actions.delete_by_hand(fleet.env, M1, "server")
+    fleet.delete_machine(M1)
+    fleet.run(JOB_SECONDS + 5)
+    assert "after a change of credentials" in message(captf)
+    fleet.wait_until_destroyed(M1, within=BACKOFF_SECONDS)
+
+
+def test_first_apply_waits_for_a_witness_after_a_rotation(captf: CommandLine) -> None:
+    fleet = Fleet(captf.harness, PLAIN_VMS)
+    fleet.rotate_key()
+    new = fleet.add_machine()
+    fleet.run(5)
+    assert "waiting for other objects to test the new credentials" in message(captf, new)
+    fleet.wait_until_ready(new)
