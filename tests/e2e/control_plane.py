@@ -8,7 +8,7 @@ from pathlib import Path
 
 import yaml
 from tests.e2e.real_cluster import docker
-from tests.e2e.tutorial import yaml_blocks
+from tests.e2e.tutorial import example
 from tests.support.paths import REPOSITORY
 from tests.support.runbooks import runbooks_of
 
@@ -16,9 +16,10 @@ from captf_runtime.objects import Object
 
 RECOVERY_PAGE = "docs/control-plane-recovery.md"
 RUNBOOKS = runbooks_of(REPOSITORY / RECOVERY_PAGE) | runbooks_of(REPOSITORY / "docs/recipes.md")
-#: A DNS name, OIDC, an audit log, encryption and Prometheus.
-CONTROL_PLANE_RECIPES = yaml_blocks("docs/recipes.md")[5:]
-(SNAPSHOT_RECIPE,) = yaml_blocks(RECOVERY_PAGE)
+CONTROL_PLANE_RECIPES = [
+    example("recipes.md", name) for name in ("dns-name", "oidc", "audit-log", "encryption", "prometheus")
+]
+SNAPSHOT_RECIPE = example("control-plane-recovery.md", "etcd-snapshots")
 #: What users of 0.7.0 pasted into their Clusters instead. The runbooks must keep working with it.
 PASTED_SNAPSHOT_RECIPE: list[Object] = yaml.safe_load(
     Path(__file__).with_name("pasted_snapshots.yaml").read_text()

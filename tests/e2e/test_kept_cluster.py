@@ -24,6 +24,8 @@ from tests.e2e.test_plain_vms import (
     vms,
 )
 from tests.e2e.tutorial import COMMANDS, KUBECONFIG, NAME, Reader
+from tests.support.paths import REPOSITORY
+from tests.support.runbooks import runbooks_of
 
 #: The tutorial's fixtures.
 __all__ = ["reader", "snapshots", "vms"]
@@ -55,7 +57,8 @@ def test_lost_management_cluster_is_restored_and_destroys_an_old_machine(
     nodes = kept.nodes()
     (worker,) = kept.nodes(WORKERS)
     folder = str(reader.folder / "backups")
-    report(reader.run(COMMANDS.back_up.replace("/mnt/other-host/captf", '"$folder"'), folder=folder))
+    back_up = runbooks_of(REPOSITORY / "docs/keep-a-cluster.md")["management-backup"]
+    report(reader.run(back_up.replace("/mnt/other-host/captf", '"$folder"'), folder=folder))
 
     report("delete the kind cluster, its files and the module images")
     old_images = module_images(reader)

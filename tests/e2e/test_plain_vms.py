@@ -46,7 +46,7 @@ from tests.e2e.tutorial import (
     PACKAGE_REPOSITORY,
     VIRTUAL_IP,
     Reader,
-    yaml_blocks,
+    example,
 )
 
 from captf_runtime.objects import labels_of, name_of
@@ -205,8 +205,7 @@ def test_edit_of_the_flag_the_size_and_the_ssh_key_replaces_the_vms(
 def test_edit_customizes_the_nodes_of_one_group(vms: RealCluster, reader: Reader, report: Report) -> None:
     control_plane = vms.nodes(CONTROL_PLANE)
     (old_worker,) = vms.nodes(WORKERS)
-    example = yaml_blocks("docs/vms-class.md")[1]
-    values = {each["name"]: each["value"] for each in example}
+    values = {each["name"]: each["value"] for each in example("vms-class.md", "node-customization")}
     (file,) = values["files"]
     (taint,) = values["nodeRegistration"]["taints"]
     ca = trustme.CA().cert_pem.bytes().decode()

@@ -19,6 +19,7 @@ from tests.e2e.cluster import run
 from tests.e2e.real_cluster import OLD_VERSION, docker
 from tests.support.modules import write_files
 from tests.support.paths import REPOSITORY
+from tests.support.runbooks import examples_of, runbooks_of
 
 from captf_runtime.objects import Object
 
@@ -47,7 +48,7 @@ SLOW_HOST_SETTINGS = {
 
 
 class Commands(NamedTuple):
-    """The shell blocks of both pages, in order. The last three replace the first four, which need libvirt."""
+    """The runbooks of both pages. The last three replace the first four, which need libvirt."""
 
     management: str
     network: str
@@ -57,20 +58,14 @@ class Commands(NamedTuple):
     create: str
     change: str
     delete: str
-    back_up: str
-    restore: str
     wrap: str
     build: str
     credentials: str
 
 
-def shell_blocks(page: str) -> list[str]:
-    return re.findall(r"```sh\n(.*?)```", (REPOSITORY / page).read_text(), re.DOTALL)
-
-
-def yaml_blocks(page: str) -> list[list[Object]]:
-    blocks = re.findall(r"```yaml\n(.*?)```", (REPOSITORY / page).read_text(), re.DOTALL)
-    return [yaml.safe_load(block) for block in blocks]
+def example(page: str, name: str) -> list[Object]:
+    """Return the entries of a named example on a page in docs/."""
+    return yaml.safe_load(examples_of(REPOSITORY / "docs" / page)[name])
 
 
 def merged(first: Any, second: Any) -> Any:
@@ -82,10 +77,12 @@ def merged(first: Any, second: Any) -> Any:
     }
 
 
-COMMANDS = Commands(*shell_blocks("docs/tutorial-module.md"), *shell_blocks("docs/own-module.md"))
+COMMANDS = Commands(
+    **runbooks_of(REPOSITORY / "docs/tutorial-module.md"), **runbooks_of(REPOSITORY / "docs/own-module.md")
+)
 #: Writes the tutorial's file with the network plugin in cni.yaml, in place of Flannel.
 WRITE_OFFLINE = re.sub(r"curl -\w+ https://\S+", "cat cni.yaml", COMMANDS.write)
-BUILD_VM_IMAGE, PREPARE_FILES = shell_blocks("examples/vm/README.md")
+_EXAMPLE_VM = runbooks_of(REPOSITORY / "examples/vm/README.md")
 
 
 def tutorial_objects(home: Path, key: str, version: str, plugin: str = "") -> dict[str, Object]:
@@ -140,11 +137,11 @@ class Reader:
             (self.folder / name).symlink_to(REPOSITORY / name)
         write_files(self.folder, {".ssh/id_ed25519.pub": f"{KEY}\n"})
         self.build_vm_images(OLD_VERSION)
-        self.run(PREPARE_FILES)
+        self.run(_EXAMPLE_VM["prepare-files"])
 
     def build_vm_images(self, version: str) -> None:
         """Build the example's image, and derive one without containerd, Kubernetes and keepalived from it."""
-        self.run(BUILD_VM_IMAGE, KUBERNETES_VERSION=version)
+        self.run(_EXAMPLE_VM["build-image"], KUBERNETES_VERSION=version)
         if PACKAGE_REPOSITORY:
             arguments = (
                 f"--build-arg=VERSION={version}",

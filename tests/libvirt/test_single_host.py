@@ -23,9 +23,10 @@ from tests.support.runbooks import runbooks_of
 from captf_controllers.localenv.environment import find_runtime
 from captf_runtime.testing.programs import require
 
-TUTORIAL = (REPOSITORY / "docs/tutorial-module.md").read_text()
-SECTION = TUTORIAL.partition("\n## 2. Prepare the host\n")[2].partition("\n## ")[0]
-NETWORK, IMAGE, SSH = re.findall(r"```sh\n(.*?)```", SECTION, re.DOTALL)
+TUTORIAL = runbooks_of(REPOSITORY / "docs/tutorial-module.md")
+NETWORK = TUTORIAL["network"]
+IMAGE = TUTORIAL["image"]
+SSH = TUTORIAL["ssh"]
 DOWNLOAD = IMAGE[IMAGE.index("lts=") :]
 RUNBOOKS = runbooks_of(REPOSITORY / "docs/libvirt.md")
 
@@ -51,7 +52,7 @@ PUBLISHED_IMAGE = "web/cloud-images.ubuntu.com/newer/current/newer-server-cloudi
 
 def cluster_variable(name: str) -> Any:
     """Return a variable of the tutorial's Cluster."""
-    (entry,) = re.findall(rf"^( +- name: {name}\n(?: {{6,}}.*\n)+)", TUTORIAL, re.MULTILINE)
+    (entry,) = re.findall(rf"^( +- name: {name}\n(?: {{6,}}.*\n)+)", TUTORIAL["write"], re.MULTILINE)
     return yaml.safe_load(entry)[0]["value"]
 
 

@@ -1,19 +1,28 @@
-"""The runbooks of a docs page: shell blocks that a `<!-- runbook: NAME -->` comment names."""
+"""The named blocks of a docs page: shell after `<!-- runbook: NAME -->`, and YAML after `<!-- example: NAME -->`."""
 
 from __future__ import annotations
 
 import re
-import textwrap
 from pathlib import Path
 
 from tests.support.paths import REPOSITORY
 
 
 def runbooks_of(page: Path) -> dict[str, str]:
-    """Return the commands of each runbook by its name. A block may be indented, as in a numbered step."""
-    pattern = r"^ *<!-- runbook: ([a-z-]+) -->\n *```sh\n(.*?)^ *```$"
+    """Return the commands of each runbook by its name."""
+    return _named_blocks(page, "runbook", "sh")
+
+
+def examples_of(page: Path) -> dict[str, str]:
+    """Return the YAML of each example by its name."""
+    return _named_blocks(page, "example", "yaml")
+
+
+def _named_blocks(page: Path, marker: str, language: str) -> dict[str, str]:
+    """A block may be indented, as in a numbered step. The result lacks the indentation of its fence."""
+    pattern = rf"^ *<!-- {marker}: ([a-z-]+) -->\n( *)```{language}\n(.*?)^ *```$"
     blocks = re.findall(pattern, page.read_text(), re.MULTILINE | re.DOTALL)
-    return {name: textwrap.dedent(commands) for name, commands in blocks}
+    return {name: re.sub(f"(?m)^{indentation}", "", text) for name, indentation, text in blocks}
 
 
 PAGE = REPOSITORY / "docs" / "deletion-runbooks.md"

@@ -6,7 +6,6 @@ import json
 import socket
 import struct
 import subprocess
-import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,6 +13,7 @@ import pytest
 import yaml
 from tests.support.paths import REPOSITORY
 from tests.support.private_network import private_network
+from tests.support.runbooks import examples_of
 from tests.unit.project.test_templates import generate
 
 from captf_runtime.objects import Object
@@ -166,8 +166,7 @@ def test_node_that_cannot_get_both_addresses_does_not_join(tmp_path: Path) -> No
 
 
 def test_entries_for_the_flavor_name_a_script_of_its_secret() -> None:
-    section = (REPOSITORY / "docs/plain-vms.md").read_text().partition("## Dual stack")[2]
-    entries = yaml.safe_load(textwrap.dedent(section.split("```yaml\n")[2].partition("```")[0]))
+    entries = yaml.safe_load(examples_of(REPOSITORY / "docs/plain-vms.md")["dual-stack-flavor"])
     (file,) = entries["files"]
     (secret,) = (obj for obj in generate("cluster-template-vms.yaml", {}) if "stringData" in obj)
     assert file["contentFrom"]["secret"]["name"] == secret["metadata"]["name"]

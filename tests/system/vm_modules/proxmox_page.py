@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Protocol
 
 from tests.support.paths import REPOSITORY
-from tests.support.runbooks import runbooks_of
+from tests.support.runbooks import examples_of, runbooks_of
 
 RUNBOOKS = runbooks_of(REPOSITORY / "docs/proxmox.md")
 
@@ -42,9 +42,8 @@ def write_command() -> str:
 
     A comment replaces the download of the network plugin.
     """
-    tutorial = (REPOSITORY / "docs/tutorial-module.md").read_text()
-    (command,) = re.findall(r"(?s)cat >cluster.yaml <<END\n.*?\nEND\n", tutorial)
-    (variables,) = re.findall(r"(?s)```yaml\n(.*?)```", (REPOSITORY / "docs/proxmox.md").read_text())
+    command = runbooks_of(REPOSITORY / "docs/tutorial-module.md")["write"]
+    variables = examples_of(REPOSITORY / "docs/proxmox.md")["variables"]
     (replaced,) = re.findall(r"(?m)^    - name: clusterVariables\n(?: .*\n)+", command)
     command = command.replace(replaced, variables).replace("192.168.200.", "192.0.2.")
     return re.sub(r"(?m)^\$\(curl .*", "    # The plugin's manifest", command)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.e2e.tutorial import yaml_blocks
+from tests.e2e.tutorial import example
 from tests.support.paths import REPOSITORY
 from tests.unit.project.test_vms_class import by_kind
 
@@ -10,9 +10,9 @@ from captf_controllers.api.annotations import SKIP_DRAIN, SKIP_VOLUME_DETACH
 
 
 def test_example_of_a_health_check_is_the_complete_check_of_the_class() -> None:
-    (example,) = (block[0] for block in yaml_blocks("docs/vms-class.md") if "healthCheck" in block[0])
+    (group,) = example("vms-class.md", "health-check")
     spec = by_kind("clusterclass-terraform-vms.yaml")["ClusterClass"]["spec"]
-    assert example["healthCheck"] == spec["workers"]["machineDeployments"][0]["healthCheck"]
+    assert group["healthCheck"] == spec["workers"]["machineDeployments"][0]["healthCheck"]
 
 
 def test_every_page_that_skips_a_drain_also_names_the_wait_for_volumes() -> None:

@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 import yaml
 from tests.e2e.cluster import run
-from tests.e2e.tutorial import COMMANDS, KEY, shell_blocks, tutorial_objects
+from tests.e2e.tutorial import COMMANDS, KEY, tutorial_objects
 from tests.support.paths import REPOSITORY
+from tests.support.runbooks import runbooks_of
 
 from captf_controllers.observe.vms_class import cluster_warnings
 
@@ -34,7 +35,7 @@ def test_file_contains_the_unchanged_manifest_of_the_network_plugin(tmp_path: Pa
 
 
 def test_cilium_recipe_puts_the_output_of_helm_into_the_file(tmp_path: Path) -> None:
-    recipe, _ = shell_blocks("docs/recipes.md")
+    recipe = runbooks_of(REPOSITORY / "docs/recipes.md")["cilium-manifest"]
     before, _, after = re.split(r"(?m)^(.*curl.*\n)", COMMANDS.write)
     config_map = before.rpartition("---\n")[2]
     helm = 'helm() { echo ---; printf "%s\\n" "$@"; }'
