@@ -5,6 +5,8 @@ All requests have one retry policy, which ends at `ServiceAccount.retry_until`:
 - A throttled request, which has status 429 or a `Retry-After` header, is repeated after the requested delay.
 - A server error or a failed connection is retried twice. A longer outage is reported, because the caller knows best
   whether to wait for its end.
+- Until the first connection has succeeded, a failed one is retried for a minute. A mesh proxy or a network policy agent
+  may set up the network of a new pod some seconds after its containers have started.
 
 Repeating a write whose response was lost is safe. It fails with a conflict, or writes the same content again.
 """
@@ -31,6 +33,8 @@ from captf_controllers.text import elide_middle, printable
 DIRECTORY = "/var/run/secrets/kubernetes.io/serviceaccount"
 DIRECTORY_VARIABLE = "CAPTF_SERVICE_ACCOUNT_DIR"
 _ERROR_DELAYS = (0.25, 1.0)
+_NETWORK_START_SECONDS = 60.0
+_NETWORK_START_DELAY = 0.5
 _MAX_STATUS_BYTES = 8 << 20
 _MAX_CAUSE_BYTES = 256
 _HEADERS = {
@@ -48,6 +52,10 @@ class ApiError(Exception):
         self.status = status
         #: The seconds to wait if the API server has throttled the request, and otherwise 0.
         self.retry_after = retry_after
+
+
+class _UnreachableError(ApiError):
+    """No connection to the API server could be opened."""
 
 
 def service_account_directory(environ: Mapping[str, str]) -> Path:
@@ -70,6 +78,8 @@ class ServiceAccount:
     tls: ssl.SSLContext
     #: No retry starts after this monotonic time. The sidecar sets it for each request that it serves.
     retry_until: float = 0.0
+    _first_request_at: float | None = None
+    _has_connected: bool = False
 
     @classmethod
     def of(cls, environ: Mapping[str, str]) -> ServiceAccount:
@@ -100,12 +110,18 @@ class ServiceAccount:
             about: the name of the requested object in the message of an `ApiError`.
             timeout: the seconds to wait for the response to start, and for each later read.
         """
+        if self._first_request_at is None:
+            self._first_request_at = time.monotonic()
+        network_due = self._first_request_at + _NETWORK_START_SECONDS
         error_delays = iter(_ERROR_DELAYS)
         while True:
             try:
                 return self._attempt(method, path, body, about, timeout)
             except ApiError as error:
                 delay = error.retry_after
+                may_be_late = not self._has_connected and time.monotonic() < network_due
+                if may_be_late and isinstance(error, _UnreachableError):
+                    delay = _NETWORK_START_DELAY
                 if not delay and (error.status == 0 or error.status >= HTTPStatus.INTERNAL_SERVER_ERROR):
                     delay = next(error_delays, 0.0)
                 if not delay or time.monotonic() + delay > self.retry_until:
@@ -143,13 +159,17 @@ class ServiceAccount:
         address = f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
         try:
             connection.connect()
-        except ssl.SSLError as error:
-            problem = f"the TLS handshake with the API server at {address} failed ({type(error).__name__})"
-            raise ApiError(f"{failure}: {problem}") from None
         except OSError as error:
-            problem = f"the API server at {address} cannot be reached ({type(error).__name__})"
+            cause = type(error).__name__
+            # A proxy that cannot forward a connection accepts it, and closes it during the handshake.
+            is_closed = isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError)
+            if isinstance(error, ssl.SSLError) and not is_closed:
+                problem = f"the TLS handshake with the API server at {address} failed ({cause})"
+                raise ApiError(f"{failure}: {problem}") from None
+            problem = f"the API server at {address} cannot be reached ({cause})"
             advice = "If it is running, check that no NetworkPolicy blocks the Job"
-            raise ApiError(f"{failure}: {problem}. {advice}") from None
+            raise _UnreachableError(f"{failure}: {problem}. {advice}") from None
+        self._has_connected = True
 
 
 def _cause(status: int, content: bytes, *, secret: bool) -> str:

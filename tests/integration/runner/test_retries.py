@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import socket
+import threading
+from collections.abc import Iterator
 from contextlib import nullcontext
 from pathlib import Path
+from socketserver import TCPServer
 from types import SimpleNamespace
 from typing import Any
 
@@ -18,6 +21,33 @@ from captf_runtime.testing.faults import Match, forbidden, internal_error, too_m
 from captf_runtime.testing.front.certificates import new_ca
 
 
+@pytest.fixture
+def slept(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    """Return the delays between the attempts, which take no real time."""
+    delays: list[float] = []
+    clock = SimpleNamespace(sleep=delays.append, monotonic=lambda: sum(delays))
+    monkeypatch.setattr(service_account, "time", clock)
+    return delays
+
+
+@pytest.fixture(params=["refused", "closed by a proxy"])
+def blocked_port(request: pytest.FixtureRequest) -> Iterator[int]:
+    """Yield a port that behaves like the API server's address in a pod without a network."""
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        if request.param == "refused":
+            yield listener.getsockname()[1]
+            return
+    with TCPServer(("127.0.0.1", 0), lambda peer, *_: peer.recv(1 << 16)) as proxy:
+        threading.Thread(target=proxy.serve_forever, args=(0.01,), daemon=True).start()
+        yield proxy.server_address[1]
+        proxy.shutdown()
+
+
+def read_namespace(account: ServiceAccount) -> None:
+    account.request("GET", "/api/v1/namespaces/default", about="the namespace", timeout=120)
+
+
 @pytest.mark.parametrize(
     ("fault", "times", "delays", "fails"),
     [
@@ -29,19 +59,54 @@ from captf_runtime.testing.front.certificates import new_ca
     ],
 )
 def test_request_is_retried(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: Any, times: int, delays: list[float], fails: bool
+    tmp_path: Path, slept: list[float], fault: Any, times: int, delays: list[float], fails: bool
 ) -> None:
-    slept: list[float] = []
-    monkeypatch.setattr(
-        service_account, "time", SimpleNamespace(sleep=slept.append, monotonic=lambda: sum(slept))
-    )
     with FakeApiServer(tls=True) as server:
         server.faults.add(Match(), fault, times=times)
         account = ServiceAccount.of(api_access(server, tmp_path))
         account.retry_until = 60
         with pytest.raises(ApiError) if fails else nullcontext():
-            account.request("GET", "/api/v1/namespaces/default", about="the namespace", timeout=120)
+            read_namespace(account)
     assert slept == delays
+
+
+def test_first_request_waits_for_the_network_of_the_pod(
+    tmp_path: Path, slept: list[float], blocked_port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with FakeApiServer(tls=True) as server:
+        account = ServiceAccount.of(api_access(server, tmp_path))
+        account.retry_until = 1000
+        open_port = account.port
+
+        def sleep(seconds: float) -> None:
+            slept.append(seconds)
+            if sum(slept) >= 45:
+                account.port = open_port
+
+        account.port = blocked_port
+        with monkeypatch.context() as patch:
+            patch.setattr(service_account.time, "sleep", sleep)
+            read_namespace(account)
+        assert sum(slept) == 45
+
+        slept.clear()
+        account.port = blocked_port
+        with pytest.raises(ApiError):
+            read_namespace(account)
+    assert slept == [0.25, 1], "a later outage is reported to the caller at once"
+
+
+def test_network_policy_is_named_after_a_minute(
+    tmp_path: Path, slept: list[float], blocked_port: int
+) -> None:
+    with FakeApiServer(tls=True) as server:
+        account = ServiceAccount.of(api_access(server, tmp_path))
+    account.port = blocked_port
+    account.retry_until = 1000
+    for total in (61.25, 62.5):  # The minute does not begin again for the next request.
+        with pytest.raises(ApiError, match="check that no NetworkPolicy blocks the Job"):
+            read_namespace(account)
+        assert sum(slept) == total
 
 
 def test_error_says_that_the_api_server_cannot_be_reached(tmp_path: Path) -> None:
@@ -56,9 +121,14 @@ def test_error_says_that_the_api_server_cannot_be_reached(tmp_path: Path) -> Non
     )
 
 
-def test_error_blames_no_network_policy_for_an_untrusted_certificate(tmp_path: Path) -> None:
+def test_error_blames_no_network_policy_for_an_untrusted_certificate(
+    tmp_path: Path, slept: list[float]
+) -> None:
     with FakeApiServer(tls=True) as server:
         variables = api_access(server, tmp_path)
         new_ca().cert_pem.write_to_path(tmp_path / "ca.crt")
+        account = ServiceAccount.of(variables)
+        account.retry_until = 60
         with pytest.raises(ApiError, match=r"the TLS handshake .* failed \(SSLCertVerificationError\)$"):
-            ServiceAccount.of(variables).request("GET", "/api", about="the API", timeout=120)
+            read_namespace(account)
+    assert slept == [0.25, 1]
