@@ -24,7 +24,7 @@ from captf_runtime.testing.waiting import eventually
 __all__ = ["pod"]
 
 ON_STATE = (*CONFIG, *FLAGS, f"--state-lineage={LINEAGE}")
-NEXT = {"version": 4, "serial": 8, "lineage": LINEAGE, "resources": []}
+NEXT = {"version": 4, "serial": 8, "lineage": LINEAGE, "outputs": {"new": {}}, "resources": []}
 
 
 @pytest.fixture

@@ -93,10 +93,14 @@ class StateSecrets:
         except KeyError:
             return []
 
+    def content(self, secrets: Sequence[Mapping[str, Any]]) -> bytes:
+        """Return the JSON of the state in the Secrets. It is empty if they cannot be decompressed."""
+        content, _, problem = unpack(self.chunks(secrets), MAX_STORED_BYTES)
+        return b"" if problem else content
+
     def document(self, secrets: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None:
         """Return the parsed state in the Secrets, or None if it is unreadable."""
-        content, _, problem = unpack(self.chunks(secrets), MAX_STORED_BYTES)
-        return None if problem else parse_state(content)
+        return parse_state(self.content(secrets))
 
     def lineage(self, secrets: Sequence[Mapping[str, Any]]) -> str | None:
         """Return the lineage (unique ID) of the Terraform state in the Secrets, or None if it is unreadable."""

@@ -6,13 +6,13 @@ Guarantees:
   Only the `init` of a restore Job, which creates nothing, gets an empty state.
 - Each write holds the lock.
 - Only a restore Job can change the lineage (the state's unique ID) of a state with resources, or lower its serial.
+- An apply that changes nothing leaves the stored state and its serial as they are, so it displaces no backup.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
-import re
 import uuid
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -26,9 +26,8 @@ from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.state_lock import StateLock
 from captf_controllers.runner.sidecar.state_secrets import StateSecrets
 from captf_controllers.runner.state.chunks import pack, unpack
+from captf_controllers.runner.state.equivalence import SERIAL, is_equivalent
 from captf_controllers.runner.state.restoration import MAX_STORED_BYTES, parse_state, read_chunks
-
-_SERIAL = re.compile(rb'"serial":\s*\d+')
 
 
 class _Version(NamedTuple):
@@ -124,8 +123,12 @@ class StateStore:
             raise _conflict("the new state has another lineage than the one that the Job was started for")
         self.lock.acquire()
         present = self._present()
-        if self.settings.op != "restore" and (theirs := _Version.of(self.secrets.document(present))):
+        stored = b"" if self.settings.op == "restore" else self.secrets.content(present)
+        if theirs := _Version.of(parse_state(stored)):
             _check_no_conflict(ours, theirs)
+            if self.settings.op == "apply" and is_equivalent(content, stored):
+                self._seen = theirs
+                return
         self.secrets.replace(present, pack(content))
         self._seen = ours
 
@@ -143,7 +146,7 @@ class StateStore:
             if _Version.of(self.secrets.document(self._present())) not in (seen, successor, None):
                 raise _conflict("another process wrote the state during the run")
             # Encoding the document again would round its numbers. The serial precedes all values of the module.
-            content = _SERIAL.sub(b'"serial": %d' % successor.serial, content, count=1)
+            content = SERIAL.sub(b'"serial": %d' % successor.serial, content, count=1)
         self.write(content)
 
     def _present(self) -> list[dict[str, Any]]:
