@@ -6,7 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from captf_controllers.authoring.source import Module, called_directory, is_local, references
+from captf_controllers.authoring.selection import Selection, trace
+from captf_controllers.authoring.source import Module, called_directory, is_local, referenced
 from captf_controllers.authoring.syntax import Node
 
 
@@ -70,24 +71,17 @@ class Scope:
 
         These are the references, apart from the variables of called modules, and the names of the called functions.
         """
-        found: set[str] = set()
-        pending, seen = [(self, node, block)], set()
-        while pending:
-            scope, node, block = pending.pop()
-            found.update(each.text for each in node.walk() if each.kind == "call")
-            used = references(node)
-            if any(name.startswith("each.") for name in used) and (items := block.get("for_each")):
-                used |= references(items)
-            for name in used:
-                if (scope, name) in seen:
-                    continue
-                seen.add((scope, name))
-                if passed := scope.argument(name):
-                    pending.append((*passed, scope.calls[0][1]))
-                elif not (scope.calls and name.startswith("var.")):
-                    found.add(name)
-                    pending += ((scope, each, each) for each in scope.definitions.get(name, ()))
+        found = set()
+        for selection, _ in trace(Selection(self, block, node), inputs=True):
+            name = selection.node.text if selection.node.kind == "call" else referenced(selection.node)
+            if name and not (selection.scope.calls and name.startswith("var.")):
+                found.add(name)
         return found
+
+    def alternatives(self, node: Node, block: Node) -> list[Node]:
+        """Return the expressions from which an expression in `block` takes its value, such as entries of a map."""
+        traced = trace(Selection(self, block, node), inputs=False)
+        return [selection.node for selection, is_final in traced if is_final]
 
 
 def call_tree(modules: Sequence[Module], wrapper: Scope | None = None) -> list[Scope]:

@@ -19,6 +19,8 @@ _PER_MACHINE = frozenset(
     | {"uuid", "timestamp", "plantimestamp"}
 )
 _RANDOM_PREFIXES = ("random_", "terraform_data.", "null_resource.", "time_")
+# These do not describe the resource at its provider.
+_META_ARGUMENTS = ("count", "depends_on", "for_each", "lifecycle")
 _BOOTSTRAP_DATA = "var.bootstrap_data"
 _NO_BOOTSTRAP_DATA = "No Node can join the cluster, because the VM does not get var.bootstrap_data."
 # `init` checks a wrapper before it has the file that defines this value.
@@ -41,6 +43,15 @@ class _Resource(NamedTuple):
 
     def origins(self, node: Node) -> set[str]:
         return self.scope.origins(node, self.block)
+
+    def alternatives(self, node: Node) -> list[Node]:
+        """Return the expressions from which an argument takes its value. A default counts as the value."""
+        resolved = self.scope.resolve(node)[1]
+        return (
+            [resolved]
+            if resolved.kind in ("null", "number", "string")
+            else self.scope.alternatives(node, self.block)
+        )
 
 
 def machine_findings(scopes: Sequence[Scope]) -> Iterator[Finding]:
@@ -150,8 +161,13 @@ def _is_at_most_one(scope: Scope, value: Node) -> bool:
 
 def _shared_resource(resource: _Resource) -> Iterator[Finding]:
     """Report a resource that all machines would create and destroy."""
-    identity = resource.block.get(resource.facts.identity) or resource.block
-    if resource.facts.is_shared and not _differs_per_machine(resource, identity):
+    if not resource.facts.is_shared:
+        return
+    identity = resource.block.get(resource.facts.identity)
+    arguments = (
+        [identity] if identity else [one for one in resource.block.parts if one.name not in _META_ARGUMENTS]
+    )
+    if not _differs_per_machine(resource, Node(resource.block.place, "any", parts=tuple(arguments))):
         message = (
             f"Each Machine would create {resource.address}, and destroy it when the Machine is deleted. "
             "Move it to the cluster module or create it beforehand, and pass its name or ID."
@@ -162,8 +178,8 @@ def _shared_resource(resource: _Resource) -> Iterator[Finding]:
 def _fixed_names(resource: _Resource) -> Iterator[Finding]:
     for path in resource.facts.unique:
         for value in resource.arguments(path):
-            _, resolved = resource.scope.resolve(value)
-            if resolved.kind == "null" or resolved.text == "0" or _differs_per_machine(resource, value):
+            is_unset = all(one.kind == "null" or one.text == "0" for one in resource.alternatives(value))
+            if is_unset or _differs_per_machine(resource, value):
                 continue
             if path.endswith("id"):
                 fix = "Remove the argument."
@@ -182,7 +198,9 @@ def _fixed_addresses(resource: _Resource) -> Iterator[Finding]:
     for path in resource.facts.addresses:
         for value in resource.arguments(path):
             _, resolved = resource.scope.resolve(value)
-            may_be_dynamic = any("dhcp" in node.text or node.kind == "null" for node in resolved.walk())
+            values = resource.alternatives(value)
+            nodes = (node for one in (resolved, *values) for node in one.walk())
+            may_be_dynamic = not values or any("dhcp" in node.text or node.kind == "null" for node in nodes)
             if not (may_be_dynamic or _differs_per_machine(resource, value)):
                 message = (
                     f"The {path} of {resource.address} is the same for all Machines. Use DHCP, or take the address "

@@ -36,6 +36,8 @@ _EXPONENT = re.compile(rb"(?<=[0-9])[eE][-+]?[0-9]+")
 _ESCAPE = re.compile(r"\\\\|\\u([0-9a-fA-F]{4})|\\U(000[0-9a-fA-F]{5})")
 _LITERALS = {"numeric_lit": "number", "bool_lit": "bool", "null_lit": "null"}
 _WRAPPERS = {"literal_value", "collection_value", "template_expr", "for_expr", "operation"}
+#: The selector of an index that is a number or is computed.
+ANY_ELEMENT = "<element>"
 
 
 class Place(NamedTuple):
@@ -64,6 +66,8 @@ class Node:
             a heredoc includes its markers.
         controls: The expressions that the node depends on, but that are not among its parts: its computed key, the
             collection and the condition of a `for` that builds a list, and the directives of a template in JSON.
+        selector: For an attribute or an index of the first part, the name of the attribute or `ANY_ELEMENT`.
+        loop_names: For a `for` expression, its one or two variables.
     """
 
     place: Place
@@ -75,6 +79,8 @@ class Node:
     span: tuple[int, int, int] = (0, 0, 0)
     literals: tuple[str, ...] = ()
     controls: tuple[Node, ...] = ()
+    selector: str = ""
+    loop_names: tuple[str, ...] = ()
 
     def find(self, *path: str) -> Iterator[Node]:
         """Yield the members at a path of names. `*` matches any name, and lists of blocks are searched too."""
@@ -261,9 +267,21 @@ class _Converter:
             elif node.type == "get_attr" and terms[-1].kind == "reference":
                 terms[-1] = replace(terms[-1], text=f"{terms[-1].text}.{self._text(_children(node)[0])}")
             else:
-                keys = map(self._value, _outermost_expressions(node))
-                terms[-1] = Node(terms[-1].place, "any", parts=(terms[-1], *keys))
+                keys = tuple(map(self._value, _outermost_expressions(node)))
+                selector = self._selector(node, keys)
+                terms[-1] = Node(terms[-1].place, "any", parts=(terms[-1], *keys), selector=selector)
         return terms
+
+    def _selector(self, node: tree_sitter.Node, keys: tuple[Node, ...]) -> str:
+        if node.type == "get_attr":
+            return self._text(_children(node)[0])
+        if node.type == "splat":
+            return ""
+        return keys[0].text if keys and keys[0].kind == "string" and keys[0].text else ANY_ELEMENT
+
+    def _loop_names(self, loop: tree_sitter.Node) -> tuple[str, ...]:
+        intros = _children(loop, "for_intro")
+        return tuple(self._text(name) for intro in intros for name in _children(intro, "identifier"))
 
     def _value(self, node: tree_sitter.Node) -> Node:
         place = self._place(node)
@@ -279,7 +297,7 @@ class _Converter:
             clauses = _children(node, "for_intro", "for_cond")
             controls = tuple(self._value(each) for one in clauses for each in _children(one, "expression"))
             element = tuple(map(self._value, _children(node, "expression")))
-            return Node(place, "list", parts=element, controls=controls)
+            return Node(place, "list", parts=element, controls=controls, loop_names=self._loop_names(node))
         parts = tuple(map(self._value, _outermost_expressions(node)))
         match node.type:
             case "variable_expr":
@@ -295,6 +313,8 @@ class _Converter:
                 return Node(place, "string", literal, parts, literals=self._literals(node, len(parts)))
             case "function_call":
                 return Node(place, "call", self._text(_children(node)[0]), parts)
+            case "for_object_expr":
+                return Node(place, "any", parts=parts, loop_names=self._loop_names(node))
             case "tuple":
                 return Node(place, "list", parts=parts)
         return Node(place, "any", parts=parts)
