@@ -12,6 +12,7 @@ from captf_controllers.authoring.kubernetes_version import version_findings
 from captf_controllers.authoring.machine_resources import machine_findings
 from captf_controllers.authoring.provider_secrets import provider_secret_findings
 from captf_controllers.authoring.source import Module, references
+from captf_controllers.authoring.static_values import source_findings
 from captf_controllers.inputs.contract import DESIRED_REPLICAS_OUTPUT, MEMBERS_INPUT
 
 
@@ -24,6 +25,9 @@ def advice_findings(scopes: Sequence[Scope], role: Role, *, tofu: bool | None) -
     yield from job_environment_findings(scopes)
     yield from provider_secret_findings(scopes)
     yield from version_findings(scopes)
+    yield from source_findings(scopes)
+    for scope in scopes:
+        yield from _action_triggers(scope)
     if role == "machine":
         yield from machine_findings(scopes)
     if role == "machinepool":
@@ -44,6 +48,25 @@ def _postconditions(scope: Scope) -> Iterator[Finding]:
                     "cannot report the deletion. Remove it, and report the condition in the output health."
                 )
                 yield Finding(condition.place, Rule.POSTCONDITION, message, "note")
+
+
+def _action_triggers(scope: Scope) -> Iterator[Finding]:
+    """Report the actions that run after their resource is stored. No later plan has them, even if they failed."""
+    for address, _, block in scope.resources():
+        for trigger in block.find("lifecycle", "action_trigger"):
+            events = {event.text for listed in trigger.find("events") for event in listed.parts}
+            # Source of `on_failure`: hashicorp/terraform#38722. Only a new resource can be tainted.
+            on_failure = (trigger.get("on_failure") or trigger).text
+            unrepeated = events & (
+                {"after_update"} if on_failure == "taint" else {"after_create", "after_update"}
+            )
+            if unrepeated and on_failure != "continue":
+                message = (
+                    f"If an action of the event {min(unrepeated)} fails, the retry of the apply skips it and "
+                    "succeeds, so the object becomes Ready without it. Move the trigger to a terraform_data whose "
+                    f"triggers_replace refers to {address}, with the event before_create."
+                )
+                yield Finding(trigger.place, Rule.ACTION_TRIGGER, message, "note")
 
 
 def _desired_replicas(module: Module) -> Iterator[Finding]:

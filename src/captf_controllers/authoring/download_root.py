@@ -14,6 +14,15 @@ from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.lock_file import LOCK_FILE
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import read_utf8
+from captf_controllers.authoring.static_values import copy_without_provider_instances, provider_instances
+
+# The errors of OpenTofu and of Terraform for an expression that they evaluate when they load a module.
+_NO_STATIC_VALUE = ("Unable to compute static value", "Const variables must be known")
+_STATIC_ADVICE = (
+    "The module cannot be loaded without the value of a variable. If the source or the version of a module call uses "
+    "it, give the variable a default. If a provider's for_each in a remote module uses it, copy that module into "
+    "the directory."
+)
 
 
 def missing_arguments(errors: str) -> set[str]:
@@ -31,7 +40,7 @@ class DownloadRoot:
     """
 
     def __init__(
-        self, runtime: Runtime, directory: Path, call: Mapping[str, str], data: Path | None = None
+        self, runtime: Runtime, directory: Path, call: Mapping[str, object], data: Path | None = None
     ) -> None:
         self.directory = directory
         self.data = data or directory / "data"
@@ -53,6 +62,8 @@ class DownloadRoot:
         try:
             return self._runtime.run(self.directory, self.data, *command)
         except AuthoringError as error:
+            if any(summary in str(error) for summary in _NO_STATIC_VALUE):
+                raise AuthoringError(f"{error}\n\n{_STATIC_ADVICE}") from None
             # Terraform 1.15 loads a module only if the call has all required arguments. Those of a remote module
             # are unknown until it is downloaded, so they are taken from the error.
             missing = missing_arguments(str(error)) - self._arguments
@@ -63,10 +74,18 @@ class DownloadRoot:
 
 
 @contextmanager
-def download_root(runtime: Runtime, module: Path, data: Path | None = None) -> Iterator[DownloadRoot]:
-    """Create a root module that calls a local module and has a copy of its lock file."""
+def download_root(
+    runtime: Runtime, module: Path, data: Path | None = None, values: Mapping[str, object] = {}
+) -> Iterator[DownloadRoot]:
+    """Create a root module that calls a local module with these values, and has a copy of its lock file."""
     with TemporaryDirectory() as scratch:
         root = Path(scratch).resolve()
         if (module / LOCK_FILE).exists():
             (root / LOCK_FILE).write_bytes(read_utf8(module / LOCK_FILE))
-        yield DownloadRoot(runtime, root, {"source": os.path.relpath(module.resolve(), root)}, data)
+        source = os.path.relpath(module.resolve(), root)
+        if provider_instances(module):
+            source = "./module"
+            copy_without_provider_instances(module, root / source)
+        # Each string of a configuration is a template.
+        literals = json.loads(json.dumps(dict(values)).replace("${", "$${").replace("%{", "%%{"))
+        yield DownloadRoot(runtime, root, {**literals, "source": source}, data)

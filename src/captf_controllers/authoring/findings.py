@@ -69,7 +69,10 @@ class Rule(StrEnum):
     )
     IMPORT_BLOCK = ("import-block", "Error: an `import` block. Use `spec.imports`.")
     PROVIDER_ALIAS = ("provider-alias", "Error: `configuration_aliases` in the top-level module.")
-    MODULE_SOURCE = ("module-source", "Error: a local module that is missing or outside the directory.")
+    MODULE_SOURCE = (
+        "module-source",
+        "Error: a local module that is missing or outside the directory. Note: a source that depends on a variable.",
+    )
     STORED_BOOTSTRAP_DATA = (
         "stored-bootstrap-data",
         "Warning: a resource stores `bootstrap_data` in the state.",
@@ -101,6 +104,10 @@ class Rule(StrEnum):
     POSTCONDITION = (
         "postcondition",
         "Note: a postcondition hides a deleted resource from Terraform's checks.",
+    )
+    ACTION_TRIGGER = (
+        "action-trigger",
+        "Note: an action that the retry of an apply skips after it has failed.",
     )
     DESIRED_REPLICAS = ("desired-replicas", "Note: a pool that autoscales has no output `desired_replicas`.")
     RUNTIME = ("runtime", "Warning: the binary of `--runtime` is not a statically linked Linux binary.")

@@ -16,12 +16,15 @@ from captf_controllers.authoring.lock_file import LOCK_FILE
 from captf_controllers.authoring.runtime import Runtime
 
 
-def fetch_providers(runtime: Runtime, module: Path, data: Path, mirror: Path | None = None) -> None:
+def fetch_providers(
+    runtime: Runtime, module: Path, data: Path, mirror: Path | None = None, values: Mapping[str, object] = {}
+) -> None:
     """Install the providers for this machine in `data/providers`, in the versions of the lock file.
 
-    They come from `mirror`, or else from the sources in the user's CLI configuration.
+    They come from `mirror`, or else from the sources in the user's CLI configuration. `values` has the variables
+    that select called modules.
     """
-    with download_root(runtime, module, data) as root:
+    with download_root(runtime, module, data, values) as root:
         root.run("init", "-input=false", *([f"-plugin-dir={mirror.absolute()}"] if mirror else []))
 
 

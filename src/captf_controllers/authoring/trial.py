@@ -32,6 +32,7 @@ from captf_controllers.authoring.lock_file import mirror_versions
 from captf_controllers.authoring.providers import fetch_providers
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import read_module
+from captf_controllers.authoring.static_values import source_variables
 from captf_controllers.authoring.vendoring import vendor_modules
 from captf_controllers.inputs.contract import ADDRESSES_INPUT, MEMBERS_INPUT, OPTIONAL_INPUTS
 from captf_controllers.inputs.rendering import MAIN_FILE, TFVARS_FILE
@@ -72,6 +73,7 @@ def trial(
     providers: Path | None,
     environment: Mapping[str, str],
     include: Sequence[str] = (),
+    variables: Mapping[Role, Object] = {},
 ) -> Iterator[Trial]:
     """Start a local environment for the modules, and destroy everything that was applied when the block exits.
 
@@ -86,18 +88,21 @@ def trial(
         stack.callback(_remove_copies, folder, runtime)
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             stack.callback(signal.signal, number, signal.signal(number, signal.default_int_handler))
+        binary = Runtime(runtime)
         copies, mirrors = {}, {}
         for role, (_, image) in _ROLES.items():
             copies[image], mirrors[image] = folder / role / "module", folder / role / "providers"
             source = modules.get(role, MODULES / role)
             for path in copy_module(source, copies[image], include=include, skip=folder).excluded:
                 _print(f"Excluded {path}")
-            vendor_modules(copies[image], Runtime(runtime), include)
+            static = source_variables(copies[image], tofu=binary.is_tofu)
+            values = {name: value for name, value in variables.get(role, {}).items() if name in static}
+            vendor_modules(copies[image], binary, include, values)
             if providers and not mirror_versions(source):
                 mirrors[image].symlink_to(providers.absolute())
             elif role in modules:
                 _print(f"Installing the providers of {modules[role]}")
-                fetch_providers(Runtime(runtime), copies[image], folder / role, providers)
+                fetch_providers(binary, copies[image], folder / role, providers, values)
                 shutil.rmtree(folder / role / "modules")  # A working file may need this name.
             mirrors[image].mkdir(exist_ok=True)
             copy_working_files(copies[image], folder / role)
@@ -105,7 +110,7 @@ def trial(
             local_env = stack.enter_context(
                 LocalEnvironment(runtime=runtime, modules=copies, providers=mirrors)
             )
-            running = Trial(local_env, folder, environment, is_tofu=Runtime(runtime).is_tofu)
+            running = Trial(local_env, folder, environment, is_tofu=binary.is_tofu)
             try:
                 yield running
             finally:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -54,8 +54,12 @@ def installed_modules(root: Path, data: Path) -> list[InstalledModule]:
     return sorted(modules, key=lambda module: module.key.split("."))
 
 
-def vendor_modules(directory: Path, runtime: Runtime, include: Sequence[str] = ()) -> list[str]:
+def vendor_modules(
+    directory: Path, runtime: Runtime, include: Sequence[str] = (), values: Mapping[str, object] = {}
+) -> list[str]:
     """Vendor the remote modules that the module in `directory` calls. This modifies the directory.
+
+    `values` has the variables that select called modules. The others have their default.
 
     Returns:
         A description of each vendored call. It omits the source, which may contain credentials.
@@ -70,7 +74,7 @@ def vendor_modules(directory: Path, runtime: Runtime, include: Sequence[str] = (
             f"{runtime.path} does not run on this machine. Install {runtime.command} to download the modules."
         )
     vendored = []
-    with download_root(runtime.local, directory) as root:
+    with download_root(runtime.local, directory, values=values) as root:
         root.run("get")
         locations = {"role": directory}
         packages: dict[tuple[str, str], Path] = {}

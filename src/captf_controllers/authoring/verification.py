@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 from collections.abc import Collection, Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -17,6 +16,7 @@ from captf_controllers.authoring.constraints import user_variables
 from captf_controllers.authoring.download_root import missing_arguments
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import Module, is_inside, is_local, references
+from captf_controllers.authoring.static_values import copy_without_provider_instances
 from captf_controllers.authoring.syntax import Node
 from captf_controllers.authoring.vendoring import installed_modules
 from captf_controllers.inputs.contract import OPTIONAL_INPUTS, contract_inputs
@@ -117,7 +117,7 @@ class _Job:
         self._runtime, self._role, self._base = runtime, role, base.resolve()
         self._root, self._data = self._base / "work/root", self._base / "work/data"
         self._root.mkdir(parents=True)
-        shutil.copytree(module, self._base / "module")
+        copy_without_provider_instances(module, self._base / "module")
         copy_working_files(self._base / "module", self._root)
         self._passed: set[str] = set()
         self.pass_variables(variables)

@@ -32,7 +32,7 @@ from captf_controllers.runner.report.attachments import save_debug_log, save_rep
 from captf_controllers.runner.report.document import Failure, Result, Step, round_seconds, write_result
 from captf_controllers.runner.report.events import post
 from captf_controllers.runner.service_account import ApiError, service_account_directory
-from captf_controllers.runner.terraform.arguments import rejects_arguments
+from captf_controllers.runner.terraform.arguments import declare_constants, rejects_arguments
 from captf_controllers.runner.terraform.credential_variables import set_variables
 from captf_controllers.runner.terraform.encryption import encryption_warning
 from captf_controllers.runner.terraform.layout import LayoutError, check_module, check_role, check_runtime
@@ -115,12 +115,15 @@ def _initialise(run: Run) -> None:
     try:
         run.backend.initialise()
     except Failure as failure:
-        if not rejects_arguments(failure.found):
+        if declare_constants(run.root, Path(run.settings.module), failure.found):
+            run.result.steps.pop()
+        elif not rejects_arguments(failure.found):
             raise
-        if run.settings.op != "destroy":
+        elif run.settings.op == "destroy":
+            drop_rejected_variables(run, failure)
+        else:
             check_role(run.settings.module, run.root)
             raise
-        drop_rejected_variables(run, failure)
         _initialise(run)
 
 

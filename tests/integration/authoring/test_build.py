@@ -28,10 +28,22 @@ from tests.support.modules import (
     write_files,
 )
 
-from captf_controllers.authoring.providers import copy_providers, install_providers
+from captf_controllers.authoring import AuthoringError
+from captf_controllers.authoring.contents import copy_module
+from captf_controllers.authoring.providers import (
+    copy_providers,
+    fetch_providers,
+    install_providers,
+    required_providers,
+)
 from captf_controllers.authoring.runtime import Runtime
+from captf_controllers.authoring.source import read_module
+from captf_controllers.authoring.static_values import source_variables
+from captf_controllers.authoring.vendoring import vendor_modules
+from captf_controllers.authoring.verification import verify
 from captf_controllers.inputs.contract import CONTRACT_INPUTS
 from captf_controllers.inputs.rendering import render
+from captf_runtime.testing.programs import require
 
 TOY = "example.com/a/toy"
 NEEDS_TOY = f'terraform {{\nrequired_providers {{ toy = {{ source = "{TOY}" }} }}\n}}'
@@ -427,3 +439,38 @@ def test_invalid_capacity_or_node_platform_builds_nothing(options: str, error: s
     result = build(options)
     assert (result.exit_code, Path("image").exists()) == (2, False)
     assert error in result.stderr
+
+
+def test_provider_with_for_each_needs_no_values() -> None:
+    """OpenTofu evaluates that argument in `init`. Here, it uses a value that only a Job has."""
+    text = """
+terraform {
+  required_providers {
+    terraform = { source = "terraform.io/builtin/terraform" }
+  }
+}
+provider "terraform" {
+  alias = "on"
+  for_each = {
+    for name, host in var.captf_cluster_outputs.hosts : name => host
+  }
+}
+"""
+    write_files("module", {"hosts.tf": text})
+    tofu = Runtime(require("tofu"))
+    copy_module(Path("module"), Path("copy"))
+    fetch_providers(tofu, Path("copy"), Path("data"))
+    assert required_providers(tofu, Path("copy")) == {"terraform.io/builtin/terraform"}
+    assert verify(tofu, read_module(Path("copy")), Path("empty"), "machine") == set()
+    assert Path("copy/hosts.tf").read_text() == text
+
+
+def test_variable_in_a_source_needs_a_value_or_a_default() -> None:
+    source = git_source(write_files(Path("remote").absolute(), {"main.tf": ""}))
+    call = 'variable "from" {}\nvariable "secret" {}\nmodule "a" { source = var.from }\n'
+    module = write_files("calling", {"main.tf": call})
+    tofu = Runtime(require("tofu"))
+    with pytest.raises(AuthoringError, match="give the variable a default"):
+        vendor_modules(module, tofu)
+    assert source_variables(module, tofu=True) == {"from"}
+    assert vendor_modules(module, tofu, values={"from": source}) == ["module.a"]

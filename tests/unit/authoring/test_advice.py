@@ -16,6 +16,10 @@ from captf_controllers.authoring.runtime import Runtime
 CONNECTED = "--connect name=var.machine_name --connect " + shlex.quote(
     "data=base64decode(var.bootstrap_data)"
 )
+NODES = f"{CONNECTED} --connect " + shlex.quote(
+    'nodes={ (var.machine_name) = { host = "pve1", id = 800, own = length(var.machine_name), unset = null, '
+    'address = "ip=10.0.0.5/24", dynamic = "ip=dhcp" } }'
+)
 VARIABLES = 'variable "name" {}\nvariable "data" {}\n'
 POSTCONDITION = "lifecycle {\npostcondition {\ncondition = %s\n}\n}"
 
@@ -115,6 +119,75 @@ def notes(files: dict[str, str], options: str = CONNECTED, role: str = "machine"
 )
 def test_machine_module_gets_a_note_at_the_line_to_edit(text: str, expected: list[str]) -> None:
     assert list(notes({"main.tf": text})) == expected
+
+
+@pytest.mark.parametrize(
+    ("items", "vm_id", "is_fixed"),
+    [
+        ("var.nodes", "each.value.id", True),
+        ("var.nodes", 'each.value["id"]', True),
+        ("var.nodes", 'lookup(each.value, "id", null)', True),
+        ("var.nodes", "var.nodes[each.key].id", True),
+        ("var.nodes", "100 + each.value.id", True),
+        ('{ for name, node in var.nodes : name => node if node.host != "" }', "each.value.id", True),
+        ("{ for node in values(var.nodes) : node.own => node }", "each.value.id", True),
+        ("var.control_plane ? var.nodes : {}", "each.value.id", True),
+        ('{ for name, node in var.nodes : name => node if node.host != "" }', "each.value.unset", False),
+        ("var.nodes", "each.value.own", False),
+        ("var.nodes", "parseint(substr(md5(each.key), 0, 6), 16)", False),
+        ("var.nodes", "each.value.unset", False),
+        ("var.nodes", "try(each.value.absent, null)", False),
+        ("var.nodes", "{ a = 1, b = 2 }[each.key]", False),
+        ("{ for name, id in { a = 1, b = 2 } : name => id if name == var.name }", "each.value", False),
+        ("local.loop", "each.value.id", False),
+    ],
+)
+def test_fixed_id_is_found_in_a_map_of_nodes(items: str, vm_id: str, is_fixed: bool) -> None:
+    vm = block("resource proxmox_vm_qemu v", f"vmid = {vm_id}", f"for_each = {items}", "cicustom = var.data")
+    loop = block("locals", "loop = merge(local.loop.a, local.loop.b)")
+    assert ("2 fixed-name" in notes({"main.tf": vm + loop + block("variable nodes")}, NODES)) == is_fixed
+
+
+@pytest.mark.parametrize(
+    ("items", "name", "is_shared"),
+    [
+        ("var.nodes", "each.value.host", True),
+        ("toset(distinct([for name, node in var.nodes : node.host]))", "each.key", True),
+        ('toset([for node in var.nodes : "${node.host}_v1"])', 'split("_", each.key)[0]', True),
+        ("var.nodes", "each.key", False),
+        ("toset(keys(var.nodes))", "each.value", False),
+    ],
+)
+def test_shared_resource_is_found_in_a_map_of_nodes(items: str, name: str, is_shared: bool) -> None:
+    network = block("resource libvirt_network n", f"for_each = {items}", f"name = {name}")
+    assert ("1 shared-resource" in notes({"main.tf": network + block("variable nodes")}, NODES)) == is_shared
+
+
+@pytest.mark.parametrize(("address", "is_fixed"), [("address", True), ("dynamic", False), ("absent", False)])
+def test_fixed_address_is_found_in_a_map_of_nodes(address: str, is_fixed: bool) -> None:
+    vm = block("resource proxmox_vm_qemu v", f"ipconfig0 = each.value.{address}", "for_each = var.nodes")
+    assert ("2 fixed-name" in notes({"main.tf": vm + block("variable nodes")}, NODES)) == is_fixed
+
+
+@pytest.mark.parametrize(
+    ("lines", "is_hidden"),
+    [
+        (["events = [after_create]"], True),
+        (["events = [before_create, after_update]"], True),
+        (["events = [before_create, before_update]"], False),
+        (["events = [after_create]", "on_failure = taint"], False),
+        (["events = [after_update]", "on_failure = taint"], True),
+        (["events = [after_create]", "on_failure = continue"], False),
+    ],
+)
+def test_action_that_a_retry_skips_gets_a_note(lines: list[str], is_hidden: bool) -> None:
+    text = block("resource terraform_data a", block("lifecycle", block("action_trigger", *lines)))
+    assert list(notes({"main.tf": text}, "", "cluster")) == ["3 action-trigger"] * is_hidden
+
+
+def test_source_that_depends_on_a_variable_gets_a_note() -> None:
+    text = block("module a", "source = local.source") + block("locals", 'source = "./${var.name}"')
+    assert "depends on var.name." in notes({"main.tf": text}, "", "cluster")["2 module-source"]
 
 
 def test_override_file_does_not_count_as_a_second_vm() -> None:

@@ -1,4 +1,4 @@
-"""Handles a destroy that fails because the module rejects its input variables.
+"""Handles a command that fails because the module rejects its input variables.
 
 Terraform and OpenTofu have no error codes, so this matches the text of their errors.
 """
@@ -10,12 +10,14 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
+from captf_controllers.runner.terraform.declarations import declared_variables
 from captf_controllers.runner.terraform.diagnostics import Diagnostic
 from captf_controllers.runner.terraform.workspace import write_private
 
 _EXTRANEOUS = "Extraneous JSON object property"
 # This counts only in the root module. Elsewhere it may mean that a provider lacks a credential.
 _MISSING = "Missing required argument"
+_NOT_CONST = "Const variables must be known"
 _NAMED = re.compile(r'is named "([^"]+)"')
 _REJECTIONS = frozenset({_EXTRANEOUS, "Invalid value for variable", "Invalid value for input variable"})
 
@@ -45,3 +47,20 @@ def drop_undeclared(root: Path, found: Iterable[Diagnostic]) -> list[str]:
         del call[name]
     write_private(path, json.dumps(main).encode())
     return dropped
+
+
+def declare_constants(root: Path, module: Path, found: Iterable[Diagnostic]) -> bool:
+    """Give `const = true` to the root variables whose module variables have it, if Terraform's errors ask for that.
+
+    Return whether the root module has changed. Only Terraform 1.15 and later accept the argument.
+    """
+    if all(item.summary != _NOT_CONST for item in found):
+        return False
+    path = root / "main.tf.json"
+    main = json.loads(path.read_bytes())
+    constants = {name for name, one in declared_variables(module, lambda: False).items() if one.is_const}
+    blocks = [block for name, block in main["variable"].items() if name in constants and "const" not in block]
+    for block in blocks:
+        block["const"] = True
+    write_private(path, json.dumps(main).encode())
+    return bool(blocks)

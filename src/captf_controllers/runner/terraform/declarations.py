@@ -23,10 +23,14 @@ _PRIMITIVE_TYPES = ("string", "number", "bool")
 
 
 class Declaration(NamedTuple):
-    """A variable block. With `is_literal`, Terraform takes a `TF_VAR_` value as it is instead of as an expression."""
+    """A variable block. With `is_literal`, Terraform takes a `TF_VAR_` value as it is instead of as an expression.
+
+    With `is_const`, Terraform evaluates the variable when it loads the module.
+    """
 
     has_default: bool
     is_literal: bool
+    is_const: bool = False
 
 
 def declared_variables(module: Path, is_opentofu: Callable[[], bool]) -> dict[str, Declaration]:
@@ -46,7 +50,11 @@ def declared_variables(module: Path, is_opentofu: Callable[[], bool]) -> dict[st
         for variable, arguments in _blocks(module / name):
             merged.setdefault(variable, {}).update(arguments)
     return {
-        name: Declaration("default" in arguments, arguments.get("type", "string") in _PRIMITIVE_TYPES)
+        name: Declaration(
+            "default" in arguments,
+            arguments.get("type", "string") in _PRIMITIVE_TYPES,
+            arguments.get("const") in (True, "true"),
+        )
         for name, arguments in merged.items()
     }
 
