@@ -12,7 +12,7 @@ from captf_controllers.authoring.source import read_module
 from captf_runtime.objects import Object
 
 PAGE = (REPOSITORY / "docs/control-planes.md").read_text()
-EXAMPLES = {path.stem: path.read_text() for path in (REPOSITORY / "examples/control-planes").iterdir()}
+EXAMPLES = {path.stem: path.read_text() for path in (REPOSITORY / "examples/control-planes").glob("*.yaml")}
 each_example = pytest.mark.parametrize("example", ["k3s", "talos"])
 
 
