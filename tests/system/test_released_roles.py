@@ -15,6 +15,7 @@ from tests.system.tenant import Tenant
 from tests.system.test_rbac import create_and_delete_pool
 
 from captf_controllers.api.kinds import IP_ADDRESS_CLAIM
+from captf_controllers.api.labels import DRAIN
 from captf_controllers.localenv.environment import LocalEnvironment, find_runtime
 from captf_controllers.manager.permissions import OPTIONAL_WATCHES
 from captf_runtime.objects import CLUSTER_ROLE, JOB, name_of
@@ -56,6 +57,7 @@ def test_every_kind_is_created_and_destroyed(
         create_and_delete_pool(tenant)
         machine.wait_ready()
         job, *_ = tenant.client.list(JOB, tenant.namespace)
+        (apply,) = machine.jobs("apply")
         for workload in (static, machine, cluster):
             workload.delete()
             workload.wait_deleted()
@@ -65,6 +67,9 @@ def test_every_kind_is_created_and_destroyed(
 
     (sidecar,) = job["spec"]["template"]["spec"]["initContainers"]
     assert sidecar["resources"]["requests"]["cpu"] == ("0" if "limitranges" in watched else "100m")
+    # Without the permission to remove this label, a finished pod would block the drain of its Node.
+    can_patch = any("pods" in rule["resources"] and "patch" in rule["verbs"] for rule in manager["rules"])
+    assert (DRAIN in apply["spec"]["template"]["metadata"]["labels"]) == can_patch
     log = process.log.read_text()
     for kind, consequence in OPTIONAL_WATCHES.items():
         assert (consequence in log) == (kind.plural not in watched)

@@ -312,6 +312,21 @@ tests:
         dashboard_path: /d/captf?viewPanel=14
   - alertname: CAPTFNeedsAttention
     eval_time: 126m
+- name: the pod of a Job is on a dead Node
+  interval: 1m
+  input_series:
+  - series: captf_needs_attention{kind="TerraformMachine",namespace="team-a",name="m1",reason="JobPodStranded",job_node="worker-1",pod="a"}
+    values: 1x20
+  alert_rule_test:
+  - alertname: CAPTFNeedsAttention
+    eval_time: 10m
+    exp_alerts:
+    - exp_labels: {severity: warning, kind: TerraformMachine, namespace: team-a, name: m1, reason: JobPodStranded, job_node: worker-1}
+      exp_annotations:
+        summary: An object needs a person
+        description: 'TerraformMachine team-a/m1 needs you to act (JobPodStranded). The pod of its Job is on Node worker-1. Once that Node is certainly powered off, declare it out of service (kubectl taint node worker-1 node.kubernetes.io/out-of-service=nodeshutdown:NoExecute). Run: captf why terraformmachine m1 -n team-a'
+        runbook_url: https://captf.invalid/docs/monitoring.md#captfneedsattention
+        dashboard_path: /d/captf?viewPanel=14
 - name: a state is lost for two hours
   interval: 1m
   input_series:

@@ -16,6 +16,7 @@ from captf_controllers.api import labels, names
 from captf_controllers.cli.connection import Connection, permission
 from captf_controllers.cli.target import Target
 from captf_controllers.jobs.leases import Leases
+from captf_controllers.jobs.stranded import find_stranded_pod
 from captf_controllers.jobs.stuck import decide_stop, never_started
 from captf_controllers.jobs.views import JobView, list_pods, newest_pod
 from captf_controllers.observe import observer
@@ -74,6 +75,10 @@ class Inspection(Evidence):
         self.kept = kept = attempt(lambda: find_kept(client, owner))
         self.backups = attempt(lambda: list_backups(client, namespace, owner.suffix))
         self.lease = attempt(Leases(client, owner, self.cluster_name, clock).live)
+        #: A pod that its Node has not stopped: one of the active Job, or of the holder of the run lease.
+        self.stranded_pod = self.lease.stranded if self.lease else None
+        if active is not None:
+            self.stranded_pod = find_stranded_pod(active.name, self.pods, self.now)
         self.lock = attempt(lambda: read_lock(client, owner))
         attempt(lambda: observer.observe_deletion_cause(client, client, self))
         with suppress(Forbidden):

@@ -31,6 +31,8 @@ class Blocker:
     cause: str = ""
     #: The Jobs of other objects that must finish first.
     blocking_jobs: tuple[str, ...] = ()
+    #: The Node of a stranded pod that the Job waits for.
+    node: str = ""
 
 
 def reports_blocker(condition: Observation) -> bool:

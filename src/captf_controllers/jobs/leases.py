@@ -12,6 +12,7 @@ These invariants hold even if a manager crashes between any two requests, or two
 * Every lease eventually becomes free: when the holder's Job and pods have ended, 60 seconds after it was acquired if
   the Job does not exist, and at the latest 15 minutes after the Job's deadline. If the acquire time is in the future,
   the age is measured from when this process first saw that version of the lease, which never overestimates it.
+  The exception is a pod whose Node has not confirmed its deletion (`jobs.stranded`), because it may still run.
 * A Job that cannot start does not block other objects. An object that waits for it at the gate stops it with
   `jobs.stuck.stop_if_blocking`.
 
@@ -35,6 +36,7 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.operations import BACKGROUND, MUTATING
 from captf_controllers.jobs.outcomes import FinishedJob
+from captf_controllers.jobs.stranded import StrandedPod, find_stranded_pod
 from captf_controllers.jobs.views import JobView, created_at, find_job, list_pods, owner_selector, time_of
 from captf_controllers.json_paths import mapping_at
 from captf_runtime.client.deletes import delete_as_read
@@ -99,6 +101,7 @@ class LiveLease:
     """A lease that is currently held. `holder` is the name of the Job."""
 
     holder: str
+    stranded: StrandedPod | None = None
 
 
 class Leases:
@@ -132,17 +135,26 @@ class Leases:
 
     def is_free(self, lease: Object, now: datetime) -> bool:
         """Return whether no Job is running or about to run under the lease. Take `now` before reading the lease."""
+        return self.held(lease, now) is None
+
+    def held(self, lease: Object, now: datetime) -> LiveLease | None:
+        """Return the holder of the lease, or None if the lease is free. Take `now` before reading the lease."""
         holder, since = _holder(lease), _acquired_at(lease)
+        if not holder:
+            return None
         age = now - (since if since <= now else self.memory.first_seen(lease, now))
-        if not holder or age.total_seconds() > (
-            lease["spec"].get("leaseDurationSeconds") or 3600 + _BEYOND_DEADLINE
-        ):
-            return True
+        expired = age.total_seconds() > (lease["spec"].get("leaseDurationSeconds") or 3600 + _BEYOND_DEADLINE)
         if not names.is_valid_job_name(holder):
             # The holder is not a valid Job name, so it was set by hand. A GET for it would fail in every reconcile.
-            return age > GRACE
-        job = self.job(holder)
-        return (job.is_finished if job else age > GRACE) and self.pods_ended(holder)
+            return None if expired or age > GRACE else LiveLease(holder)
+        if not expired:
+            job = self.job(holder)
+            if not (job.is_finished if job else age > GRACE):
+                return LiveLease(holder)
+        pods = list_pods(self.client, self.owner.namespace, holder)
+        if stranded := find_stranded_pod(holder, pods, now):
+            return LiveLease(holder, stranded)
+        return None if expired or all(pod.ended for pod in pods) else LiveLease(holder)
 
     def live(self, name: str = "") -> LiveLease | None:
         """Return the named Lease if a Job holds it, or None if it is absent or free.
@@ -150,7 +162,7 @@ class Leases:
         The default is the object's run lease, which allows one Job at a time.
         """
         now, lease = self.clock.now(), self.read(name or self.run)
-        return None if lease is None or self.is_free(lease, now) else LiveLease(_holder(lease))
+        return None if lease is None else self.held(lease, now)
 
     def machine_operations(self) -> list[str]:
         """Return the sorted names of the mutating Jobs of the cluster's machines and pools that hold a run lease."""
@@ -303,7 +315,9 @@ class Claim:
         else:
             # An unused lease was acquired for inputs that have since changed, so its Job will never be created.
             may_be_busy = not unused or leases.job(holder) is not None
-        if may_be_busy and not leases.is_free(found, leases.clock.now()):
+        if may_be_busy and (live := leases.held(found, leases.clock.now())):
+            if pod := live.stranded:
+                return Blocker(reasons.JOB_POD_STRANDED, pod.message, node=pod.node)
             return self._wait(name, holder)
         if shared and (closed := self._wait_for_cluster()):
             # Do not renew the lease. It would never expire, and the cluster would wait for it forever.

@@ -15,6 +15,7 @@ from typing import Final
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import names, storage_keys
 from captf_controllers.job_sample import JobResult
+from captf_controllers.jobs.drain_label import remove_drain_label
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.result import RunResult, parse_result
 from captf_controllers.jobs.verification_report import VerificationReport
@@ -277,6 +278,9 @@ def annotate_outcome(client: Verbs, finished: FinishedJob) -> Object | None:
 
     Return the stored Job, or None if it was deleted or replaced by another Job with the same name.
     """
+    if finished.pod is not None and finished.pod.has_drain_label:
+        # This comes first, because the pods of a recorded Job are not read again.
+        remove_drain_label(client, finished.job.namespace, finished.pod.name)
     flags = {
         storage_keys.BOOKKEPT: True,
         storage_keys.INTERRUPTED: finished.interrupted,

@@ -364,6 +364,9 @@ class PodFacts:
     unprepared: bool = False  # The kubelet has not set up the pod's volumes and network yet.
     only_sidecar_running: bool = False  # The module container has ended, but another container is running.
     source_succeeded: bool = False
+    node: str = ""
+    grace_ends: datetime | None = None  # The time by which a terminating pod should have stopped.
+    has_drain_label: bool = False
 
     @property
     def ended(self) -> bool:
@@ -433,6 +436,9 @@ def pod_facts(pod: Mapping[str, Any]) -> PodFacts:
         and bool(exited)
         and any("running" in mapping_at(c, "state") for c in containers),
         source_succeeded=exited.get("exitCode") == 0,
+        node=mapping_at(pod, "spec").get("nodeName", ""),
+        grace_ends=time_of(mapping_at(pod, "metadata").get("deletionTimestamp")),
+        has_drain_label=labels.DRAIN in labels_of(pod),
     )
 
 

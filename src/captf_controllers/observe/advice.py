@@ -84,6 +84,9 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (reasons.IMAGE_PULL_FAILED, ""): Advice(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
     (reasons.IMAGE_INVALID, ""): Advice(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
     (reasons.JOB_CANNOT_START, ""): Advice(do.RETRY, *_NO_DESTROY),
+    **{
+        (reasons.JOB_POD_STRANDED, cause): Advice(*do.STRANDED_NODE) for cause in ("", reasons.DESTROY_FAILED)
+    },
     (reasons.INPUTS_TOO_LARGE, ""): Advice(*_NO_DESTROY),
     (reasons.IDENTITY_NOT_ALLOWED, ""): Advice(*do.SHOW_IDENTITY, *_NO_DESTROY),
     **{

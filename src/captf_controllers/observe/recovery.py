@@ -14,6 +14,7 @@ from captf_controllers.api import labels, names
 from captf_controllers.api.commands import kubectl
 from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.owner import Owner
+from captf_controllers.jobs.stranded import out_of_service_command
 
 #: What is known about an object, by placeholder. A value that costs a request is a function without arguments.
 Context: TypeAlias = Mapping[str, object]
@@ -27,7 +28,7 @@ PLACEHOLDERS: Final = frozenset(
         "owner_name", "paused_cluster", "paused_itself",
         # Jobs
         "job", "operation", "logged_job", "saved_job", "pod_started", "pod_pending", "in_backoff", "lease",
-        "lease_holder", "plan", "can_check", "can_remediate", "failed_addresses",
+        "lease_holder", "stranded_node", "plan", "can_check", "can_remediate", "failed_addresses",
         # Deletion
         "deleting", "abandonable", "namespace_terminating", "retain_loses_state", "rescue_namespace", "in_use",
         "delete_unowned",
@@ -190,6 +191,13 @@ STOP_JOB = Option(
     "stop the Job, although an interrupted apply or state upload can leave resources untracked",
     "kubectl delete job -n $namespace $job",
     unless="pod_pending",
+)
+STRANDED_NODE = (
+    _safe("check whether the Node still responds", "kubectl describe node $stranded_node"),
+    Option(
+        "let Kubernetes remove the pod, only if that Node is certainly powered off (remove the taint if it returns)",
+        out_of_service_command("$stranded_node"),
+    ),
 )
 SHOW_LEASE = _safe(
     "check whether the Job that holds the lease is still running",

@@ -79,7 +79,7 @@ def served() -> list[Sample]:
         last_success={"drift": datetime.now(UTC)},
     )
     metrics.record_object(kind, "team-a", "prod", gauges)
-    metrics.record_attention(kind, "team-a", "prod", "StateLost")
+    metrics.record_attention(kind, "team-a", "prod", "JobPodStranded", "worker-1")
     families = text_string_to_metric_families(library.exposition().decode())
     return [sample for family in families for sample in family.samples]
 

@@ -13,6 +13,7 @@ from captf_controllers.cli.election import Manager
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.why.diagnosis import Finding
 from captf_controllers.cli.why.explanation import explain, observed
+from captf_controllers.jobs.stranded import StrandedPod
 from captf_controllers.jobs.views import JobView
 from captf_controllers.observe import messages
 from captf_controllers.observe.recovery import RecoveryOption
@@ -41,6 +42,8 @@ def paused(inspection: Inspection) -> Finding:
 
 def job_running(inspection: Inspection, job: JobView) -> Finding:
     """Describe the wait for the object's active Job, with the state of its pod and its progress."""
+    if inspection.stranded_pod is not None:
+        return pod_stranded(inspection, inspection.stranded_pod)
     started = job.started or job.created
     deadline = started + timedelta(seconds=inspection.config.jobs.deadline_seconds)
     message = f"Job {job.name} (attempt {job.attempt or 1})"
@@ -65,6 +68,11 @@ def job_running(inspection: Inspection, job: JobView) -> Finding:
         since=started,
         ends=f"the Job finishes, or reaches its deadline at {format_time(deadline)}",
     )
+
+
+def pod_stranded(inspection: Inspection, pod: StrandedPod) -> Finding:
+    """Describe the wait for a pod that its Node has not stopped. The Job's deadline does not end that wait."""
+    return observed(inspection, reasons.JOB_POD_STRANDED, f"{pod.finding}.")
 
 
 def _effect_on_job(inspection: Inspection) -> str:
