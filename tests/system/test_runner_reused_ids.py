@@ -10,7 +10,7 @@ import pytest
 from tests.system.test_runner_provider_faults import VmImage, address
 
 from captf_controllers.localenv.environment import find_runtime
-from captf_controllers.runner.plan.missing import resource_id
+from captf_controllers.runner.plan.missing import ALL_RESOURCES, resource_id
 from captf_controllers.runner.plan.verification import REQUEST_FILE
 from captf_runtime.testing.programs import require
 
@@ -129,6 +129,22 @@ def test_destroy_spares_the_other_vm_if_a_failing_data_source_prevents_its_refre
     destroyed = image.run("destroy", image.existing_state())
     assert destroyed.steps[1] == ("plan", 1)
     assert (destroyed.exit, image.hypervisor.vms()) == (0, {100: "other"})
+
+
+@pytest.mark.parametrize(("name", "left"), [("other", {100: "other"}), ("web", {})])
+def test_destroy_of_a_restored_state_without_a_refresh_deletes_only_its_own_vm(
+    image: VmImage, name: str, left: dict[int, str]
+) -> None:
+    state = json.loads(image.state_file.read_bytes())
+    del state["outputs"]["captf_missing"]  # The backup is older than the miss.
+    image.state_file.write_text(json.dumps(state))
+    request = json.loads((image.config / REQUEST_FILE).read_text())
+    (image.config / REQUEST_FILE).write_text(json.dumps(request | {"losses": {"restored": [ALL_RESOURCES]}}))
+    (image.module / "ip.tf").write_text('output "ip" { value = hv_vm.this["web"].ips[0] }')
+    image.hypervisor.edit(100, name=name, ips=[])
+    destroyed = image.run("destroy", image.existing_state())
+    assert destroyed.steps[1] == ("plan", 1)
+    assert (destroyed.exit, image.hypervisor.vms()) == (0, left)
 
 
 def test_apply_creates_a_new_vm_and_changes_nothing_else(image: VmImage) -> None:

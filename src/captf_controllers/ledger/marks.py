@@ -23,6 +23,8 @@ START_FRESH: Final = ledger_keys.APPLIED_AS
 ACCEPT_STATE: Final = ledger_keys.OBSERVED_STATE
 #: The annotation that a user removes after checking that the resources in it do not exist.
 FAILED_CREATIONS: Final = ledger_keys.FAILED_CREATIONS
+#: The annotations that a restore adds to a cluster, machine or pool. They are harmless on a copy of its manifest.
+AFTER_RESTORE: Final = {ledger_keys.RESTORED: keys.TRUE}
 
 _MAX_FAILED_CREATIONS: Final = 20
 _MAX_FAILED_CREATIONS_LENGTH: Final = 4096
@@ -48,6 +50,7 @@ class Marks:
     destroy_baseline: str | None = None
     failed_creations: str | None = None
     missing: str | None = None
+    restored: str | None = None
 
 
 class StateVersion(NamedTuple):

@@ -194,6 +194,11 @@ class Ledger:
         return MissingRecord.parse(self.marks.missing, self.owner.suffix)
 
     @property
+    def is_restored(self) -> bool:
+        """Whether the state comes from a backup, and no check or apply has succeeded since."""
+        return self.marks.restored is not None
+
+    @property
     def pinned_digest(self) -> str:
         """The image digest that the last successful apply pinned for later Jobs, or ""."""
         return self.applied.image_digest if self.applied is not None else ""

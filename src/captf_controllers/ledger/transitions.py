@@ -175,6 +175,11 @@ def missing_changed(ledger: Ledger, missing: MissingRecord) -> Ledger:
     return with_marks(ledger, missing=missing.encode())
 
 
+def restored_state_compared(ledger: Ledger) -> Ledger:
+    """Record that a Job has read the resources of a state from a backup."""
+    return with_marks(ledger, restored=None)
+
+
 def state_unsaved(ledger: Ledger, job: str, cause: str) -> Ledger:
     """Record that the runner of an apply Job could not upload its state, and could not report that in its progress."""
     if (progress := ledger.progress_of(job)) is None:

@@ -95,6 +95,13 @@ def is_node_condition_stale(machine: Object, unpaused: datetime | None, now: dat
     return parse_time(since) < unpaused and now < unpaused + _UPDATE_TIMEOUT
 
 
+def is_node_unread(machine: Object, unpaused: datetime, now: datetime) -> bool:
+    """Return whether a restored Machine has a Node that Cluster API has not read yet, but may read at any moment."""
+    condition = owner_condition(machine, "NodeReady")
+    is_unread = not condition or condition.get("reason") in _NOT_INSPECTED
+    return is_unread and bool(node_name(machine)) and now < unpaused + _UPDATE_TIMEOUT
+
+
 def is_machine_drained(machine: Object) -> bool:
     """Return whether Cluster API has finished all steps of a Machine's deletion that need the instance."""
     deleting = owner_condition(machine, "Deleting")
