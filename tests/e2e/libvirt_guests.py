@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 from tests.e2e.cluster import Cluster, run
 from tests.e2e.real_cluster import OLD_VERSION, RealCluster, docker
-from tests.support.libvirt_host import current_provider_mirror, remote_uris
+from tests.support.libvirt_host import remote_uris
 from tests.support.paths import REPOSITORY
+from tests.support.provider_mirror import provider_mirror
 
 #: The disk image from `hack/libvirt/host guest`.
 IMAGE = os.environ.get("LIBVIRT_GUEST", "")
@@ -38,7 +39,7 @@ def push_module(pod_image: str, name: str, *arguments: str | Path) -> str:
 def push_libvirt_modules(pod_image: str) -> dict[str, str]:
     """Push the two libvirt modules, without a base image, and return their references by role."""
     folder = REPOSITORY / "examples/modules/libvirt"
-    mirror = current_provider_mirror()
+    mirror = provider_mirror()
     providers = [f"--providers={mirror}"] if mirror else []
     return {
         "cluster": push_module(pod_image, "cluster", folder / "cluster"),

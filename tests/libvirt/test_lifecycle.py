@@ -9,7 +9,8 @@ from xml.etree import ElementTree
 
 import pytest
 from tests.libvirt.test_shipped_modules import pytestmark
-from tests.support.libvirt_host import Host, current_provider_mirror
+from tests.support.libvirt_host import Host
+from tests.support.provider_mirror import provider_mirror
 from tests.system.vm_modules.platforms import Machine, Platform
 from tests.system.vm_modules.with_real_provider import *  # noqa: F403
 
@@ -24,7 +25,7 @@ class Libvirt(Platform):
         subprocess.run(["qemu-img", "create", "-qf", "qcow2", image, "1M"], check=True)
         variables = {"image": str(image), "domain_type": "qemu", "memory_mib": 64}
         exports = {"captf_cluster_outputs": {"hosts": {"fd1": host.local_uri}}}
-        super().__init__("libvirt", variables | exports, current_provider_mirror())
+        super().__init__("libvirt", variables | exports, provider_mirror())
         self._host = host
 
     def resources(self) -> list[str]:

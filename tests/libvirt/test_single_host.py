@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 import yaml
 from tests.libvirt.single_host import INTERNET, SingleHost
-from tests.support.libvirt_host import current_provider_mirror
 from tests.support.paths import REPOSITORY
+from tests.support.provider_mirror import provider_mirror
 from tests.support.runbooks import runbooks_of
 
 from captf_controllers.localenv.environment import find_runtime
@@ -127,7 +127,7 @@ def test_pod_reaches_libvirt_with_the_secret(host: SingleHost) -> None:
 
 
 @pytest.mark.skipif(
-    not current_provider_mirror(), reason="The host cannot reach the registry. Set CAPTF_PROVIDER_MIRROR."
+    not provider_mirror(), reason="The host cannot reach the registry. Set CAPTF_PROVIDER_MIRROR."
 )
 def test_shipped_module_creates_and_destroys_a_vm_only_with_the_pinned_host_key(host: SingleHost) -> None:
     variables = cluster_variable("machineVariables") | {
@@ -147,7 +147,7 @@ def test_shipped_module_creates_and_destroys_a_vm_only_with_the_pinned_host_key(
     module = f"{HOME}/examples/modules/libvirt/machine"
     host.path(f"{module}/terraform.tfvars.json").write_text(json.dumps(variables))
     terraform = f"{IN_POD} env CHECKPOINT_DISABLE=1 {find_runtime()} -chdir={module}"
-    host.run(f"{terraform} init -plugin-dir={current_provider_mirror()}")
+    host.run(f"{terraform} init -plugin-dir={provider_mirror()}")
 
     host.run(f"""sudo mv {CREDENTIALS}/known_hosts pinned
         echo "192.168.200.1 $(cat .ssh/captf.pub)" | sudo tee {CREDENTIALS}/known_hosts""")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,12 +14,6 @@ from tests.support.paths import REPOSITORY
 def host_command(*arguments: str) -> str:
     """Run `hack/libvirt/host`, and return its output."""
     return subprocess.check_output([REPOSITORY / "hack/libvirt/host", *arguments], text=True).strip()
-
-
-def current_provider_mirror() -> Path | None:
-    """Return the mirror that has provider 0.9, or None to download it from the registry."""
-    mirror = os.environ.get("CAPTF_PROVIDER_MIRROR")
-    return Path(mirror).absolute() if mirror else None
 
 
 def remote_uris(address: str, credentials: Path | str) -> dict[str, str]:

@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 import yaml
 from tests.support.paths import REPOSITORY
+from tests.support.provider_mirror import provider_mirror
 from tests.system.module_image import BOOTSTRAP
 from tests.system.vm_modules.platforms import Machine, Platform
 from tests.system.vm_modules.with_real_provider import *  # noqa: F403
@@ -82,11 +83,8 @@ def vcenter(program: Path, tmp_path: Path) -> Iterator[Simulator]:
 
 class VSphere(Platform):
     def __init__(self, vcenter: Simulator) -> None:
-        mirror = os.environ.get("CAPTF_PROVIDER_MIRROR")
         variables = PLACEMENT | {"failure_domain": None}
-        super().__init__(
-            "vsphere", variables, Path(mirror).absolute() if mirror else None, vcenter.credentials
-        )
+        super().__init__("vsphere", variables, provider_mirror(), vcenter.credentials)
         self._vcenter = vcenter
         self._others = vcenter.run().keys()
 

@@ -13,6 +13,7 @@ from typing import Any
 import yaml
 from tests.support.fake_runtime import RunnerResult
 from tests.support.modules import write_files
+from tests.support.provider_mirror import REGISTRIES
 from tests.system.hypervisor import write_provider, write_runtime_without_tls
 from tests.system.module_image import EXAMPLES, ModuleImage
 
@@ -89,12 +90,10 @@ class Machine:
 
 
 def required_provider(platform: str) -> tuple[str, str]:
-    """Return the full source address of a machine module's provider, and the lowest version that it allows."""
+    """Return the source of a machine module's provider, which has no host, and the lowest version that it allows."""
     text = (EXAMPLES / platform / "machine/main.tf").read_text()
-    ((source, version),) = re.findall(
-        r'source += "(?:registry.terraform.io/)?(.+)"\s+version = "~> (.+)"', text
-    )
-    return f"registry.terraform.io/{source}", version if version.count(".") == 2 else f"{version}.0"
+    ((source, version),) = re.findall(r'source += "(\w+/\w+)"\s+version = "~> (.+)"', text)
+    return source, version if version.count(".") == 2 else f"{version}.0"
 
 
 _VARIABLES: dict[str, dict[str, Any]] = {
@@ -123,7 +122,11 @@ class StandIn(Platform):
         write_runtime_without_tls(self.runtime, find_runtime())
         self._vm = "team-a_web" if name == "libvirt" else "web"
         (folder / "resources").mkdir()
-        write_provider(folder / "mirror", *required_provider(name), f"{__package__}.provider", str(folder))
+        source, version = required_provider(name)
+        for host in REGISTRIES:
+            write_provider(
+                folder / "mirror", f"{host}/{source}", version, f"{__package__}.provider", str(folder)
+            )
 
     def fail_creation_of(self, *names: str) -> None:
         (self._folder / "faults").write_text(" ".join(names))

@@ -37,7 +37,10 @@ def test_stand_in_has_the_schema_of_the_real_provider(platform: Platform, tmp_pa
     # A provider's argument is required unless its environment variable is set.
     command = [find_runtime(), "providers", "schema", "-json"]
     printed = subprocess.check_output(command, cwd=module, env=os.environ | dict(platform.credentials))
-    real = json.loads(printed)["provider_schemas"][required_provider(platform.name)[0]]
+    schemas = json.loads(printed)["provider_schemas"]
+    [real] = [
+        schema for source, schema in schemas.items() if source.endswith(required_provider(platform.name)[0])
+    ]
 
     ours = SCHEMAS[platform.name]
     found = list(differences("provider", ours["provider"], real["provider"]["block"]))

@@ -3,7 +3,7 @@
 terraform {
   required_providers {
     libvirt = {
-      source  = "registry.terraform.io/dmacvicar/libvirt"
+      source  = "dmacvicar/libvirt"
       version = "~> 0.9.7"
     }
   }

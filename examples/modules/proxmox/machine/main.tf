@@ -3,7 +3,7 @@
 terraform {
   required_providers {
     proxmox = {
-      source  = "registry.terraform.io/bpg/proxmox"
+      source  = "bpg/proxmox"
       version = "~> 0.111.1"
     }
   }
