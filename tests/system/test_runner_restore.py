@@ -15,6 +15,7 @@ from captf_controllers.localenv.environment import find_runtime
 from captf_runtime.testing.programs import require
 
 REGISTRIES = {"terraform": "registry.terraform.io", "tofu": "registry.opentofu.org"}
+OPENED_BY_BOTH = 'provider["registry.terraform.io/hashicorp/local"]'
 
 
 def state_with(*providers: str, serial: int = 1) -> bytes:
@@ -60,7 +61,7 @@ def test_state_with_a_provider_that_the_image_lacks_can_be_replaced(image: Modul
 
     restored = image.run("restore", image.backup(gzip.compress(state_with(f"{other}/hashicorp/local"))))
     assert restored.exit == 0, restored.log
-    assert stored_providers(image) == [f'provider["{REGISTRIES[runtime]}/hashicorp/local"]']
+    assert stored_providers(image) == [OPENED_BY_BOTH]
     planned = image.run("plan")
     assert planned.exit == 0, planned.log
 
@@ -69,7 +70,7 @@ def test_state_of_the_other_runtime_can_be_the_first_state(image: ModuleImage, r
     [other] = {*REGISTRIES.values()} - {REGISTRIES[runtime]}
     restored = image.run("restore", image.backup(gzip.compress(state_with(f"{other}/hashicorp/local"))))
     assert restored.exit == 0, restored.log
-    assert stored_providers(image) == [f'provider["{REGISTRIES[runtime]}/hashicorp/local"]']
+    assert stored_providers(image) == [OPENED_BY_BOTH]
 
 
 def test_destroy_stores_an_edit_that_removes_the_resource_of_such_a_provider(

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from captf_controllers.state.edits import StateDocument
+from captf_controllers.state.edits import StateDocument, provider_addresses
 from captf_controllers.state.pushed import InvalidStateFileError
 
 
@@ -86,3 +86,38 @@ DEEPLY_NESTED = b'{"a":' + b"[" * 100_000 + b"]" * 100_000 + b"}"
 def test_invalid_document_is_rejected_without_quoting_it(content):
     with pytest.raises(InvalidStateFileError, match=r"^it is not an unencrypted version 4 state$"):
         StateDocument(content)
+
+
+def test_provider_is_replaced_with_its_module_alias_and_key():
+    configurations = [
+        'module.role.provider["registry.opentofu.org/old/vm"].on["a"]',
+        'module.role.provider["registry.terraform.io/old/vm"].west',
+        'provider["registry.terraform.io/old/vm-tools"]',
+    ]
+    resources = [
+        resource("", "each", {"provider": configurations[0], "attributes": {"provider": configurations[0]}}),
+        resource("", "alias", {}, mode="data") | {"provider": configurations[1]},
+        resource("", "other", {}) | {"provider": configurations[2]},
+    ]
+    document = StateDocument(json.dumps(STATE | {"resources": resources}).encode())
+    changed = document.replace_provider(provider_addresses("Old/vm"), "example.com/new/vm")
+    assert changed == {"module.role.x.each", "module.role.data.x.alias"}
+    each, alias, other = json.loads(document.encode(4))["resources"]
+    assert each["instances"] == [
+        {
+            "provider": 'module.role.provider["example.com/new/vm"].on["a"]',
+            "attributes": {"provider": configurations[0]},
+        }
+    ]
+    assert alias["provider"] == 'module.role.provider["example.com/new/vm"].west'
+    assert other["provider"] == configurations[2]
+
+    with pytest.raises(
+        InvalidStateFileError, match=r"are: example\.com/new/vm, registry\.terraform\.io/old/vm-tools$"
+    ):
+        document.replace_provider(provider_addresses("old/vm"), "example.com/new/vm")
+
+
+@pytest.mark.parametrize("text", ["vm", "a/b/c/d", "a//b", 'a/b"]', "a/b\\1", "a/b\n", "a/" + "b" * 5000])
+def test_malformed_provider_has_no_address(text):
+    assert provider_addresses(text) == ()
