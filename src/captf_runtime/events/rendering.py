@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from captf_runtime.events.correlation import Reference, Series
@@ -9,6 +10,7 @@ from captf_runtime.objects import EVENT, EVENTS_V1, Object, format_micro_time, f
 
 MAX_NOTE_BYTES: Final = 1024
 _MAX_NAME: Final = 253
+_DNS_LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?")
 _CORE_NAMES: Final = {
     "reportingController": "reportingComponent",
     "note": "message",
@@ -26,8 +28,13 @@ def cut(text: str, limit: int) -> str:
 
 
 def event_name(regarding: str, token: str) -> str:
-    """Return an Event name of the form `<object name>.<token>`, truncating the object name if necessary."""
-    return f"{regarding[: _MAX_NAME - len(token) - 1].rstrip('.-')}.{token}"
+    """Return an Event name of the form `<object name>.<token>`, truncating the object name if necessary.
+
+    An Event's name must be a DNS subdomain. For any other object name, such as `system:auditor`, it is only the token.
+    """
+    prefix = regarding[: _MAX_NAME - len(token) - 1].rstrip(".-")
+    is_valid = all(_DNS_LABEL.fullmatch(label) for label in prefix.split("."))
+    return f"{prefix}.{token}" if is_valid else token
 
 
 def series_of(series: Series) -> Object:

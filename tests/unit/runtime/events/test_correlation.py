@@ -221,6 +221,13 @@ def test_notes_are_truncated_at_a_character_boundary() -> None:
     assert cut("🙂" * 400, 1023).encode().decode() == "🙂" * 255
 
 
+@pytest.mark.parametrize(
+    "name", ["system:auditor", "Admin", "a_b", "2001:db8::1", "a..b", "-a", "a-.b", "---", "ü"]
+)
+def test_event_name_omits_an_object_name_that_is_no_dns_subdomain(name: str) -> None:
+    assert event_name(name, "0123456789abcdef") == "0123456789abcdef"
+
+
 def test_event_names_fit_the_length_limit() -> None:
     assert event_name("p", "0123456789abcdef") == "p.0123456789abcdef"
     name = event_name("a" * 235 + "-" + "b" * 20, "0123456789abcdef")
