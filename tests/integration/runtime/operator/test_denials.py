@@ -119,6 +119,24 @@ def test_list_of_all_namespaces_omits_one_that_is_known_not_to_exist(
     wait_for_ready(client, "a", namespace="served")
 
 
+def test_outage_during_the_check_of_a_namespace_is_not_reported_as_a_denial(
+    api_server: ApiServer, client: Client, start_operator: StartOperator
+) -> None:
+    rule = {"apiGroups": [""], "resources": ["namespaces"], "verbs": ["get"]}
+    operator = Operator("notes", watch_namespaces=["later", "served"], cluster_rbac_rules=[rule])
+    operator.reconcile(NOTE)(lambda note, run: NoteStatus(ticks=len(run.list(NOTE))))
+    check = Match(verb="get", user=USER, resource="namespaces", name="later")
+    api_server.faults.add(Match(verb="list,watch", user=USER, namespace="later"), forbidden())
+    outage = api_server.faults.add(check, error(503, "ServiceUnavailable", "the server is restarting"))
+    api_server.faults.add(check, error(404, "NotFound"))
+    start_operator(operator)
+    create_note(client, "a", namespace="served")
+    for text in ("cannot check whether namespace later exists", "the server is restarting"):
+        wait_for_ready(client, "a", text, "served")
+    outage.remove()
+    wait_for_ready(client, "a", namespace="served")
+
+
 def test_restored_namespace_no_longer_counts_as_empty_before_its_first_list(
     api_server: ApiServer, client: Client, start_operator: StartOperator
 ) -> None:
