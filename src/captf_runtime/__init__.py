@@ -9,12 +9,13 @@ can also be used directly:
 * `Recorder` records Kubernetes events, and `WebhookServer` serves admission and conversion webhooks.
 
 `captf_runtime.resources` defines custom resources as Python types. `captf_runtime.testing` provides API servers and a
-virtual clock for tests. Each name is imported on first use, so importing this package is cheap.
+virtual clock for tests. Each name and submodule is imported on first use, so importing this package is cheap.
 """
 
 from __future__ import annotations
 
 from importlib import import_module
+from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -105,10 +106,12 @@ __all__ = [
 
 
 def __getattr__(name: str) -> object:
-    module = _MODULE_OF.get(name)
-    if module is None:
+    if name in _MODULE_OF:
+        value = getattr(import_module(f".{_MODULE_OF[name]}", __name__), name)
+    elif name.isidentifier() and not name.startswith("_") and find_spec(f".{name}", __name__):
+        value = import_module(f".{name}", __name__)
+    else:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = getattr(import_module(f".{module}", __name__), name)
     globals()[name] = value
     return value
 

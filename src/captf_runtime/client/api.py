@@ -54,6 +54,9 @@ class Client(Verbs):
     Every request has a timeout. After `close`, or at most two seconds after `stop` is set, no thread remains blocked
     in a request or in a retry delay.
 
+    A forked child, such as a `multiprocessing` worker, can use the client and opens its own connections. It cannot
+    read a watch of its parent, and must call `close` instead of setting `stop`.
+
     Args:
         config: The server address and the credentials.
         program: The program name in the `User-Agent`. Defaults to the name of the running script.
@@ -140,7 +143,6 @@ class Client(Verbs):
             config, agent=agent, observer=observer, on_warning=on_warning, clock=clock
         )
         self._server = self._transport.host + urlsplit(config.server).path.rstrip("/")
-        self._closed = self._transport.stop
         self._pool = Pool(config, pool_size, clock=clock)
         self._watch_pool = Pool(config, None, clock=clock)
         self._discovery = Discovery(self.raw, clock=clock)
@@ -149,7 +151,7 @@ class Client(Verbs):
 
     def _close_on(self, stop: threading.Event) -> None:
         while not stop.wait(_STOP_PERIOD):
-            if self._closed.is_set():
+            if self.stopped:
                 return
         self.close()
 
@@ -176,7 +178,7 @@ class Client(Verbs):
     @property
     def stopped(self) -> bool:
         """Whether the client has been closed, by `close` or by the `stop` event."""
-        return self._closed.is_set()
+        return self._transport.stop.is_set()
 
     def server_time(self) -> tuple[datetime, datetime] | None:
         """Return the earliest and the latest time that the API server's clock can show now.
@@ -374,7 +376,7 @@ class Client(Verbs):
                 verb=request.verb, host=self.host, code=str(error.code or NO_RESPONSE)
             )
             if ctx is None:
-                return self._clock.sleep(seconds, self._closed)
+                return self._clock.sleep(seconds, self._transport.stop)
             ctx.sleep(seconds)
             return ctx.stopping
 

@@ -17,6 +17,7 @@ from urllib3.util import wait_for_read
 
 from captf_runtime.client.headers import ResponseHeaders
 from captf_runtime.client.limits import BackgroundCall, seconds_left
+from captf_runtime.forks import reset_in_child
 
 _RECEIVE_SIZE = 1 << 16
 _MAX_HEADER_BYTES = 1 << 20
@@ -49,6 +50,7 @@ class Connection:
         self._dialing: BackgroundCall[None] | None = None
         self._parser = httptools.HttpResponseParser(self)
         self._reset_response()
+        reset_in_child(self.close)  # It sends nothing, so the parent's copy of the socket stays usable.
 
     def connect(self) -> None:
         """Connect to the API server unless already connected. Raises any error of `dial`, which opens the socket.

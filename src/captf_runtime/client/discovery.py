@@ -11,6 +11,7 @@ from cachetools import TTLCache
 from captf_runtime.client.errors import NotFound, TransportError, error_from_response
 from captf_runtime.client.transport import RawResponse
 from captf_runtime.clock import SYSTEM_CLOCK, Clock
+from captf_runtime.forks import reset_in_child
 from captf_runtime.objects import WELL_KNOWN_KINDS, Kind
 
 LIFETIME = 600.0
@@ -40,10 +41,15 @@ class Discovery:
 
     def __init__(self, get: Callable[[str, str], RawResponse], *, clock: Clock = SYSTEM_CLOCK) -> None:
         self._get = get
-        self._lock = threading.Lock()
+        self._clock = clock
         self._registered = {(kind.api_version, kind.kind): kind for kind in WELL_KNOWN_KINDS}
+        self._start_empty()
+        reset_in_child(self._start_empty)
+
+    def _start_empty(self) -> None:
+        self._lock = threading.Lock()
         self._served: TTLCache[str, dict[str, Kind]] = TTLCache(
-            _GROUP_VERSIONS, LIFETIME, timer=clock.monotonic
+            _GROUP_VERSIONS, LIFETIME, timer=self._clock.monotonic
         )
 
     def register(self, *kinds: Kind) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import cache
 from typing import TYPE_CHECKING, Protocol
 
+from captf_runtime.forks import had_other_threads, reset_in_child
+
 if TYPE_CHECKING:  # A client without metrics does not import prometheus_client.
     from captf_runtime.metrics import Metrics
 
@@ -48,19 +50,29 @@ SILENT = SilentObserver()
 
 
 class RequestMetrics:
-    """An observer that records requests in the `rest_client_*` metrics."""
+    """An observer that records requests in the `rest_client_*` metrics.
+
+    It records nothing in the child of a process with several threads, because one of them may have locked a metric.
+    """
 
     def __init__(self, metrics: Metrics) -> None:
         # Cache the label lookups, which cost more than updating the metrics.
         self._requests = cache(metrics.rest_requests.labels)
         self._duration = cache(metrics.rest_duration.labels)
         self._retries = metrics.rest_retries.labels
+        self._is_usable = True
+        reset_in_child(self._reset_after_fork)
+
+    def _reset_after_fork(self) -> None:
+        self._is_usable = self._is_usable and not had_other_threads()
 
     def request(self, *, method: str, verb: str, host: str, code: str, seconds: float) -> None:
         """Count the attempt and record its duration."""
-        self._requests(code, method, host).inc()
-        self._duration(verb, host).observe(seconds)
+        if self._is_usable:
+            self._requests(code, method, host).inc()
+            self._duration(verb, host).observe(seconds)
 
     def retry(self, *, verb: str, host: str, code: str) -> None:
         """Count the retry."""
-        self._retries(code, verb, host).inc()
+        if self._is_usable:
+            self._retries(code, verb, host).inc()

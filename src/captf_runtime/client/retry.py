@@ -1,4 +1,4 @@
-"""Retry policies for API requests, built on tenacity.
+"""Retry policies for API requests.
 
 A read is retried after any transient failure. A write is retried only if the server certainly did not execute it.
 After an ambiguous failure the error is raised, because only the caller can check whether the write took effect.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import TypeVar, cast
+from typing import TypeVar
 
 from captf_runtime.backoff import exponential
 from captf_runtime.client.errors import (
@@ -75,39 +75,16 @@ def call_with_retries(
     Raises:
         ApiError: The last error, if it is not retryable, the attempts or the time ran out, or the client stopped.
     """
-    # Setting tenacity up costs a fifth of the CPU time of a request, and few requests fail. So the first attempt
-    # runs directly, and its error is replayed to tenacity as attempt 1.
-    try:
-        return attempt()
-    except ApiError as error:
-        if not is_retryable(error, write=write):
-            raise
-        first_error = [error]
-
-    from tenacity import RetryCallState, Retrying, retry_if_exception  # A short command rarely needs it.
-
-    def replay_then_attempt() -> T:
-        if first_error:
-            raise first_error.pop()
-        return attempt()
-
-    def last_error(state: RetryCallState) -> ApiError:
-        return cast(ApiError, state.outcome and state.outcome.exception())
-
-    def sleep_or_abort(state: RetryCallState) -> None:
-        if sleep(state.upcoming_sleep, last_error(state)):
-            raise last_error(state)
-
-    retrying = Retrying(
-        retry=retry_if_exception(lambda error: is_retryable(error, write=write)),
-        wait=lambda state: retry_delay(state.attempt_number, last_error(state), random.uniform),
-        stop=lambda state: state.attempt_number >= ATTEMPTS or state.upcoming_sleep >= remaining(),
-        # The wait needs the error, which tenacity passes to `before_sleep` but not to `sleep`.
-        before_sleep=sleep_or_abort,
-        sleep=lambda _: None,
-        reraise=True,
-    )
-    return retrying(replay_then_attempt)
+    for number in range(1, ATTEMPTS):
+        try:
+            return attempt()
+        except ApiError as error:
+            if not is_retryable(error, write=write):
+                raise
+            delay = retry_delay(number, error, random.uniform)
+            if delay >= remaining() or sleep(delay, error):
+                raise
+    return attempt()
 
 
 def retry_on_conflict(

@@ -9,6 +9,7 @@ from typing import Final
 
 from cachetools import LRUCache
 
+from captf_runtime.forks import reset_in_child
 from captf_runtime.lazy_log import lazy_logger
 
 WarningHandler = Callable[[str], None]
@@ -26,6 +27,10 @@ class WarningLogger:
     """The default warning handler. It logs each distinct text once, so a reconcile loop cannot flood the log."""
 
     def __init__(self) -> None:
+        self._start_empty()
+        reset_in_child(self._start_empty)
+
+    def _start_empty(self) -> None:
         self._lock = threading.Lock()
         self._logged: LRUCache[str, bool] = LRUCache(_REMEMBERED_WARNINGS)
 

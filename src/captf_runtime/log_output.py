@@ -1,0 +1,146 @@
+"""Renders and writes the lines of all loggers. It does not import structlog, so that `lazy_log` can use it."""
+
+from __future__ import annotations
+
+import logging
+import re
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable, Mapping
+from contextvars import ContextVar
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Final, TextIO
+
+import msgspec
+
+from captf_runtime.forks import reset_in_child
+
+if TYPE_CHECKING:
+    from structlog.typing import EventDict, Processor, WrappedLogger
+
+_SECRET_KEYS: Final = frozenset(
+    {"token", "password", "authorization", "body", "data", "stringdata", "secret", "kubeconfig"}
+)
+_REDACTED: Final = "[redacted]"
+_OWN_KEYS: Final = frozenset({"event", "level", "logger", "caller", "err", "stack"})
+_LOGGING_MODULES: Final = ("captf_runtime.log", "captf_runtime.lazy_log", "structlog")
+
+
+class _Threshold:
+    """The current log level, shared by all loggers."""
+
+    number: int = logging.WARNING
+    name: str = "warning"
+
+
+threshold = _Threshold()
+
+
+class _Sink:
+    """Writes rendered lines to a stream without interleaving them."""
+
+    def __init__(self, stream: TextIO | None) -> None:
+        self._stream = stream
+        self._create_lock()
+        reset_in_child(self._create_lock)
+
+    def _create_lock(self) -> None:
+        # Reentrant, because a signal handler may log while the same thread is writing a line.
+        self._lock = threading.RLock()
+
+    def redirect(self, stream: TextIO | None) -> None:
+        with self._lock:
+            self._stream = stream
+
+    def write(self, line: str) -> None:
+        with self._lock:
+            # Resolve sys.stderr on each write, because a program or a test may replace it.
+            stream = self._stream if self._stream is not None else sys.stderr
+            try:
+                stream.write(line + "\n")
+                stream.flush()
+            except (OSError, ValueError, RuntimeError):
+                # A closed or full stream, or a reentrant write, must not make the caller fail.
+                return
+
+    debug = info = warning = error = write
+
+
+bound_pairs: ContextVar[Callable[[], Mapping[str, Any]]] = ContextVar("captf_runtime_log", default=dict)
+"""Returns the pairs set by `bound`. It holds a function so that the pairs are built only when a line is logged."""
+
+
+def add_traceback(pairs: dict[str, Any]) -> None:
+    """Add the traceback of `err`, which defaults to the exception that is being handled."""
+    current = pairs.setdefault("err", sys.exc_info()[1])
+    if isinstance(current, BaseException):
+        pairs.setdefault("stack", "".join(traceback.format_exception(current)).rstrip())
+
+
+def _add_context(_logger: WrappedLogger, level: str, pairs: EventDict) -> EventDict:
+    event = {**bound_pairs.get()(), **pairs, "level": level}
+    frame = sys._getframe(1)
+    while frame.f_back and str(frame.f_globals.get("__name__")).startswith(_LOGGING_MODULES):
+        frame = frame.f_back
+    event.setdefault("caller", f"{frame.f_code.co_filename.rpartition('/')[2]}:{frame.f_lineno}")
+    if isinstance(event.get("err"), BaseException):
+        event["err"] = _format_error(event["err"])
+    return {key: _REDACTED if key.lower() in _SECRET_KEYS else value for key, value in event.items()}
+
+
+def _format_error(error: BaseException) -> str:
+    if isinstance(error, BaseExceptionGroup):
+        return f"{error.message}: {'; '.join(map(_format_error, error.exceptions))}"
+    text = str(error)
+    return f"{type(error).__name__}: {text}" if text else type(error).__name__
+
+
+def _to_string(value: Any) -> Any:
+    return value.isoformat() if isinstance(value, datetime) else str(value)
+
+
+def render_json(_logger: WrappedLogger, _method: str, event: EventDict) -> str:
+    """Return an event as one JSON object."""
+    line: dict[str, Any] = {
+        "ts": round(time.time() * 1000, 3),
+        "level": event.pop("level"),
+        "caller": event.pop("caller"),
+        "msg": event.pop("event"),
+    }
+    line.update(event)
+    return msgspec.json.encode(line, enc_hook=_to_string).decode()
+
+
+_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+
+
+def _text_value(value: Any) -> str:
+    if isinstance(value, Mapping) and set(value) == {"namespace", "name"}:
+        value = f"{value['namespace']}/{value['name']}" if value["namespace"] else value["name"]
+    elif isinstance(value, (dict, list, tuple)):
+        value = msgspec.json.encode(value, enc_hook=_to_string).decode()
+    text = str(value).replace("\\", "\\\\").replace('"', '\\"')
+    # Indent continuation lines, so that a multi-line value cannot be mistaken for a new log line.
+    return '"' + text.replace("\n", "\n    ") + '"'
+
+
+def render_text(_logger: WrappedLogger, _method: str, event: EventDict) -> str:
+    """Return an event as a line for humans."""
+    stamp = datetime.now().astimezone().isoformat(timespec="milliseconds")
+    message = str(event["event"]).replace("\n", "\n    ")
+    head = f"{stamp} {event['level'].upper():<7} {message}"
+    pairs = [f"{key}={_text_value(value)}" for key, value in event.items() if key not in _OWN_KEYS]
+    if "err" in event:
+        pairs.append(f"err={_text_value(event['err'])}")
+    text = " ".join([head, *pairs])
+    if "stack" in event:
+        text += "\n    " + str(event["stack"]).replace("\n", "\n    ")
+    # Values are untrusted and the output may be a terminal, so escape control characters.
+    return _CONTROL.sub(lambda match: f"\\x{ord(match.group()):02x}", text)
+
+
+sink = _Sink(None)
+# All loggers share this list, so changing it in place reconfigures every logger.
+processors: list[Processor] = [_add_context, render_text]
