@@ -4,8 +4,6 @@ The fleet grows in equal steps. A new manager then takes over while Jobs run, th
 and a fifth of it is deleted. Finally, other work competes with a burst of machines. Drift checks and webhooks are off.
 
 With --defaults, both are on. After the growth, the manager is measured while the fleet's drift checks come due.
-Before that, v0.4.0 and the current manager each manage one cluster, to compare their CPU times. That needs three
-clusters of copies, which are created even if --copies is lower.
 
 Use an idle machine and etcd 3.5.13 or newer. With an older etcd, the API server reads a whole namespace for each list.
 The default of 10,000 machines takes about an hour of CPU time.
@@ -19,7 +17,6 @@ import gc
 import os
 import subprocess
 import sys
-from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
@@ -29,17 +26,16 @@ import click
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.localenv import manifests
 from captf_controllers.localenv.environment import LocalEnvironment, find_runtime
-from captf_runtime.objects import SECRET, ObjectKey
+from captf_runtime.objects import SECRET
 from captf_runtime.testing.programs import require
 from captf_runtime.testing.real_control_plane import reserved_port
 from captf_runtime.testing.running_manager import RunningManager
-from hack.bench.fleet import comparison, phases
+from hack.bench.fleet import phases
 from hack.bench.fleet.control_plane import SERVER_ENVIRONMENT, SERVER_FLAGS, ControlPlane
 from hack.bench.fleet.copies import copy_machine
 from hack.bench.fleet.meter import HEAD, Meter
 from hack.bench.fleet.simulation import Fleet, create, machines_of
 from hack.bench.fleet.webhooks import registered_webhooks
-from hack.compat.releases import REPOSITORY
 
 #: A stalled API server must show in the results, not stop the manager.
 MANAGER_FLAGS = (
@@ -130,7 +126,7 @@ def main(
         def prepare_manager() -> tuple[str, ...]:
             """Register the webhooks if they are on, and return the flags for a manager of all namespaces."""
             settings = (
-                webhooks.enter_context(registered_webhooks(local_env.client, REPOSITORY))
+                webhooks.enter_context(registered_webhooks(local_env.client))
                 if defaults
                 else ("--drift-default-interval=24h",)
             )
@@ -148,27 +144,24 @@ def main(
                     lambda: "conditions" not in local_env.client.get(*identity)["status"],
                 )
             namespaces = phases.grow(fleet, clusters, machines, steps, minutes)
-            copied = [f"copy{number}" for number in range(max(copies, 3) if defaults else copies)]
+            copied = [f"copy{number}" for number in range(copies)]
             fleet.provision_clusters(copied)
 
             (original,), added = machines_of(namespaces[:1], [0]), machines_of(copied, range(machines))
 
-            def add_copies(keys: Sequence[ObjectKey] = added, spread: float = 0) -> None:
-                copy_machine(plane, local_env.client, original, keys, spread=spread)
-                meter.wait("copies not visible", lambda: len(set(keys) - fleet.job_created.keys()))
+            def add_copies(spread: float = 0) -> None:
+                copy_machine(plane, local_env.client, original, added, spread=spread)
+                meter.wait("copies not visible", lambda: len(set(added) - fleet.job_created.keys()))
 
             if defaults:
-                compared, others = copied[:2], machines_of(copied[2:], range(machines))
                 phases.fill_job_history(fleet, original)
                 local_env.stop_manager()
                 webhooks.close()
                 fleet.slow_checks = slow_checks
-                add_copies(machines_of(compared, range(machines)), MEAN_JITTER * comparison.DRIFT_INTERVAL)
-                comparison.compare_with_release(fleet, compared)
-                add_copies(others, period)
+                add_copies(period)
                 plane.start_controllers()
                 flags = (*prepare_manager(), f"--drift-default-interval={drift_interval}s")
-                phases.steady_state(fleet, flags, idle, len(others) / period)
+                phases.steady_state(fleet, flags, idle, len(added) / period)
             else:
                 deleted = machines_of(namespaces, (machines - 2, machines - 1))[-JOB_SLOTS:]
                 phases.take_over(fleet, deleted, flags, add_copies)

@@ -114,10 +114,9 @@ class Meter:
         return min(depths)
 
 
-def scrape_for(seconds: int, *meters: Meter) -> None:
-    """Let time pass, and scrape the managers as Prometheus would. The end of a `row` makes the last scrape."""
+def scrape_for(seconds: int, meter: Meter) -> None:
+    """Let time pass, and scrape the manager as Prometheus would. The end of a `row` makes the last scrape."""
     time.sleep(min(seconds, SCRAPE_SECONDS))
     for left in range(seconds - SCRAPE_SECONDS, 0, -SCRAPE_SECONDS):
-        for meter in meters:
-            meter.read()
+        meter.read()
         time.sleep(min(left, SCRAPE_SECONDS))

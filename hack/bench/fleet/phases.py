@@ -131,7 +131,7 @@ def steady_state(fleet: Fleet, flags: Sequence[str], seconds: int, rate: float) 
         return max(len(fleet.present) - now["reconcile_total"], now.get("depth", 0))
 
     def sample() -> _Sample:
-        checks, now = fleet.checks.total(), meter.read()
+        checks, now = fleet.checks, meter.read()
         return _Sample(checks, now["requests"] - now["update"] - now["watch"])
 
     with meter.row("A new manager, until it has reconciled every object"):

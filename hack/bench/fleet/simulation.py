@@ -113,7 +113,7 @@ class Fleet:
     Attributes:
         present, ready, waiting: the objects that exist, that have been Ready, and that have waited for a Job slot.
         jobs: the operation of each Job that was ever created, by its UID.
-        checks: the number of drift checks that were ever created in each namespace.
+        checks: the number of drift checks that were ever created.
         job_created: when the newest Job of each object was first observed, in seconds of `time.monotonic`.
         holding: while True, new Jobs keep running until `finish_held_jobs` is called.
         slow_checks: while True, a drift check goes through `PROGRESS`. Other Jobs end at once.
@@ -125,7 +125,7 @@ class Fleet:
         self.ready: set[ObjectKey] = set()
         self.waiting: set[ObjectKey] = set()
         self.jobs: dict[str, str] = {}
-        self.checks: Counter[str] = Counter()
+        self.checks = 0
         self.job_created: dict[ObjectKey, float] = {}
         self.holding = False
         self.slow_checks = False
@@ -160,7 +160,7 @@ class Fleet:
             request = Request(job.namespace, job.name)
             (self._held.append if self.holding else self._node.enqueue)(request)
             self.job_created[ObjectKey(job.namespace, job.labels[labels.OWNER_NAME])] = time.monotonic()
-            self.checks[job.namespace] += job.labels[labels.OP] == "drift"
+            self.checks += job.labels[labels.OP] == "drift"
             self.jobs[job.uid] = job.labels[labels.OP]
 
     def _finish_job(self, _: Context, request: Request) -> Result | None:
