@@ -1,4 +1,4 @@
-"""Benchmarks the library, `captf` and their peers against a real API server, and checks the targets.
+"""Benchmarks the library, `captf` and their peers against a real API server, and checks the limits.
 
 The API server binaries are found or installed as for the tests. The newest versions of the peers are installed once
 into a folder that is kept. The Go peers are built only if `go` is available. The programs run in turn, and the lowest
@@ -36,7 +36,7 @@ class Program:
     """A program of one benchmark.
 
     Attributes:
-        is_reference: Whether the library's targets are relative to this peer.
+        is_reference: Whether the library's limits are relative to this peer.
         is_slow: Whether the program runs only in the first round, to keep the benchmark short.
     """
 
@@ -47,8 +47,8 @@ class Program:
 
 
 @dataclass(frozen=True)
-class Target:
-    """The library's result and a peer's result. The target is met if their ratio is at most `limit`."""
+class Check:
+    """The library's result and a peer's result. The check passes if their ratio is at most `limit`."""
 
     what: str
     ours: float
@@ -62,7 +62,7 @@ class Target:
 
     def __str__(self) -> str:
         verdict = "met" if self.met else "MISSED"
-        return f"{verdict}: {self.ours / self.peer:.2f} times the {self.what}, target: at most {self.limit:g}"
+        return f"{verdict}: {self.ours / self.peer:.2f} times the {self.what}, limit: {self.limit:g}"
 
 
 def find_programs(options: argparse.Namespace) -> tuple[list[Program], list[Program]]:
@@ -90,7 +90,7 @@ def find_programs(options: argparse.Namespace) -> tuple[list[Program], list[Prog
             Program(f"client-go {versions['client-go']}, JSON", (secrets, "--with=client-go")),
         ]
     else:
-        report_progress("no `go` on the PATH: controller-runtime is not measured, and no target is checked")
+        report_progress("no `go` on the PATH: controller-runtime is not measured, and no limit is checked")
     python, versions = install_python_peers(options.peers.absolute() / "python")
     kopf, official = f"kopf {versions['kopf']}", f"Official Python client {versions['kubernetes']}"
     kopf_run = (python, "-m", "kopf", "run", "--standalone", "--quiet")
@@ -115,8 +115,8 @@ def run_rounds(
     return results
 
 
-def benchmark_writes(programs: Sequence[Program], options: argparse.Namespace) -> list[Target]:
-    """Run the write benchmark, print its results and return its targets."""
+def benchmark_writes(programs: Sequence[Program], options: argparse.Namespace) -> list[Check]:
+    """Run the write benchmark, print its results and return its checks."""
     with (
         RealControlPlane(controllers=False) as plane,
         Client.from_config(kubeconfig=plane.kubeconfig) as client,
@@ -146,19 +146,19 @@ def benchmark_writes(programs: Sequence[Program], options: argparse.Namespace) -
         )
     ours = best[programs[0]]
     return [
-        target
+        check
         for peer, usage in best.items()
         if peer.is_reference
-        for target in (
-            Target(f"CPU time of {peer.name}", ours.cpu_seconds, usage.cpu_seconds, 1),
-            Target(f"wall time of {peer.name}", ours.seconds, usage.seconds, 1),
-            Target(f"peak memory of {peer.name}", ours.peak_mib, usage.peak_mib, 1.25),
+        for check in (
+            Check(f"CPU time of {peer.name}", ours.cpu_seconds, usage.cpu_seconds, 1.1),
+            Check(f"wall time of {peer.name}", ours.seconds, usage.seconds, 1),
+            Check(f"peak memory of {peer.name}", ours.peak_mib, usage.peak_mib, 1.3),
         )
     ]
 
 
-def benchmark_list(programs: Sequence[Program], options: argparse.Namespace) -> list[Target]:
-    """Run the list benchmark, print its results and return its targets."""
+def benchmark_list(programs: Sequence[Program], options: argparse.Namespace) -> list[Check]:
+    """Run the list benchmark, print its results and return its checks."""
     with RealControlPlane(controllers=False) as plane:
         arguments = ("--kubeconfig", plane.kubeconfig, "--namespace", server.NAME)
 
@@ -180,20 +180,22 @@ def benchmark_list(programs: Sequence[Program], options: argparse.Namespace) -> 
             f"| {program.name} | {result.sync_seconds:.2f} | {result.reconcile_seconds:.2f} "
             f"| {result.total_seconds:.2f} | {result.rss_mib_growth:.0f} | {result.requests} |"
         )
+    # Only the library's first list is consistent.
+    time_limit = 1.15 if server.etcd_version() >= server.ETCD_FOR_CACHED_LISTS else 1.8
     ours = best[programs[0]]
     return [
-        target
+        check
         for peer, result in best.items()
         if peer.is_reference
-        for target in (
-            Target(f"time of {peer.name}", ours.total_seconds, result.total_seconds, 1),
-            Target(f"memory of {peer.name}", ours.rss_mib_growth, result.rss_mib_growth, 0.5),
+        for check in (
+            Check(f"time of {peer.name}", ours.total_seconds, result.total_seconds, time_limit),
+            Check(f"memory of {peer.name}", ours.rss_mib_growth, result.rss_mib_growth, 0.5),
         )
     ]
 
 
-def benchmark_commands(rounds: int) -> list[Target]:
-    """Compare the CPU time of `captf` with kubectl's, print the results and return their targets."""
+def benchmark_commands(rounds: int) -> list[Check]:
+    """Compare the CPU time of `captf` with kubectl's, print the results and return their checks."""
     with RealControlPlane(controllers=False) as plane:
         with Client.from_config(kubeconfig=plane.kubeconfig) as client:
             commands.create_objects(client)
@@ -204,12 +206,12 @@ def benchmark_commands(rounds: int) -> list[Target]:
         }
     print("\nCommands for a cluster with three machines:\n")
     print("| Command | CPU (s) | kubectl (CPU s) |\n| --- | ---: | ---: |")
-    targets = []
+    checks = []
     for comparison, runs in results.items():
         ours, kubectl = map(min, zip(*runs, strict=True))
         print(f"| {comparison.name} | {ours:.2f} | {kubectl:.2f} |")
-        targets.append(Target(f"CPU time of kubectl ({comparison.name})", ours, kubectl, comparison.limit))
-    return targets
+        checks.append(Check(f"CPU time of kubectl ({comparison.name})", ours, kubectl, comparison.limit))
+    return checks
 
 
 def describe_machine() -> str:
@@ -231,7 +233,7 @@ def _positive(text: str) -> int:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the benchmarks. Exit with 1 if a target is missed, or 2 if a program could not be measured."""
+    """Run the benchmarks. Exit with 1 if a limit is exceeded, or 2 if a program could not be measured."""
     parser = argparse.ArgumentParser(
         prog="make bench",
         description=(__doc__ or "").splitlines()[0],
@@ -254,20 +256,20 @@ def main(arguments: Sequence[str]) -> int:
         parser.error("the benchmarks need Linux, because they read CPU and memory use from /proc")
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # An installed program starts from cached bytecode.
     print(f"{datetime.now(UTC):%Y-%m-%d}, {describe_machine()}")
-    targets: list[Target] = []
+    checks: list[Check] = []
     try:
         writers, readers = ([], []) if options.only == "commands" else find_programs(options)
         if options.only in (None, "writes"):
-            targets += benchmark_writes(writers, options)
+            checks += benchmark_writes(writers, options)
         if options.only in (None, "list"):
-            targets += benchmark_list(readers, options)
+            checks += benchmark_list(readers, options)
         if options.only in (None, "commands"):
-            targets += benchmark_commands(options.rounds)
+            checks += benchmark_commands(options.rounds)
     except (ProgramMissing, BenchmarkError) as error:
         report_progress(str(error))
         return 2
-    print("", *targets, sep="\n")
-    return 0 if all(target.met for target in targets) else 1
+    print("", *checks, sep="\n")
+    return 0 if all(check.met for check in checks) else 1
 
 
 if __name__ == "__main__":

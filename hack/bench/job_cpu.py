@@ -2,7 +2,7 @@
 
 The module is `examples/modules/aws/cluster`. A Job stores its state through its sidecar in a fake API server, and the
 bare commands use a local file. The results include the runner, the sidecar, the runtime and the provider, but not the
-servers. Memory is the highest sum of their resident sets. The exit status is 1 if a Job misses its target.
+servers. Memory is the highest sum of their resident sets. The exit status is 1 if a Job exceeds its limit.
 
 That module is used because it needs no exports. The Jobs have the flags of a machine's Jobs, so the first apply has no
 separate plan, unlike the first apply of a TerraformCluster.
@@ -30,10 +30,11 @@ from hack.bench.process_tree import Usage
 from hack.mock_aws import mock_aws
 
 #: The most CPU time of a machine's first apply and of a drift check that finds nothing, relative to the bare commands.
-TARGETS = {"apply": 1.05, "drift": 0.65}
+#: They also hold on a CPU with SHA instructions, where a Job saves less.
+LIMITS = {"apply": 1.05, "drift": 0.75}
 #: The most peak memory of all the processes of such a drift check, relative to the bare commands. A Job also has
 #: the runner and its sidecar.
-MEMORY_TARGET = 1.15
+MEMORY_LIMIT = 1.15
 
 _VARIABLES = {"region": "eu-west-1", "account": "123456789012"}
 
@@ -75,7 +76,7 @@ def _measure(runner: str, job: Module, bare: Module, repeat: int, only_drift: bo
 
 
 def _report(runtime: Path, operation: str, pairs: Sequence[Pair]) -> list[tuple[str, float, float]]:
-    """Print the medians as a row of the table. Return the name, the ratio and the limit of each target."""
+    """Print the medians as a row of the table. Return the name, the ratio and the limit of each check."""
     job, steps, bare = zip(*pairs, strict=True)
     seconds = [median(usage.seconds for usage in side) for side in (job, bare)]
     memory = [median(usage.memory for usage in side) for side in (job, bare)]
@@ -86,10 +87,10 @@ def _report(runtime: Path, operation: str, pairs: Sequence[Pair]) -> list[tuple[
         f"| {ratio:.2f} | {memory[0]:.0f} | {without_runner:.0f} | {memory[1]:.0f} |"
     )
     name = f"{runtime.name} {operation}"
-    targets = [(f"{name} CPU", ratio, TARGETS[operation])] if operation in TARGETS else []
+    checks = [(f"{name} CPU", ratio, LIMITS[operation])] if operation in LIMITS else []
     if operation == "drift":
-        targets.append((f"{name} memory", memory[0] / memory[1], MEMORY_TARGET))
-    return targets
+        checks.append((f"{name} memory", memory[0] / memory[1], MEMORY_LIMIT))
+    return checks
 
 
 @click.command(help=__doc__, context_settings={"show_default": True})
@@ -121,7 +122,7 @@ def main(repeat: int, only_drift: bool, names: Sequence[str], runner: str) -> No
         "| Job (MiB) | Without the runner (MiB) | Bare (MiB) |"
     )
     click.echo("| --- | --- | --- | ---: | ---: | ---: | ---: | ---: | ---: |")
-    targets = []
+    checks = []
     with mock_aws() as credentials:
         for runtime in runtimes:
             with TemporaryDirectory() as folder:
@@ -129,12 +130,10 @@ def main(repeat: int, only_drift: bool, names: Sequence[str], runner: str) -> No
                 job = Module(Path(folder, "job"), image, _VARIABLES, credentials)
                 bare = Module(Path(folder, "bare"), image, _VARIABLES, credentials)
                 for operation, pairs in _measure(runner, job, bare, repeat, only_drift).items():
-                    targets += _report(runtime, operation, pairs)
-    for name, ratio, limit in targets:
-        click.echo(
-            f"{'met' if ratio <= limit else 'MISSED'}: {name} ratio {ratio:.2f}, target: at most {limit}"
-        )
-    sys.exit(any(ratio > limit for _, ratio, limit in targets))
+                    checks += _report(runtime, operation, pairs)
+    for name, ratio, limit in checks:
+        click.echo(f"{'met' if ratio <= limit else 'MISSED'}: {name} ratio {ratio:.2f}, limit: {limit}")
+    sys.exit(any(ratio > limit for _, ratio, limit in checks))
 
 
 if __name__ == "__main__":

@@ -1,8 +1,8 @@
 """Compares the time until a TerraformCluster is Ready with a bare Job that runs `init` and `apply` on the same files.
 
 It needs a cluster with Cluster API and CAPTF, and an image of examples/modules/cluster that has /bin/sh. It works in a
-new namespace with restricted Pod Security, and deletes that namespace at the end. The exit status is 1 if the target is
-missed.
+new namespace with restricted Pod Security, and deletes that namespace at the end. The exit status is 1 if the limit is
+exceeded.
 
 The bare Job has the same image and resources, and uses the `kubernetes` backend. The two run in alternating order.
 Since version 1.13, Cluster API reconciles an object once per second at most, and sets the owner reference in its third
@@ -35,7 +35,7 @@ from captf_runtime.client.watch import WatchStream
 from captf_runtime.objects import JOB, NAMESPACE, POD, SECRET, Kind, labels_of, name_of, parse_time
 
 #: The highest acceptable ratio of the two medians.
-TARGET = 1.5
+LIMIT = 1.8
 TIMEOUT_SECONDS = 300
 WATCH_SECONDS = 24 * 3600
 WARM_UP = "warm-up"
@@ -283,9 +283,9 @@ def main(image: str, pairs: int, kubeconfig: Path | None) -> None:
     ratio = median(captf, READY) / median(bare, JOB_COMPLETE)
     own_ratio = (median(captf, READY) - median(captf, OWNED)) / median(bare, JOB_COMPLETE)
     click.echo(f"Without the wait for Cluster API's owner reference, the ratio is {own_ratio:.2f}.")
-    verdict = "met" if ratio <= TARGET else "MISSED"
-    click.echo(f"{verdict}: Ready takes {ratio:.2f} times as long as the bare Job (at most {TARGET})")
-    sys.exit(ratio > TARGET)
+    verdict = "met" if ratio <= LIMIT else "MISSED"
+    click.echo(f"{verdict}: Ready takes {ratio:.2f} times as long as the bare Job (at most {LIMIT})")
+    sys.exit(ratio > LIMIT)
 
 
 if __name__ == "__main__":

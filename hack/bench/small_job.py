@@ -3,11 +3,13 @@
 The module is the no-op cluster module with one `local_file`. Otherwise the method is that of `hack.bench.job_cpu`.
 Each repetition runs an operation with the bare commands and with each RUNNER, which is a result of `make runner`.
 The order changes with each repetition. Name the runner of an earlier release too, to compare both in one run.
+The exit status is 1 if the first RUNNER exceeds a limit.
 """
 
 from __future__ import annotations
 
 import shutil
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
@@ -20,6 +22,8 @@ from hack.bench.job_module import BARE_COMMANDS, Image, Module
 from hack.local_provider import write_mirror
 
 _BARE = "bare"
+#: The most CPU time of a Job, relative to the bare commands.
+_LIMITS = {"apply": 1.8, "drift": 1.75, "destroy": 1.95}
 #: The file is outside the working directory, which each run deletes.
 _SERVER = """
 resource "local_file" "server" {
@@ -88,6 +92,11 @@ def main(runners: Sequence[str], repeat: int, runtime: str) -> None:
             click.echo(
                 f"| {runner} | {operation} | {job:.2f} | {bare:.2f} | {job - bare:.2f} | {job / bare:.2f} |"
             )
+    ratios = {name: median(seconds[name, runners[0]]) / median(seconds[name, _BARE]) for name in _LIMITS}
+    for name, ratio in ratios.items():
+        verdict = "met" if ratio <= _LIMITS[name] else "MISSED"
+        click.echo(f"{verdict}: {name} ratio {ratio:.2f}, limit: {_LIMITS[name]}")
+    sys.exit(any(ratio > _LIMITS[name] for name, ratio in ratios.items()))
 
 
 if __name__ == "__main__":

@@ -8,14 +8,13 @@ With --defaults, both are on. After the growth, the manager is measured while th
 Use an idle machine and etcd 3.5.13 or newer. With an older etcd, the API server reads a whole namespace for each list.
 The default of 10,000 machines takes about an hour of CPU time.
 
-The exit status is 1 if a target is missed.
+The exit status is 1 if a limit is exceeded.
 """
 
 from __future__ import annotations
 
 import gc
 import os
-import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -27,7 +26,6 @@ from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.localenv import manifests
 from captf_controllers.localenv.environment import LocalEnvironment, find_runtime
 from captf_runtime.objects import SECRET
-from captf_runtime.testing.programs import require
 from captf_runtime.testing.real_control_plane import reserved_port
 from captf_runtime.testing.running_manager import RunningManager
 from hack.bench.fleet import phases
@@ -36,6 +34,7 @@ from hack.bench.fleet.copies import copy_machine
 from hack.bench.fleet.meter import HEAD, Meter
 from hack.bench.fleet.simulation import Fleet, create, machines_of
 from hack.bench.fleet.webhooks import registered_webhooks
+from hack.bench.server import etcd_version
 
 #: A stalled API server must show in the results, not stop the manager.
 MANAGER_FLAGS = (
@@ -133,7 +132,7 @@ def main(
             return (*MANAGER_FLAGS, *settings, f"--diagnostics-address=127.0.0.1:{port}")
 
         flags = prepare_manager()
-        etcd = subprocess.check_output([require("etcd"), "--version"], text=True).split()[2]
+        etcd = ".".join(map(str, etcd_version()))
         click.echo(f"etcd {etcd} (a large fleet needs 3.5.13 or later), {os.cpu_count()} cores\n\n{HEAD}")
         try:
             with meter.row("An empty manager starts"):

@@ -1,4 +1,4 @@
-"""Measures the manager, prints the result table and checks the targets."""
+"""Measures the manager, prints the result table and checks the limits."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def mib(pid: int, field: str) -> float:
 
 
 class Meter:
-    """Measures the manager's resource use, prints the result rows, and checks the targets."""
+    """Measures the manager's resource use, prints the result rows, and checks the limits."""
 
     def __init__(self, local_env: LocalEnvironment, port: int, servers: Sequence[int]) -> None:
         self.local_env, self.port, self.servers = local_env, port, servers
@@ -80,15 +80,15 @@ class Meter:
         )
 
     def check(self, what: str, value: float, limit: float) -> None:
-        """Record whether a measured value meets its target. `what` is the unit and the name of the value."""
-        self.verdicts.append((value <= limit, f"{value:,.2f} {what}, target: at most {limit:g}"))
+        """Record whether a measured value is within its limit. `what` is the unit and the name of the value."""
+        self.verdicts.append((value <= limit, f"{value:,.2f} {what}, limit: {limit:g}"))
 
     def report(self, what: str, value: float) -> None:
-        """Record a measured value that has no target."""
+        """Record a measured value that has no limit."""
         self.results.append(f"{value:,.2f} {what}")
 
     def wait(self, what: str, left: Callable[[], float], pause: float = 0.2) -> None:
-        """Wait until no object is pending. A wait without progress counts as a missed target, and the run continues."""
+        """Wait until no object is pending. A wait without progress fails the benchmark, but the run continues."""
         least, since = float("inf"), 0.0
         while (count := left()) > 0:
             self.local_env.check_manager()
