@@ -21,7 +21,9 @@ _FAILURES = 3
 """A write fails more than once, so that it fails after a merge, and the handler is due again before it succeeds."""
 _EARLY_RUN = 1.0
 """The seconds for which a `COUNTER` is observed after its first run. An early run would follow within milliseconds."""
-_RECONCILERS = (table.RECONCILE, table.COPY, table.COUNTER)
+_SECOND_RUN = 10.0
+"""The seconds for which the second run of a `SYNCER` is awaited."""
+_RECONCILERS = (table.RECONCILE, table.COPY, table.COUNTER, table.SYNCER)
 _DAEMONS = (table.DAEMON, table.PUBLISHER, table.READER)
 #: In version 0.3.0, the status write of a daemon waits for the other handlers.
 _HAS_CONCURRENT_DAEMONS = hasattr(Run, "update_status_async")
@@ -68,6 +70,8 @@ class Execution:
             obj = server.wait_for_status(name, {"done": True})
             if situation.handler == table.COUNTER:
                 self._ran_again.wait(_EARLY_RUN)
+            elif situation.handler == table.SYNCER and self._ran_again.wait(_SECOND_RUN):
+                obj = server.wait_for_status(name, _json(situation.produces))
         self._has_ended = True
         self._begun.set()
         self._writer_begun.set()
@@ -113,8 +117,8 @@ class Execution:
 
     def _handle(self, obj: Any, run: Any) -> Any:
         situation, status = self._situation, obj.status
-        if situation.handler == table.COUNTER:
-            return self._count(status, run)
+        if situation.handler in (table.COUNTER, table.SYNCER):
+            return self._run_periodically(status, run)
         if status.done or self._has_ended:
             return None
         saw = situation.saw if situation.handler == table.PUBLISHER else self._value(status)
@@ -144,12 +148,14 @@ class Execution:
         if self._situation.writer == table.PHASE:
             self._orders += 1
 
-    def _count(self, status: Any, run: Any) -> Any:
+    def _run_periodically(self, status: Any, run: Any) -> Any:
         self._orders += 1
         if self._orders > 1:
             self._ran_again.set()
         self._patch(run, {})
         run.requeue_after(3600)
+        if self._situation.handler == table.SYNCER:
+            status = self._with(status, self._situation.produces)
         return copy_with(status, done=True)
 
     def _let_write(self, run: Any) -> None:

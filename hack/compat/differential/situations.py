@@ -16,6 +16,7 @@ MAX_ENTRIES = 5
 RECONCILE = "Reconcile"
 COPY = "Reconcile, copying"
 COUNTER = "Reconcile, copying, with a delay"
+SYNCER = "Reconcile, with a delay"
 TIMER = "Timer"
 DAEMON = "Daemon"
 PUBLISHER = "Daemon that published what it saw"
@@ -48,8 +49,8 @@ class Situation(NamedTuple):
     """A handler `saw` a value, `writer` stores another one `meanwhile`, and the handler then `produces` its own.
 
     The handler orders a server in each run that sees neither its result nor its checkpoint. If it runs again, it makes
-    the same additions and removals, and it sets a string only if no other writer has changed it. A `COUNTER` orders
-    in every run, and asks for the next run in an hour.
+    the same additions and removals, and it sets a string only if no other writer has changed it. A `COUNTER` and a
+    `SYNCER` order in every run, and ask for the next run in an hour. The value of a `SYNCER` is that of its last run.
 
     Attributes:
         fault: What happens to the handler's write. "lost" loses one response, "failed once" rejects one request, and
@@ -205,13 +206,16 @@ TABLE = (
     _row(DAEMON, "[]", "[a]", CHECKPOINT, "[a b]", "failed", result="[a b]",
          releases="0.3.0: [a b] repeated; 0.5.0: [a b]; 0.6.0: [a b] repeated; 0.7.0: [a b]"),
     _row(COUNTER, "1", "2", CLIENT, "1", result="2",
-         releases="0.2.0: nothing repeated; 0.3.0: 2 repeated; 0.4.1: 2; 0.7.0: 2 repeated"),
+         releases="0.2.0: nothing repeated; 0.3.0: 2 repeated; 0.4.1: 2; 0.7.0: 2 repeated; 0.8.0: 2"),
+    _row(SYNCER, "Synced", "Syncing", CLIENT, "Synced", result="Synced repeated", documented=True,
+         releases="0.2.0: nothing repeated; 0.3.0: Synced repeated; 0.4.1: Syncing; 0.7.0: Synced repeated; "
+                  "0.8.0: Syncing"),
     _row(RECONCILE, "", "Creating", PHASE, "Done", "failed once", result="Done",
-         releases="0.3.0: Done; 0.5.0: Done skipped; 0.6.0: Done; 0.7.0: Done skipped"),
+         releases="0.3.0: Done; 0.5.0: Done skipped; 0.6.0: Done; 0.7.0: Done skipped; 0.8.0: Done"),
     _row(TIMER, "", "Creating", PHASE, "Done", "failed once", result="Done",
-         releases="0.3.0: Done; 0.5.0: Done skipped; 0.6.0: Done; 0.7.0: Done skipped"),
+         releases="0.3.0: Done; 0.5.0: Done skipped; 0.6.0: Done; 0.7.0: Done skipped; 0.8.0: Done"),
     _row(DAEMON, "", "Creating", PHASE, "Done", "failed once", result="Done",
-         releases="0.3.0: Done; 0.5.0: Done skipped; 0.6.0: Done; 0.7.0: Done skipped"),
+         releases="0.3.0: Done; 0.5.0: Done skipped; 0.6.0: Done; 0.7.0: Done skipped; 0.8.0: Done"),
     # The handler gets the error, but the write is repeated. Dropping it would repeat the order of a `CHECKPOINT`.
     _row(RECONCILE, "", "Creating", PHASE, "Done", "failed", result="Done skipped",
          releases="0.3.0: Done; 0.5.0: Done skipped; 0.6.0: Done; 0.7.0: Done skipped"),
@@ -219,13 +223,16 @@ TABLE = (
 # fmt: on
 
 
+_NOTES = {"": "", " event": ", event", " repeated": ", after a second run"}
+
+
 def documented_table() -> str:
     """Return the table of docs/operator.md."""
     lines = ["| Handler | Saw | Stored meanwhile | By | Returns | Result |", "| --- " * 6 + "|"]
     for row in (each for each in TABLE if each.is_documented):
         handler, saw, meanwhile, writer, produces, *_ = row.situation
-        value = row.result.removesuffix(" event")
-        result = _code(value) + ", event" * (value != row.result)
+        value = row.result.removesuffix(" repeated").removesuffix(" event")
+        result = _code(value) + _NOTES[row.result.removeprefix(value)]
         lines.append(
             f"| {' | '.join((handler, _code(saw), _code(meanwhile), writer, _code(produces), result))} |"
         )

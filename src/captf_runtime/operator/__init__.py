@@ -15,7 +15,8 @@ docs/operator.md has the usual cases. These rules cover the rare ones.
 - **A handler writes a field with `run.client`, and returns the value that it was given.** That looks like a copy of its
   status, so the written value stays, and a new ID is not lost. But the handler may have assigned the old value, as in
   `Done`, `Running`, `Done`. In that case a reconcile handler runs once more, and can replace the written value. If it
-  has called `run.requeue_after`, that run waits for the delay.
+  has called `run.requeue_after`, that run waits for the delay, unless the returned value cannot be a copy. That is true
+  of a string that the handler has assigned, but not of an enum member, a `Literal` or a small number.
 - **A JSON patch or an apply through `run.client` fails, but may have been stored.** The next change of the status
   counts as that write.
 
