@@ -10,6 +10,7 @@ These modules are pure:
 These modules do the I/O:
 
 * `folder` writes, finds and deletes the files.
-* `discovery` and `snapshot` read the management cluster, and `restore` writes to it.
+* `discovery` and `snapshot` read the management cluster.
+* `restore` runs the steps of a restore: `planning`, `creation` and `resumption`.
 * `workload` reads the Nodes of a workload cluster.
 """
