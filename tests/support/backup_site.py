@@ -70,6 +70,8 @@ class Site:
         """Do what a kubelet and Cluster API do for a provisioned machine."""
         provider_id = f"noop:///{machine}"
         self.harness.client.patch(MACHINE, machine, {"spec": {"providerID": provider_id}}, TEAM)
+        status = {"status": {"nodeRef": {"name": machine}}}
+        self.harness.client.patch(MACHINE, machine, status, TEAM, subresource="status")
         self.add_node(machine, provider_id)
 
     def reconcile(self) -> None:

@@ -5,6 +5,7 @@ These modules are pure:
 * `contents` chooses the kinds and objects of a backup, and `images` lists the module images that they need.
 * `file_format` encodes and decodes the file.
 * `progress`, `conflicts`, `manifests` and `deletions` decide what a restore creates, rejects and deletes again.
+* `statuses` chooses the status that it keeps.
 * `comparison` compares a restored Cluster's Machines with its Nodes, and `advice` words the differences.
 
 These modules do the I/O:

@@ -101,6 +101,15 @@ def unreachable(cause: str) -> Difference:
     return Difference(f"Its Nodes cannot be read: {cause}", [(step, ()), (unfinished, ())])
 
 
+def missing_status(cause: str) -> Difference:
+    """Return the difference for a Cluster whose Machines or control plane did not get their saved status."""
+    step = (
+        "Let a user who may patch the status of Machines, MachinePools and control planes compare again. Do not "
+        "resume the Cluster before that."
+    )
+    return Difference(f"The saved status of its objects cannot be written: {cause}", [(step, ())])
+
+
 def undecided_deletion(saved: Object) -> Difference:
     """Return the difference for an object that was terminating in the backup, and that the restore did not delete."""
     key = Key.of(saved)

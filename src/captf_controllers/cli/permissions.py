@@ -43,7 +43,10 @@ _NEEDS: Final = {
         "Secrets."
     ),
     "backup": _READ_NAMESPACE,
-    "restore": f"{_READ_NAMESPACE} Those kinds also need get, create and patch, and delete to continue a deletion.",
+    "restore": (
+        f"{_READ_NAMESPACE} Those kinds also need get, create and patch, and delete to continue a deletion. To resume "
+        "a Cluster, it needs patch on the status of its Machines, MachinePools and control plane."
+    ),
     "state list": _READ_STATE,
     "state pull": _READ_STATE,
     "state backups": _READ_STATE,

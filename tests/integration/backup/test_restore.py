@@ -105,13 +105,26 @@ def test_restore_that_is_interrupted_after_every_write_ends_like_any_other(site:
         fault.remove()
         if result.exit_code == 0:
             break
-        assert "continue with: captf restore" in result.stderr
+        assert "captf restore" in result.output
         assert not harness.exists(CLUSTER, "prod") or site.is_paused
     after = items_of(site.back_up())
     assert essentials(after) == essentials(before)
     for key in ("Cluster/prod", "Machine/m1", "TerraformMachine/m1", "IPAddressClaim/m1-0"):
         assert managers(after[key]) - {"captf"} == managers(before[key])
     assert PAUSED not in annotations_of(after["IPAddressClaim/m1-0"])
+    assert after["Machine/m1"]["status"] == {"nodeRef": {"name": "m1"}}
+
+
+def test_cluster_stays_paused_until_a_user_who_may_patch_the_status_repeats_the_restore(site: Site) -> None:
+    harness = site.harness
+    site.back_up()
+    site.lose()
+    harness.server.faults.add(Match("patch", subresource="status"), faults.forbidden(), times=1)
+    assert "The saved status of its objects cannot be written" in site.restore(expect=3)
+    assert site.is_paused
+    site.restore()
+    assert harness.client.get(MACHINE, "m1", TEAM)["status"] == {"nodeRef": {"name": "m1"}}
+    assert not site.is_paused
 
 
 def add_claim(site: Site) -> None:

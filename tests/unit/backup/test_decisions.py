@@ -18,7 +18,7 @@ from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE,
     TERRAFORM_MACHINE_TEMPLATE,
 )
-from captf_controllers.backup import comparison, manifests
+from captf_controllers.backup import comparison, manifests, statuses
 from captf_controllers.backup.advice import Difference, differences_of, shared_pools
 from captf_controllers.backup.comparison import Inventory
 from captf_controllers.backup.conflicts import find_conflict
@@ -166,6 +166,61 @@ def test_restore_does_not_continue_in_a_cluster_that_was_resumed_too_early() -> 
     assert find_conflict(saved, existing, "print", is_continued=True) == ""
     existing["spec"]["paused"] = False
     assert "was resumed before" in find_conflict(saved, existing, "print", is_continued=True)
+
+
+# Status
+
+OTHER_CONTROL_PLANE = Kind("controlplane.example.com", "v1beta1", "OtherControlPlane", "othercontrolplanes")
+NODE_REF = {"nodeRef": {"name": "a"}}
+INITIALIZED = {"initialization": {"controlPlaneInitialized": True}}
+OUTDATED = {"conditions": [{"type": "NodeReady", "status": "True"}], "observedGeneration": 7}
+STATUSES = {
+    "Machine": (MACHINE, NODE_REF | {"phase": "Running"}, {}, NODE_REF),
+    "Machine without a Node": (MACHINE, {}, {}, {}),
+    "repeated": (MACHINE, NODE_REF, NODE_REF, {}),
+    "pool": (MACHINE_POOL, {"nodeRefs": [{"name": "a"}], "replicas": 1}, {}, {"nodeRefs": [{"name": "a"}]}),
+    "kubeadm": (
+        kinds.KUBEADM_CONTROL_PLANE,
+        INITIALIZED | {"deprecated": {"v1beta1": OUTDATED}},
+        {},
+        INITIALIZED,
+    ),
+    "zero value of a paused provider": (
+        kinds.KUBEADM_CONTROL_PLANE,
+        INITIALIZED,
+        {"initialization": {"controlPlaneInitialized": False}},
+        INITIALIZED,
+    ),
+    "other provider": (
+        OTHER_CONTROL_PLANE,
+        {"initialized": True, "bootstrapped": True, "ready": False, "replicas": 1},
+        {"initialized": False, "ready": False, "replicas": 3},
+        {"initialized": True, "bootstrapped": True},
+    ),
+}
+
+
+@pytest.mark.parametrize(("kind", "saved", "existing", "patch"), STATUSES.values(), ids=STATUSES)
+def test_status_that_needs_the_workload_cluster_is_kept(
+    kind: Kind, saved: Object, existing: Object, patch: Object
+) -> None:
+    obj = make(kind, "a")
+    assert statuses.missing_status(obj | {"status": saved | OUTDATED}, obj | {"status": existing}) == patch
+
+
+def test_later_machine_with_the_same_name_does_not_get_the_saved_node() -> None:
+    saved = make(MACHINE, "a", spec={"providerID": "1"}) | {"status": NODE_REF}
+    assert statuses.missing_status(saved, make(MACHINE, "a", spec={"providerID": "2"})) == {}
+
+
+@pytest.mark.parametrize(
+    "version", [{"apiGroup": OTHER_CONTROL_PLANE.group}, {"apiVersion": OTHER_CONTROL_PLANE.api_version}]
+)
+def test_control_plane_is_the_object_that_the_cluster_names(version: Object) -> None:
+    cluster = make(
+        CLUSTER, "prod", spec={"controlPlaneRef": version | {"kind": "OtherControlPlane", "name": "a"}}
+    )
+    assert statuses.control_plane_of(cluster) == Key.of(make(OTHER_CONTROL_PLANE, "a"))
 
 
 # Deletions
