@@ -12,6 +12,7 @@ These modules do the I/O:
 
 * `folder` writes, finds and deletes the files.
 * `discovery` and `snapshot` read the management cluster.
-* `restore` runs the steps of a restore: `planning`, `creation` and `resumption`.
-* `workload` reads the Nodes of a workload cluster.
+* `restore` runs the steps of a restore: `planning`, `other_managers`, `creation` and `resumption`. `failures` limits
+  an error to its namespace.
+* `workload` connects to a workload cluster, and reads its Nodes.
 """

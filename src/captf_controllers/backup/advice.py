@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
 from typing import Final
 
@@ -67,21 +67,30 @@ def differences_of(inventory: Inventory, comparison: Comparison) -> list[Differe
 
 
 def shared_pools(
-    claims: Sequence[Object], differences: Mapping[Key, Sequence[Difference]]
+    claims: Sequence[Object],
+    differences: Mapping[Key, Sequence[Difference]],
+    unrestored: Set[Key] = frozenset(),
 ) -> dict[Key, Difference]:
-    """Return a difference for each other Cluster that could get the address of an untracked VM from their pool.
+    """Return a difference for each other Cluster that could get an address from its pool that a VM already has.
 
     Args:
         differences: the result of the comparison for each Cluster that is still paused.
+        unrestored: the Clusters whose claims may be missing, because their namespace is not restored.
     """
-    untracked = {key for key, found in differences.items() if any(one.has_untracked_vm for one in found)}
-    unsafe = {_pool_of(claim): cluster_of(claim) for claim in claims if cluster_of(claim) in untracked}
+    causes = {
+        key: "has a VM in no state"
+        for key, found in differences.items()
+        if any(one.has_untracked_vm for one in found)
+    }
+    causes |= dict.fromkeys(unrestored, "is not restored")
+    unsafe = {_pool_of(claim): cluster_of(claim) for claim in claims if cluster_of(claim) in causes}
     held = {}
     for claim in claims:
-        cluster, pool = cluster_of(claim), _pool_of(claim)
-        if pool in unsafe and cluster in differences and cluster not in untracked:
-            problem = f"It shares {pool} with {unsafe[pool]}, and could get the address of a VM that is in no state."
-            held[cluster] = Difference(problem, [("Resolve the differences of that Cluster.", ())])
+        cluster = cluster_of(claim)
+        other = unsafe.get(_pool_of(claim))
+        if other and cluster in differences and cluster not in causes:
+            problem = f"It shares {_pool_of(claim)} with {other}, which {causes[other]}."
+            held[cluster] = Difference(problem, [("Follow the steps for that Cluster first.", ())])
     return held
 
 
@@ -108,6 +117,15 @@ def missing_status(cause: str) -> Difference:
         "resume the Cluster before that."
     )
     return Difference(f"The saved status of its objects cannot be written: {cause}", [(step, ())])
+
+
+def paused_copy() -> Difference:
+    """Return the difference for a Cluster whose workload cluster has a paused copy of it."""
+    step = (
+        "To manage it from here, make sure that this copy is never resumed, and then resume the Cluster here "
+        "yourself."
+    )
+    return Difference("Its workload cluster has its own copy of this Cluster, which is paused.", [(step, ())])
 
 
 def undecided_deletion(saved: Object) -> Difference:

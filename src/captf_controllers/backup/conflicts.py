@@ -2,15 +2,28 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from typing import Final
 
+from captf_controllers.api import labels
 from captf_controllers.api.kinds import CLUSTER
 from captf_controllers.backup.contents import Key, is_a
 from captf_controllers.backup.progress import Phase, phase_of
+from captf_controllers.json_paths import members
 from captf_controllers.observe.owners import is_cluster_paused
-from captf_runtime.objects import NAMESPACE, SERVICE_ACCOUNT, Object, is_deleting, uid_of
+from captf_runtime.objects import (
+    CONFIG_MAP,
+    NAMESPACE,
+    SERVICE_ACCOUNT,
+    Object,
+    is_deleting,
+    labels_of,
+    name_of,
+    uid_of,
+)
 
 _DATA_FIELDS: Final = ("type", "data", "binaryData")
+_CLUSTER_LABELS: Final = frozenset({labels.CLUSTER_NAME, labels.MANAGED, labels.MOVE, labels.VARIABLES})
 
 
 def find_conflict(saved: Object, existing: Object, fingerprint: str, *, is_continued: bool) -> str:
@@ -37,6 +50,27 @@ def find_conflict(saved: Object, existing: Object, fingerprint: str, *, is_conti
     if is_continued and _is_contained(saved.get("spec"), existing.get("spec")):
         return ""
     return f"{key} exists, and its spec differs"
+
+
+def unused_config_maps(objects: Sequence[Object]) -> set[Key]:
+    """Return the ConfigMaps that no cluster needs, so that an existing one with other data can stand for each.
+
+    A controller such as Istio writes its own ConfigMap into every new namespace, and again after a deletion.
+    """
+    named = {text for obj in objects for text in _texts_in(obj.get("spec"))}
+    return {
+        Key.of(obj)
+        for obj in objects
+        if is_a(obj, CONFIG_MAP) and name_of(obj) not in named and _CLUSTER_LABELS.isdisjoint(labels_of(obj))
+    }
+
+
+def _texts_in(value: object) -> Iterator[str]:
+    pending = [value]
+    while pending:
+        if isinstance(value := pending.pop(), str):
+            yield value
+        pending += members(value).values()
 
 
 def _cluster_conflict(saved: Object, existing: Object, fingerprint: str) -> str:

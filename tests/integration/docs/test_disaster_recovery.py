@@ -23,6 +23,7 @@ from tests.support.uninstall import delete_crd, reinstall_crds, wait_until_crd_i
 
 from captf_controllers.api import names
 from captf_controllers.api.kinds import ALL_KINDS, CLUSTER, GROUP, MACHINE, OWNER_KINDS
+from captf_controllers.api.labels import VARIABLES
 from captf_controllers.api.ledger_keys import APPLIED_AS
 from captf_runtime.objects import CONFIG_MAP, JOB, NODE, POD, SECRET, Object, annotations_of, name_of, uid_of
 from captf_runtime.testing.programs import require
@@ -125,7 +126,7 @@ def test_back_up_and_restore(operator: Operator, tmp_path: Path) -> None:
     site = Site(harness, tmp_path)
     site.connect_workload_cluster()
     site.join("m1")
-    harness.create(CONFIG_MAP, {"metadata": {"name": "settings"}}, TEAM)
+    harness.create(CONFIG_MAP, {"metadata": {"name": "settings", "labels": {VARIABLES: "true"}}}, TEAM)
     output = operator.run("backup")
     site.lose()
     assert "The checks passed" in operator.run("check")

@@ -21,11 +21,20 @@ from captf_controllers.api.kinds import (
 from captf_controllers.backup import comparison, manifests, statuses
 from captf_controllers.backup.advice import Difference, differences_of, shared_pools
 from captf_controllers.backup.comparison import Inventory
-from captf_controllers.backup.conflicts import find_conflict
+from captf_controllers.backup.conflicts import find_conflict, unused_config_maps
 from captf_controllers.backup.contents import CLUSTER_CLASS, Key, is_provider_kind
 from captf_controllers.backup.deletions import find_deletions
 from captf_controllers.backup.images import module_images, pinned_digests
-from captf_runtime.objects import NAMESPACE, NODE, SECRET, Kind, Object, name_of, owner_reference_to
+from captf_runtime.objects import (
+    CONFIG_MAP,
+    NAMESPACE,
+    NODE,
+    SECRET,
+    Kind,
+    Object,
+    name_of,
+    owner_reference_to,
+)
 
 TERMINATING = {"deletionTimestamp": "2026-01-01T00:00:00Z"}
 
@@ -166,6 +175,18 @@ def test_restore_does_not_continue_in_a_cluster_that_was_resumed_too_early() -> 
     assert find_conflict(saved, existing, "print", is_continued=True) == ""
     existing["spec"]["paused"] = False
     assert "was resumed before" in find_conflict(saved, existing, "print", is_continued=True)
+
+
+def test_only_a_config_map_that_no_cluster_needs_may_differ() -> None:
+    objects = [
+        make(CONFIG_MAP, "istio-ca-root-cert", labels={"istio.io/config": "true"}),
+        make(CONFIG_MAP, "variables", labels={labels.VARIABLES: "true"}),
+        make(CONFIG_MAP, "init-lock", labels={labels.CLUSTER_NAME: "prod"}),
+        make(CONFIG_MAP, "volume"),
+        make(TERRAFORM_CLUSTER, "a", spec={"jobs": {"volumes": [{"configMap": {"name": "volume"}}]}}),
+        make(SECRET, "credentials"),
+    ]
+    assert [key.name for key in unused_config_maps(objects)] == ["istio-ca-root-cert"]
 
 
 # Status
@@ -433,5 +454,6 @@ def test_cluster_that_could_get_the_address_of_an_untracked_vm_stays_paused(
         differences[Key.of(make(CLUSTER, cluster, namespace=namespace))] = []
     differences[Key.of(PROD)] = [Difference("A Machine has no Node.")]
     assert shared_pools(claims, differences) == {}
+    assert [key.name for key in shared_pools(claims, differences, unrestored={Key.of(PROD)})] == held
     differences[Key.of(PROD)] = compare(Inventory(PROD), [node("new", "1")])
     assert [key.name for key in shared_pools(claims, differences)] == held
