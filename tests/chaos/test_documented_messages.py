@@ -19,8 +19,12 @@ from tests.chaos.test_host_maintenance import OUTLIVE_SECONDS, REFRESH_SECONDS, 
 from tests.chaos.test_workflows import BACKOFF_SECONDS, check, health, use_wrong_key
 from tests.integration.docs.test_runbook_samples import Samples
 from tests.support.command_line import CommandLine
+from tests.support.environment import TEAM
 from tests.support.paths import REPOSITORY
 from tests.support.samples import assert_sample, sample_names
+
+from captf_controllers.api.kinds import MACHINE
+from captf_controllers.api.labels import CLUSTER_NAME, CONTROL_PLANE
 
 MISSING_RESOURCES = REPOSITORY / "docs" / "missing-resources.md"
 M1 = ObjectRef("TerraformMachine", "m1")
@@ -63,6 +67,9 @@ def vm_is_moved_back(captf: CommandLine, fleet: Fleet) -> Samples:
 
 def moved_vm_is_deleted(captf: CommandLine, fleet: Fleet) -> Samples:
     migrate(fleet, M1)
+    check(fleet, M1)
+    assert "kubectl delete machines.cluster.x-k8s.io -n team-a m1" in why(captf)
+    assert "allow-missing" not in why(captf), "the Node must be drained first"
     fleet.delete_machine(M1)
     fleet.run(2 * JOB_SECONDS + 5)
     assert re.match("(?s)the last destroy failed.*moved to another host", message(captf))
@@ -179,3 +186,15 @@ def test_first_apply_waits_for_a_witness_after_a_rotation(captf: CommandLine) ->
     fleet.run(5)
     assert "waiting for other objects to test the new credentials" in message(captf, new)
     fleet.wait_until_ready(new)
+
+
+def test_only_control_plane_machine_that_has_moved_must_be_moved_back(captf: CommandLine) -> None:
+    fleet = Fleet(captf.harness, PLAIN_VMS, 1)
+    labels = {CONTROL_PLANE: "", CLUSTER_NAME: "prod"}
+    fleet.env.client.patch(MACHINE, M1.name, {"metadata": {"labels": labels}}, TEAM)
+    migrate(fleet, M1)
+    check(fleet, M1)
+    text = why(captf)
+    assert "moved the VM back" in text
+    assert "do not delete Machine m1" in text
+    assert "kubectl delete" not in text

@@ -37,3 +37,9 @@ AWAITING_RESCUE: Final = "AwaitingRescue"
 STALE_EDIT: Final = "StaleEdit"
 NOT_STARTED: Final = "NotStarted"
 STEP_REJECTED: Final = "StepRefused"
+
+# Only `captf why` observes these, so they are never stored
+#: No Job finds the instance, although its Node has stayed Ready.
+MOVED: Final = "Moved"
+#: The machine belongs to a control plane that cannot replace it.
+IRREPLACEABLE: Final = "Irreplaceable"

@@ -39,7 +39,7 @@ _REMOVED: Final = "the finalizer will be removed"
 #: These apply only to a terminating object.
 _NO_DESTROY: Final = (*do.RETAIN, do.ABANDON)
 _GIVE_UP: Final = (*do.GIVE_UP_RESOURCES, *_NO_DESTROY)
-_TRY_AGAIN: Final = (*do.LOGS, do.RETRY, do.USE_CURRENT_EXPORTS, do.USE_APPLIED_EXPORTS)
+_TRY_AGAIN: Final = (*do.LOGS, do.USE_CURRENT, do.RETRY, do.USE_CURRENT_EXPORTS, do.USE_APPLIED_EXPORTS)
 _UNREADABLE: Final = Advice(*do.RESTORE, do.DELETE_HELD, *_NO_DESTROY)
 #: The infrastructure is probably in use, so the work to finish is the recovery and not the destroy.
 _IN_USE: Final = (*do.RETAIN, do.DESTROY_ANYWAY, do.ABANDON_ANYWAY)
@@ -94,11 +94,16 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
         for cause in ("", causes.UNKNOWN_FAILURE)
     },
     (reasons.DESTROY_FAILED, causes.PROTECTED): Advice(*do.LOGS, *do.UNPROTECT, *_GIVE_UP),
-    (reasons.DESTROY_FAILED, causes.INIT_FAILED): Advice(*do.LOGS, do.RETRY, do.OTHER_IMAGE, *_NO_DESTROY),
+    (reasons.DESTROY_FAILED, causes.INIT_FAILED): Advice(
+        *do.LOGS, do.USE_CURRENT, do.RETRY, do.OTHER_IMAGE, *_NO_DESTROY
+    ),
     (reasons.DESTROY_FAILED, causes.PREVENT_DESTROY): Advice(do.UNGUARDED_IMAGE, *_GIVE_UP),
     (reasons.DESTROY_FAILED, causes.WOULD_FORGET): Advice(do.ALLOW_FORGET, do.RETRY, *_NO_DESTROY),
     (reasons.DESTROY_FAILED, causes.RESOURCES_MISSING): Advice(
         *_TRY_AGAIN, do.LIST_RESOURCES, do.ALLOW_MISSING, *_NO_DESTROY
+    ),
+    (reasons.DESTROY_FAILED, causes.MOVED): Advice(
+        do.LIST_RESOURCES, *do.DESTROY_MOVED, do.USE_CURRENT_EXPORTS, do.USE_APPLIED_EXPORTS, *_NO_DESTROY
     ),
     (reasons.DESTROY_FAILED, NO_INPUTS): Advice(
         *_NO_DESTROY,
@@ -125,11 +130,23 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (reasons.RESTORE_BACKUP_NOT_FOUND, ""): Advice(*do.RESTORE, do.CANCEL_RESTORE),
     # Health and drift
     (reasons.DRIFT_JOB_FAILED, ""): Advice(*_TRY_AGAIN),
+    (reasons.DRIFT_JOB_FAILED, causes.MOVED): Advice(
+        *do.LOGS,
+        do.MOVE_BACK,
+        do.USE_CURRENT,
+        do.USE_CURRENT_EXPORTS,
+        do.USE_APPLIED_EXPORTS,
+        do.REMOVE_MOVED,
+    ),
     (reasons.DRIFT_JOB_DEADLINE_EXCEEDED, ""): Advice(*_TRY_AGAIN),
     (reasons.DRIFT_REPORTED, ""): Advice(*do.LOGS, do.CHECK_DRIFT, do.REMEDIATE),
     (reasons.INSTANCE_UNHEALTHY, ""): Advice(do.REFRESH),
     (reasons.INSTANCE_DEGRADED, ""): Advice(do.REFRESH),
+    (reasons.INSTANCE_DEGRADED, causes.MOVED): Advice(do.MOVE_BACK, do.REMOVE_MOVED),
     (reasons.INSTANCE_STOPPED, ""): Advice(do.REFRESH),
+    (reasons.INSTANCE_TERMINATED, causes.IRREPLACEABLE): Advice(
+        ends="you restore the VM or the control plane; nothing replaces this Machine"
+    ),
     (reasons.MEMBER_DESTROYING, reasons.DESTROY_FAILED): Advice(*do.GIVE_UP_RESOURCES),
     # Deletion
     (reasons.DEPENDENTS_EXIST, ""): Advice(
@@ -222,7 +239,7 @@ def advice_for(condition: Observation, *, deleting: bool = False) -> Advice:
     title, ends = advice.title or title, advice.ends or ends
     if deleting and condition.reason in reasons.STATE_HOLDS:
         title = f"the deletion is held: {title}"
-        ends = f"the state is readable again (checked every minute), or {_USER_ACTS}"
+        ends = f"the state is readable again (checked every minute) and the destroy starts, or {_USER_ACTS}"
     elif deleting and condition.reason == reasons.PAUSED:
         title = f"the deletion is waiting: {title}"
     return Advice(*advice.options, title=title, ends=ends, procedure=advice.procedure)

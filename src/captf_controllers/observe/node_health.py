@@ -68,6 +68,12 @@ def unhealthy_node(machine: Object) -> UnhealthyNode | None:
     return None
 
 
+def silent_node(machine: Object) -> UnhealthyNode | None:
+    """Return the problem of a Machine's Node, unless its kubelet has reported that problem and therefore still runs."""
+    node = unhealthy_node(machine)
+    return None if node is None or node.kubelet_reports or is_node_ready(machine) else node
+
+
 def is_node_ready(machine: Object) -> bool:
     """Return whether Cluster API reports that a Machine's Node is Ready. It does so for a terminating Machine too."""
     return owner_condition(machine, "NodeReady").get("status") == TRUE
@@ -81,10 +87,8 @@ def node_became_ready(machine: Object) -> datetime | None:
 
 def is_node_down(machine: Object) -> bool:
     """Return whether Cluster API has seen that a Machine's kubelet stopped reporting, or that its Node was deleted."""
-    node = unhealthy_node(machine)
-    if node is None or is_node_ready(machine):
-        return False
-    return not node.kubelet_reports and node.condition.get("reason") != CONNECTION_DOWN
+    node = silent_node(machine)
+    return node is not None and node.condition.get("reason") != CONNECTION_DOWN
 
 
 def is_node_condition_stale(machine: Object, unpaused: datetime | None, now: datetime) -> bool:

@@ -25,19 +25,19 @@ PLACEHOLDERS: Final = frozenset(
     {
         # The object and its owners
         "kind", "namespace", "name", "uid", "cluster_label", "terraform_cluster", "owner_kind", "owner_resource",
-        "owner_name", "paused_cluster", "paused_itself",
+        "owner_name", "paused_cluster", "paused_itself", "can_replace",
         # Jobs
         "job", "operation", "logged_job", "saved_job", "pod_started", "pod_pending", "in_backoff", "lease",
         "lease_holder", "stranded_node", "plan", "can_check", "can_remediate", "failed_addresses",
         # Deletion
         "deleting", "abandonable", "namespace_terminating", "retain_loses_state", "rescue_namespace", "in_use",
-        "delete_unowned",
+        "delete_unowned", "destroy_follows",
         # The state
         "serial", "backups", "no_backup", "request", "override", "can_edit", "lock_holder", "unlock", "retained_by",
-        "has_resources",
+        "has_resources", "can_preview",
         # Credentials and variables
         "identity", "no_identity", "local_secret", "source_secret", "account", "fix_sources", "use_exports",
-        "drop_exports",
+        "drop_exports", "ignored_fields", "use_current",
     }
 )  # fmt: skip
 
@@ -54,17 +54,22 @@ class RecoveryOption(msgspec.Struct, frozen=True):
         purpose: what the action achieves, as a verb phrase such as "restore a state backup".
         commands: the shell commands to run, in order. Empty if no single command performs the action.
         setting: the field or annotation that a condition names for this option, or "" if it names none.
+        interactive: a `captf` command with the same effect that lists the resources and asks first, or "". A person
+            gets it in place of `commands`, which stay usable without a terminal.
     """
 
     purpose: str
     commands: tuple[str, ...] = ()
     setting: str = ""
+    interactive: str = ""
 
 
 class Option:
     """A `RecoveryOption` with `$placeholders`. It is offered only if the context has a value for each of them.
 
     Args:
+        destroying: the purpose for a terminating object, if the action lets its destroy start. It says so.
+        interactive: see `RecoveryOption`. It is omitted for a user who may not read the state.
         when: the names of other values that must be true, separated by spaces.
         unless: the name of a value that must be false or unknown.
         safe: the action cannot destroy a resource or lose track of one, whatever the cause of the problem is.
@@ -74,12 +79,15 @@ class Option:
         self,
         purpose: str,
         *commands: str,
+        destroying: str = "",
+        interactive: str = "",
         setting: str = "",
         when: str = "",
         unless: str = "",
         safe: bool = False,
     ) -> None:
-        self._texts = [Template(text) for text in (purpose, "\n".join(commands), setting)]
+        texts = (purpose, destroying or purpose, "\n".join(commands), setting, interactive)
+        self._texts = [Template(text) for text in texts]
         self.needs = [*when.split(), *(name for text in self._texts for name in text.get_identifiers())]
         self.unless = unless
         self.safe = safe
@@ -95,8 +103,15 @@ class Option:
         if value(self.unless) or not all(map(value, self.needs)):
             return None
         values = {name: value(name) for name in self.needs}
-        purpose, commands, setting = (text.substitute(values) for text in self._texts)
-        return RecoveryOption(purpose, tuple(commands.splitlines()), setting)
+        purpose, destroying, commands, setting, interactive = (
+            text.substitute(values) for text in self._texts
+        )
+        return RecoveryOption(
+            destroying if value("destroy_follows") else purpose,
+            tuple(commands.splitlines()),
+            setting,
+            interactive if value("can_preview") else "",
+        )
 
 
 def context_of(owner: Owner, **values: object) -> Context:
@@ -150,17 +165,32 @@ def _patch(patch: object, kind: str = "$kind", name: str = "$name") -> str:
     )
 
 
-def _set(purpose: str, annotation: str, hint: str = "", when: str = "") -> Option:
+def _set(
+    purpose: str, annotation: str, hint: str, *, destroying: str = "", interactive: str = "", when: str = ""
+) -> Option:
     """Return an option that sets an annotation, which the condition names too."""
-    return Option(purpose, _annotate(annotation), setting=f"{annotation} {hint}".strip(), when=when)
+    return Option(
+        purpose,
+        _annotate(annotation),
+        destroying=destroying,
+        interactive=interactive,
+        setting=f"{annotation} {hint}",
+        when=when,
+    )
 
 
 _safe = partial(Option, safe=True)
 _TARGET = "$kind $name -n $namespace"
+_EVERYTHING = "every resource in the state"
 
 # Failed and running Jobs
 
-RETRY = _safe("retry now, after you have fixed the cause", f"captf retry {_TARGET}", when="in_backoff")
+RETRY = _safe(
+    "retry now, after you have fixed the cause",
+    f"captf retry {_TARGET}",
+    destroying=f"retry now and destroy {_EVERYTHING}, after you have fixed the cause",
+    when="in_backoff",
+)
 LOGS = (
     _safe(
         "read the logs of $operation Job $logged_job", "kubectl logs -n $namespace job/$logged_job -c source"
@@ -171,13 +201,24 @@ LOGS = (
         unless="logged_job",
     ),
 )
+_SAME_PLACE = (
+    "a plain retry uses the value of the last apply again; list only fields whose new value selects the same account "
+    "and region"
+)
+USE_CURRENT = Option(
+    f"retry with the new value of $ignored_fields ({_SAME_PLACE})",
+    kubectl("annotate", "$kind", "$namespace", "$name", "$use_current --overwrite"),
+    destroying=f"retry with the new value of $ignored_fields and destroy {_EVERYTHING} ({_SAME_PLACE})",
+)
 USE_CURRENT_EXPORTS = Option(
     "use the cluster's changed exports, if the same host or account has a new address",
     kubectl("annotate", "$kind", "$namespace", "$name", "$use_exports --overwrite"),
+    destroying="destroy with the cluster's changed exports, if the same host or account has a new address",
 )
 USE_APPLIED_EXPORTS = Option(
     "use the applied exports again, if the current ones select another host or account",
     kubectl("annotate", "$kind", "$namespace", "$name", "$drop_exports"),
+    destroying="destroy with the applied exports again, if the current ones select another host or account",
 )
 FOLLOW_LOGS = _safe(
     "follow the Job's logs", "kubectl logs -n $namespace job/$job -c source --follow", when="pod_started"
@@ -187,9 +228,11 @@ DESCRIBE_POD = _safe(
     "kubectl describe pods -n $namespace -l job-name=$job",
     when="pod_pending",
 )
+_INTERRUPTED = "although an interrupted apply or state upload can leave resources untracked"
 STOP_JOB = Option(
-    "stop the Job, although an interrupted apply or state upload can leave resources untracked",
+    f"stop the Job, {_INTERRUPTED}",
     "kubectl delete job -n $namespace $job",
+    destroying=f"stop the Job and let the next destroy start, {_INTERRUPTED}",
     unless="pod_pending",
 )
 STRANDED_NODE = (
@@ -240,21 +283,24 @@ DROP_EDIT = Option(
 )
 UNPROTECT = (
     Option(
-        "retry, after you have turned the protection off at the cloud provider (a changed variable needs an "
-        "apply, and none runs during a deletion)",
+        f"retry and destroy {_EVERYTHING}, after you have turned the protection off at the cloud provider (a "
+        "changed variable needs an apply, and none runs during a deletion)",
         f"captf retry {_TARGET}",
     ),
     Option(
-        "turn the protection off in the state, if it is only a setting of the Terraform provider",
+        "turn the protection off in the state and then destroy every resource in it, if the protection is only a "
+        "setting of the Terraform provider",
         _PULL,
         "$${EDITOR:-vi} $name.tfstate",
         f"captf state push {_TARGET} -f $name.tfstate && rm $name.tfstate",
         when="can_edit",
     ),
 )
+_ALLOW_MISSING = f"{keys.DESTROY_INFRASTRUCTURE}=$uid{keys.ALLOW_MISSING}"
+_DESTROY_REMAINING = "destroy the remaining resources, including any disks"
 ALLOW_MISSING = _set(
-    "continue the destroy, if you have checked that the missing resources no longer exist",
-    f"{keys.DESTROY_INFRASTRUCTURE}=$uid{keys.ALLOW_MISSING}",
+    f"{_DESTROY_REMAINING}, if you have checked that the missing resources no longer exist",
+    _ALLOW_MISSING,
     "(if they are deleted)",
 )
 ALLOW_FORGET = Option(
@@ -283,7 +329,38 @@ LIST_DEPENDENTS = (
     ),
 )
 DELETE_UNOWNED = Option(
-    "delete the objects that have no owner, with their infrastructure", "$delete_unowned", unless="in_use"
+    "delete the objects that have no owner, and destroy their infrastructure",
+    "$delete_unowned",
+    unless="in_use",
+)
+
+# A VM that has moved to another host
+
+_DELETE_OWNER = "kubectl delete $owner_resource -n $namespace $owner_name --wait=false"
+MOVE_BACK = _safe(
+    "keep the machine and check it again, after you have moved the VM back to its first host",
+    f"captf refresh {_TARGET} --wait",
+    when="can_check",
+)
+REMOVE_MOVED = Option(
+    "remove the machine instead, take three steps. 1. Run the command below, which drains the Node; the destroy then "
+    "fails without deleting anything. 2. Only then delete the VM on its new host. 3. Run captf why again for the last "
+    "command, which destroys the machine's disks. Start with",
+    _DELETE_OWNER,
+    when="can_replace",
+    unless="deleting",
+)
+DESTROY_MOVED = (
+    Option(
+        f"destroy the VM and {_EVERYTHING}, after you have moved the VM back to its first host",
+        f"captf retry {_TARGET}",
+        when="in_backoff",
+    ),
+    Option(
+        f"{_DESTROY_REMAINING}, after you have deleted the VM and any copies of its disks on its new host "
+        "(otherwise the VM keeps running untracked, and can lose disks that it still uses)",
+        _annotate(_ALLOW_MISSING),
+    ),
 )
 
 # Finish a deletion without a destroy
@@ -292,8 +369,9 @@ _RETAIN = "spec.deletionPolicy: Retain"
 _SET_RETAIN = _patch({"spec": {"deletionPolicy": "Retain"}})
 RETAIN = (
     _safe(
-        f"skip the destroy and keep the state for a later object with {_RETAIN}",
+        f"skip the destroy, leave the infrastructure running, and keep the state for a later object with {_RETAIN}",
         _SET_RETAIN,
+        interactive=f"captf retain {_TARGET}",
         setting=_RETAIN,
         when="deleting",
         unless="namespace_terminating",
@@ -301,6 +379,7 @@ RETAIN = (
     Option(
         "skip the destroy and leave the Secrets in the terminating namespace, which deletes them",
         _SET_RETAIN,
+        interactive=f"captf retain {_TARGET}",
         setting=_RETAIN,
         when="deleting namespace_terminating",
         unless="retain_loses_state",
@@ -316,7 +395,7 @@ GIVE_UP_SHARED_INSTANCE = Option(
     "leave the instance to the other machine, and let Cluster API replace this one (its other resources, such as "
     "disks, keep running, and captf state retained lists them)",
     _SET_RETAIN,
-    "kubectl delete $owner_resource -n $namespace $owner_name --wait=false",
+    _DELETE_OWNER,
 )
 #: Retain waits for the machines of a cluster. An externally managed object is retained without that wait.
 RELEASE = Option(
@@ -329,12 +408,12 @@ INCLUDE_IN_MOVE = Option(
     "include the object and its state in another clusterctl move, if its cluster was moved",
     _patch({"metadata": {"ownerReferences": None, "labels": {labels.MOVE_HIERARCHY: ""}}}),
 )
-_ABANDON = (
-    "abandon the infrastructure and leave it running and untracked (captf abandon lists the resources first)"
-)
+_ABANDON = "abandon the infrastructure, leave it running and untracked, and delete its state and backups"
+_ABANDON_UID = f"{keys.ABANDON_INFRASTRUCTURE}=$uid"
+_ASK_ABANDON = f"captf abandon {_TARGET}"
 #: The hint also keeps the period of the sentence away from the UID, which users copy.
-ABANDON = _set(_ABANDON, f"{keys.ABANDON_INFRASTRUCTURE}=$uid", "(UID)", when="abandonable")
-ABANDON_ANYWAY = Option(_ABANDON, _annotate(f"{keys.ABANDON_INFRASTRUCTURE}=$uid"), when="abandonable")
+ABANDON = _set(_ABANDON, _ABANDON_UID, "(UID)", interactive=_ASK_ABANDON, when="abandonable")
+ABANDON_ANYWAY = Option(_ABANDON, _annotate(_ABANDON_UID), interactive=_ASK_ABANDON, when="abandonable")
 #: Also changes the policy, because Retain takes precedence over abandon.
 ABANDON_RETAINED = Option(
     "delete the state and leave the infrastructure running and untracked",
@@ -366,23 +445,32 @@ LIST_LARGEST = _safe(
 )
 RESTORE = (
     _set(
-        "restore a backup of the state "
-        f"($backups; to see the changes first, use captf state restore {_TARGET} --serial $serial)",
+        "restore backup $serial of the state ($backups)",
         f"{keys.RESTORE_STATE}=$serial",
         "(status.stateBackups)",
+        destroying="restore backup $serial of the state and then destroy every resource in it, including any disks "
+        "($backups)",
+        interactive=f"captf state restore {_TARGET} --serial $serial",
     ),
-    Option("restore the state only from your own copy, because $no_backup"),
+    Option(
+        "restore the state only from your own copy, because $no_backup",
+        destroying="restore the state only from your own copy, because $no_backup; the destroy then deletes every "
+        "resource in that copy",
+    ),
 )
-CANCEL_RESTORE = _safe("cancel the restore request", _annotate("$request-"))
+CANCEL_RESTORE = _safe(
+    "cancel the restore request",
+    _annotate("$request-"),
+    destroying="cancel the restore request, and destroy every resource in the current state once it is readable",
+)
 DELETE_HELD = Option(
     "delete the object; the deletion is then held until you run captf retain or captf abandon",
     when="no_backup",
     unless="deleting",
 )
-SHRINK = Option(
-    f"save the state ({_PULL}) and stop tracking its largest resources ({_REMOVE} ADDRESS); "
-    "do not replace it with a backup, which may list fewer resources"
-)
+_SHRINK = f"save the state ({_PULL}) and stop tracking its largest resources ({_REMOVE} ADDRESS)"
+_NO_BACKUP = "do not replace it with a backup, which may list fewer resources"
+SHRINK = Option(f"{_SHRINK}; {_NO_BACKUP}", destroying=f"{_SHRINK}, and then destroy the rest; {_NO_BACKUP}")
 START_FRESH = Option(
     "start fresh with a first apply, only if none of the infrastructure exists",
     "$override",
@@ -395,11 +483,18 @@ CONFIRM = _set(
     "confirm that Job $job left no untracked resources, after you have checked at the cloud provider",
     f"{keys.CONFIRM_NO_RESOURCES}=$job",
     "(check the cloud first)",
+    destroying=f"confirm that Job $job left no untracked resources and then destroy {_EVERYTHING}, after you have "
+    "checked at the cloud provider",
 )
-UNLOCK = Option("release the lock, once you are sure that $lock_holder is no longer running", "$unlock")
+UNLOCK = Option(
+    "release the lock, once you are sure that $lock_holder is no longer running",
+    "$unlock",
+    destroying=f"release the lock and destroy {_EVERYTHING}, once you are sure that $lock_holder is no longer running",
+)
 ADOPT = Option(
     "manage that infrastructure with this object",
     _patch({"spec": {"adoptRetainedState": True}}),
+    destroying="adopt that infrastructure and then destroy it",
     setting="spec.adoptRetainedState: true",
 )
 DELETE_RETAINED = Option(
@@ -430,21 +525,30 @@ SHOW_IDENTITY = (
         unless="no_identity",
     ),
 )
-COPY_SECRET = Option(
+_COPY_SECRET = (
     "copy the Secret if the object was moved here, because clusterctl move does not move it (run kubectl get secret "
     "$source_secret -o yaml on the source cluster, and kubectl create -f - on this one)"
 )
+COPY_SECRET = Option(_COPY_SECRET, destroying=f"{_COPY_SECRET}; the destroy then starts")
 FIX_SOURCES = Option("find or label the sources that the modules of this namespace may read", "$fix_sources")
 OPT_IN_ACCOUNT = Option(
     "allow Jobs to run as ServiceAccount $account",
     kubectl("label", "serviceaccount", "$namespace", "$account", f"{labels.RUNNER}=true --overwrite"),
+    destroying="allow the destroy to run as ServiceAccount $account",
 )
 UNPAUSE = (
     Option(
         "unpause the whole Cluster, unless it was moved or restored to another management cluster",
         _patch({"spec": {"paused": False}}, "clusters.cluster.x-k8s.io", "$paused_cluster"),
+        destroying="unpause the whole Cluster and destroy this object's infrastructure, unless the Cluster was moved "
+        "or restored to another management cluster",
     ),
-    Option("unpause this object", _annotate(f"{keys.PAUSED}-"), when="paused_itself"),
+    Option(
+        "unpause this object",
+        _annotate(f"{keys.PAUSED}-"),
+        destroying="unpause this object and destroy its infrastructure",
+        when="paused_itself",
+    ),
 )
 MANAGE_AGAIN = Option(
     "let CAPTF apply the module, which creates every resource that is not in the state",

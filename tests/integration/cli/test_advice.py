@@ -8,10 +8,12 @@ from collections.abc import Iterable
 from typing import Any
 
 import pytest
+from tests.integration.cli.test_classification import check_failed
 from tests.integration.cli.test_why import inspect
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
-from tests.support.situations import DELETIONS, LIVE
+from tests.support.environment import TEAM
+from tests.support.situations import DELETIONS, LIVE, paused_deletion
 
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.reasons import REASONS
@@ -114,3 +116,82 @@ def test_retain_and_then_abandon_are_the_last_options() -> None:
     last = (*recovery.RETAIN, recovery.ABANDON)
     for key, advice in CATALOG.items():
         assert recovery.ABANDON not in advice.options or advice.options[-len(last) :] == last, key
+
+
+#: These options end a deletion without a destroy, or are offered only for an object that is not terminating.
+WITHOUT_DESTROY = (
+    *recovery.RETAIN,
+    recovery.ABANDON,
+    recovery.ABANDON_ANYWAY,
+    recovery.ABANDON_RETAINED,
+    recovery.DELETE_RETAINED,
+    recovery.INCLUDE_IN_MOVE,
+    recovery.RELEASE,
+)
+ONLY_WHILE_LIVE = (
+    *recovery.APPROVE,
+    recovery.CHECK_DRIFT,
+    recovery.FIX_SOURCES,
+    recovery.GIVE_UP_SHARED_INSTANCE,
+    recovery.MANAGE_AGAIN,
+    recovery.MOVE_BACK,
+    recovery.REFRESH,
+    recovery.REMEDIATE,
+)
+
+
+def test_every_option_that_lets_a_destroy_start_says_so() -> None:
+    options = {option for advice in CATALOG.values() for option in advice.options}
+    silent = []
+    for option in options - {*WITHOUT_DESTROY, *ONLY_WHILE_LIVE}:
+        context = {name: name == "deleting" or name != option.unless for name in recovery.PLACEHOLDERS}
+        if (shown := option.render(context)) is None:
+            assert option.unless == "deleting"
+            continue
+        only_reads = shown.commands and all(READS.match(one) or " | jq " in one for one in shown.commands)
+        if not only_reads and "destroy" not in shown.purpose:
+            silent.append(shown.purpose)
+    assert silent == []
+
+
+@pytest.mark.parametrize(("policy", "destroys"), [("Destroy", True), ("Retain", False)])
+def test_unpause_of_a_terminating_object_names_the_destroy_unless_it_is_retained(
+    captf: CommandLine, machine_case: Case, policy: str, destroys: bool
+) -> None:
+    paused_deletion(machine_case)
+    machine_case.spec(deletionPolicy=policy)
+    (option,) = captf.why(machine_case)["findings"][0]["exits"]
+    assert ("destroy" in option["purpose"]) == destroys
+
+
+def test_person_gets_the_commands_that_ask_and_a_script_gets_those_that_do_not(
+    captf: CommandLine, machine_case: Case
+) -> None:
+    def printed() -> list[str]:
+        return re.findall(r"(?m)^    (.+)", captf.on(case, "why").text)
+
+    DELETIONS["state lost"](case := machine_case)
+    restore, retain, abandon = printed()
+    assert restore == f"captf state restore terraformmachine m1 -n {TEAM} --serial 1"
+    for command, resources in (
+        (restore, "resources in the new state"),
+        (retain, "Resources that keep running"),
+        (abandon, "Resources that keep running"),
+    ):
+        answer = captf.run(*command.split()[1:]).text
+        assert resources in answer
+        assert "cannot ask for confirmation without a terminal" in answer
+    assert [command.split()[0] for command in captf.commands(case)] == ["kubectl"] * 3
+
+    deny_secrets(case)
+    assert printed() == captf.commands(case), "captf state restore needs the Secrets"
+
+
+def test_failed_check_of_a_machine_offers_the_changed_field_that_it_ignores(
+    captf: CommandLine, machine_case: Case
+) -> None:
+    check_failed(case := machine_case)
+    case.settle()
+    assert "use-current" not in str(captf.commands(case))
+    case.spec(jobs={"env": [{"name": "ENDPOINT", "value": "https://new.example.com"}]})
+    assert " captf.io/use-current=jobs.env " in str(captf.commands(case))

@@ -212,7 +212,7 @@ def password_is_changed_after_the_failure(captf: CommandLine, case: Case) -> Sam
     yield "corrected", case.event_messages("DestroyInputsMismatch")[-1]
 
 
-def password_was_changed_before_the_failure(_captf: CommandLine, case: Case) -> Samples:
+def password_was_changed_before_the_failure(captf: CommandLine, case: Case) -> Samples:
     provision_with_password(case := CaseNamedProd(case.harness, "TerraformCluster"))
     case.delete()
     change_password(case)
@@ -221,6 +221,7 @@ def password_was_changed_before_the_failure(_captf: CommandLine, case: Case) -> 
     assert not uses_new_password(case)
     yield "ignored", case.event_messages("DestroyInputsMismatch")[-1]
     fail_destroy(case, REJECTED)
+    assert " captf.io/use-current=variables.password " in captf.commands(case)[1]
     case.annotate(use_current="variables.password")
     assert uses_new_password(case)
 

@@ -163,7 +163,7 @@ def test_runbook(name: str, harness: Harness, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("situation", "purpose", "check"),
     [
-        (DELETIONS["state lost"], "restore a backup", destroy_starts),
+        (DELETIONS["state lost"], "restore backup", destroy_starts),
         (DELETIONS["state lost"], "skip the destroy", released),
         (DELETIONS["outcome unknown"], "confirm", released),
         (DELETIONS["left behind"], "destroy the infrastructure", destroy_starts),

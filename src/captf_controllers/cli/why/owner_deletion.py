@@ -1,4 +1,4 @@
-"""The findings of ``captf why`` about the deletion of an object's owner: what delays it, and when it is unsafe."""
+"""The findings of ``captf why`` about what delays the deletion of an object's owner."""
 
 from __future__ import annotations
 
@@ -7,19 +7,18 @@ from collections.abc import Iterator
 from captf_controllers.api.annotations import SKIP_DRAIN, SKIP_VOLUME_DETACH
 from captf_controllers.api.commands import kubectl
 from captf_controllers.api.drain import ATTACHED_VOLUMES_RISK, WAITING_FOR_VOLUME_DETACH
-from captf_controllers.api.kinds import MACHINE, OWNER_KINDS, TERRAFORM_MACHINE
+from captf_controllers.api.kinds import MACHINE, OWNER_KINDS
 from captf_controllers.api.labels import CONTROL_PLANE
 from captf_controllers.cli.inspection import Inspection
+from captf_controllers.cli.why.control_plane import is_only_control_plane_machine
 from captf_controllers.cli.why.diagnosis import Finding
-from captf_controllers.cli.why.first_boot import may_hold_cluster_data
-from captf_controllers.observe.machine_problems import deletion_hooks, deletion_progress, has_unhealthy_member
-from captf_controllers.observe.node_health import node_name, owner_condition
+from captf_controllers.observe.machine_problems import deletion_hooks, deletion_progress
+from captf_controllers.observe.node_health import owner_condition
 from captf_controllers.observe.recovery import RecoveryOption
 from captf_runtime.objects import (
     Object,
     annotations_of,
     deletion_timestamp_of,
-    is_deleting,
     labels_of,
     name_of,
     namespace_of,
@@ -37,7 +36,7 @@ def owner_deleting(inspection: Inspection, owner: Object) -> Finding:
         ),
         *_end_wait_for_volumes(owner),
     ]
-    if _is_only_control_plane_machine(inspection):
+    if is_only_control_plane_machine(inspection):
         lines.append(
             "This is the only control plane machine. The cluster's data is destroyed with it, and Cluster API "
             "creates no replacement. Do not remove a hook before you have copied a snapshot of etcd off the machine."
@@ -80,34 +79,3 @@ def _end_wait_for_volumes(owner: Object) -> Iterator[RecoveryOption]:
     if SKIP_VOLUME_DETACH not in annotations_of(owner):
         purpose = f"stop waiting for the volumes ({ATTACHED_VOLUMES_RISK})"
         yield RecoveryOption(purpose, annotate(f"{SKIP_VOLUME_DETACH}="))
-
-
-def deletion_warnings(inspection: Inspection) -> Iterator[str]:
-    """Yield a note if the deletion of the object's Machine would destroy its cluster."""
-    machine = inspection.owners.owner
-    if machine is None or is_deleting(machine) or not _is_only_control_plane_machine(inspection):
-        return
-    yield (
-        f"do not delete Machine {name_of(machine)}: it is the only control plane machine that can hold the cluster's "
-        "data, and Cluster API creates no replacement. To replace it, first scale the control plane to three "
-        "machines, or change its settings to start a rollout. Both need a working Node on this machine."
-    )
-
-
-def _is_only_control_plane_machine(inspection: Inspection) -> bool:
-    """Return whether the machine may hold the data of a cluster in which no other control plane machine stays."""
-    machine, cluster = inspection.owners.owner or {}, inspection.owners.cluster or {}
-    if (
-        inspection.kind != TERRAFORM_MACHINE
-        or CONTROL_PLANE not in labels_of(machine)
-        or is_deleting(cluster)
-    ):
-        return False
-    if not may_hold_cluster_data(inspection.obj, machine, cluster):
-        return False
-    machines = inspection.objects_of_cluster(MACHINE)
-    return bool(machines) and not any(
-        node_name(other) and not is_deleting(other) and not has_unhealthy_member(other)
-        for other in machines
-        if CONTROL_PLANE in labels_of(other) and name_of(other) != name_of(machine)
-    )

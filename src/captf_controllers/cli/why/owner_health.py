@@ -11,7 +11,7 @@ from datetime import datetime
 from captf_controllers.api.conditions import FALSE, TRUE
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER, TERRAFORM_MACHINE
 from captf_controllers.cli.inspection import Inspection
-from captf_controllers.cli.why.control_plane import component_findings
+from captf_controllers.cli.why.control_plane import component_findings, is_irreplaceable
 from captf_controllers.cli.why.diagnosis import Finding, when
 from captf_controllers.cli.why.first_boot import manual_replacement, missing_node_advice
 from captf_controllers.cli.why.network_plugin import missing_network_plugin
@@ -28,6 +28,8 @@ from captf_controllers.observe.node_health import (
 from captf_controllers.observe.recovery import RecoveryOption
 from captf_controllers.status.conditions import legible
 from captf_runtime.objects import Object, is_deleting, name_of, parse_time
+
+_NOT_REPLACED = "the Node recovers; nothing replaces this Machine while no other control plane Machine works"
 
 
 def owner_findings(inspection: Inspection) -> Iterator[Finding]:
@@ -67,7 +69,10 @@ def _machine(inspection: Inspection, machine: Object) -> Iterator[Finding]:
         yield from missing_network_plugin(inspection, [machine])
         yield _unhealthy_node(inspection, machine, node, has_health_check=bool(check))
     elif not node_name(machine):
-        replaced = ", or a MachineHealthCheck replaces the Machine after its startup timeout" if check else ""
+        is_replaced = check and not is_irreplaceable(inspection)
+        replaced = (
+            ", or a MachineHealthCheck replaces the Machine after its startup timeout" if is_replaced else ""
+        )
         yield Finding(
             "WaitingForNode",
             f"the instance is provisioned, but Machine {name} has no Node",
@@ -105,7 +110,9 @@ def _machine(inspection: Inspection, machine: Object) -> Iterator[Finding]:
             f"Machine {name} failed its MachineHealthCheck",
             "\n".join(map(_quote, filter(None, (check, remediation)))),
             since=_since(check),
-            ends="Cluster API replaces the Machine; it does not while too many Machines are unhealthy",
+            ends=_NOT_REPLACED
+            if is_irreplaceable(inspection)
+            else "Cluster API replaces the Machine; it does not while too many Machines are unhealthy",
             options=(describe, _list_health_checks(inspection)),
         )
 
@@ -121,15 +128,17 @@ def _unhealthy_node(
         lines.append(
             "The module has not checked the instance since then, so the Ready condition may be outdated."
         )
-    if not has_health_check:
+    is_stuck = is_irreplaceable(inspection)
+    if not has_health_check and not is_stuck:
         lines.append("No MachineHealthCheck has reported on this Machine. Without one, it is not replaced.")
+    describe = _describe(inspection, "machine", name)
     return Finding(
         "NodeUnhealthy",
         f"Node {node_name(machine)} of Machine {name} is unhealthy",
         "\n".join(lines),
         since=node.since,
-        ends="the Node recovers, or a MachineHealthCheck replaces the Machine",
-        options=(_describe(inspection, "machine", name), _list_health_checks(inspection)),
+        ends=_NOT_REPLACED if is_stuck else "the Node recovers, or a MachineHealthCheck replaces the Machine",
+        options=(describe,) if is_stuck else (describe, _list_health_checks(inspection)),
     )
 
 
