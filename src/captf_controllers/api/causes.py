@@ -43,3 +43,6 @@ STEP_REJECTED: Final = "StepRefused"
 MOVED: Final = "Moved"
 #: The machine belongs to a control plane that cannot replace it.
 IRREPLACEABLE: Final = "Irreplaceable"
+
+#: Takes the place of a reason in `captf top` and in the alert, because only the Machine has a condition for it.
+NODE_UNHEALTHY: Final = "NodeUnhealthy"

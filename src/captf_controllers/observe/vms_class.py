@@ -13,7 +13,7 @@ from itertools import product
 from typing import Final
 
 from captf_controllers.json_paths import at, integer_at, list_at, strings_at, text_at
-from captf_controllers.observe.health_checks import has_data_disks, replaces_silent_node
+from captf_controllers.observe.health_checks import autoscaler_warning, has_data_disks, replaces_silent_node
 from captf_runtime.objects import Object, name_of
 
 CLASS_NAME: Final = "terraform-vms"
@@ -25,6 +25,7 @@ _NODE_PREFIX: Final = {4: 24, 6: 64}
 _MAX_SERVICE_BITS: Final = 20
 #: The worker classes that check the condition `Ready`. So does the control plane, which has no class.
 _CHECKED_CLASSES: Final = ("workers", "")
+_STATEFUL: Final = "stateful"
 _ERASED: Final = "has data disks, which are erased if a Node is silent for a while"
 _CUT_AT_DOT: Final = "cloud-init cuts host names at the first dot, so Cluster API cannot find the Nodes"
 
@@ -53,7 +54,7 @@ def cluster_warnings(cluster: Object) -> list[str]:
 
 
 def data_disk_warnings(cluster: Object) -> Iterator[str]:
-    """Yield a warning for each group of a Cluster of the class whose data disks a silent Node would erase."""
+    """Yield a warning for each group of a Cluster of the class whose data a silent Node would erase."""
     if not uses_class(cluster):
         return
     topology = at(cluster, "spec", "topology")
@@ -70,10 +71,17 @@ def data_disk_warnings(cluster: Object) -> Iterator[str]:
             if _has_own_check(group):
                 fix = "Remove the checks of Ready from its healthCheck"
             yield f"The worker group {text_at(group, 'name')} {_ERASED}. {fix}. That replaces no machine."
+        is_stateful = text_at(group, "class") == _STATEFUL or _has_data_disks(topology, group)
+        if is_stateful and (warning := autoscaler_warning(group, text_at(group, "name"))):
+            yield warning
+
+
+def _has_data_disks(topology: Object, group: Object) -> bool:
+    return has_data_disks(_values_of_group(topology, group).get("machineVariables"))
 
 
 def _risks_data_disks(topology: Object, group: Object) -> bool:
-    if not has_data_disks(_values_of_group(topology, group).get("machineVariables")):
+    if not _has_data_disks(topology, group):
         return False
     if at(group, "healthCheck", "enabled") is False:
         return False

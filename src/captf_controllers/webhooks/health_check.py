@@ -1,4 +1,4 @@
-"""Warns about a MachineHealthCheck with which a silent Node erases the data disks of a MachineDeployment.
+"""Warns if a MachineHealthCheck or the autoscaler erases the data disks of a MachineDeployment's silent Node.
 
 A cluster template creates the check last. `observe.vms_class` has the same warning for the groups of a topology.
 """
@@ -9,7 +9,7 @@ from captf_controllers.api.kinds import GROUP, MACHINE_DEPLOYMENT, TERRAFORM_MAC
 from captf_controllers.api.labels import DEPLOYMENT_NAME
 from captf_controllers.api.names import is_valid_object_name
 from captf_controllers.json_paths import at, text_at
-from captf_controllers.observe.health_checks import has_data_disks, replaces_silent_node
+from captf_controllers.observe.health_checks import autoscaler_warning, has_data_disks, replaces_silent_node
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import Object
 
@@ -21,7 +21,7 @@ def health_check_warnings(client: Verbs, check: Object, namespace: str) -> list[
         ApiError: The MachineDeployment or its template cannot be read.
     """
     name = text_at(check, "spec", "selector", "matchLabels", DEPLOYMENT_NAME)
-    if not replaces_silent_node(check.get("spec")) or not is_valid_object_name(name):
+    if not is_valid_object_name(name):
         return []
     deployment = client.get(MACHINE_DEPLOYMENT, name, namespace)
     reference = at(deployment, "spec", "template", "spec", "infrastructureRef")
@@ -32,7 +32,10 @@ def health_check_warnings(client: Verbs, check: Object, namespace: str) -> list[
     template = client.get(TERRAFORM_MACHINE_TEMPLATE, template_name, namespace)
     if not has_data_disks(at(template, "spec", "template", "spec", "variables")):
         return []
-    return [
-        f"MachineDeployment {name} has data disks, which are erased if a Node is silent for a while. "
-        "Remove unhealthyNodeConditions from this MachineHealthCheck. That replaces no machine."
-    ]
+    if replaces_silent_node(check.get("spec")):
+        return [
+            f"MachineDeployment {name} has data disks, which are erased if a Node is silent for a while. "
+            "Remove unhealthyNodeConditions from this MachineHealthCheck. That replaces no machine."
+        ]
+    warning = autoscaler_warning(deployment, name)
+    return [warning] if warning else []

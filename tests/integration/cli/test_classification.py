@@ -336,3 +336,35 @@ def test_change_that_the_missing_webhook_rejects_names_the_manager(
     assert answer.code == 1
     assert ("manager is not running" in answer.text) == is_ours
     assert cause in answer.text
+
+
+@pytest.mark.parametrize(
+    ("status", "reason", "needs_person"),
+    [
+        ("Unknown", "NodeReadyUnknown", True),
+        ("Unknown", "ConnectionDown", False),
+        ("False", "NodeNotReady", False),
+    ],
+)
+def test_worker_whose_node_is_down_for_an_hour_needs_a_person(
+    captf: CommandLine, machine_case: Case, status: str, reason: str, needs_person: bool
+) -> None:
+    case, harness = machine_case, machine_case.harness
+    case.provision(drift={"intervalSeconds": 0})
+    report_node(harness, status, reason, case.name)
+    case.advance(3000)
+    case.settle()
+    if "activeJob" in case.object["status"]:
+        case.end()
+    requeue_after = case.settle()
+    assert requeue_after == 600 or not needs_person, "no event starts the reconcile that raises the alert"
+    assert attention_series(harness) == set()
+
+    case.advance(600)
+    case.settle()
+    assert attention_series(harness) == ({(case.kind, case.name, "NodeUnhealthy")} if needs_person else set())
+    assert (rows(captf)[case.name]["state"] == "attention") == needs_person
+
+    report_node(harness, "True", "NodeReady", case.name)
+    case.settle()
+    assert attention_series(harness) == set()

@@ -13,13 +13,19 @@ from tests.integration.reconcile.test_unhealthy_nodes import (
 )
 from tests.support.command_line import CommandLine
 from tests.support.environment import TEAM, Harness
-from tests.unit.webhooks.test_data_disk_warnings import DISKS, STARTUP_ONLY, node_check
+from tests.unit.webhooks.test_data_disk_warnings import DISKS, STARTUP_ONLY, autoscaled, node_check
 from tests.unit.webhooks.test_vms_class_warnings import cluster
 
 from captf_controllers.api.annotations import SKIP_DRAIN, SKIP_VOLUME_DETACH
-from captf_controllers.api.kinds import CLUSTER, MACHINE, MACHINE_HEALTH_CHECK, TERRAFORM_MACHINE
-from captf_controllers.api.labels import CLUSTER_NAME
-from captf_runtime.objects import Object
+from captf_controllers.api.kinds import (
+    CLUSTER,
+    MACHINE,
+    MACHINE_DEPLOYMENT,
+    MACHINE_HEALTH_CHECK,
+    TERRAFORM_MACHINE,
+)
+from captf_controllers.api.labels import CLUSTER_NAME, DEPLOYMENT_NAME
+from captf_runtime.objects import Kind, Object
 from captf_runtime.testing.faults import Match, forbidden
 
 SILENT = node_check("Ready", "Unknown")
@@ -27,10 +33,7 @@ NOT_REPLACED = "1 worker is down and is not replaced automatically"
 BLOCKED = "the limit on unhealthy workers blocks their replacement"
 
 
-def add_health_check(
-    harness: Harness, spec: Object, targets: tuple[str, ...] = ("m1",), **status: object
-) -> None:
-    kind = MACHINE_HEALTH_CHECK
+def define(harness: Harness, kind: Kind) -> None:
     definition = {
         "group": kind.group,
         "scope": "Namespaced",
@@ -38,6 +41,13 @@ def add_health_check(
         "versions": [{"name": kind.version, "served": True, "storage": True}],
     }
     harness.server.apply_definition({"metadata": {"name": kind.resource}, "spec": definition})
+
+
+def add_health_check(
+    harness: Harness, spec: Object, targets: tuple[str, ...] = ("m1",), **status: object
+) -> None:
+    kind = MACHINE_HEALTH_CHECK
+    define(harness, kind)
     metadata = {"name": "prod-workers", "labels": {CLUSTER_NAME: "prod"}}
     check = {"metadata": metadata, "spec": spec, "status": {"targets": list(targets), **status}}
     harness.client.create(kind, check, TEAM)
@@ -144,6 +154,20 @@ def test_machine_of_a_flavor_with_data_disks_gets_a_note(
     assert len(notes) == count
     assert disk_notes(captf, "tfm/m1") == notes
     assert all(f"kubectl patch machinehealthcheck -n {TEAM} prod-workers" in note for note in notes)
+
+
+@pytest.mark.parametrize(("maximum", "is_noted"), [("5", True), ("1", False)])
+def test_autoscaled_deployment_with_data_disks_gets_a_note(
+    captf: CommandLine, harness: Harness, maximum: str, is_noted: bool
+) -> None:
+    add_joined(harness, "m1", control_plane=False)
+    harness.client.patch(TERRAFORM_MACHINE, "m1", {"spec": {"variables": DISKS}}, TEAM)
+    harness.client.patch(MACHINE, "m1", {"metadata": {"labels": {DEPLOYMENT_NAME: "storage"}}}, TEAM)
+    define(harness, MACHINE_DEPLOYMENT)
+    metadata = autoscaled("1", maximum)["metadata"] | {"name": "storage"}
+    harness.client.create(MACHINE_DEPLOYMENT, {"metadata": metadata}, TEAM)
+    for target in ("tfc/prod", "tfm/m1"):
+        assert ("autoscaler can delete a machine of storage" in captf.run("why", target).text) == is_noted
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ from tests.unit.project.test_templates import generate
 from tests.unit.project.test_vms_class import by_kind
 from tests.unit.webhooks.test_vms_class_warnings import cluster, overrides
 
+from captf_controllers.api.annotations import AUTOSCALER_MAX_SIZE, AUTOSCALER_MIN_SIZE
 from captf_controllers.api.kinds import MACHINE_HEALTH_CHECK
 from captf_controllers.observe.health_checks import replaces_silent_node
 from captf_controllers.observe.vms_class import data_disk_warnings
@@ -23,6 +24,10 @@ STARTUP_ONLY = {"checks": {"nodeStartupTimeoutSeconds": 5400}}
 
 def node_check(type_: str, status: str, field: str = "unhealthyNodeConditions") -> Object:
     return {"checks": {field: [{"type": type_, "status": status, "timeoutSeconds": 900}]}}
+
+
+def autoscaled(minimum: str = "1", maximum: str = "5") -> Object:
+    return {"metadata": {"annotations": {AUTOSCALER_MIN_SIZE: minimum, AUTOSCALER_MAX_SIZE: maximum}}}
 
 
 def with_check(group: Object, check: Object) -> Object:
@@ -45,6 +50,8 @@ def with_check(group: Object, check: Object) -> Object:
             cluster(control_plane={"replicas": 3}, workers=STATEFUL, machineVariables=DISKS),
             "The control plane has data disks",
         ),
+        (cluster(workers=STATEFUL | autoscaled() | {"name": "x" * 63}), "The cluster autoscaler can delete"),
+        (with_check(WORKERS | autoscaled(), STARTUP_ONLY), "The cluster autoscaler can delete"),
     ],
 )
 def test_group_at_risk_gets_one_warning_that_kubectl_shows_whole(at_risk: Object, advice: str) -> None:
@@ -65,6 +72,9 @@ def test_group_at_risk_gets_one_warning_that_kubectl_shows_whole(at_risk: Object
             control_plane={"replicas": 3, "healthCheck": STARTUP_ONLY},
             machineVariables=DISKS,
         ),
+        cluster(workers=WORKERS | autoscaled()),
+        cluster(workers=STATEFUL | autoscaled("3", "3")),
+        cluster(workers=STATEFUL | autoscaled(maximum="")),
         with_check(WORKERS, {"enabled": False}),
         with_check(WORKERS, STARTUP_ONLY),
         with_check(WORKERS, {"remediation": {"maxInFlight": 1}}),
@@ -91,15 +101,21 @@ def test_warning_agrees_with_the_health_checks_of_the_shipped_class() -> None:
         assert bool(warnings) == replaces_silent_node(group["healthCheck"])
 
 
+FLAVOR_DISKS = {"WORKER_MACHINE_VARIABLES": "{data_disks_gib: [100]}"}
+
+
 @pytest.mark.parametrize(
-    ("variables", "count"),
+    ("variables", "is_autoscaled", "count"),
     [
-        ({"WORKER_MACHINE_VARIABLES": "{data_disks_gib: [100]}"}, 1),
-        ({"WORKER_MACHINE_VARIABLES": "{data_disks_gib: [100]}", "WORKER_NODE_CONDITION": "None"}, 0),
-        ({"WORKER_MACHINE_VARIABLES": "{cpus: 4}"}, 0),
+        (FLAVOR_DISKS, False, 1),
+        (FLAVOR_DISKS | {"WORKER_NODE_CONDITION": "None"}, False, 0),
+        (FLAVOR_DISKS | {"WORKER_NODE_CONDITION": "None"}, True, 1),
+        ({"WORKER_MACHINE_VARIABLES": "{cpus: 4}"}, True, 0),
     ],
 )
-def test_flavor_gets_a_warning_unless_its_workers_are_stateful(variables: dict[str, str], count: int) -> None:
+def test_flavor_gets_a_warning_unless_its_workers_are_stateful_and_of_a_fixed_size(
+    variables: dict[str, str], is_autoscaled: bool, count: int
+) -> None:
     objects = generate("cluster-template-vms.yaml", {"CLUSTER_NAME": "x" * 55, **variables})
     created: dict[tuple[str, str], Object] = {}
 
@@ -110,6 +126,8 @@ def test_flavor_gets_a_warning_unless_its_workers_are_stateful(variables: dict[s
     for obj in objects:
         if obj["kind"] == MACHINE_HEALTH_CHECK.kind:
             warnings += health_check_warnings(SimpleNamespace(get=get), obj, "default")
+        if obj["kind"] == "MachineDeployment" and is_autoscaled:
+            obj["metadata"] |= autoscaled()["metadata"]
         created[obj["kind"], name_of(obj)] = obj
     assert len(warnings) == count
     assert all(len(warning) <= 256 for warning in warnings)
