@@ -240,6 +240,8 @@ STRANDED_NODE = (
     Option(
         "let Kubernetes remove the pod, only if that Node is certainly powered off (remove the taint if it returns)",
         out_of_service_command("$stranded_node"),
+        destroying="let Kubernetes remove the pod and the destroy start, only if that Node is certainly powered off "
+        "(remove the taint if it returns)",
     ),
 )
 SHOW_LEASE = _safe(
