@@ -18,7 +18,13 @@ fail() {
 # Prints a field or a flag of etcd's static pod.
 field() { sed -n "s/^[ -]*$1[=:] *//p" $manifest; }
 
-transfer() { curl -fsS --globoff --retry 3 --max-time 900 --config $settings/curlrc "$@"; }
+# curl treats a redirect as a success, although it has transferred nothing.
+transfer() {
+  status=$(curl -fsS --globoff --retry 3 --max-time 900 --config $settings/curlrc --write-out '%{http_code}' "$@") || return
+  case $status in
+    *[!02]??) fail "$url responded with the status $status. If that is a redirect, use its target as the URL." ;;
+  esac
+}
 
 # The folder is beside etcd's data, because /tmp can be in memory. Only root can read it.
 create_work_folder() {
@@ -37,7 +43,7 @@ save() {
   create_work_folder
   in_image etcdctl --endpoints https://127.0.0.1:2379 --cacert /pki/ca.crt \
     --cert /pki/healthcheck-client.crt --key /pki/healthcheck-client.key snapshot save /mnt/db
-  transfer --upload-file "$work/db" "$url/$name" || fail "the upload to $url failed."
+  transfer --output /dev/null --upload-file "$work/db" "$url/$name" || fail "the upload to $url failed."
 }
 
 # Runs after kubeadm. The timer also fires at once, so a new machine need not wait an hour for its first snapshot.

@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import re
+import shlex
 import shutil
 import subprocess
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
 import yaml
 from tests.unit.project.test_first_boot import INIT_CONFIGURATION, Machine
 from tests.unit.project.test_vms_class import by_kind
+
+from captf_runtime.testing.programs import require
 
 URL = "https://backup.test/tutorial"
 SCRIPT = "etc/captf/etcd-snapshots.sh"
@@ -61,10 +67,10 @@ class ControlPlaneMachine(Machine):
         """Make this the first machine of its control plane."""
         self.write(INIT_PATH, INIT_CONFIGURATION.format("", "").replace(" {}", "\n  name: node"))
 
-    def call(self, action: str) -> str:
+    def call(self, action: str, url: str = URL) -> str:
         """Run the script, and return "" or the last line of its errors."""
         done = subprocess.run(
-            ["sh", SCRIPT, action, URL],
+            ["sh", SCRIPT, action, url],
             cwd=self.root,
             env={"PATH": str(self.root / "bin"), "ROOT": str(self.root)},
             capture_output=True,
@@ -94,6 +100,44 @@ def test_failed_snapshot_fails_the_service(tmp_path: Path, program: str) -> None
     machine.write(MANIFEST_PATH, MANIFEST)
     assert machine.call("save")
     assert len(machine.calls("curl")) == (program == "curl")
+
+
+@pytest.fixture
+def server(request: pytest.FixtureRequest) -> Iterator[str]:
+    """Return the URL of a server that responds to each request with the status in the parameter."""
+
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def respond(self) -> None:
+            self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            self.send_response(request.param)
+            self.send_header("Location", "/login")
+            self.send_header("Content-Length", "3")
+            self.end_headers()
+            self.wfile.write(b"404")
+
+        do_GET = do_PUT = respond
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as listening:
+        threading.Thread(target=listening.serve_forever, args=(0.01,), daemon=True).start()
+        yield f"http://127.0.0.1:{listening.server_port}/tutorial"
+        listening.shutdown()
+
+
+@pytest.mark.parametrize("action", ["save", "restore"])
+@pytest.mark.parametrize(
+    ("server", "error"),
+    [(201, ""), (302, "status 302"), (308, "status 308"), (403, "failed")],
+    indirect=["server"],
+)
+def test_only_a_status_of_2xx_is_a_success(tmp_path: Path, server: str, action: str, error: str) -> None:
+    machine = ControlPlaneMachine(tmp_path, curl=f'exec {shlex.quote(str(require("curl")))} "$@"')
+    machine.write("etc/captf/etcd-snapshots/curlrc", "")
+    machine.write(MANIFEST_PATH, MANIFEST)
+    machine.prepare_init()
+    reported = machine.call(action, server)
+    assert (bool(reported), error in reported) == (bool(error), True), reported
 
 
 def test_timer_runs_the_script_every_hour(tmp_path: Path) -> None:
