@@ -15,6 +15,7 @@ from tempfile import TemporaryDirectory
 from captf_controllers.backup import folder as backup_folder
 from captf_controllers.backup.errors import BackupError
 from captf_controllers.backup.images import module_images
+from captf_controllers.backup.lock import exclusive
 from hack.commands import run
 from hack.quickstart import QuickstartError
 
@@ -35,8 +36,7 @@ class SavedBackup:
     def __init__(self, path: Path) -> None:
         try:
             self.file = backup_folder.choose_file(path)
-            with self.file.open("rb") as file:
-                objects = backup_folder.read(file, str(self.file)).objects
+            objects = backup_folder.read_file(self.file).objects
         except BackupError as error:
             raise QuickstartError(str(error)) from None
         local = filter(None, map(_LOCAL_IMAGE.fullmatch, module_images(objects)))
@@ -51,8 +51,17 @@ class SavedBackup:
             node: The container of the kind node, for the error message.
 
         Raises:
-            QuickstartError: Docker lacks an image. The others are saved first.
+            QuickstartError: Docker lacks an image. The others are saved first. Or another run is still saving images.
         """
+        if all(archive.exists() for archive in self._archives.values()):
+            return
+        try:
+            with exclusive(self.file.parent / ".images.lock"):
+                self._save_missing_images(node)
+        except BackupError as error:
+            raise QuickstartError(str(error)) from None
+
+    def _save_missing_images(self, node: str) -> None:
         commands = []
         for image, archive in self._archives.items():
             archive.parent.mkdir(mode=0o700, exist_ok=True)

@@ -19,16 +19,28 @@ from captf_runtime.client.errors import Gone, NotFound
 from captf_runtime.client.lists import fill_kind, split_page
 from captf_runtime.client.nesting import MAX_DEPTH, is_deep
 from captf_runtime.client.verbs import PAGE_SIZE, collection_path
-from captf_runtime.objects import CONFIG_MAP, NAMESPACE, SECRET, SERVICE_ACCOUNT, Kind, Object, namespace_of
+from captf_runtime.objects import (
+    CONFIG_MAP,
+    NAMESPACE,
+    SECRET,
+    SERVICE_ACCOUNT,
+    Kind,
+    Object,
+    name_of,
+    namespace_of,
+    uid_of,
+)
 
+_SYSTEM_NAMESPACE: Final = "kube-system"
 _RETAINED_STATES: Final = f"{labels.TFSTATE},{labels.RETAINED_FROM_UID}"
 
 
 class Selection(NamedTuple):
-    """The objects of a backup, and the namespaces that it lacks because their restore is incomplete."""
+    """The objects of a backup, the namespaces that it lacks because their restore is incomplete, and its source."""
 
     objects: list[Object]
     skipped_namespaces: list[str]
+    source: str
 
 
 def read_objects(client: Client, namespace: str, report: Callable[[str], None]) -> Selection:
@@ -47,15 +59,20 @@ def read_objects(client: Client, namespace: str, report: Callable[[str], None]) 
     revision = next(client.pages(SECRET, namespace, limit=1, metadata_only=True)).resource_version
     snapshot = _Snapshot(client, revision, report)
     try:
+        namespaces = [snapshot.namespace(namespace)] if namespace else snapshot.namespaces()
         objects = snapshot.one_namespace(kinds, namespace) if namespace else snapshot.everything(kinds)
     except Gone:
         raise BackupError(
             "the API server discarded the revision before the backup had read everything. Run the command again, "
             "or back up each namespace on its own, with -n"
         ) from None
+    needed = set(map(namespace_of, objects))
+    objects = [obj for obj in namespaces if name_of(obj) in needed] + objects
     objects = [obj for obj in objects if contents.belongs_in_backup(obj)]
     _check_worth_keeping(objects, namespace)
-    return _without_incomplete_namespaces(objects, report)
+    remaining, skipped = _without_incomplete_namespaces(objects, report)
+    uids = {name_of(obj): uid_of(obj) for obj in namespaces}
+    return Selection(remaining, skipped, uids.get(namespace or _SYSTEM_NAMESPACE, ""))
 
 
 def _preferred(kinds: Sequence[Kind]) -> list[Kind]:
@@ -73,7 +90,9 @@ def _check_worth_keeping(objects: Sequence[Object], namespace: str) -> None:
         raise BackupError(f"no backup was written, because {place} has no Cluster and no Terraform state")
 
 
-def _without_incomplete_namespaces(objects: list[Object], report: Callable[[str], None]) -> Selection:
+def _without_incomplete_namespaces(
+    objects: list[Object], report: Callable[[str], None]
+) -> tuple[list[Object], list[str]]:
     """Leave out each partly restored namespace, so that one team's restore does not stop the backups of all teams.
 
     Raises:
@@ -90,7 +109,7 @@ def _without_incomplete_namespaces(objects: list[Object], report: Callable[[str]
         if not has_cluster:
             raise BackupError(f"no backup was written, because {cause}")
         report(f"Warning: skipped namespace {namespace}, because {cause}")
-    return Selection(remaining, sorted(incomplete))
+    return remaining, sorted(incomplete)
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,17 +118,18 @@ class _Snapshot:
     revision: str
     report: Callable[[str], None]
 
-    def one_namespace(self, kinds: Sequence[Kind], namespace: str) -> list[Object]:
+    def namespace(self, name: str) -> Object:
         # A team may get its Namespace, but not list it. This is the only read at a later revision.
         try:
-            objects = [self.client.get(NAMESPACE, namespace)]
+            return self.client.get(NAMESPACE, name)
         except NotFound:
-            raise BackupError(
-                f"no backup was written, because namespace {namespace} does not exist"
-            ) from None
-        for kind in kinds:
-            if kind.namespaced:
-                objects += self._list(kind, namespace)
+            raise BackupError(f"no backup was written, because namespace {name} does not exist") from None
+
+    def namespaces(self) -> list[Object]:
+        return list(self._list(NAMESPACE))
+
+    def one_namespace(self, kinds: Sequence[Kind], namespace: str) -> list[Object]:
+        objects = [obj for kind in kinds if kind.namespaced for obj in self._list(kind, namespace)]
         return objects + self._core_objects(namespace)
 
     def everything(self, kinds: Sequence[Kind]) -> list[Object]:
@@ -122,8 +142,7 @@ class _Snapshot:
         for key in sorted(contents.identity_secrets(objects)):
             if key.namespace not in namespaces:
                 objects += self._list(SECRET, key.namespace, fieldSelector=f"metadata.name={key.name}")
-        needed = set(map(namespace_of, objects))
-        return [obj for obj in self._list(NAMESPACE) if contents.home_of(obj) in needed] + objects
+        return objects
 
     def _core_objects(self, namespace: str) -> list[Object]:
         self.report(f"Reading namespace {namespace}")

@@ -13,8 +13,8 @@ from tests.support.kubectl import Shell
 
 from captf_controllers.api import labels, names
 from captf_controllers.api.kinds import CLUSTER, MACHINE
-from captf_controllers.backup import discovery, progress, snapshot
-from captf_runtime.objects import CONFIG_MAP, NAMESPACE, ROLE, ROLE_BINDING, SECRET, SERVICE_ACCOUNT
+from captf_controllers.backup import discovery, folder, lock, progress, snapshot
+from captf_runtime.objects import CONFIG_MAP, NAMESPACE, ROLE, ROLE_BINDING, SECRET, SERVICE_ACCOUNT, uid_of
 from captf_runtime.testing import faults
 from captf_runtime.testing.faults import Match
 from captf_runtime.testing.waiting import eventually
@@ -143,6 +143,7 @@ def test_incomplete_restore_of_one_team_does_not_prevent_the_backup(site: Site) 
     items = items_of(max(site.folder.iterdir()))
     assert "Cluster/prod" in items
     assert "Cluster/partial" not in items
+    assert folder.read_file(max(site.folder.iterdir())).header.skipped == ("default",)
 
 
 def test_object_that_is_nested_too_deeply_does_not_prevent_the_backup(site: Site) -> None:
@@ -151,3 +152,33 @@ def test_object_that_is_nested_too_deeply_does_not_prevent_the_backup(site: Site
     result = site.captf("backup", site.folder)
     assert "skipped a Machine that is nested more than 200 levels deep" in result.stderr
     assert "Machine/m1" in items_of(next(site.folder.iterdir()))
+
+
+def test_timer_needs_its_folder_and_does_not_overlap(site: Site) -> None:
+    missing = site.captf("backup", site.folder, "--thin")
+    assert (missing.exit_code, site.folder.exists()) == (1, False)
+    assert "does not exist: mount or create it" in missing.stderr
+    assert "Warning: created the folder" in site.captf("backup", site.folder).stderr
+    (first,) = site.folder.iterdir()
+    expired = first.rename(site.folder / "captf-backup-20200101T000000Z.json")
+
+    with lock.exclusive(site.folder / ".captf-backup.lock"):
+        overlapping = site.captf("backup", site.folder, "--thin")
+    assert (overlapping.exit_code, folder.backups_in(site.folder)) == (1, [expired])
+    assert "another backup is still writing" in overlapping.stderr
+    newest = site.back_up("--thin")
+    assert folder.backups_in(site.folder) == [newest] != [expired]
+
+
+@pytest.mark.parametrize(("flags", "namespace"), [((), "kube-system"), (("-n", TEAM), TEAM)])
+def test_file_of_another_source_is_kept_with_a_warning(
+    site: Site, flags: tuple[str, ...], namespace: str
+) -> None:
+    other = site.back_up(*flags)
+    source = uid_of(site.harness.client.get(NAMESPACE, namespace))
+    assert folder.read_file(other).header.source == source
+    text = other.read_text().replace(f'"source":"{source}"', '"source":"other"')
+    other.write_text(text.replace('"uid":"', '"uid":"other-'))
+    result = site.captf("backup", site.folder, "--keep=1", *flags)
+    assert (result.exit_code, other.exists()) == (0, True)
+    assert f"Warning: {other} is from another management cluster" in result.stderr

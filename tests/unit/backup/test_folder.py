@@ -1,0 +1,142 @@
+"""Which files of a folder are deleted, and which one is restored."""
+
+from __future__ import annotations
+
+import gzip
+import json
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from itertools import pairwise
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from captf_controllers.api.kinds import CLUSTER
+from captf_controllers.backup import folder, progress, retention
+from captf_controllers.backup.errors import BackupError
+from captf_controllers.backup.file_format import Backup, Header
+from captf_runtime.objects import Object
+
+START = datetime(2026, 1, 31, 12, tzinfo=UTC)
+
+
+def cluster_objects(host: str, name: str, ca: str) -> list[Object]:
+    def metadata(name: str) -> Object:
+        return {"name": name, "namespace": "team", "uid": f"{host}/{name}"}
+
+    return [
+        {"apiVersion": CLUSTER.api_version, "kind": "Cluster", "metadata": metadata(name)},
+        {"apiVersion": "v1", "kind": "Secret", "metadata": metadata(f"{name}-ca"), "data": {"tls.crt": ca}},
+    ]
+
+
+def backup_of(host: str, clusters: str = "prod", *, ca: str = "same", has_source: bool = True) -> Backup:
+    """Return a backup of the management cluster `host`. One of v0.8.0 has no source."""
+    objects = [obj for name in clusters.split() for obj in cluster_objects(host, name, ca)]
+    return Backup(Header(source=host if has_source else ""), objects)
+
+
+def save(path: Path, backup: Backup, now: datetime = START) -> Path:
+    header = msgspec.structs.replace(backup.header, supersedes=folder.other_sources(path, backup).superseded)
+    return folder.write(path, replace(backup, header=header), now)
+
+
+def test_timer_leaves_about_140_files_without_a_gap() -> None:
+    kept: list[datetime] = []
+    # Days of minutes would take long. The last hours have every minute.
+    minutes = [*range(0, 40 * 1440, 50), *range(40 * 1440, 40 * 1440 + 150)]
+    for minute in minutes:
+        kept = sorted(retention.kept_by_age([*kept, START + timedelta(minutes=minute)]))
+    now = kept[-1]
+    assert 130 <= len(kept) <= 145
+    assert timedelta(days=29) <= now - kept[0] <= timedelta(days=30)
+    for older, newer in pairwise(kept):
+        limit = timedelta(hours=25) if now - older > timedelta(days=2) else timedelta(minutes=100)
+        assert newer - older <= (timedelta(minutes=1) if now - older <= timedelta(hours=1) else limit)
+
+
+def test_thinning_deletes_only_plain_files_of_the_same_source(tmp_path: Path) -> None:
+    other = save(tmp_path, backup_of("staging", "test"))
+    first, second = (save(tmp_path, backup_of("a"), START + timedelta(minutes=n)) for n in (1, 2))
+    compressed = Path(f"{second}.gz")
+    compressed.write_bytes(gzip.compress(second.read_bytes()))
+    newest = save(tmp_path, backup_of("a"), START + timedelta(hours=2))
+    assert folder.prune(tmp_path, None) == [second]
+    assert set(tmp_path.iterdir()) == {other, first, compressed, newest}
+
+
+@pytest.mark.parametrize(
+    "stranger",
+    [backup_of("b", "test"), backup_of("b", "prod dev", ca="other"), backup_of("b", "prod")],
+    ids=["other Clusters", "same names", "half restored"],
+)
+def test_another_management_cluster_displaces_no_file_and_is_not_chosen(
+    tmp_path: Path, stranger: Backup
+) -> None:
+    good = [save(tmp_path, backup_of("a", "prod dev")) for _ in range(2)]
+    for _ in range(3):
+        newest = save(tmp_path, stranger)
+        folder.prune(tmp_path, keep=1)
+    assert folder.backups_in(tmp_path) == [*good, newest]
+    with pytest.raises(BackupError, match=f"several management clusters.* {newest}, {good[-1]}"):
+        folder.choose_file(tmp_path)
+
+
+@pytest.mark.parametrize("has_source", [True, False], ids=["after this release", "after v0.8.0"])
+def test_successor_is_chosen_even_after_its_clusters_have_changed(tmp_path: Path, has_source: bool) -> None:
+    original = save(tmp_path, backup_of("a", "prod dev", has_source=has_source))
+    for host, clusters in (("b", "prod dev"), ("b", "new"), ("c", "new"), ("c", "newer")):
+        newest = save(tmp_path, backup_of(host, clusters))
+        folder.prune(tmp_path, keep=1)
+        assert folder.choose_file(tmp_path) == newest
+    assert original.exists()
+
+
+@pytest.mark.parametrize("is_restored", [True, False])
+def test_cluster_without_a_ca_is_recognized_by_its_restore(tmp_path: Path, is_restored: bool) -> None:
+    old = save(tmp_path, backup_of("a", ca=""))
+    new = backup_of("b", ca="")
+    if is_restored:
+        new.objects[0]["metadata"]["annotations"] = progress.annotation("print", progress.Phase.DONE)
+    assert folder.other_sources(tmp_path, new).unrelated == ([] if is_restored else [old])
+
+
+def test_files_of_v0_8_0_expire_like_the_others(tmp_path: Path) -> None:
+    old = [save(tmp_path, backup_of("a", "prod dev", has_source=False)) for _ in range(3)]
+    assert folder.choose_file(tmp_path) == old[-1]
+    for expired in (old[:2], old[2:]):
+        newest = save(tmp_path, backup_of("a", "prod"))
+        assert folder.choose_file(tmp_path) == newest
+        assert folder.prune(tmp_path, keep=2) == expired
+
+
+def test_last_good_file_of_v0_8_0_survives_another_management_cluster(tmp_path: Path) -> None:
+    old = [save(tmp_path, backup_of("a", has_source=False)) for _ in range(3)]
+    old[-1].write_bytes(old[-1].read_bytes()[:-10])
+    for _ in range(3):
+        newest = save(tmp_path, backup_of("b", "test"))
+        folder.prune(tmp_path, keep=1)
+    assert folder.backups_in(tmp_path) == [old[1], newest]
+    with pytest.raises(BackupError, match=str(old[1])):
+        folder.choose_file(tmp_path)
+
+
+def test_damaged_or_reformatted_file_is_no_other_source(tmp_path: Path) -> None:
+    reformatted, damaged, newest = (save(tmp_path, backup_of("a")) for _ in range(3))
+    damaged.write_bytes(b"")
+    reformatted.write_text(json.dumps(json.loads(reformatted.read_text()), indent=2))
+    assert folder.choose_file(tmp_path) == newest
+
+
+def test_newer_compressed_or_encrypted_file_is_not_passed_over(tmp_path: Path) -> None:
+    _, plain = (save(tmp_path, backup_of("a")) for _ in range(2))
+    compressed, encrypted = Path(f"{plain}.gz"), Path(f"{plain}.age")
+    compressed.write_bytes(gzip.compress(plain.read_bytes()))
+    encrypted.write_text("age-encryption.org/v1\n")
+    assert folder.choose_file(tmp_path) == plain
+    plain.unlink()
+    assert folder.choose_file(tmp_path) == compressed
+    compressed.unlink()
+    with pytest.raises(BackupError, match=f"{encrypted} is still encrypted"):
+        folder.choose_file(tmp_path)
