@@ -114,11 +114,16 @@ def manifests(images: Images, slow: tuple[str, ...]) -> list[Object]:
     ]
 
 
+def test_managers_satisfy_the_restricted_policy(management: Cluster) -> None:
+    """The API server warns about each running pod that violates the new level of its namespace."""
+    level = "pod-security.kubernetes.io/enforce=restricted"
+    management.kubectl("label", "namespace", SYSTEM, level, "--warnings-as-errors")
+
+
+@pytest.mark.on_request
 def test_killed_managers_repeat_no_apply_or_destroy(
     management: Cluster, images: Images, artifacts: Artifacts, namespace: str, report: Report
 ) -> None:
-    # The replacement manager pods must also pass the policy.
-    management.kubectl("label", "namespace", SYSTEM, "pod-security.kubernetes.io/enforce=restricted")
     site = Site(management, images, artifacts, namespace, slow=("site", "worker"))
     site.until_step_started("apply", "site")
     report("both managers are killed while the module creates the cluster")

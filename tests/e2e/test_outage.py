@@ -22,6 +22,7 @@ API_SERVER_COMMAND = shlex.split(os.environ.get("API_SERVER_COMMAND", ""))
 OUTAGE_SECONDS = SLOW_SECONDS + 30
 
 
+@pytest.mark.on_request
 @pytest.mark.skipif(not API_SERVER_COMMAND, reason="API_SERVER_COMMAND is not set")
 def test_resource_created_during_an_outage_is_tracked_and_destroyed(
     management: Cluster, images: Images, artifacts: Artifacts, namespace: str, report: Report

@@ -1,7 +1,7 @@
 """Follows the tutorial: nodes that boot with cloud-init, take their addresses from claims, and share a virtual IP.
 
-With ON_REQUEST=1, the control plane gets its recipes, is restored from a snapshot, grows to three nodes, and loses one
-and then two. With OLD_NODE_VERSION it is also upgraded.
+With ON_REQUEST=1, the control plane survives a mistyped flag, is rolled out, gets its recipes, is restored from a
+snapshot, grows to three nodes, and loses one and then two. With OLD_NODE_VERSION it is also upgraded.
 """
 
 from __future__ import annotations
@@ -153,6 +153,7 @@ def test_bootstrap_data_fits_into_32_kib(vms: RealCluster) -> None:
     assert size < 32 * 1024
 
 
+@pytest.mark.on_request
 def test_mistyped_flag_leaves_the_cluster_working(vms: RealCluster, reader: Reader, report: Report) -> None:
     (old,) = vms.nodes(CONTROL_PLANE)
     report("the API server gets the flag audit-log-maxag")
@@ -184,6 +185,7 @@ def test_mistyped_flag_leaves_the_cluster_working(vms: RealCluster, reader: Read
     until_written(vms, "after-the-join")
 
 
+@pytest.mark.on_request
 def test_edit_of_the_flag_the_size_and_the_ssh_key_replaces_the_vms(
     vms: RealCluster, reader: Reader, report: Report
 ) -> None:

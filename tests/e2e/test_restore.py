@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from tests.e2e.artifacts import Artifacts
 from tests.e2e.cluster import Cluster, Report, condition, is_true
 from tests.e2e.conftest import make_namespace
@@ -16,6 +17,7 @@ from captf_runtime.objects import Object, name_of
 OBJECT_KINDS = ("cluster", "machine", "terraformcluster", "terraformmachine")
 
 
+@pytest.mark.on_request
 def test_restored_namespace_waits_for_its_state_and_creates_nothing_twice(
     management: Cluster, images: Images, artifacts: Artifacts, namespace: str, report: Report
 ) -> None:

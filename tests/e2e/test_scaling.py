@@ -14,6 +14,7 @@ from captf_runtime.objects import Object, name_of
 WORKERS = "demo-workers"
 
 
+@pytest.mark.on_request
 def test_workers_scale_up_and_down(demo: Demo, report: Report) -> None:
     for replicas in (3, 1):
         report(f"kubectl scale machinedeployment, machinepool --replicas={replicas}")
@@ -32,6 +33,7 @@ def test_workers_scale_up_and_down(demo: Demo, report: Report) -> None:
     assert len(demo.of("terraformmachine")) == 2
 
 
+@pytest.mark.on_request
 def test_new_machine_template_is_rolled_out(demo: Demo, report: Report) -> None:
     management, namespace = demo.management, demo.namespace
     before = workers(demo)
