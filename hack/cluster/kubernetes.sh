@@ -1,11 +1,17 @@
 # shellcheck shell=bash
 # Starts the components of Kubernetes as processes. Each cluster keeps its files in a folder whose name prefixes its services.
 
+# ensure_ca FOLDER
+ensure_ca() {
+  [ ! -e "$1/ca.crt" ] || return 0
+  mkdir -p "$1"
+  openssl req -x509 -newkey rsa:2048 -nodes -keyout "$1/ca.key" -out "$1/ca.crt" -subj /CN=ca -days 30 2>/dev/null
+}
+
 # create_credentials FOLDER ADDRESS PORT: creates a CA, the API server's keys and an administrator's kubeconfig.
 create_credentials() {
   local certs=$1/certs
-  mkdir -p "$certs"
-  openssl req -x509 -newkey rsa:2048 -nodes -keyout "$certs/ca.key" -out "$certs/ca.crt" -subj /CN=ca -days 30 2>/dev/null
+  ensure_ca "$certs"
   openssl genrsa -out "$certs/sa.key" 2048 2>/dev/null
   sign_certificate "$certs" api /CN=kube-apiserver "IP:$2,IP:127.0.0.1,IP:10.96.0.1,DNS:kubernetes.default.svc,DNS:localhost"
   sign_certificate "$certs" admin /O=system:masters/CN=admin DNS:admin

@@ -48,31 +48,13 @@ class Workload(Cluster):
     """The API server that simulates the workload cluster of every scenario.
 
     Args:
-        kubeconfig: The kubeconfig for use on this machine.
-        server: The server's URL for pods of the management cluster, if it differs.
-        token: The token that Cluster API uses instead of the kubeconfig's credentials.
+        kubeconfig: A kubeconfig that works on this machine and in the pods of the management cluster.
     """
 
-    def __init__(self, kubeconfig: Path, server: str = "", token: str = "") -> None:
+    def __init__(self, kubeconfig: Path) -> None:
         super().__init__(kubeconfig)
-        config = json.loads(self.kubectl("config", "view", "--raw", "--minify", "--flatten", "--output=json"))
-        if server:
-            config["clusters"][0]["cluster"]["server"] = server
-        if token:
-            config["users"][0]["user"] = {"token": token}
-        self._access = json.dumps(config)
+        self._access = self.kubectl("config", "view", "--raw", "--minify", "--flatten", "--output=json")
         self._ca = trustme.CA()
-
-    @classmethod
-    def inside(cls, management: Cluster) -> Workload:
-        """Use the management cluster as the workload cluster, through its in-cluster address."""
-        management.apply(json.dumps(ACCOUNT))
-        token = management.kubectl(
-            "create", "token", SIMULATOR_ACCOUNT, "--namespace=kube-system", "--duration=24h"
-        ).strip()
-        service = management.get("service", "default", "kubernetes")
-        assert service is not None
-        return cls(management.kubeconfig, f"https://{service['spec']['clusterIP']}", token)
 
     def secrets(self, namespace: str, cluster: str) -> str:
         """Return the Secrets with which Cluster API reaches this API server. Apply them before the Cluster.
@@ -135,9 +117,8 @@ class Workload(Cluster):
             ended.set()
             thread.join()
             self.remove_nodes()
-            self.kubectl("delete", "clusterrolebinding", "--selector", E2E_LABEL, "--wait=false")
             of_system = ["--namespace=kube-system", "--selector", E2E_LABEL]
-            self.kubectl("delete", "configmap,serviceaccount", *of_system, "--wait=false")
+            self.kubectl("delete", "configmap", *of_system, "--wait=false")
             for client in (*clients, workload_client):
                 client.close()
 
@@ -150,34 +131,6 @@ class Workload(Cluster):
         if self.get("configmap", "kube-system", "kubeadm-config") is None:
             self.apply(json.dumps(KUBEADM_CONFIG))
 
-
-SIMULATOR_ACCOUNT = "captf-e2e"
-ACCOUNT = {
-    "apiVersion": "v1",
-    "kind": "List",
-    "items": [
-        {
-            "apiVersion": "v1",
-            "kind": "ServiceAccount",
-            "metadata": {
-                "name": SIMULATOR_ACCOUNT,
-                "namespace": "kube-system",
-                "labels": {E2E_LABEL: "true"},
-            },
-        },
-        {
-            "apiVersion": "rbac.authorization.k8s.io/v1",
-            "kind": "ClusterRoleBinding",
-            "metadata": {"name": SIMULATOR_ACCOUNT, "labels": {E2E_LABEL: "true"}},
-            "roleRef": {
-                "apiGroup": "rbac.authorization.k8s.io",
-                "kind": "ClusterRole",
-                "name": "cluster-admin",
-            },
-            "subjects": [{"kind": "ServiceAccount", "name": SIMULATOR_ACCOUNT, "namespace": "kube-system"}],
-        },
-    ],
-}
 
 #: With this `clusterConfiguration.etcd`, a KubeadmControlPlane does not check etcd members.
 EXTERNAL_ETCD = {
@@ -275,7 +228,7 @@ def _node(name: str, provider_id: str, version: str, *, control_plane: bool) -> 
     states = {"Ready": "True", "MemoryPressure": "False", "DiskPressure": "False", "PIDPressure": "False"}
     taints = [
         {"key": "node.cluster.x-k8s.io/uninitialized", "effect": "NoSchedule"},
-        # If the management cluster is also the workload cluster, real pods must not be scheduled here.
+        # If the API server has a scheduler, real pods must not be scheduled here.
         {"key": E2E_LABEL, "effect": "NoSchedule"},
     ]
     labels = {E2E_LABEL: "true", "kubernetes.io/hostname": name[-63:].lstrip("-.")}
