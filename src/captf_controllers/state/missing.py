@@ -16,8 +16,8 @@ class Missing(msgspec.Struct, frozen=True, rename="camel"):
     Attributes:
         addresses: their addresses. The state still has them, unless another resource got the same ID.
         remaining: `State.managed_resources` without them.
-        may_include_instance: whether the machine's instance may be one of them. A resource does not count if the Node
-            has stayed Ready for ten minutes without it. See `RefreshResult.instances_by_state`.
+        may_include_instance: whether their loss shows the end of the machine's instance. A resource does not count if
+            the Node has stayed Ready for ten minutes without it. See `RefreshResult.state_with_missing`.
     """
 
     addresses: frozenset[str]

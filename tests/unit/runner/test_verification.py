@@ -301,14 +301,69 @@ def test_check_of_a_pool_keeps_a_renamed_member_without_listing_it() -> None:
     assert (stored["resources"], stored["outputs"]["instances"]) == (before["resources"], {"value": []})
 
 
-@pytest.mark.parametrize(("outlived", "may_include_instance"), [("", True), ("record.a", False)])
+@pytest.mark.parametrize(("outlived", "may_include_instance"), [("", True), ("box.a", False)])
 def test_outlived_loss_is_no_sign_that_an_instance_of_an_unknown_type_has_ended(
     outlived: str, may_include_instance: bool
 ) -> None:
     history = {resource_id(one): MissingResource(Stage.OUTLIVED) for one in outlived.split()}
-    refreshed = RefreshResult.of(state("box.a record.a"), state("box.a") | {"serial": 1}, history)
+    refreshed = RefreshResult.of(state("box.a disk.a"), state("disk.a") | {"serial": 1}, history)
     missing = refreshed.state_with_missing()["outputs"]["captf_missing"]["value"]
     assert missing["mayIncludeInstance"] is may_include_instance
+
+
+def outputs_after_check(found: str, missing: str, *, named: str = "", **outputs: Any) -> dict[str, Any]:
+    """Return the stored outputs of a machine. Its provider ID was the ID of the resource `named` before the check."""
+    before = state(f"{found} {missing}") | {"outputs": {"provider_id": {"value": "cloud://7"}}}
+    for resource in before["resources"]:
+        if named == f"{resource['type']}.{resource['name']}":
+            resource["instances"] = [{"attributes": {"id": "7"}}]
+    refreshed = RefreshResult.of(before, state(found) | {"serial": 1})
+    observed = {name: {"value": value} for name, value in outputs.items()}
+    stored = replace(refreshed, outputs=observed).state_with_missing()["outputs"]
+    return {name: output["value"] for name, output in stored.items()}
+
+
+@pytest.mark.parametrize(
+    ("found", "missing", "named", "has_ended"),
+    [
+        ("hcloud_server.a", "cmdb_virtual_machine.a", "", False),
+        ("libvirt_domain.a", "cmdb_virtual_machine.a", "", False),
+        ("acme_vm.a", "cmdb_virtual_machine.a", "", False),
+        ("acme_server.a", "acme_db_instance.a", "", False),
+        ("acme_vm.a", "aws_instance.gateway", "acme_vm.a", False),
+        ("box.a", "record.a", "", False),
+        ("box.a", "thing.a", "", False),
+        ("cmdb_virtual_machine.a", "hcloud_server.a", "", True),
+        ("cmdb_virtual_machine.a", "acme_vm.a", "acme_vm.a", True),
+        ("aws_instance.gateway", "acme_vm.a", "acme_vm.a", True),
+        ("libvirt_domain.router", "libvirt_domain.a", "", True),
+        ("disk.a", "acme_vm.a cmdb_virtual_machine.a", "", True),
+        ("acme_volume.a acme_floating_ip.a", "box.a", "", True),
+    ],
+)
+def test_loss_ends_the_instance_only_if_no_resource_that_was_found_is_as_likely_to_be_it(
+    found: str, missing: str, named: str, has_ended: bool
+) -> None:
+    assert (
+        outputs_after_check(found, missing, named=named)["captf_missing"]["mayIncludeInstance"] is has_ended
+    )
+
+
+@pytest.mark.parametrize(
+    ("found", "missing", "is_found"),
+    [
+        ("libvirt_domain.a", "netbox_virtual_machine.a", True),
+        ("netbox_virtual_machine.a", "libvirt_domain.a", False),
+        ("libvirt_domain.gateway", "acme_vm.a", False),
+        ("record.a", "box.a", False),
+    ],
+)
+def test_outputs_that_follow_a_missing_resource_show_whether_the_instance_was_found(
+    found: str, missing: str, is_found: bool
+) -> None:
+    outputs = outputs_after_check(found, missing, health={"state": "terminated"})
+    assert outputs.get("provider_id") == ("cloud://7" if is_found else None)
+    assert outputs["captf_missing"]["mayIncludeInstance"] is not is_found
 
 
 def test_removed_resource_stays_missing_in_later_checks() -> None:
