@@ -115,6 +115,14 @@ def test_cycle_of_owner_references_loses_no_object() -> None:
     assert list(map(name_of, manifests.creation_order(objects))) == ["prod", "first", "second"]
 
 
+@pytest.mark.parametrize("by_captf", [True, False])
+def test_only_a_remediation_request_of_a_user_is_restored(by_captf: bool) -> None:
+    request = {keys.REMEDIATE_MACHINE: ""}
+    cause = {keys.REMEDIATION_REQUESTED: "the instance is terminated"} if by_captf else {}
+    manifest = manifests.manifest_of(make(MACHINE, "m1", annotations=request | cause), {}, "print")
+    assert manifest["metadata"].get("annotations") == (None if by_captf else request)
+
+
 def test_manifest_keeps_only_references_to_restored_owners() -> None:
     saved = make(
         TERRAFORM_MACHINE,
