@@ -10,8 +10,10 @@ import base64
 import gzip
 from collections.abc import Iterable
 from contextlib import suppress
+from datetime import timedelta
 from typing import Literal
 
+from tests.chaos import cluster_api
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment, TakenBackup
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, ObjectRef, Run
 from tests.chaos.cloud_environment import MACHINE_FINALIZER, ref_of
@@ -82,6 +84,7 @@ def annotate(env: CheckedEnvironment, ref: ObjectRef, key: str, value: str | Non
 def advance_time(env: CheckedEnvironment, ref: ObjectRef, seconds: float) -> None:
     """Advance the clock. The Job controller ends the Jobs that exceed their deadline."""
     env.advance(seconds)
+    env.cloud.denied = {name: end for name, end in env.cloud.denied.items() if end > env.clock.now()}
     for job in env.overdue_jobs():
         env.runner.finish(job, "deadline")
 
@@ -95,6 +98,7 @@ def run_normally(env: CheckedEnvironment, rounds: int = 4, seconds: float = 61) 
             env.checked_reconcile(ref)
             env.checked_reconcile(ref)
         update_node(env, MACHINE_REF)
+        check_health(env, MACHINE_REF)
         env.collect_garbage()
         advance_time(env, CLUSTER_REF, seconds)
 
@@ -303,6 +307,24 @@ def respond_not_found_once(env: CheckedEnvironment, ref: ObjectRef) -> None:
     env.cloud.false_responses.add(ref)
 
 
+def respond_not_found(env: CheckedEnvironment, ref: ObjectRef, seconds: float, *types: str) -> None:
+    """Let the host deny for a while that the object's resources exist: those of the given types, or all."""
+    end = env.clock.now() + timedelta(seconds=seconds)
+    env.cloud.denied |= dict.fromkeys(env.cloud.tracked(ref, *types), end)
+
+
+def cut_off_node(env: CheckedEnvironment, ref: ObjectRef, is_cut_off: bool) -> None:
+    """Begin or end an outage of the network between a running server and the control plane."""
+    if is_cut_off:
+        env.cloud.cut_off.add(ref)
+    else:
+        env.cloud.cut_off.discard(ref)
+
+
+def delete_inventory_record(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    env.cloud.deleted_parts.add((ref, "inventory_virtual_machine"))
+
+
 def retire_image(env: CheckedEnvironment, ref: ObjectRef) -> None:
     """Let the data source of the object's module fail until the object is destroyed."""
     if env.cloud.tracked(ref):
@@ -311,7 +333,7 @@ def retire_image(env: CheckedEnvironment, ref: ObjectRef) -> None:
 
 def node_change(env: CheckedEnvironment, ref: ObjectRef) -> tuple[str, str] | None:
     """Return the status and reason that Cluster API will set in `NodeReady`, or None if they are current or frozen."""
-    reported, running = env.node_condition(ref), env.cloud.is_running(ref)
+    reported, running = env.node_condition(ref), env.cloud.has_live_kubelet(ref)
     machine = env.peek(MACHINE, ref.name)
     if ref not in env.cloud.nodes or not (running or reported) or machine is None or env.is_paused(machine):
         return None
@@ -325,6 +347,20 @@ def update_node(env: CheckedEnvironment, ref: ObjectRef) -> None:
     """Report on the Machine whether its server runs, as Cluster API does after a delay."""
     if change := node_change(env, ref):
         set_machine_condition(env, ref, "NodeReady", *change, nodeRef={"name": ref.name})
+
+
+def check_health(env: CheckedEnvironment, ref: ObjectRef) -> bool:
+    """Delete the Machine if it fails its MachineHealthCheck, as Cluster API does. Return whether it was deleted."""
+    failure = cluster_api.next_failure(env, ref)
+    if failure is None or failure.time > env.clock.now():
+        return False
+    # The Machine only mirrors its Node, but the check reads the Node itself.
+    if failure.cause != "annotation" and node_change(env, ref):
+        return False
+    env.cloud.remediate(ref, failure.cause, node_ready=env.node_status(ref) == "True")
+    start_drain(env, ref)
+    env.check_invariants()
+    return True
 
 
 def set_machine_condition(

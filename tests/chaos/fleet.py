@@ -1,8 +1,9 @@
 """A cluster with several machines, in which time passes as it does in production.
 
-`Fleet.run` plays Cluster API, the kubelets, the garbage collector and the Job controller. It reconciles an object only
-when its requeue delay has passed or a watch would enqueue it, so a test can limit how long a workflow takes. No method
-approves a plan or sets an annotation for a user.
+`Fleet.run` plays Cluster API, the kubelets, the garbage collector and the Job controller. Cluster API replaces each
+Machine that fails its health check. The fleet reconciles an object only when its requeue delay has passed or a watch
+would enqueue it, so a test can limit how long a workflow takes. No method approves a plan or sets an annotation for a
+user.
 """
 
 from __future__ import annotations
@@ -12,9 +13,9 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import NamedTuple
 
-from tests.chaos import actions
+from tests.chaos import actions, cluster_api
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import CLUSTER_REF, Module, ObjectRef
+from tests.chaos.cloud import CLUSTER_REF, HealthCheck, Module, ObjectRef
 from tests.chaos.cloud_environment import MACHINE_FINALIZER, ref_of
 from tests.chaos.invariants import conditions_of
 from tests.chaos.simulated_runner import pod_name
@@ -39,6 +40,10 @@ from captf_runtime.objects import (
 JOB_SECONDS = 20
 #: The time after which Cluster API reports that a kubelet has started or stopped.
 NODE_SECONDS = 40
+#: The time from the end of the first check that misses a server until the second check has ended.
+CONFIRM_SECONDS = 180 + JOB_SECONDS
+#: The time after which Cluster API deletes a Machine that has failed its health check.
+REMEDIATION_SECONDS = 2
 #: The settings of the shipped templates.
 REMEDIATION = {"annotateMachine": True, "unhealthyThreshold": 100, "healthCheckIntervalSeconds": 86400}
 _MAX_ROUNDS = 20
@@ -74,6 +79,8 @@ class Fleet:
         self.key_lifetime = 0
         #: The seconds after which Cluster API reports a change of a Node.
         self.node_seconds = NODE_SECONDS
+        #: The machines that Cluster API has deleted by itself, each with its replacement.
+        self.replaced: dict[ObjectRef, ObjectRef] = {}
         self._timers: dict[object, float] = {}
         self._draining: dict[ObjectRef, int] = {}
         self._requeues: dict[ObjectRef, float] = {}
@@ -104,10 +111,13 @@ class Fleet:
 
     # Cluster API
 
-    def add_machine(self, *, joins: bool = True, module: Module | None = None) -> ObjectRef:
+    def add_machine(
+        self, *, joins: bool = True, module: Module | None = None, health_check: HealthCheck = "stateful"
+    ) -> ObjectRef:
         cloud = self.env.cloud
         ref = ObjectRef("TerraformMachine", f"m{len(cloud.modules)}")
         cloud.modules[ref] = module or self.shape.machine
+        cloud.health_checks[ref] = health_check
         if joins:
             cloud.nodes.add(ref)
         self.env.add(*ref)
@@ -118,6 +128,17 @@ class Fleet:
         """Delete a Machine. Its TerraformMachine is deleted after the drain."""
         actions.start_drain(self.env, ref)
         self._draining[ref] = drain_seconds
+
+    def stop_remediation(self, ref: ObjectRef) -> None:
+        """Let Cluster API keep a Machine that fails its check, as it does while too many Machines are unhealthy."""
+        del self.env.cloud.health_checks[ref]
+
+    def _remediate(self, ref: ObjectRef) -> None:
+        cloud = self.env.cloud
+        if actions.check_health(self.env, ref):
+            self.replaced[ref] = self.add_machine(
+                module=cloud.modules[ref], health_check=cloud.health_checks[ref]
+            )
 
     # Waiting
 
@@ -193,8 +214,11 @@ class Fleet:
             ref = ObjectRef("TerraformMachine", name_of(machine))
             if change := actions.node_change(env, ref):
                 yield (ref, change), self.node_seconds, partial(actions.update_node, env, ref)
+            if failure := cluster_api.next_failure(env, ref):
+                seconds = max((failure.time - env.clock.now()).total_seconds(), 0) + REMEDIATION_SECONDS
+                yield (ref, failure.cause), seconds, partial(self._remediate, ref)
             if env.is_draining(ref):
-                yield (ref, "drain"), self._draining[ref], partial(actions.end_drain, env, ref)
+                yield (ref, "drain"), self._draining.get(ref, 0), partial(actions.end_drain, env, ref)
 
     def _fail_to_pull(self, job: Object) -> None:
         """Keep the Job's pod waiting for its image, and end the Job once it is stopped."""

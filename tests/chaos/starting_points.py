@@ -7,6 +7,7 @@ from collections.abc import Callable
 from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF, Module
+from tests.chaos.fleet import REMEDIATION
 
 StartingPoint = Callable[[CheckedEnvironment], None]
 
@@ -37,6 +38,20 @@ def all_ready_with_parts(env: CheckedEnvironment) -> None:
     }
     env.cloud.nodes.add(MACHINE_REF)
     all_ready(env)
+    actions.update_node(env, MACHINE_REF)
+
+
+def stateful_machine_cut_off(env: CheckedEnvironment) -> None:
+    """The machine has an inventory record and a MachineHealthCheck. Its server runs, but its Node has gone silent."""
+    parts = ("inventory_virtual_machine",)
+    env.cloud.modules[MACHINE_REF] = Module(parts=parts, reads_health=False, server_type="hcloud_server")
+    env.cloud.nodes.add(MACHINE_REF)
+    env.cloud.health_checks[MACHINE_REF] = "stateful"
+    env.provisioned(*CLUSTER_REF, defaults={"remediation": REMEDIATION})
+    env.provisioned(*MACHINE_REF)
+    actions.update_node(env, MACHINE_REF)
+    actions.cut_off_node(env, MACHINE_REF, True)
+    actions.advance_time(env, MACHINE_REF, 120)
     actions.update_node(env, MACHINE_REF)
 
 
@@ -117,5 +132,6 @@ ALL: list[StartingPoint] = [
     all_with_wrong_key,
     state_restore_failed,
     all_deleting,
+    stateful_machine_cut_off,
     no_objects,
 ]

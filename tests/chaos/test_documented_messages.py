@@ -14,7 +14,7 @@ import pytest
 from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ObjectRef
-from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
+from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
 from tests.chaos.test_host_maintenance import OUTLIVE_SECONDS, REFRESH_SECONDS, migrate, rename, servers, stop
 from tests.chaos.test_workflows import BACKOFF_SECONDS, check, health, use_wrong_key
 from tests.integration.docs.test_runbook_samples import Samples
@@ -47,7 +47,8 @@ def not_found_events(fleet: Fleet) -> list[str]:
 
 def deleted_vm(captf: CommandLine, fleet: Fleet) -> Samples:
     actions.delete_by_hand(fleet.env, M1, "server")
-    fleet.run(NODE_SECONDS + REFRESH_SECONDS)
+    fleet.stop_remediation(M1)
+    fleet.run(NODE_SECONDS + REFRESH_SECONDS + CONFIRM_SECONDS)
     assert health(fleet, M1) == "False/InstanceTerminated"
     yield "deleted", message(captf)
 

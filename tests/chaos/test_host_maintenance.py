@@ -9,7 +9,7 @@ import pytest
 from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, Module, ObjectRef
-from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, Fleet, Shape
+from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, Fleet, Shape
 from tests.chaos.profile import chaos_profile
 from tests.chaos.test_workflows import (
     BACKOFF_SECONDS,
@@ -93,6 +93,8 @@ def machine_without_its_record(fleet: Fleet) -> ObjectRef:
 
 
 def wait_until_terminated(fleet: Fleet, ref: ObjectRef, within: float) -> None:
+    """Wait `within` seconds for the first check that misses the server, and then for the second one."""
+    within += CONFIRM_SECONDS
     fleet.wait_for("the loss is reported", lambda: health(fleet, ref) == "False/InstanceTerminated", within)
 
 
@@ -379,7 +381,7 @@ def test_server_that_is_missed_before_its_node_is_down_is_replaced(fleet: Fleet,
         cloud.reused_ids.update(deleted)
     fleet.run(fleet.node_seconds + 5)
     if node == "worker":
-        assert health(fleet, ref) == "False/InstanceTerminated"
+        wait_until_terminated(fleet, ref, within=0)
     else:  # Without a connection, only the module's outputs can show a termination.
         assert not fleet.is_ready(ref)
     fleet.delete_machine(ref)

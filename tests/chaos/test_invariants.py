@@ -1,8 +1,8 @@
 """The safety invariants hold for random sequences of user actions, Job outcomes, crashes and API faults.
 
-A Hypothesis state machine drives a cluster, a machine and a pool on the fake API server, with the webhooks and the
-garbage collector. The checks in `invariants.py` run after every step. At the end of each example, a user must be able
-to delete every object.
+A Hypothesis state machine drives a cluster, a machine and a pool on the fake API server, with the webhooks, the
+garbage collector and a MachineHealthCheck. The checks in `invariants.py` run after every step. At the end of each
+example, a user must be able to delete every object.
 """
 
 from __future__ import annotations
@@ -16,7 +16,14 @@ from typing import Any, get_args
 import pytest
 from hypothesis import seed, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    initialize,
+    invariant,
+    precondition,
+    rule,
+    run_state_machine_as_test,
+)
 from tests.chaos import actions, starting_points
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, ObjectRef
@@ -151,6 +158,11 @@ value_changes = st.one_of(
     calls(actions.approve_plans),
     calls(actions.set_destroy_image),
 )
+host_events = st.one_of(
+    calls(actions.respond_not_found, st.sampled_from([30, 150, 900])),
+    calls(actions.delete_inventory_record),
+    calls(actions.cut_off_node, st.booleans()),
+)
 run_requests = calls(
     actions.request_run,
     st.sampled_from(["retry", "retry", "refresh", "drift"]),
@@ -203,6 +215,8 @@ class ManagementCluster(RuleBasedStateMachine):
     def reconcile(self, ref: ObjectRef, count: int) -> None:
         for _ in range(count):
             self.env.checked_reconcile(self._existing(ref))
+            actions.update_node(self.env, MACHINE_REF)
+            actions.check_health(self.env, MACHINE_REF)
 
     @rule(ref=refs, after=st.integers(1, 6), count=st.integers(1, 3), finish_jobs=st.booleans())
     def reconcile_with_crash(self, ref: ObjectRef, after: int, count: int, finish_jobs: bool) -> None:
@@ -291,6 +305,17 @@ class ManagementCluster(RuleBasedStateMachine):
         for action in events:
             action(self.env, MACHINE_REF)
             self.reconcile(MACHINE_REF, reconciles)
+
+    @precondition(lambda self: MACHINE_REF in self.env.cloud.health_checks)
+    @rule(action=host_events, pauses=st.lists(st.sampled_from([31, 121, 181]), min_size=1, max_size=3))
+    def host_fault(self, action: Action, pauses: list[int]) -> None:
+        """Let something happen to the machine's host, and let a few checks run."""
+        action(self.env, MACHINE_REF)
+        for seconds in pauses:
+            self.reconcile(MACHINE_REF, 2)
+            self._finish_jobs(MACHINE_REF)
+            self.reconcile(MACHINE_REF, 1)
+            actions.advance_time(self.env, MACHINE_REF, seconds)
 
     @rule(ref=refs, action=job_events)
     def disturb_next_job(self, ref: ObjectRef, action: Action) -> None:

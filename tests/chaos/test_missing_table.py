@@ -9,7 +9,7 @@ import pytest
 from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ObjectRef
-from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
+from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
 from tests.chaos.test_host_maintenance import OUTLIVE_SECONDS, REFRESH_SECONDS, rename, servers, stop
 from tests.chaos.test_workflows import BACKOFF_SECONDS, check, health, use_wrong_key
 
@@ -20,6 +20,7 @@ ROWS = [line[2:-2].split(" | ") for line in _TEXT.splitlines() if line.startswit
 
 def arrange(fleet: Fleet, ref: ObjectRef, missing: str, node: str, credentials: str) -> None:
     cloud, ids = fleet.env.cloud, servers(fleet, ref)
+    fleet.stop_remediation(ref)
     if credentials == "Of another account":
         use_wrong_key(fleet)
     elif credentials == "New":
@@ -43,7 +44,9 @@ def arrange(fleet: Fleet, ref: ObjectRef, missing: str, node: str, credentials: 
             raise AssertionError("the test does not know this situation")
     fleet.run(NODE_SECONDS + 1)
     check(fleet, ref)
-    fleet.run(OUTLIVE_SECONDS if node == "Has stayed Ready for ten minutes" else REFRESH_SECONDS)
+    fleet.run(
+        OUTLIVE_SECONDS if node == "Has stayed Ready for ten minutes" else REFRESH_SECONDS + CONFIRM_SECONDS
+    )
     if (missing, node) == ("A renamed instance", "Is down"):
         cloud.remove(ids)
         cloud.reused_ids.update(ids)

@@ -170,7 +170,7 @@ def test_terminated_machine_is_reported_and_deleted_after_key_rotations(
     actions.replace_key(ready, CLUSTER_REF, HOME_ACCOUNT)
     actions.delete_by_hand(ready, MACHINE_REF)
     request_refresh(ready, MACHINE_REF)
-    run_normally(ready, 7)
+    run_normally(ready, 7, seconds=181)
     assert ready.status_and_reason(*MACHINE_REF, "InfrastructureHealthy") == "False/InstanceTerminated"
     actions.replace_key(ready, CLUSTER_REF, HOME_ACCOUNT)
     actions.delete(ready, MACHINE_REF)
@@ -189,7 +189,7 @@ def test_machine_of_an_earlier_release_that_was_terminated_needs_no_person(
         ready.cloud.failing_lookups.add(MACHINE_REF)
     if step == "refresh":
         request_refresh(ready, MACHINE_REF)
-        run_normally(ready, 7)
+        run_normally(ready, 7, seconds=181)
         assert ready.status_and_reason(*MACHINE_REF, "InfrastructureHealthy") == "False/InstanceTerminated"
     actions.delete(ready, MACHINE_REF)
     run_normally(ready, 7)
@@ -225,7 +225,7 @@ def test_change_after_an_instance_was_deleted_needs_no_approval(
     actions.change_size(ready, POOL_REF, 2)
     run_normally(ready, 2, seconds=1)
     ready.runner.finish(ready.running_job(POOL_REF.name, op="refresh"), outcome, "recorded")
-    run_normally(ready, 3)
+    run_normally(ready, 4, seconds=181)
     assert (len(ready.cloud.tracked(POOL_REF)), pending_plans(ready)) == (1, [])
 
 

@@ -14,7 +14,7 @@ from tests.chaos import actions
 from tests.chaos.actions import OTHER_ACCOUNT
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, ObjectRef, address_of
-from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, Fleet, Shape
+from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, Fleet, Shape
 from tests.chaos.profile import chaos_profile
 from tests.support.cluster_backup import RestoreOptions, Tool
 from tests.support.environment import TEAM
@@ -91,10 +91,9 @@ def test_dead_machine_is_reported_and_replaced(fleet: Fleet, lost: tuple[str, ..
         fleet.rotate_key()
     actions.delete_by_hand(fleet.env, ref, *lost)
     within = 120 if key == "same" else 180
-    fleet.wait_for("the loss is reported", lambda: health(fleet, ref).startswith("False"), within)
-    assert not fleet.is_ready(ref)
-    fleet.delete_machine(ref)
-    fleet.wait_until_ready(fleet.add_machine(), within=JOB_SECONDS + 5)
+    fleet.wait_for("the loss is reported", lambda: not fleet.is_ready(ref), within)
+    fleet.wait_for("Cluster API replaces the Machine", lambda: ref in fleet.replaced, CONFIRM_SECONDS + 5)
+    fleet.wait_until_ready(fleet.replaced[ref], within=JOB_SECONDS + 5)
     fleet.wait_until_destroyed(ref, within=JOB_SECONDS + 5)
 
 

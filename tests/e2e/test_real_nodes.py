@@ -166,6 +166,7 @@ def test_dead_containers_are_reported_and_replaced(real: RealCluster, report: Re
     # Any apply of the pool would create a removed member again, so only a stopped one is certain to be replaced.
     docker("kill", member)
 
+    real.hasten_second_check(worker)
     real.management.until(
         "the TerraformMachine is no longer Ready",
         lambda: (

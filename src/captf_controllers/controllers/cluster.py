@@ -21,7 +21,7 @@ from captf_controllers.inputs.contract import valid_endpoint
 from captf_controllers.json_paths import at
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.results import Results
-from captf_controllers.reconcile.scope import Adapter, Publication
+from captf_controllers.reconcile.scope import Adapter, Publication, Scope
 from captf_controllers.state.outputs import ClusterOutputs, OutputsResult
 from captf_controllers.status.observation import Observation
 from captf_controllers.status.transitions import EventSpec
@@ -51,24 +51,24 @@ class ClusterAdapter(Adapter):
             found.append(_endpoint_available(spec, results.owners.cluster or {}, output, source))
         return {condition.type: condition for condition in found}
 
-    def publication(self, evidence: Evidence, outputs: OutputsResult, *, new_serial: bool) -> Publication:
+    def publication(self, scope: Scope, outputs: OutputsResult, *, new_serial: bool) -> Publication:
         cluster = outputs.cluster
         if cluster is None:
             return Publication()
-        applied = outputs.satisfies_contract and evidence.state_hash
-        result = _endpoint_publication(evidence, cluster.endpoint) if applied else Publication()
-        status, domains = narrow(evidence.status, TerraformClusterStatus), cluster.failure_domains
+        applied = outputs.satisfies_contract and scope.state_hash
+        result = _endpoint_publication(scope, cluster.endpoint) if applied else Publication()
+        status, domains = narrow(scope.status, TerraformClusterStatus), cluster.failure_domains
         if domains is not None and (domains or None) != status.failure_domains:
             result.status["failure_domains"] = domains or None
             listed = ", ".join(domain.name for domain in domains)
             note = (
                 f"Failure domains: {listed}" if listed else "The module no longer reports any failure domains"
             )
-            if evidence.provisioned:
+            if scope.provisioned:
                 result.events.append(EventSpec("Normal", reasons.EVENT_FAILURE_DOMAINS_CHANGED, note))
         if cluster.exports_valid:
             result.status["exports"] = None if cluster.exports_too_large else cluster.exports
-            first = new_serial and not evidence.provisioned
+            first = new_serial and not scope.provisioned
             if cluster.exports_too_large and (status.exports is not None or first):
                 result.events.append(_exports_not_published(cluster))
         return result

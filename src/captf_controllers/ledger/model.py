@@ -190,7 +190,7 @@ class Ledger:
 
     @property
     def missing(self) -> MissingRecord:
-        """The resources that the last Job of a machine did not find."""
+        """The resources that the last Job of a machine or pool did not find."""
         return MissingRecord.parse(self.marks.missing, self.owner.suffix)
 
     @property

@@ -287,11 +287,20 @@ class Evidence:
     def provisioned(self) -> bool:
         return bool(self.status.initialization and self.status.initialization.provisioned)
 
+    @property
+    def last_check_started(self) -> datetime | None:
+        """The creation time of the newest successful check that still has a Job. It has read the resources later."""
+        checks = filter(None, map(self.jobs.newest_success, BACKGROUND))
+        return max((one.job.created for one in checks), default=None)
+
+    @property
+    def second_check_time(self) -> datetime | None:
+        """When a second check is due, if only one has missed resources. Until it agrees, they may still exist."""
+        return self.ledger.missing.second_check_time(has_checked=self.status.last_refresh is not None)
+
     def became_ready_after_check(self, machine: Object) -> bool:
         """Return whether a Machine's Node became Ready after the last successful check, and is still Ready."""
-        # A check may have read the instance at any time after its Job was created.
-        checks = filter(None, map(self.jobs.newest_success, BACKGROUND))
-        checked = max((one.job.created for one in checks), default=self.status.last_refresh)
+        checked = self.last_check_started or self.status.last_refresh
         became_ready = node_became_ready(machine)
         return became_ready is not None and (checked is None or checked <= became_ready)
 

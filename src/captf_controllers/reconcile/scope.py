@@ -146,7 +146,7 @@ class Adapter:
         attempt = evidence.ledger.durable
         return OutputFacts(applied=bool(evidence.state_hash) and not (attempt and attempt.may_have_applied))
 
-    def publication(self, evidence: Evidence, outputs: OutputsResult, *, new_serial: bool) -> Publication:
+    def publication(self, scope: Scope, outputs: OutputsResult, *, new_serial: bool) -> Publication:
         """Return the changes that copy valid outputs into the status and spec.
 
         Args:
@@ -195,6 +195,10 @@ class Adapter:
     def node_unhealthy_since(self, evidence: Evidence, health: str) -> datetime | None:
         """Return the time from which the state of the Node is a reason to refresh, or None if it is no reason."""
         return None
+
+    def needs_second_check(self, health: str) -> bool:
+        """Return whether the resources that a check has missed can lead to a replacement."""
+        return True
 
     def awaits_address(self, evidence: Evidence) -> bool:
         """Return whether the instance has neither an address nor a Node, as it does until DHCP has responded."""

@@ -1,4 +1,9 @@
-"""Decides which objects are asked to test new access, and whether a first apply waits. All functions are pure."""
+"""Decides which objects are asked to test new access, and whether a first apply waits. All functions are pure.
+
+A first apply is rejected only if one refresh finds nothing and no other finds anything. A machine whose Node is down,
+or is not Ready during a drain, does not count, because its VM may be deleted. If the apply proceeds without a test, the
+cluster accepts the key once the new Node is Ready, unless another object has found nothing with that key.
+"""
 
 from __future__ import annotations
 

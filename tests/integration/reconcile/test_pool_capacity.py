@@ -85,6 +85,8 @@ def test_dead_member_is_replaced_while_another_keeps_failing(harness: Harness) -
         pool.run(4)
     assert pool.members()[failing]["status"]["failure"]["count"] == 4
     del pool.servers[dead]
+    pool.run(4, seconds=30)
+    harness.advance(180)  # The second check is due.
     pool.run(10, seconds=30)
     assert (dead in pool.machines(), kept in pool.servers, len(pool.published())) == (False, True, 2)
     assert set(pool.failing()) == pool.broken
@@ -101,7 +103,7 @@ def test_dead_member_that_cannot_be_created_again(harness: Harness, node: str, l
     dead, kept = pool.servers
     del pool.servers[dead]
     pool.full_zones = {"a"}
-    pool.run(2, seconds=130)  # A refresh finds that the instance is gone.
+    pool.run(4, seconds=190)  # Two refreshes find that the instance is gone.
     pool.stale_nodes = {dead}
     pool.set_conditions(dead, NodeReady=node)
     harness.patch(POOL, NAME, {"spec": {"variables": {"size": "large"}}})

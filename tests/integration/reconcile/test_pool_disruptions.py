@@ -122,6 +122,69 @@ def test_member_with_a_ready_node_outlasts_false_responses(pool: CloudPool, repl
     assert (len(pool.servers), len(pool.destroyed)) == (replicas, max(0, 2 - replicas))
 
 
+def miss_once(pool: CloudPool) -> str:
+    """Let the Node of a member go down, and one check miss its instance. Return the member."""
+    member = max(pool.servers)
+    pool.client.patch(MACHINE, member, {"spec": {"providerID": f"noop:///{member}"}}, TEAM)
+    pool.set_conditions(member, NodeReady="Unknown/NodeReadyUnknown")
+    pool.hidden = {member}
+    pool.harness.advance(70)
+    pool.run(2)
+    (ready,) = pool.members()[member]["status"]["conditions"]
+    assert (ready["status"], ready["reason"]) == ("Unknown", "HealthUnknown")
+    return member
+
+
+@pytest.mark.parametrize("ending", ["the instance is found", "the Node is Ready"])
+def test_member_that_is_missed_for_a_while_keeps_its_machine_and_its_node(
+    pool: CloudPool, ending: str
+) -> None:
+    """Cluster API would delete the Node of a member whose provider ID the pool no longer publishes."""
+    before = set(pool.servers)
+    member = miss_once(pool)
+    pool.run(4, seconds=61)
+    assert pool.published() == before
+    if ending == "the instance is found":
+        pool.hidden = set()
+    else:
+        pool.set_conditions(member, NodeReady="True/NodeReady")
+    pool.run(8, seconds=130)
+    assert (pool.published(), pool.harness.events.of("RemediationRequested")) == (before, [])
+    assert pool.harness.get(POOL, NAME)["status"]["replicas"] == 2
+
+
+def test_missing_member_is_replaced_after_a_scheduled_second_check(pool: CloudPool) -> None:
+    member = miss_once(pool)
+    del pool.servers[member]
+    pool.hidden = set()
+    pool.harness.patch(POOL, NAME, {"spec": {"membershipRefreshIntervalSeconds": 3600}})
+    assert pool.harness.settle(POOL, NAME) == pytest.approx(180, abs=5)
+    pool.harness.advance(180)
+    pool.run(2)
+    assert (member in pool.published(), len(pool.harness.events.of("RemediationRequested"))) == (False, 1)
+
+
+def test_missing_member_is_neither_created_again_nor_spared_its_drain_before_the_second_check(
+    pool: CloudPool,
+) -> None:
+    member, applies = miss_once(pool), pool.applies
+    pool.delete_machine(member)
+    pool.set_conditions(member, Deleting="True/DrainingNode")
+    pool.run(4)
+    assert (pool.applies, pool.members()[member]["status"].get("drained")) == (applies, None)
+    assert "second check" in pool.condition("InputsApplied")[1]
+
+
+def test_apply_does_not_wait_for_a_second_check_that_fails(pool: CloudPool) -> None:
+    miss_once(pool)
+    change_variables(pool)
+    pool.harness.advance(180)
+    pool.settle()
+    pool.harness.finish_job(pool.harness.running_job(NAME, op="refresh"), "failed")
+    pool.settle()
+    assert pool.harness.running_job(NAME, op="apply")
+
+
 @pytest.mark.parametrize("while_", ["running", "paused", "booting", "not found"])
 def test_member_that_is_restored_under_another_name_stays_tracked(harness: Harness, while_: str) -> None:
     pool = CloudPool(harness)
@@ -132,7 +195,7 @@ def test_member_that_is_restored_under_another_name_stays_tracked(harness: Harne
     pool.client.patch(MACHINE, member, {"status": {"nodeRef": {"name": member}}}, TEAM, subresource="status")
     pool.set_conditions(member, NodeReady="Unknown/NodeReadyUnknown")
     pool.hidden = {member}
-    pool.run(4, seconds=301)
+    pool.run(6, seconds=301)
     assert member not in pool.published()
 
     if while_ == "not found":  # Checks still miss it after the Node has returned.
@@ -162,14 +225,14 @@ def test_other_members_follow_the_checks_while_one_is_renamed(harness: Harness) 
     pool.hidden = {renamed, returns}
     for member in pool.hidden:
         pool.set_conditions(member, NodeReady="Unknown/NodeReadyUnknown")
-    pool.run(3, seconds=301)
+    pool.run(6, seconds=301)
     assert pool.published() == {dies}
 
     pool.hidden = set()
     pool.new_names = {renamed: "other"}
     pool.set_conditions(returns, NodeReady="True/NodeReady")
     del pool.servers[dies]
-    pool.run(4, seconds=301)
+    pool.run(8, seconds=301)
     assert (pool.published(), harness.get(POOL, NAME)["status"]["replicas"]) == ({returns}, 1)
 
 

@@ -264,6 +264,22 @@ def test_autoscaling_pool_writes_its_desired_capacity_to_the_machine_pool(harnes
     ]
 
 
+def test_group_that_one_check_has_not_found_keeps_its_size_and_its_nodes(harness: Harness) -> None:
+    pool = "TerraformMachinePool", "p1"
+    enable_autoscaling(harness, desired_replicas=2)
+    harness.settle(*pool)
+    harness.finish_job(harness.running_job("p1"), state=OUTPUTS[pool[0]] | {"desired_replicas": 2})
+    harness.settle(*pool)
+    ids = harness.get(*pool)["spec"]["providerIDList"]
+    empty = {"provider_id_list": [], "instances": [], "replicas": 0, "desired_replicas": 0}
+    missing = {"addresses": ["module.role.group.main"], "remaining": 0}
+    harness.write_state(*pool, outputs=OUTPUTS[pool[0]] | empty | {"captf_missing": missing})
+    harness.settle(*pool)
+    assert "instances" not in harness.get(*pool)["status"]
+    assert harness.get(*pool)["spec"]["providerIDList"] == ids
+    assert harness.client.get(MACHINE_POOL, "p1", TEAM)["spec"]["replicas"] == 2
+
+
 @pytest.mark.parametrize(("outputs", "size"), [({"desired_replicas": 2}, 2), ({}, 5)])
 def test_autoscaling_pool_warns_once_about_each_size_that_someone_else_sets(
     harness: Harness, outputs: dict[str, int], size: int
