@@ -9,6 +9,7 @@ These modules are pure:
 * `progress`, `conflicts`, `manifests` and `deletions` decide what a restore creates, rejects and deletes again.
 * `statuses` chooses the status that it keeps.
 * `comparison` compares a restored Cluster's Machines with its Nodes, and `advice` words the differences.
+  `states` has the names and IDs that it prints.
 
 These modules do the I/O:
 

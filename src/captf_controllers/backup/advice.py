@@ -5,32 +5,43 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from captf_controllers.api import labels
 from captf_controllers.api.commands import kubectl
-from captf_controllers.api.kinds import MACHINE, TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL
+from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_MACHINE
 from captf_controllers.backup.comparison import (
     Comparison,
     Inventory,
     is_control_plane,
+    machine_named_by,
     provider_id_of,
     terraform_machine_of,
 )
 from captf_controllers.backup.contents import Key, cluster_of, is_a
+from captf_controllers.backup.states import SavedState, SavedStates
 from captf_controllers.ipam.providers import is_cluster_scoped
 from captf_controllers.json_paths import list_at, text_at
-from captf_controllers.ledger.encoding import decode_marks
 from captf_runtime.objects import Object, labels_of, name_of, namespace_of
 
+_KEEP: Final = "skip its other steps, and resume the Cluster yourself at the end"
 _KEEP_VM: Final = (
-    "keep the VM, skip the other steps, and resume the Cluster yourself at the end. If its apply had failed, drain "
-    "its Node and save its data before you resume, because the retry may replace the VM"
+    f"keep the VM, {_KEEP}. If its apply had failed, drain its Node and save its data before you resume, because the "
+    "retry may replace the VM"
 )
+_UNTRACKED_VM: Final = "A VM that is in no state stays unmanaged, and a new machine could get its address."
+_DELETED_MACHINE: Final = (
+    "A health check deletes a Machine without a Node, which destroys its VM and disks."
+)
+_MAX_RESOURCES: Final = 10
 
 
-#: A sentence and its shell commands.
-Step = tuple[str, Sequence[str]]
+class Step(NamedTuple):
+    """A sentence, with its shell commands or the lines that it refers to."""
+
+    text: str
+    commands: Sequence[str] = ()
+    details: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,29 +50,46 @@ class Difference:
 
     Attributes:
         steps: what the user does about it, in order.
+        risk: what may happen if the user resumes the Cluster without these steps.
         has_untracked_vm: a VM is in no state, so no claim reserves its address.
     """
 
     problem: str
     steps: Sequence[Step] = ()
+    risk: str = ""
     has_untracked_vm: bool = False
 
 
-def differences_of(inventory: Inventory, comparison: Comparison) -> list[Difference]:
-    """Return a difference for each Node without a Machine, and for each Machine or instance without a Node."""
+def differences_of(
+    inventory: Inventory, comparison: Comparison, states: SavedStates, *, can_use_kubeconfig: bool
+) -> list[Difference]:
+    """Return a difference for each Node without a Machine, and for each Machine or instance without a Node.
+
+    Args:
+        can_use_kubeconfig: a printed command may give the Cluster's kubeconfig to kubectl.
+    """
     unknown = comparison.unknown_nodes
-    machine_states = _machine_state_commands(inventory, comparison)
     if not comparison.has_working_control_plane:
         # The usual steps delete a VM, which may now have the only copy of etcd.
         if any(map(is_control_plane, unknown)):
-            return [_replaced_control_plane(unknown, machine_states)]
+            return [
+                _replaced_control_plane(
+                    unknown, states.candidates(inventory.cluster, comparison.unmatched_machines)
+                )
+            ]
         if unmatched := [
             one for one in comparison.machines_without_node if labels.CONTROL_PLANE in labels_of(one)
         ]:
             return [_unmatched_control_plane(unmatched, unknown)]
+    # Every pool counts, because no annotation shows that a scale-up has failed halfway.
+    owners = [*comparison.unmatched_machines, *inventory.terraform_pools]
+    candidates = states.candidates(inventory.cluster, owners) if unknown else []
     return [
-        *_unknown_nodes(inventory, unknown, [*machine_states, *_pool_state_commands(inventory)]),
-        *map(_missing_node, comparison.machines_without_node),
+        *_unknown_nodes(inventory, unknown, candidates, can_use_kubeconfig=can_use_kubeconfig),
+        *(
+            _missing_node(machine, _states_of(machine, states))
+            for machine in comparison.machines_without_node
+        ),
         *(_missing_instance(pool, one) for one, pool in comparison.missing_instances.items()),
     ]
 
@@ -84,13 +112,14 @@ def shared_pools(
     }
     causes |= dict.fromkeys(unrestored, "is not restored")
     unsafe = {_pool_of(claim): cluster_of(claim) for claim in claims if cluster_of(claim) in causes}
+    risk = "A new machine could get the address of a running VM from the shared pool."
     held = {}
     for claim in claims:
         cluster = cluster_of(claim)
         other = unsafe.get(_pool_of(claim))
         if other and cluster in differences and cluster not in causes:
             problem = f"It shares {_pool_of(claim)} with {other}, which {causes[other]}."
-            held[cluster] = Difference(problem, [("Follow the steps for that Cluster first.", ())])
+            held[cluster] = Difference(problem, [Step("Follow the steps for that Cluster first.")], risk)
     return held
 
 
@@ -102,59 +131,82 @@ def _pool_of(claim: Object) -> Key:
 
 def unreachable(cause: str) -> Difference:
     """Return the difference for a Cluster whose Nodes cannot be read."""
-    step = "Start the workload cluster, or run this command on a host that reaches its API server."
-    unfinished = (
-        "If the Cluster was still being created, its later resources are in no state. Restore a newer backup, or "
-        "delete them on your platform before you resume it."
+    steps = [
+        Step("Start the workload cluster, or run this command on a host that reaches its API server."),
+        Step(
+            "If its control plane is lost, resume the Cluster yourself, and follow the manual's page "
+            "control-plane-recovery.md."
+        ),
+        Step(
+            "If the Cluster was still being created, its later resources are in no state. Restore a newer backup, or "
+            "delete them on your platform before you resume it."
+        ),
+    ]
+    risk = (
+        "Nothing has checked that its other manager is gone, or that its Nodes match. VMs that are newer than the "
+        f"backup stay unmanaged. {_DELETED_MACHINE}"
     )
-    return Difference(f"Its Nodes cannot be read: {cause}", [(step, ()), (unfinished, ())])
+    return Difference(f"Its Nodes cannot be read: {cause}", steps, risk)
 
 
 def missing_status(cause: str) -> Difference:
     """Return the difference for a Cluster whose Machines or control plane did not get their saved status."""
-    step = (
-        "Let a user who may patch the status of Machines, MachinePools and control planes compare again. Do not "
-        "resume the Cluster before that."
+    step = Step(
+        "Let a user who may patch the status of Machines, MachinePools and control planes compare again."
     )
-    return Difference(f"The saved status of its objects cannot be written: {cause}", [(step, ())])
+    risk = (
+        "Without that status, Cluster API may delete a Machine without a drain, and destroy the only control plane VM "
+        "with etcd."
+    )
+    return Difference(f"The saved status of its objects cannot be written: {cause}", [step], risk)
 
 
 def paused_copy() -> Difference:
     """Return the difference for a Cluster whose workload cluster has a paused copy of it."""
-    step = (
-        "To manage it from here, make sure that this copy is never resumed, and then resume the Cluster here "
-        "yourself."
+    step = Step(
+        "To manage it from here, make sure that this copy is never resumed. Then resume the Cluster yourself."
     )
-    return Difference("Its workload cluster has its own copy of this Cluster, which is paused.", [(step, ())])
+    risk = "If both copies are resumed, two managers create and destroy its VMs, each from its own states."
+    return Difference("Its workload cluster has its own copy of this Cluster, which is paused.", [step], risk)
 
 
-def undecided_deletion(saved: Object) -> Difference:
+def undecided_deletion(saved: Object, states: SavedStates) -> Difference:
     """Return the difference for an object that was terminating in the backup, and that the restore did not delete."""
     key = Key.of(saved)
     command = _delete(f"{key.kind.lower()}.{key.group}", saved)
-    checks = _steps_for_reused_ids(saved) if is_a(saved, MACHINE) else []
+    checks = _steps_before_destroy(_states_of(saved, states)) if is_a(saved, MACHINE) else []
+    lost = (
+        "all VMs and disks of the Cluster"
+        if is_a(saved, CLUSTER)
+        else "its infrastructure, including any disks"
+    )
     return Difference(
         f"{key} was being deleted, but the backup does not show whether that was intended. It is restored without "
         "its deletion.",
-        [*checks, ("To continue the deletion, which destroys its infrastructure:", [command])],
+        [
+            Step(f"To keep it, {_KEEP}."),
+            *checks,
+            Step(f"To continue the deletion, which destroys {lost} after the resume:", [command]),
+        ],
     )
 
 
-def _replaced_control_plane(unknown: Sequence[Object], state_commands: Sequence[str]) -> Difference:
+def _replaced_control_plane(unknown: Sequence[Object], candidates: Sequence[SavedState]) -> Difference:
     warning = (
         "Do not delete their VMs: the control plane Nodes have the only copy of etcd. Restore a newer backup, or "
         'follow "The whole control plane is newer than the backup" in the manual\'s page on disaster recovery.'
     )
-    steps: list[Step] = [(warning, ())]
-    if state_commands:
+    steps = [Step(warning)]
+    if candidates:
         check = (
-            "If a state lists the name and ID of one of these VMs, CAPTF still tracks that VM. To check, run:"
+            "CAPTF still tracks one of these VMs if your platform shows one of these names and IDs for it:"
         )
-        steps.append((check, state_commands))
+        steps.append(Step(check, details=_resource_lines(candidates)))
     names = ", ".join(map(_describe, unknown))
-    verb = "may be" if state_commands else "are"
+    verb = "may be" if candidates else "are"
     problem = f"No control plane Machine has a Ready Node. These Nodes {verb} in no state: {names}."
-    return Difference(problem, steps, has_untracked_vm=True)
+    risk = "Cluster API may remove the newer VMs from etcd, and a new machine could get the address of one."
+    return Difference(problem, steps, risk, has_untracked_vm=True)
 
 
 def _unmatched_control_plane(machines: Sequence[Object], unknown: Sequence[Object]) -> Difference:
@@ -166,120 +218,150 @@ def _unmatched_control_plane(machines: Sequence[Object], unknown: Sequence[Objec
     problem = f"The control plane has no Ready Node. These Machines have no Node: {names}."
     if unknown:
         problem += f" These Nodes have no Machine: {', '.join(map(_describe, unknown))}."
-    return Difference(problem, [(step, ())], has_untracked_vm=bool(unknown))
-
-
-def _machine_state_commands(inventory: Inventory, comparison: Comparison) -> list[str]:
-    """Return the commands that show the states that may list a VM whose provider ID no Machine has."""
-    machines = filter(_may_have_state, comparison.unmatched_machines)
-    commands = [_list_state(TERRAFORM_MACHINE.kind, name_of(one), namespace_of(one)) for one in machines]
-    if inventory.has_retained_state:
-        commands.append(f"captf state retained -n {namespace_of(inventory.cluster)}")
-    return commands
-
-
-def _pool_state_commands(inventory: Inventory) -> list[str]:
-    """Return a command for the state of every pool, because no annotation shows that a scale-up has failed halfway."""
-    pools = filter(_may_have_state, inventory.terraform_pools)
-    return [_list_state(TERRAFORM_MACHINE_POOL.kind, name_of(one), namespace_of(one)) for one in pools]
-
-
-def _may_have_state(owner: Object) -> bool:
-    marks = decode_marks(owner)
-    return bool(marks.started_apply or marks.unconfirmed_apply or marks.applied_as)
+    risk = "Cluster API may replace these Machines, which destroys their disks with etcd."
+    return Difference(problem, [Step(step)], risk, has_untracked_vm=bool(unknown))
 
 
 def _unknown_nodes(
-    inventory: Inventory, nodes: Sequence[Object], state_commands: Sequence[str]
+    inventory: Inventory,
+    nodes: Sequence[Object],
+    candidates: Sequence[SavedState],
+    *,
+    can_use_kubeconfig: bool,
 ) -> Iterator[Difference]:
-    """Yield a difference for each Node. Only the first has the commands, because a large fleet can have hundreds."""
-    for index, node in enumerate(nodes):
-        checks: list[Step]
-        if not state_commands:
-            checks = []
-        elif index == 0:
-            checks = [
-                (f"If a state lists the VM's name and ID, {_KEEP_VM}. To show the states:", state_commands)
-            ]
-        else:
-            checks = [(f"If a state above lists the VM's name and ID, {_KEEP_VM}.", ())]
-        yield _unknown_node(inventory, node, checks)
+    """Yield a difference for each Node. Only the first has the states, because a large fleet can have hundreds."""
+    checks = _steps_for_tracked_vm(candidates)
+    verb = "may be" if candidates else "is"
+    for node in nodes:
+        steps = [
+            *checks,
+            *_steps_for_foreign_node(inventory, node),
+            *_steps_to_remove_node(inventory.cluster, node, can_use_kubeconfig=can_use_kubeconfig),
+        ]
+        problem = f"Node {_describe(node)} has no Machine. Its VM {verb} in no state."
+        if machine := machine_named_by(node):
+            problem += f" It belonged to Machine {machine}."
+        yield Difference(problem, steps, _UNTRACKED_VM, has_untracked_vm=True)
+        if checks:
+            checks = [Step(f"If a state above lists the VM's name and ID, or may track it, {_KEEP_VM}.")]
 
 
-def _unknown_node(inventory: Inventory, node: Object, state_checks: Sequence[Step]) -> Difference:
-    cluster = inventory.cluster
-    name = shlex.quote(name_of(node))
-    file = shlex.quote(f"{name_of(cluster)}.kubeconfig")
-    secret = shlex.quote(f"{name_of(cluster)}-kubeconfig")
-    get_kubeconfig = kubectl("get", "secret", namespace_of(cluster), secret, "-o jsonpath='{.data.value}'")
-    drain = [
-        f"(umask 077 && {get_kubeconfig} | base64 -d >{file})",
-        f"kubectl --kubeconfig {file} drain {name} --ignore-daemonsets --delete-emptydir-data",
-    ]
-    steps = list(state_checks)
+def _steps_for_tracked_vm(candidates: Sequence[SavedState]) -> list[Step]:
+    """Return the step that prevents the deletion of a VM that one of these states lists."""
+    if not candidates:
+        return []
+    text = (
+        f"If your platform shows one of these names and IDs for the VM, {_KEEP_VM}. A name or an ID alone may have "
+        "been reused."
+    )
+    if not all(map(_described, candidates)):
+        text += " A state that shows no name and no ID may track the VM too, so do not delete the VM yet."
+    return [Step(text, details=_resource_lines(candidates))]
+
+
+def _steps_for_foreign_node(inventory: Inventory, node: Object) -> list[Step]:
     if inventory.pools and not is_control_plane(node):
-        steps.append(
-            ("If the platform itself added it to a MachinePool, it is harmless. Skip these steps.", ())
+        return [Step(f"If the platform itself added it to a MachinePool, it is harmless: {_KEEP}.")]
+    if not machine_named_by(node):
+        return [Step(f"If you added it without Cluster API, it is harmless: {_KEEP}.")]
+    return []
+
+
+def _steps_to_remove_node(cluster: Object, node: Object, *, can_use_kubeconfig: bool) -> Iterator[Step]:
+    secret = f"{name_of(cluster)}-kubeconfig"
+    file = shlex.quote(f"{name_of(cluster)}.kubeconfig")
+    name = shlex.quote(name_of(node))
+    if can_use_kubeconfig:
+        read = kubectl(
+            "get", "secret", namespace_of(cluster), shlex.quote(secret), "-o jsonpath='{.data.value}'"
         )
-    steps.append(("Drain the Node:", drain))
+        drain = f"kubectl --kubeconfig {file} drain {name} --ignore-daemonsets --delete-emptydir-data"
+        yield Step(
+            "Drain the Node, which evicts its pods:", [f"(umask 077 && {read} | base64 -d >{file})", drain]
+        )
+    else:
+        yield Step(
+            f"Drain the Node with a kubeconfig that you trust. Do not use the one in Secret {secret}: it has fields "
+            "that captf ignores, and that could make kubectl send your files or run a program."
+        )
     if is_control_plane(node):
-        steps.append(("Remove its etcd member, for example with kubeadm reset on the VM.", ()))
-    steps.append(("Delete its VM and disks on your platform. Save the data that you need first.", ()))
-    steps.append(("Delete the Node:", [f"kubectl --kubeconfig {file} delete node {name}"]))
-    verb = "may be" if state_checks else "is"
-    return Difference(
-        f"Node {_describe(node)} has no Machine. Its VM {verb} in no state, and another machine could get its address.",
-        steps,
-        has_untracked_vm=True,
+        yield Step(
+            "Remove its etcd member, for example with kubeadm reset on the VM. Finish one Node at a time."
+        )
+    yield Step("Delete its VM and disks on your platform. Save the data that you need first.")
+    if can_use_kubeconfig:
+        yield Step("Delete the Node:", [f"kubectl --kubeconfig {file} delete node {name}"])
+    else:
+        yield Step("Delete the Node.")
+
+
+def _missing_node(machine: Object, states: Sequence[SavedState]) -> Difference:
+    delete = Step(
+        "Delete the Machine, which destroys its VM and disks after the resume:",
+        [_delete(MACHINE.resource, machine)],
     )
-
-
-def _missing_node(machine: Object) -> Difference:
-    delete = ("Delete the Machine, which destroys its VM and disks:", [_delete(MACHINE.resource, machine)])
-    if not provider_id_of(machine):
+    if provider_id_of(machine):
+        problem = f"Machine {name_of(machine)} has no Node. It was probably deleted after the backup."
+        start = Step("If its VM still exists, start it and wait for its Node. Skip the other steps.")
+        steps = [start, *_steps_before_destroy(states), delete]
+    else:
         problem = f"Machine {name_of(machine)} had no instance yet. It may have got one after the backup."
-        new_vm = ("If an apply has created a VM for it that no state lists, delete that VM.", ())
-        return Difference(problem, [*_steps_for_stored_vm(machine), new_vm, delete])
-    start = ("If its VM still exists, start it and wait for its Node. Skip the other steps.", ())
-    return Difference(
-        f"Machine {name_of(machine)} has no Node. It was probably deleted after the backup.",
-        [start, *_steps_for_reused_ids(machine), delete],
-    )
+        new_vm = Step("If an apply has created a VM for it that no state lists, delete that VM.")
+        steps = [*_steps_for_tracked_vm(states), new_vm, delete]
+    return Difference(problem, steps, _DELETED_MACHINE)
 
 
-def _steps_for_stored_vm(machine: Object) -> list[Step]:
-    """Return the step that shows whether a Machine without a provider ID has a VM, for example from a failed apply."""
-    if not (name := terraform_machine_of(machine)):
-        return []
-    check = f"If it has a state that lists the name and ID of an existing VM, {_KEEP_VM}. To show the state:"
-    return [(check, [_list_state(TERRAFORM_MACHINE.kind, name, namespace_of(machine))])]
-
-
-def _steps_for_reused_ids(machine: Object) -> list[Step]:
-    """Return the steps that keep the destroy of an outdated state away from other VMs.
-
-    A Job detects a reused ID only if an earlier Job has missed the resource, and the backup has no such record.
-    """
-    if not (name := terraform_machine_of(machine)):
-        return []
-    namespace = namespace_of(machine)
-    retain = """--type merge -p '{"spec":{"deletionPolicy":"Retain"}}'"""
-    return [
-        ("Show the IDs in its state:", [_list_state(TERRAFORM_MACHINE.kind, name, namespace)]),
-        (
-            "Only if your platform has reused one of them, or gives free IDs to the next VM, prevent the destroy:",
-            [kubectl("patch", "terraformmachine", namespace, shlex.quote(name), retain)],
-        ),
-    ]
+def _steps_before_destroy(states: Sequence[SavedState]) -> Iterator[Step]:
+    """Yield the steps that show what the destroy of an outdated state deletes, and that keep it away from other VMs."""
+    for state in states:
+        yield Step(
+            "Its destroy deletes these resources, apart from one whose ID now has another name:",
+            details=_resource_lines([state]),
+        )
+        retain = """--type merge -p '{"spec":{"deletionPolicy":"Retain"}}'"""
+        yield Step(
+            "Only if your platform may reuse one of these IDs under the same name, or for a resource without a name, "
+            "prevent the destroy:",
+            [kubectl("patch", "terraformmachine", state.namespace, shlex.quote(state.name), retain)],
+        )
 
 
 def _missing_instance(pool: Object, provider_id: str) -> Difference:
-    step = "If the platform replaced or removed the instance, resume the Cluster. The pool's next refresh records that."
-    return Difference(f"The instance {provider_id} of MachinePool {name_of(pool)} has no Node.", [(step, ())])
+    step = Step(
+        "If the platform replaced or removed the instance, resume the Cluster yourself. The pool's next refresh "
+        "records that."
+    )
+    return Difference(f"The instance {provider_id} of MachinePool {name_of(pool)} has no Node.", [step])
 
 
-def _list_state(kind: str, name: str, namespace: str) -> str:
-    return f"captf state list {kind.lower()} {shlex.quote(name)} -n {namespace} -o wide"
+def _states_of(machine: Object, states: SavedStates) -> list[SavedState]:
+    name = terraform_machine_of(machine)
+    return states.of(TERRAFORM_MACHINE.kind, namespace_of(machine), name) if name else []
+
+
+def _described(state: SavedState) -> list[str]:
+    return [f"{address} ({one})" for address, one in (state.resources or {}).items() if any(one)]
+
+
+def _resource_lines(states: Sequence[SavedState]) -> list[str]:
+    lines = []
+    for state in states:
+        owner = f"{state.kind} {state.name}{' (retained)' if state.is_retained else ''}"
+        described = _described(state)
+        lines += [f"{owner}: {resource}" for resource in described[:_MAX_RESOURCES]]
+        if state.resources is None:
+            lines.append(f"{owner}: its state cannot be read")
+        elif not described:
+            lines.append(f"{owner}: its resources show no name and no ID")
+        elif len(described) > _MAX_RESOURCES:
+            lines.append(f"{owner}: {len(described) - _MAX_RESOURCES} more, see {_list_command(state)}")
+    return lines
+
+
+def _list_command(state: SavedState) -> str:
+    if state.is_retained:
+        return f"captf state retained -n {state.namespace}"
+    return f"captf state list {state.kind.lower()} {shlex.quote(state.name)} -n {state.namespace} -o wide"
 
 
 def _delete(resource: str, obj: Object) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
@@ -15,6 +15,7 @@ from captf_controllers.backup.contents import Key, is_a
 from captf_controllers.backup.errors import BackupError
 from captf_controllers.backup.failures import Failures
 from captf_controllers.backup.planning import Plan
+from captf_controllers.backup.reused_ids import mark_as_restored
 from captf_runtime.client import Client
 from captf_runtime.client.errors import AlreadyExists, NotFound
 from captf_runtime.objects import (
@@ -41,20 +42,10 @@ def create_objects(client: Client, plan: Plan, report: Callable[[str], None], fa
     Raises:
         ApiError: the API server cannot be reached, or does not accept the credentials.
     """
-    creator = _Creator(client, plan, report)
-    for number, saved in enumerate(plan.objects, 1):
-        if not failures.stops(saved):
-            with failures.recorded(saved):
-                creator.restore(saved)
-        if failures.stops(saved):
-            creator.left_out.add(uid_of(saved))
-        if number % _PROGRESS_STEP == 0:
-            report(f"Restored {number - len(creator.left_out)} of {len(plan.objects)} objects")
-    for step, objects in ((creator.end_pause, creator.paused), (creator.delete, plan.deletions.repeated)):
-        for saved in objects:
-            if not failures.stops(saved):
-                with failures.recorded(saved):
-                    step(saved)
+    creator = _Creator(client, plan, report, failures, {uid_of(saved): saved for saved in plan.objects})
+    failures.run(creator.restore, plan.objects)
+    failures.run(creator.end_pause, creator.paused)
+    failures.run(creator.delete, plan.deletions.repeated)
 
 
 def patch_metadata(client: Client, plan: Plan, saved: Object, fields: Object) -> None:
@@ -68,21 +59,22 @@ class _Creator:
     """Writes the objects of one plan.
 
     Attributes:
+        planned: the objects of the plan, by their UID in the backup.
         new_uids: the UID of each restored object, by its UID in the backup.
-        left_out: the UIDs in the backup of the objects that a failure has stopped.
         paused: the objects that have their own pause until all objects exist.
     """
 
     client: Client
     plan: Plan
     report: Callable[[str], None]
+    failures: Failures
+    planned: Mapping[str, Object]
     new_uids: dict[str, str] = field(default_factory=dict)
-    left_out: set[str] = field(default_factory=set)
     paused: list[Object] = field(default_factory=list)
 
     def restore(self, saved: Object) -> None:
         for owner in owner_references(saved):
-            if owner.uid in self.left_out:
+            if owner.uid in self.planned and self.failures.stops(self.planned[owner.uid]):
                 raise BackupError(f"its owner {owner.kind} {owner.name} is not restored")
         key = Key.of(saved)
         obj = self.plan.existing.get(key) or self._create(saved)
@@ -96,6 +88,8 @@ class _Creator:
             patch_metadata(self.client, self.plan, saved, missing)
         if manifests.needs_own_pause(saved) and keys.PAUSED in annotations_of(obj):
             self.paused.append(saved)
+        if len(self.new_uids) % _PROGRESS_STEP == 0:
+            self.report(f"Restored {len(self.new_uids)} of {len(self.planned)} objects")
 
     def end_pause(self, saved: Object) -> None:
         patch_metadata(self.client, self.plan, saved, {"annotations": {keys.PAUSED: None}})
@@ -112,7 +106,7 @@ class _Creator:
 
     def _create(self, saved: Object) -> Object:
         kind = self.plan.kind_of(saved)
-        manifest = manifests.manifest_of(saved, self.new_uids, self.plan.fingerprint)
+        manifest = manifests.manifest_of(mark_as_restored(saved), self.new_uids, self.plan.fingerprint)
         try:
             return self.client.create(kind, manifest, field_manager=manifests.CREATOR)
         except AlreadyExists:

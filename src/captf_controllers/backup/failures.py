@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from typing import TypeVar
 
 from captf_controllers.backup.contents import Key, home_of
 from captf_controllers.backup.errors import BackupError
 from captf_runtime.client.errors import ApiError, TransportError, Unauthorized
 from captf_runtime.objects import NAMESPACE, Object
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,15 +36,22 @@ class Failures:
         """Return whether the restore must leave this object alone."""
         return _part_of(saved) in self.parts
 
-    @contextmanager
-    def recorded(self, saved: Object) -> Iterator[None]:
-        """Record an error of the block instead of raising it, unless every other request would fail too."""
-        try:
-            yield
-        except (TransportError, Unauthorized):
-            raise
-        except (ApiError, BackupError) as error:
-            self.add(saved, error)
+    def run(self, step: Callable[[Object], T], objects: Iterable[Object]) -> list[T]:
+        """Call `step` for each object whose part has not failed, and return the results.
+
+        An error is recorded instead of raised, unless every other request would fail too.
+        """
+        results = []
+        for saved in objects:
+            if self.stops(saved):
+                continue
+            try:
+                results.append(step(saved))
+            except (TransportError, Unauthorized):
+                raise
+            except (ApiError, BackupError) as error:
+                self.add(saved, error)
+        return results
 
 
 def _part_of(saved: Object) -> Key:

@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 
 import pytest
+import yaml
 from tests.support.backup_site import Site, essentials, items_of
 from tests.support.deletion_case import Case
 from tests.support.environment import IDENTITY, OPERATOR, TEAM
@@ -16,9 +17,11 @@ from tests.support.pool_machines import NAME, POOL, MemberPool
 from captf_controllers.api import labels, names
 from captf_controllers.api.annotations import PAUSED
 from captf_controllers.api.kinds import CLUSTER, IP_ADDRESS_CLAIM, MACHINE, MACHINE_POOL, TERRAFORM_MACHINE
+from captf_controllers.ledger.marks import AFTER_RESTORE
 from captf_runtime.objects import (
     JOB,
     NAMESPACE,
+    NODE,
     SECRET,
     Object,
     annotations_of,
@@ -59,6 +62,7 @@ def test_objects_come_back_with_their_owners_and_field_managers(site: Site) -> N
     assert managers(after["TerraformMachine/m1"]) == managers(before["TerraformMachine/m1"])
     assert labels_of(after[f"Namespace/{TEAM}"])["tier"] == "production"
     assert not is_deleting(after[f"Secret/{STATE}"])
+    assert AFTER_RESTORE.items() <= annotations_of(after["TerraformMachine/m1"]).items()
     site.reconcile()
     assert site.harness.status_and_reason(*M1, "StateReadable") == "True/StateRead"
     assert_no_apply_or_destroy(site)
@@ -212,6 +216,37 @@ def test_cluster_stays_paused_until_its_nodes_can_be_read(site: Site) -> None:
     assert not site.is_paused
 
 
+def test_printed_command_continues_a_restore_from_a_pipe(site: Site) -> None:
+    client = site.harness.client
+    client.patch(MACHINE, "m1", {"metadata": {"finalizers": ["machine.cluster.x-k8s.io"]}}, TEAM)
+    backup = site.back_up().read_bytes()
+    site.lose()
+    site.add_node("m2", "noop:///m2")
+    held = site.captf("restore", "-", "--yes", stdin=backup)
+    assert "Warning" not in held.output
+    assert "current manifests" not in held.output
+    client.delete(NODE, "m2", propagation_policy="Background")
+
+    command = held.stdout.partition("pipe the same backup into:\n")[2].splitlines()[0]
+    resumed = site.captf(*command.split()[1:], stdin=backup)
+
+    assert resumed.exit_code == 0, resumed.output
+    assert resumed.stdout.endswith("Apply its current manifests again.\n")
+
+
+@pytest.mark.parametrize("more", [{}, {"tokenFile": "/home/admin/secret"}], ids=["inline", "with a file"])
+def test_drain_command_is_printed_only_for_an_inline_kubeconfig(site: Site, more: Object) -> None:
+    config = yaml.safe_load((site.directory / "workload.kubeconfig").read_text())
+    config["users"][0]["user"] |= more
+    site.harness.client.patch(SECRET, "prod-kubeconfig", {"stringData": {"value": json.dumps(config)}}, TEAM)
+    site.back_up()
+    site.lose()
+    site.add_node("m2", "noop:///m2")
+    output = site.restore(expect=3)
+    assert "Drain the Node" in output
+    assert ("prod.kubeconfig" in output) == (not more)
+
+
 def test_node_matches_a_machine_that_has_not_copied_its_provider_id_yet(site: Site) -> None:
     site.harness.client.patch(MACHINE, "m1", {"spec": {"providerID": None}}, TEAM)
     site.back_up()
@@ -248,15 +283,11 @@ def test_backup_during_an_apply_holds_the_machine(site: Site) -> None:
     assert_no_apply_or_destroy(site)
 
 
-def run_first_step(site: Site, output: str, problem: str) -> str:
-    """Run the command with which the first step for a problem shows a state, and return its output."""
-    step, command = output.partition(problem)[2].splitlines()[1:3]
-    assert "keep the VM, skip the other steps" in step
-    program, *arguments = command.partition(" --kubeconfig")[0].split()
-    assert program == "captf"
-    result = site.captf(*arguments)
-    assert result.exit_code == 0, result.output
-    return result.output
+def first_listed_state(output: str, problem: str) -> str:
+    """Return the object whose state the first step for a problem shows."""
+    step, listed = output.partition(problem)[2].splitlines()[1:3]
+    assert "keep the VM, skip its other steps" in step
+    return listed.strip().partition(":")[0]
 
 
 def test_user_can_keep_a_vm_that_only_the_state_of_a_finished_apply_names(site: Site) -> None:
@@ -269,8 +300,7 @@ def test_user_can_keep_a_vm_that_only_the_state_of_a_finished_apply_names(site: 
     site.lose()
 
     output = site.restore(expect=3)
-    assert f"captf state list terraformmachine m2 -n {TEAM} -o wide" in output
-    run_first_step(site, output, "Node m2")
+    assert first_listed_state(output, "Node m2") == "TerraformMachine m2"
 
     harness.client.patch(CLUSTER, "prod", {"spec": {"paused": None}}, TEAM)
     site.reconcile()
@@ -288,14 +318,13 @@ def test_user_can_keep_the_vm_of_a_first_apply_that_had_failed(site: Site) -> No
     harness.write_state("TerraformMachine", "m2", outputs={}, resources=1)
     harness.finish_job(harness.running_job("m2", op="apply"), "failed")
     harness.settle("TerraformMachine", "m2")
-    listed = site.captf("state", "list", "tfm", "m2", "-n", TEAM, "-o", "wide").output
     site.back_up()
     site.add_node("m2", "noop:///m2")
     site.lose()
 
     output = site.restore(expect=3)
-    assert run_first_step(site, output, "Node m2") == listed
-    assert run_first_step(site, output, "Machine m2") == listed
+    assert first_listed_state(output, "Node m2") == "TerraformMachine m2"
+    assert first_listed_state(output, "Machine m2") == "TerraformMachine m2"
 
     harness.client.patch(CLUSTER, "prod", {"spec": {"paused": None}}, TEAM)
     site.reconcile()
@@ -318,8 +347,7 @@ def test_first_step_shows_the_state_of_a_pool_whose_scale_up_had_failed(site: Si
     site.lose()
 
     output = site.restore(expect=3)
-    assert f"captf state list terraformmachinepool {NAME} " in output
-    run_first_step(site, output, "Node added")
+    assert first_listed_state(output, "Node added") == f"{POOL} {NAME}"
 
 
 def retain_machine(site: Site, machine_case: Case) -> None:
@@ -336,20 +364,18 @@ def test_first_step_shows_the_retained_state_of_a_vm_that_is_still_a_node(
     site.back_up()
     site.lose()
 
-    listed = run_first_step(site, site.restore(expect=3), "Node m1")
-    assert f"TerraformMachine {TEAM}/m1 of Cluster prod was deleted, and its state was retained." in listed
+    assert first_listed_state(site.restore(expect=3), "Node m1") == "TerraformMachine m1 (retained)"
 
 
 def test_first_step_for_a_new_machine_shows_the_retained_state_that_it_could_adopt(
     site: Site, machine_case: Case
 ) -> None:
-    listed = site.captf("state", "list", "tfm", "m1", "-n", TEAM, "-o", "wide").output
     retain_machine(site, machine_case)
     machine_case.add()
     machine_case.settle()
     site.back_up()
     site.lose()
-    assert run_first_step(site, site.restore(expect=3), "Machine m1") == listed
+    assert first_listed_state(site.restore(expect=3), "Machine m1") == "TerraformMachine m1 (retained)"
 
 
 def test_pool_comes_back_with_its_members(site: Site) -> None:

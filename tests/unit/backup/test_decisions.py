@@ -5,22 +5,20 @@ from __future__ import annotations
 import json
 
 import pytest
+from tests.unit.backup.objects import TERMINATING, make
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import kinds, labels, ledger_keys
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.kinds import (
     CLUSTER,
-    IP_ADDRESS_CLAIM,
     MACHINE,
     MACHINE_POOL,
     TERRAFORM_CLUSTER,
     TERRAFORM_MACHINE,
     TERRAFORM_MACHINE_TEMPLATE,
 )
-from captf_controllers.backup import comparison, manifests, statuses
-from captf_controllers.backup.advice import Difference, differences_of, shared_pools
-from captf_controllers.backup.comparison import Inventory
+from captf_controllers.backup import manifests, statuses
 from captf_controllers.backup.conflicts import find_conflict, unused_config_maps
 from captf_controllers.backup.contents import CLUSTER_CLASS, Key, is_provider_kind
 from captf_controllers.backup.deletions import find_deletions
@@ -28,22 +26,11 @@ from captf_controllers.backup.images import module_images, pinned_digests
 from captf_runtime.objects import (
     CONFIG_MAP,
     NAMESPACE,
-    NODE,
     SECRET,
     Kind,
     Object,
     name_of,
-    owner_reference_to,
 )
-
-TERMINATING = {"deletionTimestamp": "2026-01-01T00:00:00Z"}
-
-
-def make(kind: Kind, name: str, *owners: Object, spec: Object | None = None, **metadata: object) -> Object:
-    place = {"namespace": "team"} if kind.namespaced else {}
-    references = [owner_reference_to(owner).to_dict() for owner in owners]
-    metadata = {"name": name, "uid": f"{kind.kind}/{name}", "ownerReferences": references} | place | metadata
-    return {"apiVersion": kind.api_version, "kind": kind.kind, "metadata": metadata, "spec": spec or {}}
 
 
 def kinds_of(objects: list[Object]) -> list[str]:
@@ -295,173 +282,3 @@ def test_only_an_accepted_deletion_is_repeated(
 ) -> None:
     found = find_deletions(objects)
     assert (kinds_of(found.repeated), kinds_of(found.undecided)) == (repeated, undecided)
-
-
-# Nodes
-
-
-def machine(name: str, provider_id: str | None = None, **metadata: object) -> Object:
-    reference = {"apiGroup": kinds.GROUP, "kind": "TerraformMachine", "name": name}
-    return make(MACHINE, name, spec={"providerID": provider_id, "infrastructureRef": reference}, **metadata)
-
-
-def node(
-    name: str, provider_id: str | None = None, *, control_plane: bool = False, ready: str = "True"
-) -> Object:
-    role = {"node-role.kubernetes.io/control-plane": ""} if control_plane else {}
-    status = {"conditions": [{"type": "Ready", "status": ready}]}
-    return make(NODE, name, spec={"providerID": provider_id}, labels=role) | {"status": status}
-
-
-def compare(inventory: Inventory, nodes: list[Object]) -> list[Difference]:
-    return differences_of(inventory, comparison.compare(inventory, nodes))
-
-
-PROD = make(CLUSTER, "prod")
-POOL = make(MACHINE_POOL, "pool", spec={"providerIDList": ["p"]})
-APPLYING = make(TERRAFORM_MACHINE, "a", annotations={ledger_keys.STARTED_APPLY: "job/suffix/uid"})
-CONTROL_PLANE = machine("cp", "cp", labels={labels.CONTROL_PLANE: ""})
-COMPARISONS = {
-    "match": (Inventory(PROD, [machine("a", "1")], pools=[POOL]), [node("x", "1"), node("y", "p")], []),
-    "replaced under one name": (
-        Inventory(PROD, [machine("a", "1")]),
-        [node("a", "2")],
-        ["Node a has no Machine", "Machine a has no Node"],
-    ),
-    "no provider IDs": (
-        Inventory(PROD, [machine("a")]),
-        [node("a")],
-        ["Node a has no Machine", "Machine a had no instance yet"],
-    ),
-    "applying": (Inventory(PROD, [machine("a")], [APPLYING]), [], []),
-    "applied since": (
-        Inventory(PROD, [machine("a")], [APPLYING]),
-        [node("a", "1")],
-        ["Node a has no Machine"],
-    ),
-    "terminating with a Node": (Inventory(PROD, [machine("a", "1", **TERMINATING)]), [node("a", "1")], []),
-    "terminating member": (Inventory(PROD, [machine("a", "p", **TERMINATING)], pools=[POOL]), [], []),
-    "pool without Machines": (
-        Inventory(PROD, pools=[POOL]),
-        [],
-        ["The instance p of MachinePool pool has no Node"],
-    ),
-    "whole control plane": (
-        Inventory(PROD, [CONTROL_PLANE]),
-        [node("new", "2", control_plane=True)],
-        ["No control plane Machine has a Ready Node"],
-    ),
-    "last known control plane Node is dead": (
-        Inventory(PROD, [CONTROL_PLANE]),
-        [node("new", "2", control_plane=True), node("cp", "cp", control_plane=True, ready="Unknown")],
-        ["No control plane Machine has a Ready Node"],
-    ),
-    "last known control plane Machine is terminating": (
-        Inventory(PROD, [machine("cp", "cp", labels={labels.CONTROL_PLANE: ""}, **TERMINATING)]),
-        [node("new", "2", control_plane=True), node("cp", "cp", control_plane=True)],
-        ["No control plane Machine has a Ready Node"],
-    ),
-    "only control plane Machine has no Node": (
-        Inventory(PROD, [CONTROL_PLANE]),
-        [],
-        ["The control plane has no Ready Node"],
-    ),
-    "matching Nodes need not be Ready": (
-        Inventory(PROD, [CONTROL_PLANE]),
-        [node("cp", "cp", control_plane=True, ready="False")],
-        [],
-    ),
-}
-
-
-@pytest.mark.parametrize(("inventory", "nodes", "problems"), COMPARISONS.values(), ids=COMPARISONS)
-def test_nodes_are_compared_by_provider_id(
-    inventory: Inventory, nodes: list[Object], problems: list[str]
-) -> None:
-    assert [one.problem.partition(". ")[0].rstrip(".") for one in compare(inventory, nodes)] == problems
-
-
-SHOW_STATE = "captf state list terraformmachine a -n team -o wide"
-APPLIED = {ledger_keys.APPLIED_AS: "suffix"}
-
-
-def state_commands(difference: Difference) -> list[str]:
-    return [one for _, commands in difference.steps for one in commands if one.startswith("captf state")]
-
-
-@pytest.mark.parametrize(
-    "annotation", [ledger_keys.STARTED_APPLY, ledger_keys.UNCONFIRMED_APPLY, ledger_keys.APPLIED_AS]
-)
-def test_first_step_shows_the_state_of_a_first_apply_that_had_not_succeeded(annotation: str) -> None:
-    unfinished = make(TERRAFORM_MACHINE, "a", annotations={annotation: "set"})
-    differences = compare(Inventory(PROD, [machine("a")], [unfinished]), [node("a", "1")])
-    assert "may be in no state" in differences[0].problem
-    for difference in differences:
-        check, commands = difference.steps[0]
-        assert commands == [SHOW_STATE]
-        assert "drain its Node and save its data before you resume" in check
-
-
-def test_first_step_shows_the_state_of_a_terraform_machine_that_has_outlived_its_machine() -> None:
-    orphan = make(TERRAFORM_MACHINE, "a", spec={"providerID": "1"}, annotations=APPLIED)
-    (difference,) = compare(Inventory(PROD, [], [orphan]), [node("a", "1")])
-    assert difference.steps[0][1] == [SHOW_STATE]
-
-
-def test_node_shows_no_state_of_a_machine_that_has_its_own_node_or_never_applied() -> None:
-    applied = make(TERRAFORM_MACHINE, "a", spec={"providerID": "1"}, annotations=APPLIED)
-    inventory = Inventory(PROD, [machine("a", "1"), machine("b")], [applied, make(TERRAFORM_MACHINE, "b")])
-    of_node, _ = compare(inventory, [node("a", "1"), node("new", "2")])
-    assert "Its VM is in no state" in of_node.problem
-    assert state_commands(of_node) == []
-
-
-def test_only_the_first_node_has_the_commands_that_show_the_states() -> None:
-    first, second = compare(Inventory(PROD, [machine("a")], [APPLYING]), [node("x", "1"), node("y", "2")])
-    assert state_commands(first) == [SHOW_STATE]
-    assert state_commands(second) == []
-    assert second.steps[0][0].startswith("If a state above lists the VM's name and ID, keep the VM")
-
-
-def test_warning_about_etcd_precedes_the_states_of_machines_and_is_never_skipped() -> None:
-    pool = make(kinds.TERRAFORM_MACHINE_POOL, "pool", annotations=APPLIED)
-    inventory = Inventory(PROD, [machine("a")], [APPLYING], terraform_pools=[pool])
-    (difference,) = compare(inventory, [node("a", "1", control_plane=True)])
-    (warning, _), (check, commands) = difference.steps
-    assert "may be in no state" in difference.problem
-    assert warning.startswith("Do not delete their VMs")
-    assert "skip" not in check
-    assert commands == [SHOW_STATE]
-
-
-def test_no_step_deletes_an_etcd_member_that_the_cluster_needs() -> None:
-    inventory, new = Inventory(PROD, [CONTROL_PLANE]), node("new", "2", control_plane=True)
-    (only,) = compare(inventory, [new])
-    assert [commands for _, commands in only.steps] == [()]
-    (additional,) = compare(inventory, [new, node("cp", "cp", control_plane=True)])
-    steps = [text.split()[:3] for text, _ in additional.steps]
-    assert steps.index(["Remove", "its", "etcd"]) < steps.index(["Delete", "its", "VM"])
-
-
-@pytest.mark.parametrize(
-    ("kind", "held"), [("InClusterIPPool", ["neighbour"]), ("GlobalInClusterIPPool", ["neighbour", "far"])]
-)
-def test_cluster_that_could_get_the_address_of_an_untracked_vm_stays_paused(
-    kind: str, held: list[str]
-) -> None:
-    places = {
-        "prod": ("team", "a"),
-        "neighbour": ("team", "a"),
-        "far": ("other", "a"),
-        "apart": ("team", "b"),
-    }
-    claims, differences = [], {}
-    for cluster, (namespace, pool) in places.items():
-        spec = {"clusterName": cluster, "poolRef": {"apiGroup": kinds.IPAM_GROUP, "kind": kind, "name": pool}}
-        claims.append(make(IP_ADDRESS_CLAIM, cluster, spec=spec, namespace=namespace))
-        differences[Key.of(make(CLUSTER, cluster, namespace=namespace))] = []
-    differences[Key.of(PROD)] = [Difference("A Machine has no Node.")]
-    assert shared_pools(claims, differences) == {}
-    assert [key.name for key in shared_pools(claims, differences, unrestored={Key.of(PROD)})] == held
-    differences[Key.of(PROD)] = compare(Inventory(PROD), [node("new", "1")])
-    assert [key.name for key in shared_pools(claims, differences)] == held

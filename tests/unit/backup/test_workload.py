@@ -8,7 +8,7 @@ import json
 import pytest
 
 from captf_controllers.backup.errors import BackupError
-from captf_controllers.backup.workload import inline_config
+from captf_controllers.backup.workload import inline_config, is_safe_for_kubectl
 from captf_runtime.objects import Object
 
 PROGRAMS_AND_FILES = {
@@ -68,3 +68,42 @@ def test_unusable_kubeconfig_is_reported_without_its_content(text: str, message:
     with pytest.raises(BackupError, match=message) as raised:
         inline_config(secret_with(text))
     assert "s3cret" not in str(raised.value)
+
+
+OF_CLUSTER_API = """\
+apiVersion: v1
+kind: Config
+current-context: admin@prod
+preferences: {}
+clusters:
+- name: prod
+  cluster:
+    server: https://192.0.2.10:6443
+    certificate-authority-data: Y2E=
+contexts:
+- name: admin@prod
+  context: {cluster: prod, user: admin}
+users:
+- name: admin
+  user:
+    client-certificate-data: Y2VydA==
+    client-key-data: a2V5
+"""
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *(f"{OF_CLUSTER_API}    {field}: {json.dumps(value)}" for field, value in PROGRAMS_AND_FILES.items()),
+        OF_CLUSTER_API + "    <<: {tokenFile: token}",
+        OF_CLUSTER_API + "  User: {tokenFile: token}",
+        OF_CLUSTER_API + "- {name: admin, user: {tokenFile: token}}",
+        OF_CLUSTER_API + "Users: []",
+        OF_CLUSTER_API + "---\nusers: []",
+        OF_CLUSTER_API.replace("    server:", "    proxy-url: http://proxy.example.com\n    server:"),
+    ],
+    ids=range(11),
+)
+def test_kubeconfig_with_an_ignored_field_is_not_given_to_kubectl(text: str) -> None:
+    assert is_safe_for_kubectl(secret_with(OF_CLUSTER_API))
+    assert not is_safe_for_kubectl(secret_with(text))
