@@ -1,14 +1,18 @@
-"""With Cluster API's real manager, a cluster survives the loss of two management clusters."""
+"""With Cluster API's three real managers, a cluster survives the loss of two management clusters."""
 
 from __future__ import annotations
 
+import base64
+import json
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
+from unittest import mock
 
 import pytest
+import yaml
 from tests.support.backup_site import essentials, items_of
 from tests.support.cluster_api import ClassCluster, ManagementCluster, worker_group, workload_cluster
 from tests.system.history import History
@@ -18,13 +22,15 @@ from captf_controllers.api.kinds import (
     CLUSTER,
     MACHINE,
     MACHINE_DEPLOYMENT,
+    MACHINE_HEALTH_CHECK,
     MACHINE_POOL,
     TERRAFORM_MACHINE,
     WORKLOAD_KINDS,
 )
+from captf_controllers.backup import other_managers
 from captf_controllers.localenv.status import condition
 from captf_controllers.state.protection import discard
-from captf_runtime.objects import SECRET, Object, annotations_of, labels_of, name_of
+from captf_runtime.objects import NODE, SECRET, Object, annotations_of, is_deleting, labels_of, name_of
 
 NOTE = "example.com/note"
 
@@ -34,13 +40,15 @@ NOTE = "example.com/note"
 @pytest.mark.timeout(1800)
 def test_cluster_is_restored_from_a_current_backup_and_from_an_outdated_one(tmp_path: Path) -> None:
     folder = tmp_path / "backups"
-    with workload_cluster(tmp_path) as workload:
-        with ManagementCluster(workload) as management:
-            cluster = create_cluster(management)
-            current = back_up(cluster, folder)
+    with workload_cluster(tmp_path) as workload, ExitStack() as first:
+        cluster = create_cluster(first.enter_context(ManagementCluster(workload, has_kubeadm=True)))
+        current = back_up(cluster, folder)
 
         with new_management_cluster(cluster) as (cluster, history):
-            current_backup_is_resumed_without_a_change(cluster, current)
+            running_cluster_is_not_restored(cluster, current)
+            first.close()
+            control_plane_survives_while_the_managers_cannot_connect(cluster, current)
+            nothing_has_changed(cluster, current)
             assert applies_and_destroys(history) == []
             kept, removed = apply_changes_and_removes_values(cluster)
             assert applies_and_destroys(history) == [f"destroy {removed}"]
@@ -76,18 +84,78 @@ def create_cluster(management: ManagementCluster) -> ClassCluster:
         "Cluster API has copied the pool's provider IDs",
     )
     management.wait(lambda: not objects_that_are_not_ready(cluster), "all objects of CAPTF are Ready")
+    shorten_startup_timeout(cluster)
     return cluster
 
 
-def current_backup_is_resumed_without_a_change(cluster: ClassCluster, backup: Path) -> None:
+def shorten_startup_timeout(cluster: ClassCluster) -> None:
+    """Let the health check replace a control plane Machine without a Node as early as Cluster API allows."""
+    management = cluster.management
+    checks = {"nodeStartupTimeoutSeconds": 30}
+    patch = {"spec": {"topology": {"controlPlane": {"healthCheck": {"checks": checks}}}}}
+    management.client.patch(CLUSTER, cluster.name, patch, management.namespace)
+    management.wait(
+        lambda: any(
+            checks.items() <= one["spec"]["checks"].items() for one in cluster.objects(MACHINE_HEALTH_CHECK)
+        ),
+        "the health check has the timeout",
+    )
+
+
+def running_cluster_is_not_restored(cluster: ClassCluster, backup: Path) -> None:
+    management = cluster.management
+    # The probe ends as soon as the first management cluster responds.
+    output = restore(cluster, backup, expect=1, probe_seconds=300)
+
+    assert "another management cluster still manages it" in output
+    assert management.client.list(CLUSTER, management.namespace).items == []
+
+
+def control_plane_survives_while_the_managers_cannot_connect(cluster: ClassCluster, backup: Path) -> None:
     management = cluster.management
     resources = management.workload.hypervisor.vms()
+    kubeconfig = items_of(backup)[f"Secret/{cluster.name}-kubeconfig"]
 
-    assert "is resumed: its Nodes match its Machines" in restore(cluster, backup, expect=0)
+    output = restore(cluster, with_closed_proxy(backup, kubeconfig), expect=0)
 
+    assert "is resumed: its Nodes match its Machines" in output
+
+    def is_protected() -> bool:
+        assert not any(map(is_deleting, cluster.objects(MACHINE))), "Cluster API replaces a healthy Machine"
+        # From now on, the health check waits for a connection instead of counting the startup timeout.
+        found = management.client.get(CLUSTER, cluster.name, management.namespace)
+        return condition(found, "ControlPlaneInitialized").get("status") == "True"
+
+    management.wait(is_protected, "the control plane counts as initialized")
+    for machine in cluster.objects(MACHINE):
+        assert machine["status"]["nodeRef"] == {"name": node_name(cluster, machine)}, (
+            "it would be deleted without a drain"
+        )
+        assert condition(machine, "NodeReady").get("status") != "True", "the managers have connected"
+
+    management.client.patch(SECRET, name_of(kubeconfig), {"data": kubeconfig["data"]}, management.namespace)
     cluster.wait_for_workers(2)
-    management.wait(lambda: not objects_that_are_not_ready(cluster), "all objects of CAPTF are Ready")
     assert management.workload.hypervisor.vms() == resources
+
+
+def with_closed_proxy(backup: Path, kubeconfig: Object) -> Path:
+    """Return a copy of a backup that acts like a firewall. Cluster API obeys `proxy-url`, and captf ignores it."""
+    saved = kubeconfig["data"]["value"]
+    config = yaml.safe_load(base64.b64decode(saved))
+    config["clusters"][0]["cluster"]["proxy-url"] = "http://127.0.0.1:1"
+    copy = backup.parent.with_name("behind-a-firewall.json")
+    copy.write_text(backup.read_text().replace(saved, base64.b64encode(json.dumps(config).encode()).decode()))
+    return copy
+
+
+def node_name(cluster: ClassCluster, machine: Object) -> str:
+    nodes = cluster.management.workload.client.list(NODE)
+    (node,) = (node for node in nodes if node["spec"]["providerID"] == machine["spec"]["providerID"])
+    return name_of(node)
+
+
+def nothing_has_changed(cluster: ClassCluster, backup: Path) -> None:
+    cluster.management.wait(lambda: not objects_that_are_not_ready(cluster), "all objects of CAPTF are Ready")
     assert specs_and_owners(back_up(cluster, backup.parent)) == specs_and_owners(backup)
 
 
@@ -193,7 +261,7 @@ def holds_and_the_retained_state_are_back(cluster: ClassCluster) -> None:
 @contextmanager
 def new_management_cluster(cluster: ClassCluster) -> Iterator[tuple[ClassCluster, History]]:
     with (
-        ManagementCluster(cluster.management.workload) as management,
+        ManagementCluster(cluster.management.workload, has_kubeadm=True) as management,
         History(management.client, management.namespace) as history,
     ):
         yield replace(cluster, management=management), history
@@ -205,8 +273,9 @@ def back_up(cluster: ClassCluster, folder: Path) -> Path:
     return max(folder.iterdir())
 
 
-def restore(cluster: ClassCluster, backup: Path, *, expect: int) -> str:
-    result = cluster.management.captf("restore", str(backup), "--yes", in_namespace=False)
+def restore(cluster: ClassCluster, backup: Path, *, expect: int, probe_seconds: float = 1) -> str:
+    with mock.patch.object(other_managers, "PROBE_SECONDS", probe_seconds):
+        result = cluster.management.captf("restore", str(backup), "--yes", in_namespace=False)
     assert result.exit_code == expect, result.output
     return result.output
 

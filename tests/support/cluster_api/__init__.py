@@ -15,7 +15,8 @@ Example::
 | CAPTF | The manager with its webhooks, policies and role, and Jobs with real Terraform |
 | VMs | Files of `tests.system.hypervisor`. Each machine has a VM, a data disk and a network interface. |
 | Workload cluster | A second API server, in which each VM registers a Ready Node |
-| Bootstrap, control plane and IPAM providers | Stand-ins (`providers.py`) |
+| Bootstrap and control plane providers | Stand-ins (`providers.py`), or the real managers with `has_kubeadm=True` |
+| IPAM provider | A stand-in |
 
 The workload cluster and its VMs outlive a management cluster. To lose one and to restore it, leave the block of one
 `ManagementCluster`, and enter another with the same `workload`.

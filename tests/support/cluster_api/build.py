@@ -1,4 +1,4 @@
-"""Finds the manager and the manifests of Cluster API that `hack/cluster` has built."""
+"""Finds the managers and the manifests of Cluster API that `hack/cluster` has built."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ import yaml
 from captf_runtime.objects import Object
 from captf_runtime.testing.programs import ProgramMissing
 
-_PROVIDERS = ("cluster-api", "bootstrap-kubeadm", "control-plane-kubeadm")
+CORE = "cluster-api"
+BOOTSTRAP = "bootstrap-kubeadm"
+CONTROL_PLANE = "control-plane-kubeadm"
 
 
 def _find(pattern: str) -> Path:
@@ -24,13 +26,13 @@ def _find(pattern: str) -> Path:
     return found[-1]
 
 
-def core_manager() -> Path:
-    """Return the path of the core manager.
+def manager(provider: str) -> Path:
+    """Return the path of a provider's manager.
 
     Raises:
         ProgramMissing: Cluster API is not built.
     """
-    return _find("roots/cluster-api/manager")
+    return _find(f"roots/{provider}/manager")
 
 
 def parse(text: str) -> list[Object]:
@@ -46,7 +48,7 @@ def _components(provider: str) -> list[Object]:
 def crds() -> list[Object]:
     """Return the CRDs of the core and kubeadm providers, with only the stored version, which needs no conversion."""
     found = []
-    for provider in _PROVIDERS:
+    for provider in (CORE, BOOTSTRAP, CONTROL_PLANE):
         for obj in _components(provider):
             if obj["kind"] == "CustomResourceDefinition":
                 stored = [version for version in obj["spec"]["versions"] if version["storage"]]
@@ -57,8 +59,8 @@ def crds() -> list[Object]:
     return found
 
 
-def webhook_configurations(url: str, ca_bundle: str) -> list[Object]:
-    """Return the core manager's webhook configurations, for a manager that serves them at `url`."""
+def webhook_configurations(provider: str, url: str, ca_bundle: str) -> list[Object]:
+    """Return a provider's webhook configurations, for a manager that serves them at `url`."""
 
     def redirect(webhook: Object) -> Object:
         path = webhook["clientConfig"]["service"]["path"]
@@ -66,6 +68,6 @@ def webhook_configurations(url: str, ca_bundle: str) -> list[Object]:
 
     return [
         obj | {"webhooks": [redirect(webhook) for webhook in obj["webhooks"]]}
-        for obj in _components("cluster-api")
+        for obj in _components(provider)
         if obj["kind"].endswith("WebhookConfiguration")
     ]

@@ -6,7 +6,7 @@ import json
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from tests.support.cluster_api.providers import CLUSTER_LABEL
+from tests.support.cluster_api.providers import CLUSTER_LABEL, CONTROL_PLANE_LABEL
 from tests.support.cluster_api.workload import KUBERNETES_VERSION
 
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL
@@ -126,5 +126,8 @@ def _is_ready(machine: Object) -> bool:
     # Cluster API writes the conditions first, then the spec, and then the rest of the status.
     if "nodeRef" not in machine.get("status", {}):
         return False
-    statuses = {condition(machine, type_).get("status") for type_ in ("Ready", "NodeReady")}
+    # The real control plane manager also demands the pods of etcd and the API server, which do not exist here.
+    is_control_plane = CONTROL_PLANE_LABEL in machine["metadata"]["labels"]
+    types = ("InfrastructureReady" if is_control_plane else "Ready", "NodeReady")
+    statuses = {condition(machine, type_).get("status") for type_ in types}
     return statuses == {"True"} and not is_deleting(machine)

@@ -8,7 +8,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TypeVar
 from unittest import mock
@@ -18,7 +18,7 @@ from hack import release
 from tests.support.cluster_api import build
 from tests.support.cluster_api.cluster import ClassCluster
 from tests.support.cluster_api.polling import polling
-from tests.support.cluster_api.providers import KubeadmProviders
+from tests.support.cluster_api.providers import CLUSTER_LABEL, KubeadmProviders
 from tests.support.cluster_api.workload import WorkloadCluster
 from tests.support.ipam import Allocator
 from tests.system import hypervisor
@@ -28,7 +28,8 @@ from captf_controllers.api.kinds import CAPI_GROUP, CAPI_VERSION, CLUSTER, MACHI
 from captf_controllers.cli.captf import main
 from captf_controllers.localenv import manifests
 from captf_controllers.localenv.environment import CLUSTER_API_CRDS, find_runtime
-from captf_runtime.objects import SECRET, Kind, Object, generation_of, name_of
+from captf_runtime.client import AlreadyExists
+from captf_runtime.objects import CONFIG_MAP, SECRET, Kind, Object, generation_of, name_of
 from captf_runtime.testing.front.certificates import new_ca
 from captf_runtime.testing.programs import require
 from captf_runtime.testing.real_control_plane import RealControlPlane, reserved_port
@@ -51,6 +52,9 @@ class ManagementCluster(Installation):
 
     On exit, all of its processes and objects are lost. The VMs and Nodes of `workload` stay.
 
+    Args:
+        has_kubeadm: Run the real bootstrap and control plane managers instead of their stand-ins.
+
     Attributes:
         namespace: The namespace of the class, the Clusters and the address pool.
         ipam: The pool `nodes`, which has the addresses from 192.0.2.11 to 192.0.2.30.
@@ -58,9 +62,13 @@ class ManagementCluster(Installation):
 
     namespace = "default"
 
-    def __init__(self, workload: WorkloadCluster, *, manager_flags: Iterable[str] = ()) -> None:
+    def __init__(
+        self, workload: WorkloadCluster, *, manager_flags: Iterable[str] = (), has_kubeadm: bool = False
+    ) -> None:
         super().__init__(runtime=find_runtime(), manager_flags=manager_flags)
         self.workload = workload
+        self._has_kubeadm = has_kubeadm
+        self._provider_logs: dict[Path, subprocess.Popen[bytes]] = {}
 
     # Startup
 
@@ -77,8 +85,9 @@ class ManagementCluster(Installation):
         addresses = [f"192.0.2.{number}" for number in range(11, 31)]
         self.ipam = Allocator(self.client, self.namespace, "nodes", addresses, gateway="192.0.2.1")
         stack.enter_context(self.ipam)
-        providers = KubeadmProviders(self.client, self.namespace, self.workload.kubeconfig)
-        stack.enter_context(polling(providers.step))
+        if not self._has_kubeadm:
+            providers = KubeadmProviders(self.client, self.namespace, self.workload.kubeconfig)
+            stack.enter_context(polling(providers.step))
 
     def _write_images(self) -> None:
         hypervisor.write_mirror(self.folder / "mirror")
@@ -99,7 +108,21 @@ class ManagementCluster(Installation):
         return folder
 
     def _start_cluster_api(self, stack: ExitStack) -> None:
-        folder = self.folder / "cluster-api"
+        gates = "--feature-gates=ClusterTopology=true"
+        if self._has_kubeadm:
+            # The workload cluster has no etcd pods, so its control plane never counts as stable.
+            self._start_provider(stack, build.CORE, f"{gates},MachineSetPreflightChecks=false")
+            self._start_provider(stack, build.BOOTSTRAP)
+            self._start_provider(stack, build.CONTROL_PLANE, gates)
+        else:
+            self._start_provider(stack, build.CORE, gates)
+        self.wait(
+            lambda: all(b"Starting workers" in log.read_bytes() for log in self._provider_logs),
+            "Cluster API has started",
+        )
+
+    def _start_provider(self, stack: ExitStack, provider: str, *flags: str) -> None:
+        folder = self.folder / provider
         folder.mkdir()
         ca = new_ca()
         certificate = ca.issue_cert("127.0.0.1")
@@ -107,26 +130,25 @@ class ManagementCluster(Installation):
         certificate.private_key_pem.write_to_path(folder / "tls.key")
         port = stack.enter_context(reserved_port())
         for obj in build.webhook_configurations(
-            f"https://127.0.0.1:{port}", base64.b64encode(ca.cert_pem.bytes()).decode()
+            provider, f"https://127.0.0.1:{port}", base64.b64encode(ca.cert_pem.bytes()).decode()
         ):
             self.client.create(self.client.kind(obj["apiVersion"], obj["kind"]), obj)
         command = [
-            build.core_manager(),
+            build.manager(provider),
             f"--kubeconfig={self.kubeconfig}",
             f"--webhook-port={port}",
             f"--webhook-cert-dir={folder}",
             "--health-addr=0",
             "--diagnostics-address=0",
-            "--feature-gates=ClusterTopology=true",
             "--skip-crd-migration-phases=StorageVersionMigration,CleanupManagedFields",
+            *flags,
         ]
         tuning = {name: os.environ[name] for name in os.environ.keys() & {"GOGC", "GOMAXPROCS"}}
-        self.cluster_api_log = folder / "log"
-        with self.cluster_api_log.open("wb") as log:
-            self._cluster_api = subprocess.Popen(command, env=tuning, stdout=log, stderr=log)
-        stack.callback(self._cluster_api.wait)
-        stack.callback(self._cluster_api.kill)
-        self.wait(lambda: b"Starting workers" in self.cluster_api_log.read_bytes(), "Cluster API has started")
+        with (folder / "log").open("wb") as log:
+            process = subprocess.Popen(command, env=tuning, stdout=log, stderr=log)
+        stack.callback(process.wait)
+        stack.callback(process.kill)
+        self._provider_logs[folder / "log"] = process
 
     # User actions
 
@@ -166,6 +188,12 @@ class ManagementCluster(Installation):
     def install_class(self, manifest: str = "") -> None:
         """Apply the class of this checkout or the given one, and wait until Cluster API has reconciled it."""
         self.apply(manifest or release.template("clusterclass-terraform-vms.yaml"))
+        if self._has_kubeadm:
+            # The workload cluster recognizes a control plane VM by its name.
+            naming = {"template": "{{ .cluster.name }}-control-plane-{{ .random }}"}
+            self.client.patch(
+                CLUSTER_CLASS, "terraform-vms", {"spec": {"controlPlane": {"naming": naming}}}, self.namespace
+            )
 
         def is_reconciled() -> bool:
             found = self.client.get(CLUSTER_CLASS, "terraform-vms", self.namespace)
@@ -179,9 +207,20 @@ class ManagementCluster(Installation):
             f"{name}-credentials", self.namespace, {"HV_TOKEN": "not-a-real-token"}
         )
         self.client.create(SECRET, credentials, self.namespace)
+        if self._has_kubeadm:
+            self._imitate_kubeadm_init(name)
         cluster = ClassCluster(self, name, groups, variables)
         cluster.apply()
         return cluster
+
+    def _imitate_kubeadm_init(self, cluster: str) -> None:
+        """Let the real control plane manager use the workload cluster, and find it initialized."""
+        data = {"value": self.workload.kubeconfig.read_text()}
+        kubeconfig = manifests.secret(f"{cluster}-kubeconfig", self.namespace, data)
+        kubeconfig["metadata"]["labels"] = {CLUSTER_LABEL: cluster}
+        self.client.create(SECRET, kubeconfig, self.namespace)
+        with suppress(AlreadyExists):
+            self.workload.client.create(CONFIG_MAP, {"metadata": {"name": "kubeadm-config"}}, "kube-system")
 
     # Waiting
 
@@ -190,10 +229,9 @@ class ManagementCluster(Installation):
 
         def poll() -> T:
             self.check_manager()
-            if self._cluster_api.poll() is not None:
-                raise RuntimeError(
-                    f"Cluster API's manager exited:\n{self.cluster_api_log.read_text()[-4000:]}"
-                )
+            for log, process in self._provider_logs.items():
+                if process.poll() is not None:
+                    raise RuntimeError(f"The manager of {log.parent.name} exited:\n{log.read_text()[-4000:]}")
             return check()
 
         try:
@@ -210,6 +248,7 @@ class ManagementCluster(Installation):
                 for item in obj.get("status", {}).get("conditions", ()):
                     if item.get("message"):
                         lines.append(f"  {item['type']}={item['status']}/{item['reason']} {item['message']}")
-        lines += [line[:400] for line in self.cluster_api_log.read_text().splitlines()[-20:]]
+        for log in self._provider_logs:
+            lines += [line[:400] for line in log.read_text().splitlines()[-20:]]
         lines += self.manager_log().splitlines()[-20:]
         return "\n".join(lines)

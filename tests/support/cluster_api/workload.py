@@ -113,7 +113,7 @@ def workload_cluster(folder: Path) -> Iterator[WorkloadCluster]:
     Raises:
         ProgramMissing: Cluster API is not built, a binary cannot be installed, or the user is not root.
     """
-    build.core_manager()
+    build.manager(build.CORE)
     # The private network cannot download these.
     find_runtime()
     for program in ("kubectl", "etcd", "kube-apiserver", "kube-controller-manager"):
