@@ -41,8 +41,13 @@ def back_up(harness: Harness) -> Backup:
     ]
 
 
-def restore(harness: Harness, backup: Backup, resources: Sequence[str] = ()) -> list[str]:
-    """Create the objects with new UIDs and without a status. Return the names of those that exist and are skipped."""
+def restore(
+    harness: Harness, backup: Backup, resources: Sequence[str] = (), with_status: Sequence[str] = ()
+) -> list[str]:
+    """Create the objects with new UIDs, and return the names of those that exist and are skipped.
+
+    Only the resources in `with_status` keep their status.
+    """
     skipped = []
     for kind, obj in backup:
         if resources and f"{kind.plural}.{kind.group}" not in resources:
@@ -57,6 +62,10 @@ def restore(harness: Harness, backup: Backup, resources: Sequence[str] = ()) -> 
         else:
             if managers := metadata.get("managedFields"):
                 harness.client.patch(kind, name_of(obj), {"metadata": {"managedFields": managers}}, TEAM)
+            if f"{kind.plural}.{kind.group}" in with_status and "status" in obj:
+                harness.client.patch(
+                    kind, name_of(obj), {"status": obj["status"]}, TEAM, subresource="status"
+                )
     return skipped
 
 
@@ -65,6 +74,9 @@ def run_restore(harness: Harness, backup: Backup, command: str) -> list[str]:
     parser = argparse.ArgumentParser()
     parser.add_argument("--from-backup", required=True)
     parser.add_argument("--include-resources", type=lambda text: text.split(","), default=())
+    parser.add_argument("--status-include-resources", type=lambda text: text.split(","), default=())
     parser.add_argument("--wait", action="store_true", required=True)
-    options = parser.parse_args(shlex.split(command.removeprefix("velero restore create")))
-    return restore(harness, backup, options.include_resources)
+    options = parser.parse_args(
+        shlex.split(command.replace("\\\n", "").removeprefix("velero restore create"))
+    )
+    return restore(harness, backup, options.include_resources, options.status_include_resources)

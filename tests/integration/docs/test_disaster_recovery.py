@@ -1,4 +1,4 @@
-"""The commands of docs/disaster-recovery.md and docs/uninstall.md work as printed, on a real API server."""
+"""The commands of the pages on backups and on uninstalling work as printed, on a real API server."""
 
 from __future__ import annotations
 
@@ -25,10 +25,24 @@ from captf_controllers.api import names
 from captf_controllers.api.kinds import ALL_KINDS, CLUSTER, GROUP, MACHINE, OWNER_KINDS
 from captf_controllers.api.labels import VARIABLES
 from captf_controllers.api.ledger_keys import APPLIED_AS
-from captf_runtime.objects import CONFIG_MAP, JOB, NODE, POD, SECRET, Object, annotations_of, name_of, uid_of
+from captf_controllers.ledger.marks import AFTER_RESTORE
+from captf_runtime.objects import (
+    CONFIG_MAP,
+    JOB,
+    NODE,
+    POD,
+    SECRET,
+    Object,
+    annotations_of,
+    labels_of,
+    name_of,
+    uid_of,
+)
 from captf_runtime.testing.programs import require
 
-PAGES = [REPOSITORY / "docs" / name for name in ("disaster-recovery.md", "uninstall.md")]
+PAGES = [
+    REPOSITORY / "docs" / name for name in ("disaster-recovery.md", "other-backup-tools.md", "uninstall.md")
+]
 RUNBOOKS = {name: commands for page in PAGES for name, commands in runbooks_of(page).items()}
 RUNBOOKS |= {name: runbooks_of(PAGE)[name] for name in RECOVERY_RUNBOOKS}
 OBJECTS = (("TerraformCluster", "prod"), ("TerraformMachine", "m1"))
@@ -137,7 +151,7 @@ def test_back_up_and_restore(operator: Operator, tmp_path: Path) -> None:
     harness.client.delete(CLUSTER, "prod", TEAM, propagation_policy="Background")
     site.add_node("m2", "noop:///m2", "192.0.2.12")
     (file,) = site.folder.iterdir()
-    held = operator.shell.run(f"file={file}\n{RUNBOOKS['filter']}")
+    held = operator.shell.run(RUNBOOKS["filter"].replace("captf-backup-20260131T120000Z.json", file.name))
     assert held.code == 3, held.text
     for kind, name in OBJECTS:
         assert APPLIED_AS in annotations_of(sync_like_flux(harness.client, KINDS[kind], name, TEAM))
@@ -152,7 +166,7 @@ def test_back_up_and_restore(operator: Operator, tmp_path: Path) -> None:
     output = output.replace(
         f"backups/{file.name}", "/mnt/other-host/captf/captf-backup-20260131T120000Z.json"
     )
-    page = PAGES[0].read_text().partition("## Use Velero")[0]
+    page = PAGES[0].read_text()
     for sample in re.findall(r"^ *```text\n(.*?)^ *```$", page, re.MULTILINE | re.DOTALL):
         assert textwrap.dedent(sample) in output, output
 
@@ -165,11 +179,16 @@ def test_restore_a_scheduled_velero_backup(operator: Operator, applying: bool) -
         harness.patch(*cluster, {"spec": {"variables": {"size": 2}}})
         harness.settle(*cluster)
         harness.start_pod(harness.running_job("prod"))
+    status = {"nodeRef": {"name": "m1"}, "conditions": [{"type": "OwnerRemediated", "status": "False"}]}
+    harness.client.patch(MACHINE, "m1", {"status": status}, TEAM, subresource="status")
     backup = velero.back_up(harness)
     backups.wipe(harness)
     operator.restore_with_velero(backup, "velero-clusters")
     operator.run("pause")
     assert operator.restore_with_velero(backup, "velero-rest") == ["prod"]
+    operator.run("mark-restored")
+    assert harness.client.get(MACHINE, "m1", TEAM)["status"] == {"nodeRef": {"name": "m1"}}
+    assert all(AFTER_RESTORE.items() <= annotations_of(harness.get(*obj)).items() for obj in OBJECTS)
     operator.sync_flux()
     assert harness.client.get(CLUSTER, "prod", TEAM)["spec"]["paused"] is True
     harness.step()
@@ -188,6 +207,16 @@ def test_restore_a_scheduled_velero_backup(operator: Operator, applying: bool) -
         item for item in harness.client.list(SECRET, TEAM) if not item["metadata"].get("ownerReferences")
     ]
     assert [name_of(item) for item in unowned if name_of(item).startswith(("captf-", "tfstate-"))] == []
+
+
+@pytest.mark.real_apiserver
+def test_hand_a_secret_over_to_its_operator(harness: Harness, tmp_path: Path) -> None:
+    metadata = {"name": "key", "labels": {"app.kubernetes.io/managed-by": "hashicorp-vso"}}
+    harness.create(SECRET, {"metadata": metadata}, TEAM)
+    operator = Operator(harness, Shell(harness, tmp_path, variables={"namespace": TEAM, "secret": "key"}))
+    operator.run("hand-over")
+    secret = harness.client.get(SECRET, "key", TEAM)
+    assert (labels_of(secret), annotations_of(secret)) == ({}, {"sealedsecrets.bitnami.com/managed": "true"})
 
 
 def test_flux_before_the_restore_creates_the_cluster_again(operator: Operator) -> None:
