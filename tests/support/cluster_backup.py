@@ -1,6 +1,6 @@
-"""Simulated backup and restore of one namespace of the management cluster, for the fake API server.
+"""Simulated backup and restore of one namespace of the management cluster.
 
-Example::
+`dump`, `wipe` and `create_again` use only requests. The other functions need the fake API server::
 
     backup = take_backup(harness)
     lose_namespace(harness)
@@ -12,6 +12,7 @@ Example::
 from __future__ import annotations
 
 import copy
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from enum import Enum, auto
@@ -19,10 +20,11 @@ from enum import Enum, auto
 from tests.support.environment import KINDS, TEAM, Harness
 
 from captf_controllers.api import labels
-from captf_controllers.api.kinds import OWNER_KINDS
+from captf_controllers.api.kinds import OWNER_KINDS, WORKLOAD_KINDS
 from captf_runtime.client.errors import AlreadyExists, Forbidden, NotFound
 from captf_runtime.objects import (
     JOB,
+    LEASE,
     NAMESPACE,
     POD,
     SECRET,
@@ -36,8 +38,16 @@ from captf_runtime.objects import (
 )
 
 Item = tuple[Kind, Object]
+Dump = dict[Kind, list[Object]]
 
-_SERVER_FIELDS = ("uid", "resourceVersion", "creationTimestamp", "generation")
+_SERVER_FIELDS = (
+    "uid",
+    "resourceVersion",
+    "creationTimestamp",
+    "deletionTimestamp",
+    "generation",
+    "managedFields",
+)
 
 
 class Tool(Enum):
@@ -78,7 +88,7 @@ class Backup:
         """Create the items with new UIDs. Like the real tools, skip those that exist or are rejected."""
         for kind, obj in self.items:
             with suppress(AlreadyExists, Forbidden, NotFound):
-                harness.create(kind, _as_manifest(kind, obj, self.options.tool), TEAM)
+                harness.create(kind, _as_manifest(obj, self.options.tool), TEAM)
                 # Cluster API rebuilds the status of its own objects.
                 rebuilt = kind in OWNER_KINDS.values()
                 if obj.get("status") and (rebuilt or (self.options.status and kind in KINDS.values())):
@@ -116,6 +126,31 @@ def restore_backup(harness: Harness, backup: Backup, options: RestoreOptions) ->
     return replace(restored, items=tuple(omitted))
 
 
+def dump(harness: Harness) -> Dump:
+    """Return the Secrets and the objects of Cluster API and CAPTF."""
+    kinds = (*OWNER_KINDS.values(), *WORKLOAD_KINDS, SECRET)
+    return {kind: harness.client.list(kind, TEAM).items for kind in kinds}
+
+
+def wipe(harness: Harness) -> None:
+    """Remove all objects of the namespace without any cleanup, and start a new manager.
+
+    Unlike `lose_namespace`, this keeps the namespace, and works on a real API server.
+    """
+    for kind in (*WORKLOAD_KINDS, *OWNER_KINDS.values(), JOB, POD, LEASE, SECRET):
+        for obj in harness.server.objects.items(kind, TEAM):
+            with suppress(NotFound):
+                harness.client.patch(kind, name_of(obj), {"metadata": {"finalizers": None}}, TEAM)
+                harness.client.delete(kind, name_of(obj), TEAM, propagation_policy="Background")
+    harness.restart()
+
+
+def create_again(harness: Harness, kind: Kind, objects: Iterable[Object]) -> None:
+    """Create dumped objects as `kubectl create` does: with new UIDs, their old owner references, and no status."""
+    for obj in objects:
+        harness.create(kind, _as_manifest(obj, Tool.KUBECTL), TEAM)
+
+
 def _contents(harness: Harness) -> list[Item]:
     return [
         (kind, obj)
@@ -135,7 +170,7 @@ def _is_managed_secret(kind: Kind, obj: Object) -> bool:
     return kind == SECRET and labels.MANAGED in labels_of(obj)
 
 
-def _as_manifest(kind: Kind, obj: Object, tool: Tool) -> Object:
+def _as_manifest(obj: Object, tool: Tool) -> Object:
     manifest = copy.deepcopy(obj)
     manifest.pop("status", None)
     for field in _SERVER_FIELDS:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from tests.support import backups
+from tests.support import cluster_backup
 from tests.support.environment import Harness
 from tests.support.fake_server import definitions
 
@@ -31,7 +31,7 @@ def wait_until_objects_terminate(harness: Harness, kind: Kind) -> None:
 
 def reinstall_crds(harness: Harness) -> None:
     """Finish the deletion of all terminating CRDs and install them again, so that the next test can use them."""
-    backups.wipe(harness)
+    cluster_backup.wipe(harness)
 
     def installed() -> list[Object]:
         return harness.client.list(CUSTOM_RESOURCE_DEFINITION, metadata_only=True).items

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.support import backups
+from tests.support import cluster_backup
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM
 from tests.support.owned_objects import protected_secrets
@@ -23,9 +23,9 @@ def test_secrets_that_are_restored_before_their_object_survive_garbage_collectio
     harness = case.harness
     case.provision()
     secrets, state = list(protected_secrets(case).values()), state_of(case)
-    backups.wipe(harness)
+    cluster_backup.wipe(harness)
     for secret in sorted(secrets, key=name_of, reverse=state_first):
-        backups.restore(harness, SECRET, [secret])
+        cluster_backup.create_again(harness, SECRET, [secret])
         harness.step()
     harness.advance(2 * RESTORE_GRACE.total_seconds())
     harness.step()
@@ -39,8 +39,8 @@ def test_restored_secrets_do_not_block_the_deletion_of_their_namespace(cluster_c
     case, harness = cluster_case, cluster_case.harness
     case.provision()
     secrets = list(protected_secrets(case).values())
-    backups.wipe(harness)
-    backups.restore(harness, SECRET, secrets)
+    cluster_backup.wipe(harness)
+    cluster_backup.create_again(harness, SECRET, secrets)
     harness.client.delete(NAMESPACE, TEAM, propagation_policy="Background")
     harness.step()
     assert not harness.exists(NAMESPACE, TEAM, "")

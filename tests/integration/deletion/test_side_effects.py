@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from itertools import pairwise
 
 import pytest
-from tests.support import backups
+from tests.support import cluster_backup
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import KINDS, TEAM, Harness
@@ -248,21 +248,21 @@ def test_rescue_retains_states_when_the_crd_and_the_namespace_are_both_terminati
 # Restores with outdated owner references
 
 
-def restore_with_stale_owner(case: Case, *, with_owner: bool) -> backups.Dump:
+def restore_with_stale_owner(case: Case, *, with_owner: bool) -> cluster_backup.Dump:
     harness, kind = case.harness, KINDS[case.kind]
     case.provision()
-    dump = backups.dump(harness)
-    backups.wipe(harness)
+    dump = cluster_backup.dump(harness)
+    cluster_backup.wipe(harness)
     if with_owner:
         restore_owner(case, dump)
-    backups.restore(harness, kind, dump[kind])
-    backups.restore(harness, SECRET, dump[SECRET])
+    cluster_backup.create_again(harness, kind, dump[kind])
+    cluster_backup.create_again(harness, SECRET, dump[SECRET])
     return dump
 
 
-def restore_owner(case: Case, dump: backups.Dump) -> None:
+def restore_owner(case: Case, dump: cluster_backup.Dump) -> None:
     for kind in dict.fromkeys((CLUSTER, OWNER_KINDS[case.kind])):
-        backups.restore(case.harness, kind, dump[kind])
+        cluster_backup.create_again(case.harness, kind, dump[kind])
 
 
 def repair_owner_reference(case: Case) -> None:
@@ -382,12 +382,12 @@ def test_a_missing_machine_set_holds_only_a_restored_machine(machine_case: Case,
     case, harness = machine_case, machine_case.harness
     case.provision()
     if restored:
-        dump = backups.dump(harness)
-        backups.wipe(harness)
+        dump = cluster_backup.dump(harness)
+        cluster_backup.wipe(harness)
         harness.advance(60)
         restore_owner(case, dump)
         for kind in (TERRAFORM_MACHINE, SECRET):
-            backups.restore(harness, kind, dump[kind])
+            cluster_backup.create_again(harness, kind, dump[kind])
         repair_owner_reference(case)
     objects = add_machine_owners(case, WORKERS)
     case.settle()
@@ -416,7 +416,7 @@ def test_an_owner_that_was_replaced_is_noticed_although_the_cache_lags(cluster_c
     harness.advance(60)
     harness.cache.lag({CLUSTER.kind: 30})
     case.remove_owner()
-    backups.restore(harness, CLUSTER, [cluster])
+    cluster_backup.create_again(harness, CLUSTER, [cluster])
     harness.step()
     assert_held(case, "StaleOwnerReference")
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from tests.support import backups, velero
+from tests.support import cluster_backup, velero
 from tests.support.backup_site import Site
 from tests.support.deletion_case import Case
 from tests.support.environment import KINDS, TEAM, Harness
@@ -182,7 +182,7 @@ def test_restore_a_scheduled_velero_backup(operator: Operator, applying: bool) -
     status = {"nodeRef": {"name": "m1"}, "conditions": [{"type": "OwnerRemediated", "status": "False"}]}
     harness.client.patch(MACHINE, "m1", {"status": status}, TEAM, subresource="status")
     backup = velero.back_up(harness)
-    backups.wipe(harness)
+    cluster_backup.wipe(harness)
     operator.restore_with_velero(backup, "velero-clusters")
     operator.run("pause")
     assert operator.restore_with_velero(backup, "velero-rest") == ["prod"]
@@ -223,7 +223,7 @@ def test_flux_before_the_restore_creates_the_cluster_again(operator: Operator) -
     """The reason for step 3 of "Restore after a loss"."""
     harness, (kind, name) = operator.harness, OBJECTS[0]
     backup = velero.back_up(harness)
-    backups.wipe(harness)
+    cluster_backup.wipe(harness)
     harness.add(kind, name, cluster=name)  # The manifest in Git has no record of an apply.
     harness.settle(kind, name)
     harness.finish_job(harness.running_job(name, op="apply"))
@@ -259,10 +259,10 @@ def test_recover_from_deleted_crds(operator: Operator) -> None:
 @pytest.mark.real_apiserver
 def test_recover_from_outdated_owner_references(operator: Operator) -> None:
     harness, states = operator.harness, operator.states()
-    dump = backups.dump(harness)
-    backups.wipe(harness)
+    dump = cluster_backup.dump(harness)
+    cluster_backup.wipe(harness)
     for kind, objects in dump.items():
-        backups.restore(harness, kind, objects)
+        cluster_backup.create_again(harness, kind, objects)
     harness.step()
     operator.reconcile()
     terminating = operator.run("find-terminating").split()

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.support import backups, velero
+from tests.support import cluster_backup, velero
 from tests.support.deletion_case import Case
 from tests.support.environment import IDENTITY, KINDS, TEAM, Harness
 from tests.support.flux import sync_like_flux
@@ -45,7 +45,7 @@ class RestoredCase(Case):
     def provision(self, **spec: Any) -> None:
         def restore() -> None:
             backup = velero.back_up(harness)
-            backups.wipe(harness)
+            cluster_backup.wipe(harness)
             velero.restore(harness, backup)
             status = {"status": {"initialization": {"infrastructureProvisioned": True}}}
             harness.client.patch(CLUSTER, self.cluster, status, TEAM, subresource="status")
