@@ -285,7 +285,7 @@ def test_backup_during_an_apply_holds_the_machine(site: Site) -> None:
 
 def first_listed_state(output: str, problem: str) -> str:
     """Return the object whose state the first step for a problem shows."""
-    step, listed = output.partition(problem)[2].splitlines()[1:3]
+    step, listed = output.partition(f"\n  {problem} ")[2].splitlines()[1:3]
     assert "keep the VM, skip its other steps" in step
     return listed.strip().partition(":")[0]
 
