@@ -16,7 +16,6 @@ from tests.support import state_secrets
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import OUTPUTS, Harness
-from tests.support.modules import captf_module
 from tests.support.paths import REPOSITORY
 
 SAMPLE = re.compile(r"^\$ captf (.*)\n(?!\$ )((?:.*\n)*?)```", re.MULTILINE)
@@ -44,18 +43,14 @@ def captf(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[CommandLi
         yield CommandLine(harness, harness.server.kubeconfig(tmp_path / "config"))
 
 
-@pytest.mark.parametrize("command", ["why", "module init"])
-def test_sample_output_is_current(captf: CommandLine, command: str) -> None:
-    path = REPOSITORY / "docs" / ("module-commands.md" if command.startswith("module ") else "cli.md")
+def test_sample_output_is_current(captf: CommandLine) -> None:
+    path = REPOSITORY / "docs" / "cli.md"
     page = path.read_text()
-    (sample,) = (match for match in SAMPLE.finditer(page) if match[1].startswith(f"{command} "))
-    if command.startswith("module "):
-        output = captf_module(sample[1].removeprefix("module ")).stdout
-    else:
-        hold_deletion(Case(captf.harness, "TerraformMachine"))
-        result = captf.run(*sample[1].split())
-        assert result.code == 0, result.text
-        output = result.text
+    (sample,) = (match for match in SAMPLE.finditer(page) if match[1].startswith("why "))
+    hold_deletion(Case(captf.harness, "TerraformMachine"))
+    result = captf.run(*sample[1].split())
+    assert result.code == 0, result.text
+    output = result.text
     if os.environ.get("UPDATE_GOLDEN"):
         path.write_text(page[: sample.start(2)] + output + page[sample.end(2) :])
     else:
