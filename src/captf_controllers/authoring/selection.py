@@ -170,7 +170,7 @@ def _narrow_call(selection: Selection) -> list[Selection] | None:
 
 def _narrow_object(selection: Selection) -> list[Selection]:
     selector, *path = selection.path
-    found = []
+    found: list[Selection] = []
     for member in selection.node.parts:
         is_computed = not member.name or "${" in member.name
         if selector == _KEYS:
