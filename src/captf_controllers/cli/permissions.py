@@ -54,6 +54,7 @@ _NEEDS: Final = {
     "state retained": "get and list on Secrets.",
     "state restore": _CHANGE_OBJECT,
     "state push": _EDIT_STATE,
+    "state replace-provider": _EDIT_STATE,
     "state rm": _EDIT_STATE,
     "state taint": _EDIT_STATE,
 }

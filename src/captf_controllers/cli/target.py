@@ -90,6 +90,14 @@ def parse_addresses(arguments: Sequence[str]) -> tuple[Target, Sequence[str]]:
     return parse_target(arguments[:length]), arguments[length:]
 
 
+def parse_provider_pairs(arguments: Sequence[str]) -> tuple[Target, Sequence[str]]:
+    """Parse an object as `parse_target` does, followed by at least one pair of provider addresses."""
+    length = 1 if arguments and "/" in arguments[0] else 2
+    if len(arguments) <= length or (len(arguments) - length) % 2:
+        raise click.UsageError("specify an object, and the old and the new address of each provider")
+    return parse_target(arguments[:length]), arguments[length:]
+
+
 def parse_target(arguments: Sequence[str]) -> Target:
     """Parse ``KIND NAME`` or ``KIND/NAME``.
 

@@ -79,7 +79,7 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
         title="the next Job is waiting for the Node's condition after a pause",
         ends="Cluster API updates that condition, or after at most one minute",
     ),
-    (reasons.APPLY_FAILED, ""): Advice(*_TRY_AGAIN),
+    (reasons.APPLY_FAILED, ""): Advice(do.REPLACE_PROVIDER, *_TRY_AGAIN),
     (reasons.JOB_DEADLINE_EXCEEDED, ""): Advice(*_TRY_AGAIN, *_GIVE_UP),
     (reasons.IMAGE_PULL_FAILED, ""): Advice(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
     (reasons.IMAGE_INVALID, ""): Advice(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
@@ -95,7 +95,7 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     },
     (reasons.DESTROY_FAILED, causes.PROTECTED): Advice(*do.LOGS, *do.UNPROTECT, *_GIVE_UP),
     (reasons.DESTROY_FAILED, causes.INIT_FAILED): Advice(
-        *do.LOGS, do.USE_CURRENT, do.RETRY, do.OTHER_IMAGE, *_NO_DESTROY
+        do.REPLACE_PROVIDER, *do.LOGS, do.USE_CURRENT, do.RETRY, do.OTHER_IMAGE, *_NO_DESTROY
     ),
     (reasons.DESTROY_FAILED, causes.PREVENT_DESTROY): Advice(do.UNGUARDED_IMAGE, *_GIVE_UP),
     (reasons.DESTROY_FAILED, causes.WOULD_FORGET): Advice(do.ALLOW_FORGET, do.RETRY, *_NO_DESTROY),

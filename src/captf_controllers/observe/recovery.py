@@ -34,7 +34,7 @@ PLACEHOLDERS: Final = frozenset(
         "delete_unowned", "destroy_follows",
         # The state
         "serial", "backups", "no_backup", "request", "override", "can_edit", "lock_holder", "unlock", "retained_by",
-        "has_resources", "can_preview",
+        "has_resources", "can_preview", "moved_providers",
         # Credentials and variables
         "identity", "no_identity", "local_secret", "source_secret", "account", "fix_sources", "use_exports",
         "drop_exports", "ignored_fields", "use_current",
@@ -279,6 +279,13 @@ GIVE_UP_RESOURCES = (
     Option(
         f"{_GIVE_UP} ({_REMOVE} ADDRESS; see captf state list)", when="can_edit", unless="failed_addresses"
     ),
+)
+_SAME_PROVIDER = "if the image has the same provider under another address"
+REPLACE_PROVIDER = Option(
+    f"change the provider in the state and apply again, {_SAME_PROVIDER}",
+    f"captf state replace-provider {_TARGET} $moved_providers",
+    destroying=f"change the provider in the state and then destroy every resource in it, {_SAME_PROVIDER}",
+    unless="namespace_terminating",
 )
 DROP_EDIT = Option(
     "destroy all resources, also those that the edit removes", _annotate(f"{keys.STATE_EDIT}-")

@@ -135,6 +135,24 @@ def test_damaged_backup_is_reported_and_not_restored(captf: CommandLine, case: C
     assert "no complete backup exists, and the existing backups are damaged" in captf.on(case, "why").text
 
 
+def test_restore_takes_the_newest_backup_unless_it_is_damaged(captf: CommandLine, machine_case: Case) -> None:
+    case = machine_case
+    case.provision()
+    case.advance(60)
+    write_outputs(case)
+    case.settle()
+    case.remove_secrets(case.states())
+    case.settle()
+    assert "will be replaced with the backup with serial 2," in captf.on(case, "state restore").text
+
+    newest = max(map(name_of, case.backups()))
+    other = state_secrets.secret("x", state_secrets.payload(state_secrets.document(serial=2, resources=9)))
+    case.harness.client.patch(SECRET, newest, {"data": other["data"]}, TEAM)
+    answer = captf.on(case, "state restore --yes")
+    assert "serial 2, is incomplete or damaged. Select an older one with --serial" in answer.text
+    assert "captf.io/restore-state" not in case.annotations
+
+
 def test_restore_of_a_live_object_previews_and_replaces_the_state(captf: CommandLine, case: Case) -> None:
     case.provision()
     case.advance(60)

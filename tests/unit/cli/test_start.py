@@ -27,7 +27,7 @@ def test_nothing_heavy_is_imported(words: str) -> None:
         (["why"], "specify exactly one object"),
         (["why", "tfm"], "specify exactly one object"),
         (["why", "node", "a"], "is not a supported kind"),
-        (["state", "restore", "tfm", "a"], "Missing option '--serial'"),
+        (["state", "replace-provider", "tfm", "a", "old/vm"], "the old and the new address of each provider"),
         (["state", "restore", "tfm", "a", "--serial", "0"], "Invalid value for '--serial'"),
         (["abandon", "tfm", "a", "--timeout", "soon"], "is not a duration"),
         (["nonsense"], "No such command"),
