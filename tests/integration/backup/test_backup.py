@@ -143,7 +143,7 @@ def test_incomplete_restore_of_one_team_does_not_prevent_the_backup(site: Site) 
     items = items_of(max(site.folder.iterdir()))
     assert "Cluster/prod" in items
     assert "Cluster/partial" not in items
-    assert folder.read_file(max(site.folder.iterdir())).header.skipped == ("default",)
+    assert "Warning: this backup lacks the namespaces default" in site.restore("--dry-run", expect=1)
 
 
 def test_object_that_is_nested_too_deeply_does_not_prevent_the_backup(site: Site) -> None:
