@@ -385,8 +385,9 @@ def _approve_for_destroy(env: CheckedEnvironment, refs: Iterable[ObjectRef], **v
 def approve_plans(env: CheckedEnvironment, ref: ObjectRef) -> None:
     for plan in env.stored(TERRAFORM_PLAN):
         approval = {"spec": {"approved": True, "approvedBy": "admin"}}
-        env.client.patch(TERRAFORM_PLAN, name_of(plan), approval, TEAM)
-        env.cloud.approved_plans.add(plan["spec"]["planHash"])
+        with _ignore_rejection:  # A superseded plan cannot be approved.
+            env.client.patch(TERRAFORM_PLAN, name_of(plan), approval, TEAM)
+            env.cloud.approved_plans.add(plan["spec"]["planHash"])
 
 
 def set_destroy_image(env: CheckedEnvironment, ref: ObjectRef) -> None:

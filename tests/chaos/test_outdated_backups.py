@@ -1,0 +1,170 @@
+"""A restore of any age harms nothing, even if the platform has reused IDs since the backup."""
+
+from __future__ import annotations
+
+import sys
+from functools import partial
+
+import pytest
+from hypothesis import seed, settings
+from hypothesis import strategies as st
+from hypothesis.stateful import initialize, invariant, rule, run_state_machine_as_test
+from tests.chaos import actions, backup_file, starting_points
+from tests.chaos.backup_file import BackupFile
+from tests.chaos.checked_environment import CheckedEnvironment
+from tests.chaos.cloud import ALL_REFS, MACHINE_REF, ObjectRef
+from tests.chaos.fleet import Fleet
+from tests.chaos.profile import chaos_profile
+from tests.chaos.starting_points import StartingPoint
+from tests.chaos.test_invariants import ManagementCluster
+
+from captf_controllers.api import ledger_keys
+from captf_runtime.objects import annotations_of, is_deleting, uid_of
+
+
+def take(fleet: Fleet) -> BackupFile:
+    file = backup_file.take(fleet.env)
+    assert file is not None
+    return file
+
+
+def take_during_destroy(fleet: Fleet, ref: ObjectRef) -> BackupFile:
+    fleet.delete_machine(ref)
+    fleet.wait_for("the destroy starts", lambda: fleet.env.unfinished_jobs(ref), within=60)
+    return take(fleet)
+
+
+def test_repeated_deletion_spares_the_vm_that_got_the_id(fleet: Fleet) -> None:
+    ref, _ = fleet.machines
+    file = take_during_destroy(fleet, ref)
+    fleet.wait_until_destroyed(ref)
+    backup_file.restore(fleet.env, file)
+    assert backup_file.reuse_ids(fleet.env, ref)
+    fleet.wait_until_destroyed(ref)
+
+
+def test_repeated_deletion_destroys_a_vm_that_has_its_name(fleet: Fleet) -> None:
+    ref, _ = fleet.machines
+    file = take_during_destroy(fleet, ref)
+    fleet.env.cloud.stopped.update(fleet.env.cloud.tracked(ref, "server"))
+    backup_file.restore(fleet.env, file)
+    fleet.wait_until_destroyed(ref)
+
+
+def test_machine_is_not_healthy_on_the_vm_that_got_its_id(fleet: Fleet) -> None:
+    ref, _ = fleet.machines
+    file = take(fleet)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref)
+    backup_file.restore(fleet.env, file)
+    assert backup_file.reuse_ids(fleet.env, ref)
+    actions.request_run(fleet.env, ref, "refresh", "1")
+    fleet.wait_for("a check has run", lambda: not is_marked(fleet, ref), within=120)
+    assert not fleet.is_ready(ref)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref)
+
+
+def test_ready_node_vouches_for_a_vm_that_was_renamed_since_the_backup(fleet: Fleet) -> None:
+    ref, _ = fleet.machines
+    file, cloud = take(fleet), fleet.env.cloud
+    cloud.new_names = dict.fromkeys(cloud.tracked(ref, "server"), "renamed")
+    backup_file.restore(fleet.env, file)
+    actions.request_run(fleet.env, ref, "refresh", "1")
+    fleet.wait_for("a check has run", lambda: not is_marked(fleet, ref), within=120)
+    assert fleet.is_ready(ref)
+    assert ledger_keys.MISSING_RESOURCES not in annotations_of(fleet.env.get(*ref))
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref)
+
+
+def test_restore_does_not_count_as_the_first_of_two_checks(fleet: Fleet) -> None:
+    ref, _ = fleet.machines
+    env = fleet.env
+    backup_file.restore(env, take(fleet))
+    fleet.run(600)
+    assert is_marked(fleet, ref)
+    actions.cut_off_node(env, ref, True)
+    actions.respond_not_found(env, ref, 170)
+    assert not fleet.run(
+        600, until=lambda: "Terminated" in env.status_and_reason(*ref, "InfrastructureHealthy")
+    )
+    assert env.cloud.tracked(ref, "server")
+
+
+def is_marked(fleet: Fleet, ref: ObjectRef) -> bool:
+    return ledger_keys.RESTORED in annotations_of(fleet.env.get(*ref))
+
+
+class RestoredManagementCluster(ManagementCluster):
+    """The random events, with a backup at any moment. Each example restores it at least once."""
+
+    def __init__(self, env: CheckedEnvironment, start: StartingPoint) -> None:
+        super().__init__(env, start)
+        self.file = backup_file.take(env)
+        self.was_restored = False
+        self.deleted_at_the_end: set[ObjectRef] = set()
+        #: The reused IDs in the state of each restored object, by the object and its UID.
+        self.reused: dict[tuple[ObjectRef, str], set[str]] = {}
+
+    @initialize(kept=st.sets(st.sampled_from(ALL_REFS)))
+    def choose_ending(self, kept: set[ObjectRef]) -> None:
+        self.deleted_at_the_end = set(ALL_REFS) - kept
+
+    @rule()
+    def take_file(self) -> None:
+        self.file = backup_file.take(self.env) or self.file
+
+    @rule(deleted=st.sets(st.sampled_from(ALL_REFS)), seconds=st.sampled_from([31, 61, 601]))
+    def restore_file(self, deleted: set[ObjectRef], seconds: int) -> None:
+        """Let the resources of some objects be deleted, and their IDs be reused, and restore the backup."""
+        env = self.env
+        if self.file is None or not backup_file.can_restore(env):
+            return
+        for ref in deleted:
+            actions.delete_by_hand(env, ref)
+        env.cloud.reused_ids.clear()
+        backup_file.restore(env, self.file)
+        self.was_restored = True
+        self.reused = {
+            (ref, uid_of(obj)): backup_file.reuse_ids(env, ref)
+            for ref in ALL_REFS
+            # Without Nodes, only a destroy compares the names.
+            if (obj := env.object_of(ref)) is not None and (ref == MACHINE_REF or is_deleting(obj))
+        }
+        self.exclude_documented_limits()
+        actions.request_run(env, MACHINE_REF, "refresh", str(env.cloud.next_number()))
+        self.run_normally(MACHINE_REF, all_objects=True, seconds=seconds)
+
+    @invariant()
+    def exclude_documented_limits(self) -> None:
+        """End the reuse once a state may reach an object in another way: by adoption, or by another kind of restore."""
+        cloud = self.env.cloud
+        for (ref, uid), ids in self.reused.items():
+            if uid_of(self.env.object_of(ref) or {}) != uid or ref in cloud.requested_restores:
+                cloud.reused_ids -= ids
+
+    def teardown(self) -> None:
+        if sys.exc_info()[0] is None and not self.was_restored:
+            self.restore_file(self.deleted_at_the_end, 61)
+        super().teardown()
+
+
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize(
+    "start",
+    [
+        starting_points.all_ready_with_parts,
+        starting_points.machine_and_pool_applying,
+        starting_points.all_deleting,
+    ],
+)
+def test_invariants_hold_after_the_restore_of_a_random_moment(
+    env: CheckedEnvironment, start: StartingPoint
+) -> None:
+    profile = chaos_profile(4)
+    for number in range(profile.max_examples):
+        factory = partial(RestoredManagementCluster, env, start)
+        if profile.derandomize:
+            seed(f"{start.__name__} {number}")(factory)
+        run_state_machine_as_test(factory, settings=settings(profile, max_examples=2))
