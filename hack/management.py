@@ -1,4 +1,7 @@
-"""`make management` and its two related targets: a management cluster on kind for docs/tutorial-module.md."""
+"""`make management` and its two related targets: the management cluster of docs/tutorial-module.md.
+
+It runs on kind, unless it has moved into a workload cluster as docs/self-managed.md describes.
+"""
 
 from __future__ import annotations
 
@@ -7,9 +10,10 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from datetime import datetime
+from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -19,6 +23,15 @@ from hack import release
 from hack.commands import CommandError, run
 from hack.images import Builder, load_into_kind
 from hack.management_backup import SavedBackup
+from hack.management_certificates import expiry_warning
+from hack.management_images import (
+    LOCAL_REGISTRY,
+    Mirror,
+    check_pulls,
+    images_in_use,
+    is_in_docker,
+    load_with_digests,
+)
 from hack.quickstart import QuickstartError, prerequisites
 from hack.quickstart.console import report, run_command, shown
 from hack.quickstart.kind import Kind
@@ -40,6 +53,7 @@ IN_USE = (
     ("secrets", "--selector=tfstate=true"),
 )
 CLASS_FILE = "clusterclass-terraform-vms.yaml"
+_AFTER_MOVE = "If the Clusters have moved to another management cluster, add TARGET_KUBECONFIG=FILE."
 #: An object for the webhook of the IPAM provider. It is never stored.
 _PROBE_POOL = """
 apiVersion: ipam.cluster.x-k8s.io/v1alpha2
@@ -50,12 +64,18 @@ spec: {addresses: [192.0.2.1], prefix: 24}
 
 
 def create(environment: Mapping[str, str]) -> None:
-    """Create or upgrade the cluster, load the platform's modules, and write the file with the shell's variables.
+    """Create or upgrade a management cluster with the platform's modules, and write the shell's variables.
 
-    With RESTORE, it also restores a backup.
+    The cluster is kind's, unless TARGET_KUBECONFIG names another.
     """
     platform = _platform(environment.get("PLATFORM", ""))
     clusterctl_config = existing_file(environment, "CLUSTERCTL_CONFIG")
+    modes = [name for name in ("TARGET_KUBECONFIG", "SOURCE_KUBECONFIG", "RESTORE") if environment.get(name)]
+    if len(modes) > 1:
+        raise QuickstartError(f"Set only one of {' and '.join(modes)}.")
+    target = existing_file(environment, "TARGET_KUBECONFIG")
+    source = existing_file(environment, "SOURCE_KUBECONFIG")
+    mirror = Mirror.from_environment(environment) if target or source else None
     backup = _backup_to_restore(environment)
     prerequisites.require_programs(["docker", "kind", "kubectl", "clusterctl", "git"])
     prerequisites.check_clusterctl()
@@ -67,6 +87,19 @@ def create(environment: Mapping[str, str]) -> None:
         report(f"Building the {role} module in {shown(platform / role)}")
         images[variable] = _build(platform / role, shlex.split(environment.get("ARGS", "")))
 
+    if target and mirror:
+        _install_in_target(Management(target), mirror, images, clusterctl_config)
+        return
+    management = _install_in_kind(images, clusterctl_config)
+    if source and mirror:
+        _load_images_of(Management(source), mirror)
+    # The restore comes before the class, because the saved Clusters need the saved class.
+    if backup:
+        _restore(management, backup, is_confirmed=environment.get("YES") == "1")
+    _finish(management, _folder(), Management(source) if source else None)
+
+
+def _install_in_kind(images: Mapping[str, str], clusterctl_config: Path | None) -> Management:
     folder = _folder()
     management = Management(folder / "kubeconfig")
     report(f"Starting the management cluster {KIND_CLUSTER} with kind")
@@ -76,41 +109,106 @@ def create(environment: Mapping[str, str]) -> None:
     else:
         kind.create()
     management.create_namespace(MARKER_NAMESPACE)
-    _upgrade(management, folder / "repository", clusterctl_config)
-    _install(management, folder / "repository", clusterctl_config)
+    manager_image = partial(_build_manager, KIND_CLUSTER)
+    _upgrade(management, manager_image, folder / "repository", clusterctl_config)
+    _install(management, manager_image, folder / "repository", clusterctl_config)
     load_into_kind(list(images.values()), [KIND_CLUSTER])
     management.wait_for_providers()
     # A restore that stops prints commands, which need these variables.
-    _write_variables({"KUBECONFIG": str(management.kubeconfig), **images})
-    # The restore comes before the class, because the saved Clusters need the saved class.
-    if backup:
-        _restore(management, backup, is_confirmed=environment.get("YES") == "1")
-    _install_class(management)
+    _write_variables(folder, {"KUBECONFIG": str(management.kubeconfig), **images})
+    return management
+
+
+def _install_in_target(
+    target: Management, mirror: Mirror, images: Mapping[str, str], clusterctl_config: Path | None
+) -> None:
+    """Push the images to the mirror, and install or upgrade CAPTF in a cluster whose nodes can pull them."""
+    in_use = set(images_in_use(target))
+    kind = Kind(KIND_CLUSTER, _folder() / "kubeconfig")
+    source = Management(_folder() / "kubeconfig") if kind.exists() else None
+    if source is not None:
+        # The machines that will move keep the images that created them.
+        _connect_to_own_cluster(kind, source)
+        in_use.update(images_in_use(source))
+    manager = _build_manager()
+    needed = sorted({manager, *images.values(), *in_use})
+    report(f"Pushing {len(needed)} images to {mirror.registry}")
+    # The registry may still have an image that Docker has lost. The check finds out.
+    for image in needed:
+        if image not in in_use or is_in_docker(image):
+            mirror.push(image)
+    report("Checking that every node can pull them")
+    check_pulls(target, needed, mirror)
+
+    folder = _target_folder()
+    _upgrade(target, lambda: manager, folder / "repository", clusterctl_config)
+    _install(target, lambda: manager, folder / "repository", clusterctl_config)
+    target.wait_for_providers()
+    _write_variables(folder, {"KUBECONFIG": str(target.kubeconfig), **images})
+    _finish(target, folder, source)
+
+
+def _load_images_of(source: Management, mirror: Mirror) -> None:
+    """Load the module images of the Clusters that will move into kind."""
+    report(f"Loading the module images that the cluster in {shown(source.kubeconfig)} uses")
+    images = images_in_use(source)
+    for image in images:
+        if not is_in_docker(image):
+            mirror.pull(image)
+    load_with_digests(images, KIND_CLUSTER)
+
+
+def _finish(management: Management, folder: Path, source: Management | None) -> None:
+    """Install the class, unless a move from `source` will bring it. Templates are immutable, and might differ."""
+    if source is not None and source.objects(CLUSTERS) and not management.objects(CLUSTERS):
+        _wait_for_webhooks(management)
+        move = f"clusterctl move --kubeconfig {shown(source.kubeconfig)} --to-kubeconfig {shown(management.kubeconfig)}"
+        report(f"To move the Clusters and their ClusterClass, run: {move}")
+    else:
+        _install_class(management, folder)
     report(f"The management cluster is ready. To use it in this shell, run: source {shown(folder / 'env')}")
 
 
 def back_up(environment: Mapping[str, str]) -> None:
-    """Save the cluster's objects in the folder DIR, and the module images that they need."""
+    """Save the objects of kind or of TARGET_KUBECONFIG in the folder DIR, and the module images that they need."""
     if not (value := environment.get("DIR")):
         raise QuickstartError("Set DIR to the folder for the backups: make management-backup DIR=/mnt/backup")
     destination = Path(value).expanduser().resolve()
     if destination.is_relative_to(release.DIST.resolve()):
         raise QuickstartError(f"DIR={value}: choose a folder outside dist, which holds only generated files.")
-    prerequisites.require_programs(["docker", "kind", "kubectl"])
-    management = Management(_folder() / "kubeconfig")
-    kind = Kind(KIND_CLUSTER, management.kubeconfig)
-    if not kind.exists():
-        raise QuickstartError(f"The kind cluster {KIND_CLUSTER} does not exist, so nothing was saved.")
-    _connect_to_own_cluster(kind, management)
+    target = existing_file(environment, "TARGET_KUBECONFIG")
+    prerequisites.require_programs(["docker"] if target else ["docker", "kind", "kubectl"])
+    management = Management(target) if target else _kind_to_back_up()
     options = shlex.split(environment.get("ARGS", ""))
     earlier = _backup_files(destination)
     is_complete = _run_captf(management, "backup", str(destination), *options)
     # A backup that lacks a namespace fails, but a restore would use its file.
     if is_complete or _backup_files(destination) != earlier:
-        SavedBackup(destination).save_images(f"{KIND_CLUSTER}-control-plane")
+        SavedBackup(destination).save_images(_copy_from_registry if target else _copy_from_kind)
     if not is_complete:
-        raise QuickstartError("The backup failed. Earlier backups are unchanged.")
+        advice = f" {_AFTER_MOVE}" if not target and _target_folder().exists() else ""
+        raise QuickstartError(f"The backup failed. Earlier backups are unchanged.{advice}")
     report(f"The objects and their module images are saved in {shown(destination)}")
+
+
+def _kind_to_back_up() -> Management:
+    management = Management(_folder() / "kubeconfig")
+    kind = Kind(KIND_CLUSTER, management.kubeconfig)
+    if not kind.exists():
+        raise QuickstartError(
+            f"The kind cluster {KIND_CLUSTER} does not exist, so nothing was saved. {_AFTER_MOVE}"
+        )
+    _connect_to_own_cluster(kind, management)
+    return management
+
+
+def _copy_from_kind(image: str) -> str:
+    return f"docker exec {KIND_CLUSTER}-control-plane ctr --namespace k8s.io images export - {image} | docker load"
+
+
+def _copy_from_registry(image: str) -> str:
+    pushed = image.replace(LOCAL_REGISTRY, "REGISTRY", 1)
+    return f"docker pull {pushed} && docker tag {pushed} {image}"
 
 
 def clean(_environment: Mapping[str, str]) -> None:
@@ -131,6 +229,11 @@ def _folder() -> Path:
     return release.DIST / "management"
 
 
+def _target_folder() -> Path:
+    """Return the folder for the cluster in TARGET_KUBECONFIG, which `clean` leaves."""
+    return release.DIST / "management-target"
+
+
 def _backup_files(folder: Path) -> list[Path]:
     return backups_in(folder) if folder.is_dir() else []
 
@@ -149,7 +252,7 @@ def _platform(value: str) -> Path:
 
 def _build(module: Path, options: Sequence[str]) -> str:
     """Build a module into Docker and return its reference. The tag is its digest, so machines keep their image."""
-    name = f"captf.local/{module.name}-module"
+    name = f"{LOCAL_REGISTRY}/{module.name}-module"
     with TemporaryDirectory() as scratch:
         archive = Path(scratch, "image.tar")
         built = run(CAPTF, "module", "build", module, f"--tag={name}:new", "-o", archive, *options)
@@ -159,18 +262,21 @@ def _build(module: Path, options: Sequence[str]) -> str:
     return reference
 
 
-def _write_variables(variables: Mapping[str, str]) -> None:
+def _write_variables(folder: Path, variables: Mapping[str, str]) -> None:
     lines = [f"export {name}={shlex.quote(value)}\n" for name, value in variables.items()]
     lines.append(f'export PATH="$PATH":{shlex.quote(str(CAPTF.parent))}\n')
-    (_folder() / "env").write_text("".join(lines), encoding="utf-8")
+    folder.mkdir(parents=True, exist_ok=True)
+    (folder / "env").write_text("".join(lines), encoding="utf-8")
 
 
-def _build_manager() -> str:
+def _build_manager(*kind_clusters: str) -> str:
     report("Building the image of CAPTF's manager, which takes a few minutes the first time")
-    return Builder().build(release.REPOSITORY, "captf-manager", [KIND_CLUSTER])
+    return Builder().build(release.REPOSITORY, "captf-manager", kind_clusters)
 
 
-def _upgrade(management: Management, repository: Path, clusterctl_config: Path | None) -> None:
+def _upgrade(
+    management: Management, manager_image: Callable[[], str], repository: Path, clusterctl_config: Path | None
+) -> None:
     """Replace an installed CAPTF with this checkout, unless it is the same or has a newer version."""
     if not (installed := management.captf_version()):
         return
@@ -179,7 +285,7 @@ def _upgrade(management: Management, repository: Path, clusterctl_config: Path |
         return
     if installed == VERSION and management.captf_image().endswith(f":{Builder.tag(release.REPOSITORY)}"):
         return
-    image = _build_manager()
+    image = manager_image()
     report(f"Upgrading CAPTF from {installed} to this checkout of {VERSION} with clusterctl")
     management.upgrade_captf(image, repository, clusterctl_config)
 
@@ -188,11 +294,13 @@ def _version_numbers(version: str) -> list[int]:
     return [int(number) for number in re.findall(r"\d+", version)[:3]]
 
 
-def _install(management: Management, repository: Path, clusterctl_config: Path | None) -> None:
+def _install(
+    management: Management, manager_image: Callable[[], str], repository: Path, clusterctl_config: Path | None
+) -> None:
     """Install the missing providers with one command. Just after a first one, clusterctl cannot detect cert-manager."""
     ipam = [] if management.has_provider("ipam-in-cluster") else ["--ipam=in-cluster"]
     if not management.has_captf():
-        image = _build_manager()
+        image = manager_image()
         report("Installing Cluster API, its IPAM provider and CAPTF with clusterctl")
         management.install_captf(image, repository, clusterctl_config, *ipam)
     elif ipam:
@@ -201,10 +309,10 @@ def _install(management: Management, repository: Path, clusterctl_config: Path |
         management.clusterctl("init", *config, *ipam)
 
 
-def _install_class(management: Management) -> None:
+def _install_class(management: Management, folder: Path) -> None:
     """Apply the class, unless Clusters use it. The user may have edited it, so an apply could replace machines."""
     if management.objects(CLUSTERS) and management.get("clusterclasses", "terraform-vms"):
-        file = _folder() / CLASS_FILE
+        file = folder / CLASS_FILE
         file.write_text(release.template(CLASS_FILE), encoding="utf-8")
         report(
             "The ClusterClass terraform-vms is in use, and is left unchanged. "
@@ -234,8 +342,7 @@ def _backup_to_restore(environment: Mapping[str, str]) -> SavedBackup | None:
 def _restore(management: Management, backup: SavedBackup, *, is_confirmed: bool) -> None:
     report(f"Restoring {shown(backup.file)} and its module images")
     present, lost = backup.load_images()
-    if present:
-        load_into_kind(present, [KIND_CLUSTER])
+    load_with_digests(present, KIND_CLUSTER)
     for image in lost:
         report(
             f"Warning: neither the backup nor Docker has {image}, so its Jobs cannot start. "
@@ -265,6 +372,9 @@ def _run_captf(management: Management, *arguments: str) -> bool:
 def _connect_to_own_cluster(kind: Kind, management: Management) -> None:
     """Write the kubeconfig of the existing cluster. Raise a QuickstartError unless `create` has created it."""
     kind.create()
+    # This comes first, because no request succeeds after the certificates have expired.
+    if warning := expiry_warning(management.kubeconfig, kind.name, datetime.now(UTC)):
+        print(warning, file=sys.stderr)
     if management.get("namespace", MARKER_NAMESPACE) or _has_finished_on(management):
         return
     raise QuickstartError(

@@ -7,20 +7,17 @@ files share, because the tag of an image is its digest.
 from __future__ import annotations
 
 import os
-import re
 import shlex
+from collections.abc import Callable
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from captf_controllers.backup import folder as backup_folder
 from captf_controllers.backup.errors import BackupError
-from captf_controllers.backup.images import module_images
 from captf_controllers.backup.lock import exclusive
 from hack.commands import run
+from hack.management_images import LOCAL_IMAGE, Images, is_in_docker, local_images
 from hack.quickstart import QuickstartError
-
-#: An image that `make management` has built.
-_LOCAL_IMAGE = re.compile(r"captf\.local/(?P<name>[a-z0-9-]+):(?P<tag>[a-z0-9]+)")
 
 
 class SavedBackup:
@@ -39,16 +36,17 @@ class SavedBackup:
             objects = backup_folder.read_file(self.file).objects
         except BackupError as error:
             raise QuickstartError(str(error)) from None
-        local = filter(None, map(_LOCAL_IMAGE.fullmatch, module_images(objects)))
+        self._images = local_images(objects)
+        local = filter(None, map(LOCAL_IMAGE.fullmatch, self._images))
         self._archives = {
             found[0]: self.file.parent / "images" / f"{found['name']}-{found['tag']}.tar" for found in local
         }
 
-    def save_images(self, node: str) -> None:
+    def save_images(self, copy_command: Callable[[str], str]) -> None:
         """Write the missing archives from Docker's images.
 
         Args:
-            node: The container of the kind node, for the error message.
+            copy_command: Returns the command that copies an image back into Docker, for the error message.
 
         Raises:
             QuickstartError: Docker lacks an image. The others are saved first. Or another run is still saving images.
@@ -57,41 +55,36 @@ class SavedBackup:
             return
         try:
             with exclusive(self.file.parent / ".images.lock"):
-                self._save_missing_images(node)
+                self._save_missing_images(copy_command)
         except BackupError as error:
             raise QuickstartError(str(error)) from None
 
-    def _save_missing_images(self, node: str) -> None:
+    def _save_missing_images(self, copy_command: Callable[[str], str]) -> None:
         commands = []
         for image, archive in self._archives.items():
             archive.parent.mkdir(mode=0o700, exist_ok=True)
             if archive.exists():
                 continue
-            if _is_in_docker(image):
+            if is_in_docker(image):
                 _save(image, archive)
             else:
-                export = f"docker exec {node} ctr --namespace k8s.io images export - {image}"
-                commands.append(f"  {export} | docker load")
+                commands.append(f"  {copy_command(image)}")
         if commands:
             problem = (
                 f"The objects are saved in {shlex.quote(str(self.file))}, but Docker lacks module images that a "
-                "destroy needs. Copy them back from the kind node, and repeat the backup:"
+                "destroy needs. Copy them back, and repeat the backup:"
             )
             raise QuickstartError("\n".join([problem, *commands]))
 
-    def load_images(self) -> tuple[list[str], list[str]]:
+    def load_images(self) -> tuple[Images, list[str]]:
         """Load the images that Docker lacks. Return the images that Docker now has, and those that are lost."""
-        present: list[str] = []
         lost: list[str] = []
         for image, archive in self._archives.items():
-            if archive.exists() and not _is_in_docker(image):
+            if archive.exists() and not is_in_docker(image):
                 run("docker", "load", "--quiet", "--input", archive)
-            (present if _is_in_docker(image) else lost).append(image)
-        return present, lost
-
-
-def _is_in_docker(image: str) -> bool:
-    return bool(run("docker", "images", "--quiet", image).strip())
+            if not is_in_docker(image):
+                lost.append(image)
+        return {image: digests for image, digests in self._images.items() if image not in lost}, lost
 
 
 def _save(image: str, archive: Path) -> None:

@@ -79,13 +79,18 @@ def pool_inputs(real: RealCluster, secret_name: Callable[[str, str], str]) -> Ob
 def move(real: RealCluster, source: Cluster, target: Cluster) -> None:
     """Move the Cluster, and wait until its Machines are running again."""
     machines = len(real.machines())
-    for cluster in (source, target):
+    until_movable(real, source, target)
+    source.clusterctl("move", f"--namespace={real.name}", f"--to-kubeconfig={target.kubeconfig}")
+    real.management = target
+    real.until_running("", machines)
+
+
+def until_movable(real: RealCluster, source: Cluster, *targets: Cluster) -> None:
+    """Wait until the providers run in these clusters, and `clusterctl move` accepts the Cluster."""
+    for cluster in (source, *targets):
         selector = "--selector=cluster.x-k8s.io/provider"
         cluster.kubectl("wait", "deployments", "-A", selector, "--for=condition=Available", "--timeout=9m")
     source.until(
         "the control plane is initialized",
-        lambda: is_true(source.get("cluster", real.name, real.name), "ControlPlaneInitialized"),
+        lambda: is_true(source.get("cluster", real.namespace, real.name), "ControlPlaneInitialized"),
     )
-    source.clusterctl("move", f"--namespace={real.name}", f"--to-kubeconfig={target.kubeconfig}")
-    real.management = target
-    real.until_running("", machines)

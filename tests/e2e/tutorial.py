@@ -125,7 +125,8 @@ class Reader:
         setup = """
             cd "$0"
             make() { command make --no-print-directory --directory "$CHECKOUT" "$@"; }
-            [ ! -e dist/management/env ] || source dist/management/env
+            if [ -e dist/management/env ]; then source dist/management/env
+            elif [ -e dist/management-target/env ]; then source dist/management-target/env; fi
         """
         return run(
             "bash", "-euc", setup + commands, self.folder, environment=environment | variables, timeout=1800
@@ -157,14 +158,15 @@ class Reader:
     def create_management_cluster(self) -> str:
         """Run `make management` offline, with the quick start's provider, which needs a C library."""
         copy_provider(self.folder / "providers")
-        return self.run(COMMANDS.build, ARGS=self._build_options())
+        return self.run(COMMANDS.build, ARGS=self.build_options())
 
     def update_management_cluster(self, **variables: str) -> str:
         """Repeat `make management`, with further variables such as RESTORE."""
         _init, make, _source = COMMANDS.build.splitlines()
-        return self.run(make, ARGS=self._build_options(), **variables)
+        return self.run(make, ARGS=self.build_options(), **variables)
 
-    def _build_options(self) -> str:
+    def build_options(self) -> str:
+        """Return the ARGS with which `make management` builds the modules offline."""
         options = f"--providers {self.folder}/providers --base {self._base_image}"
         if os.environ.get("PLAIN_HTTP_REGISTRY"):
             # The option applies only to the registry of the tag.
@@ -204,6 +206,12 @@ class Reader:
         assert old in text
         self._file.write_text(text.replace(old, new))
 
+    def add_variables(self, *variables: Object) -> None:
+        """Add entries to the Cluster's variables in the tutorial's file."""
+        pool, cluster, *plugin = yaml.safe_load_all(self._file.read_text())
+        cluster["spec"]["topology"]["variables"] += variables
+        self._file.write_text(yaml.safe_dump_all([pool, cluster, *plugin], width=1000))
+
     def override_for_workers(self, variables: list[Object]) -> None:
         """Replace the overrides of the worker group in the tutorial's file."""
         pool, cluster, *plugin = yaml.safe_load_all(self._file.read_text())
@@ -224,5 +232,6 @@ class Reader:
     def remove_leftovers(self) -> None:
         """Remove the proxy, and the management cluster that a failed scenario leaves."""
         Kind(KIND_CLUSTER, KUBECONFIG).delete()
-        shutil.rmtree(KUBECONFIG.parent, ignore_errors=True)
+        for folder in (KUBECONFIG.parent, REPOSITORY / "dist/management-target"):
+            shutil.rmtree(folder, ignore_errors=True)
         self._engine.remove_containers()

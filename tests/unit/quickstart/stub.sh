@@ -31,6 +31,15 @@ case $call in
   "clusterctl generate"*) echo '{kind: Cluster, metadata: {name: quickstart}}' ;;
   "clusterctl get kubeconfig"*) echo '{clusters: [{cluster: {server: "https://172.18.0.4:6443"}}]}' ;;
   *"config current-context") echo "${CONTEXT:-kind-captf-quickstart}" ;;
+  *"/target get nodes --ignore"*) show target-nodes ;;
+  *"/target get pods"*) show target-pods ;;
+  *"/target create --filename=-") cat >>"$STUB/target-created" ;;
+  *"/target get deployments"*ipam*) show target-ipam ;;
+  *"/target get deployments"*) show target-manager ;;
+  *"/target get providers.clusterctl"*) show target-provider ;;
+  *"/target get clusters.cluster.x-k8s.io"*) show target-cluster ;;
+  *"/target get secrets"*) show target-inputs ;;
+  *"/target get "*) ;;
   *"get nodes --ignore"*) echo '{"status": {"nodeInfo": {"architecture": "arm64"}}}' ;;
   *"get deployments"*ipam*) show ipam ;;
   *"get providers.clusterctl"*) show provider ;;

@@ -2,21 +2,27 @@
 
 from __future__ import annotations
 
+import base64
 import io
+import json
 import os
+import re
 import shutil
 import subprocess
 from collections.abc import Callable, Mapping
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from hack import management, release
+import trustme
+from hack import management, management_images, release
 from hack.commands import CommandError
 from hack.images import Builder
 from hack.quickstart import QuickstartError
 from hack.quickstart.management import VERSION
 from tests.unit.quickstart.conftest import Stubs
+
+from captf_controllers.api import labels, ledger_keys
 
 LIBVIRT = {"PLATFORM": "libvirt"}
 OLD_IMAGE = "captf.local/machine-module:aaaaaaaaaaaa"
@@ -311,3 +317,170 @@ def test_files_of_a_deleted_cluster_do_not_identify_another(
         with pytest.raises(QuickstartError, match="did not create the kind cluster captf"):
             command(LIBVIRT)
     assert (host.folder / "kind").exists()
+
+
+# Another cluster, as in docs/self-managed.md. The stub keeps its objects in the files target-*.
+
+DIGEST = f"captf.local/machine-module@sha256:{'d' * 64}"
+READY = {"conditions": [{"type": "Ready", "status": "True"}]}
+PULLED = {"imageID": "sha256:0123", "state": {"terminated": {"reason": "StartError"}}}
+APPLIED_INPUTS = {
+    "apiVersion": "v1",
+    "kind": "Secret",
+    "metadata": {
+        "namespace": "default",
+        "name": "captf-applied-m-m0",
+        "uid": "inputs",
+        "labels": {labels.OWNER_KIND: "TerraformMachine"},
+        "annotations": {ledger_keys.IMAGE: OLD_IMAGE, ledger_keys.IMAGE_DIGEST: DIGEST},
+    },
+}
+
+
+def prepare_target(host: Stubs, on_worker: Mapping[str, object] = PULLED) -> dict[str, str]:
+    """Leave a cluster with two Ready nodes and a dead one, and return the variables that name it."""
+    nodes = [{"metadata": {"name": name}, "status": READY} for name in ("first", "worker")]
+    host.set("target-nodes", {"items": [*nodes, {"metadata": {"name": "dead"}}]})
+    pods = [
+        {"spec": {"nodeName": node}, "status": {"containerStatuses": [{"image": OLD_IMAGE, **status}]}}
+        for node, status in (("first", PULLED), ("worker", on_worker))
+    ]
+    host.set("target-pods", {"items": pods})
+    return {"TARGET_KUBECONFIG": str(host.set("target", {})), "REGISTRY": "registry.invalid/team"}
+
+
+def test_target_gets_captf_after_its_nodes_have_pulled_the_new_and_the_old_images(
+    host: Stubs, capsys: pytest.CaptureFixture[str]
+) -> None:
+    prepare_backup(host)
+    host.set("states", APPLIED_INPUTS)
+    management.create(LIBVIRT | prepare_target(host))
+    calls = host.take_calls()
+    manager = f"captf-manager:{Builder.tag(release.REPOSITORY)}"
+    names = [
+        manager,
+        "cluster-module:0123456789ab",
+        "machine-module:0123456789ab",
+        "machine-module:aaaaaaaaaaaa",
+    ]
+    assert re.findall("docker push --quiet registry.invalid/team/(.*)", calls) == names
+    pods, _ = json.JSONDecoder().raw_decode((host.folder / "target-created").read_text())
+    pulled = {
+        pod["spec"]["nodeName"]: [
+            one["image"].removeprefix("captf.local/") for one in pod["spec"]["containers"]
+        ]
+        for pod in pods["items"]
+    }
+    assert pulled == {"first": names, "worker": names}
+    steps = ("docker push", "/target get pods", "--infrastructure=terraform --ipam=in-cluster")
+    assert sorted(steps, key=calls.index) == list(steps)
+    assert "kind load" not in calls
+    assert "apply --server-side --filename" not in calls, "the move brings the class"
+    assert "clusterctl move --kubeconfig" in capsys.readouterr().out
+    assert f"KUBECONFIG={host.folder}/target\n" in (host.folder / "dist/management-target/env").read_text()
+
+
+def test_target_is_upgraded_without_kind(host: Stubs) -> None:
+    host.set("target-provider", {"version": "v0.6.0"})
+    for name in ("target-manager", "target-ipam", "target-cluster"):
+        host.set(name, {"metadata": {}})
+    management.create(LIBVIRT | prepare_target(host))
+    calls = host.take_calls()
+    assert f"--infrastructure=terraform:{VERSION} --wait-providers" in calls
+    assert "kind create" not in calls
+    assert "clusterctl init" not in calls
+
+
+@pytest.mark.parametrize(
+    ("reason", "message"),
+    [
+        ("ErrImagePull", f'Node worker cannot pull {OLD_IMAGE}.*\n.*"https://registry.invalid/v2/team"'),
+        ("ContainerCreating", "Node worker has not pulled the images"),
+    ],
+)
+def test_target_is_unchanged_if_a_node_cannot_pull(
+    host: Stubs, monkeypatch: pytest.MonkeyPatch, reason: str, message: str
+) -> None:
+    monkeypatch.setattr(management_images, "PULL_TIMEOUT_SECONDS", 0)
+    with pytest.raises(QuickstartError, match=message):
+        management.create(LIBVIRT | prepare_target(host, {"state": {"waiting": {"reason": reason}}}))
+    calls = host.take_calls()
+    assert "clusterctl init" not in calls
+    assert "delete pods" in calls.splitlines()[-1]
+
+
+@pytest.mark.parametrize(
+    ("variables", "message"),
+    [
+        ({"REGISTRY": ""}, "REGISTRY=: must be"),
+        ({"REGISTRY": "team"}, "REGISTRY=team: must be"),
+        ({"REGISTRY": "https://registry.invalid"}, "without a scheme"),
+        ({"TARGET_KUBECONFIG": "missing"}, "there is no such file"),
+        ({"RESTORE": "backups"}, "Set only one of TARGET_KUBECONFIG and RESTORE"),
+    ],
+)
+def test_invalid_variables_for_a_target_build_nothing(
+    host: Stubs, variables: dict[str, str], message: str
+) -> None:
+    with pytest.raises(QuickstartError, match=message):
+        management.create(LIBVIRT | prepare_target(host) | variables)
+    assert not (host.folder / "calls").exists()
+
+
+def test_kind_gets_the_images_and_digests_of_the_cluster_that_moves_back(host: Stubs) -> None:
+    host.set("target-cluster", {"metadata": {}})
+    host.set("target-inputs", APPLIED_INPUTS)
+    management.create(
+        LIBVIRT | {"SOURCE_KUBECONFIG": str(host.set("target", {})), "REGISTRY": "registry.invalid"}
+    )
+    calls = host.take_calls()
+    steps = (
+        "docker pull --quiet registry.invalid/machine-module:aaaaaaaaaaaa",
+        f"kind load docker-image {OLD_IMAGE} --name",
+        f"images tag --force {OLD_IMAGE} {DIGEST}\n",
+    )
+    assert sorted(steps, key=calls.index) == list(steps)
+    assert not (host.folder / "class").exists()
+
+
+def test_backup_of_a_target_is_restored_with_its_digests(host: Stubs) -> None:
+    folder = prepare_backup(host)
+    host.set("backup", {"apiVersion": "v1", "kind": "List", "items": [APPLIED_INPUTS]})
+    management.back_up({"DIR": str(folder)} | prepare_target(host))
+    assert f"captf backup {folder} --kubeconfig={host.folder}/target\n" in host.take_calls()
+
+    management.create(LIBVIRT | {"RESTORE": str(folder), "YES": "1"})
+    calls = host.take_calls()
+    assert calls.index(f"images tag --force {OLD_IMAGE} {DIGEST}\n") < calls.index("captf restore")
+
+
+@pytest.mark.parametrize("has_kind", [True, False])
+def test_backup_of_kind_after_a_move_names_its_replacement(
+    host: Stubs, monkeypatch: pytest.MonkeyPatch, has_kind: bool
+) -> None:
+    if has_kind:
+        install(host, VERSION)
+    (host.folder / "dist/management-target").mkdir(parents=True)
+    monkeypatch.setenv("FAIL", "captf backup")  # It fails for a management cluster without Clusters.
+    with pytest.raises(QuickstartError, match="add TARGET_KUBECONFIG=FILE"):
+        management.back_up({"DIR": str(host.folder / "backups")})
+
+
+@pytest.mark.parametrize("command", [management.create, management.back_up])
+@pytest.mark.parametrize(("days", "warning"), [(31, ""), (29, "expire on"), (-1, "expired on")])
+def test_certificates_that_expire_within_30_days_are_reported(
+    host: Stubs,
+    capsys: pytest.CaptureFixture[str],
+    command: Callable[[Mapping[str, str]], None],
+    days: int,
+    warning: str,
+) -> None:
+    folder = prepare_backup(host)
+    expires = datetime.now(UTC) + timedelta(days=days)
+    issued = trustme.CA().issue_cert("admin", not_before=expires - timedelta(days=365), not_after=expires)
+    user = {"client-certificate-data": base64.b64encode(issued.cert_chain_pems[0].bytes()).decode()}
+    (host.folder / "dist/management").mkdir(parents=True)
+    host.set("dist/management/kubeconfig", {"users": [{"name": "kind-captf", "user": user}]})
+    command(LIBVIRT | {"DIR": str(folder)})
+    printed = capsys.readouterr().err
+    assert f"{warning} {expires:%Y-%m-%d}" in printed if warning else not printed
