@@ -51,6 +51,9 @@ kubectl create -f "{REPOSITORY}/config/samples/terraformcluster.yaml"
 kubectl create -f "{REPOSITORY}/config/samples/terraformplan.yaml"
 kubectl create secret generic demo-credentials -n team-a
 kubectl create secret generic prod-variables -n team-a
+ln -s "{REPOSITORY}/config" config
+kubectl create namespace argocd
+kubectl create configmap argocd-cm -n argocd
 kubectl create job demo-job --image=example.com/module:v1
 kubectl get namespace captf-system || kubectl create namespace captf-system
 kubectl create deployment captf-controller-manager -n captf-system --image=example.com/manager:v1
