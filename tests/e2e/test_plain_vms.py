@@ -434,9 +434,9 @@ def lose_and_restore_control_plane(
     until_written(vms, f"after-{name}")
     report(f"docker rm --force {lost}, and restore {snapshot}")
     docker("rm", "--force", "--volumes", lost)
-    # The shell does not stop when a chain of commands fails in its middle.
-    steps = (f"{RUNBOOKS[step]}[ $? = 0 ]\n" for step in ("delete", "initialize", "clean-up", "resume"))
-    report(reader.run("".join(steps), cluster=NAME, snapshot=snapshot))
+    (reader.folder / snapshot).write_bytes(snapshots.files[snapshot])
+    reader.run(f"kubectl wait cluster {NAME} --for condition=RemoteConnectionProbe=False --timeout 5m")
+    report(reader.run(f'"$CHECKOUT"/{RUNBOOKS["restore"].rstrip()} --yes', cluster=NAME, snapshot=snapshot))
 
     until_complete(vms, 2)
     assert vms.nodes(WORKERS) == workers
