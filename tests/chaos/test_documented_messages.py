@@ -36,9 +36,9 @@ def why(captf: CommandLine, ref: ObjectRef = M1) -> str:
     return captf.run("why", *ref).text
 
 
-def message(captf: CommandLine, ref: ObjectRef = M1, finding: int = 1) -> str:
-    """Return the title and the message of a finding of `captf why`."""
-    return "\n".join(why(captf, ref).split("\n\n")[finding].splitlines()[:2])
+def message(captf: CommandLine, ref: ObjectRef = M1) -> str:
+    """Return the title and the message of the first finding of `captf why`."""
+    return "\n".join(why(captf, ref).split("\n\n")[1].splitlines()[:2])
 
 
 def not_found_events(fleet: Fleet) -> list[str]:
@@ -64,21 +64,6 @@ def vm_is_moved_back(captf: CommandLine, fleet: Fleet) -> Samples:
     fleet.env.cloud.migrated.clear()
     check(fleet, M1)
     assert "no problems found" in why(captf)
-
-
-def moved_vm_is_deleted(captf: CommandLine, fleet: Fleet) -> Samples:
-    migrate(fleet, M1)
-    check(fleet, M1)
-    assert "kubectl delete machines.cluster.x-k8s.io -n team-a m1" in why(captf)
-    assert "allow-missing" not in why(captf), "the Node must be drained first"
-    fleet.delete_machine(M1)
-    fleet.run(2 * JOB_SECONDS + 5)
-    assert re.match("(?s)the last destroy failed.*moved to another host", message(captf))
-    yield "allow-missing", re.findall(r"kubectl annotate .*/allow-missing .*", why(captf))[0]
-    actions.delete_by_hand(fleet.env, M1, "server")
-    actions.confirm_destroy(fleet.env, M1, allow_missing=True)
-    fleet.wait_until_destroyed(M1, within=JOB_SECONDS + 5)
-    assert "module.role.server.main" in not_found_events(fleet)[-1]
 
 
 def missing_disk(captf: CommandLine, fleet: Fleet) -> Samples:
@@ -122,26 +107,14 @@ def renamed_vm(captf: CommandLine, fleet: Fleet) -> Samples:
     assert "no problems found" in why(captf)
 
 
-def end_of_a_pause(captf: CommandLine, fleet: Fleet) -> Samples:
-    fleet.env.cloud.offline.update(servers(fleet, M1))
-    fleet.run(NODE_SECONDS + REFRESH_SECONDS)
-    actions.pause_cluster(fleet.env, M1, True)
-    fleet.run(5)
-    actions.pause_cluster(fleet.env, M1, False)
-    check(fleet, M1)
-    yield "after-pause", message(captf, finding=2)
-
-
 SCENARIOS: dict[Path, tuple[Scenario, ...]] = {
     MISSING_RESOURCES: (
         deleted_vm,
         vm_is_moved_back,
-        moved_vm_is_deleted,
         missing_disk,
         destroy_is_first_to_notice_a_missing_disk,
         wrong_account,
         renamed_vm,
-        end_of_a_pause,
     ),
 }
 
@@ -199,3 +172,30 @@ def test_only_control_plane_machine_that_has_moved_must_be_moved_back(captf: Com
     assert "moved the VM back" in text
     assert "do not delete Machine m1" in text
     assert "kubectl delete" not in text
+
+
+def test_wait_after_a_pause_explains_itself(captf: CommandLine) -> None:
+    fleet = Fleet(captf.harness, PLAIN_VMS)
+    fleet.env.cloud.offline.update(servers(fleet, M1))
+    fleet.run(NODE_SECONDS + REFRESH_SECONDS)
+    actions.pause_cluster(fleet.env, M1, True)
+    fleet.run(5)
+    actions.pause_cluster(fleet.env, M1, False)
+    check(fleet, M1)
+    assert "A pause has just ended. Waiting up to one minute" in why(captf)
+
+
+def test_moved_vm_is_deleted_in_the_order_that_why_prints(captf: CommandLine) -> None:
+    fleet = Fleet(captf.harness, PLAIN_VMS)
+    migrate(fleet, M1)
+    check(fleet, M1)
+    assert "kubectl delete machines.cluster.x-k8s.io -n team-a m1" in why(captf)
+    assert "allow-missing" not in why(captf), "the Node must be drained first"
+    fleet.delete_machine(M1)
+    fleet.run(2 * JOB_SECONDS + 5)
+    assert re.match("(?s)the last destroy failed.*moved to another host", message(captf))
+    assert re.search(r"including any disks, after you have deleted the VM .*\n.*/allow-missing ", why(captf))
+    actions.delete_by_hand(fleet.env, M1, "server")
+    actions.confirm_destroy(fleet.env, M1, allow_missing=True)
+    fleet.wait_until_destroyed(M1, within=JOB_SECONDS + 5)
+    assert "module.role.server.main" in not_found_events(fleet)[-1]

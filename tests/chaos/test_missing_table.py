@@ -1,9 +1,6 @@
-"""Runs each row of the summary in docs/missing-resources.md. Its cells name the situation and the result."""
+"""What CAPTF does about a missing resource, for each state of the Node and of the credentials."""
 
 from __future__ import annotations
-
-import re
-from pathlib import Path
 
 import pytest
 from tests.chaos import actions
@@ -13,9 +10,68 @@ from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_
 from tests.chaos.test_host_maintenance import OUTLIVE_SECONDS, REFRESH_SECONDS, rename, servers, stop
 from tests.chaos.test_workflows import BACKOFF_SECONDS, check, health, use_wrong_key
 
-PAGE = Path(__file__).parents[2] / "docs" / "missing-resources.md"
-_TEXT = re.sub(r"\[\*?(.+?)\*?\]\(.+?\)", r"\1", PAGE.read_text().split("\n## Summary\n")[1])
-ROWS = [line[2:-2].split(" | ") for line in _TEXT.splitlines() if line.startswith("| ")][2:]
+#: What is missing, the Node, the credentials, the result after a check, and what the user does.
+#: An object without a Node follows the rows for a Node that is down.
+ROWS = [
+    (
+        "The instance",
+        "Is down",
+        "Unchanged",
+        "It reports `InstanceTerminated`. The destroy finishes.",
+        "Nothing",
+    ),
+    ("The instance", "Is down", "New", "The same, once another object has tested them.", "Nothing"),
+    (
+        "The instance",
+        "Is down",
+        "Of another account",
+        "Jobs change nothing and are retried.",
+        "Correct the Secret.",
+    ),
+    (
+        "The instance",
+        "Is Ready",
+        "Any",
+        "Jobs change nothing and are retried. The machine stays Ready.",
+        "Nothing",
+    ),
+    (
+        "The instance",
+        "Has stayed Ready for ten minutes",
+        "Any",
+        "Checks fail. The destroy waits, also while the Node is down.",
+        "Move the VM back, or delete it and override.",
+    ),
+    (
+        "A disk or record",
+        "Is Ready",
+        "Unchanged",
+        "The machine stays Ready. The destroy finishes.",
+        "Nothing",
+    ),
+    (
+        "A disk or record",
+        "Is down",
+        "Unchanged",
+        "It reports `InstanceDegraded`. The destroy finishes.",
+        "Nothing",
+    ),
+    (
+        "A renamed instance",
+        "Is down",
+        "Unchanged",
+        "It stays missing. The destroy spares that VM.",
+        "Nothing",
+    ),
+    ("A renamed instance", "Is Ready again", "Unchanged", "It accepts the new name.", "Nothing"),
+    (
+        "Anything",
+        "Is down just after a pause",
+        "Any",
+        "Jobs wait up to a minute for Cluster API to update the Machine.",
+        "Nothing",
+    ),
+]
 
 
 def arrange(fleet: Fleet, ref: ObjectRef, missing: str, node: str, credentials: str) -> None:
@@ -103,7 +159,7 @@ def assert_result(fleet: Fleet, ref: ObjectRef, sentence: str) -> None:
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: ", ".join(row[:3]))
-def test_row(module_env: CheckedEnvironment, row: list[str]) -> None:
+def test_row(module_env: CheckedEnvironment, row: tuple[str, ...]) -> None:
     missing, node, credentials, result, remedy = row
     fleet = Fleet(module_env, PLAIN_VMS)
     ref = fleet.machines[0]
