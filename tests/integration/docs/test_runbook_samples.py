@@ -47,15 +47,6 @@ def note(captf: CommandLine, case: Case) -> str:
     return str(found)
 
 
-def suggested(captf: CommandLine, case: Case, part: str) -> str:
-    (command,) = (one for one in captf.commands(case) if part in one)
-    return command
-
-
-def transcript(captf: CommandLine, words: str) -> str:
-    return f"$ captf {words}\n{captf.run(*words.split()).text}"
-
-
 def provision_vm(case: Case) -> None:
     case.provision()
     case.advance(60)
@@ -87,7 +78,7 @@ def lost_state(captf: CommandLine, case: Case) -> Samples:
     case.delete()
     case.settle()
     yield "state-lost", message(captf, case)
-    yield "state-restored", captf.on(case, "state restore --serial 2 --yes", between=run_restore).text
+    assert captf.on(case, "state restore --serial 2 --yes", between=run_restore).code == 0
     assert case.job("destroy")
 
 
@@ -107,7 +98,6 @@ def corrupt_state(captf: CommandLine, case: Case) -> Samples:
 def unknown_outcome(captf: CommandLine, case: Case) -> Samples:
     situations.unconfirmed(case)
     yield "outcome-unknown", message(captf, case)
-    yield "confirm", suggested(captf, case, "confirm-no-resources")
 
 
 def failed_creation(captf: CommandLine, case: Case) -> Samples:
@@ -119,13 +109,12 @@ def failed_creation(captf: CommandLine, case: Case) -> Samples:
     case.settle()
     write_vm_state(case)
     yield "failed-creation", note(captf, case)
-    yield "resources", transcript(captf, f"state list terraformmachine m1 -n {TEAM} -o wide")
 
 
 def resource_is_given_up(captf: CommandLine, case: Case) -> Samples:
     fail_on_volume(case)
     yield "destroy-failed", message(captf, case)
-    yield "given-up", captf.run("state", "rm", "tfm/m1", VOLUME, "--yes", "--no-wait").text
+    assert captf.run("state", "rm", "tfm/m1", VOLUME, "--yes", "--no-wait").code == 0
     case.settle()
     assert case.job("destroy")
 
@@ -145,7 +134,6 @@ def drain(captf: CommandLine, case: Case) -> Samples:
 def cluster_in_use(captf: CommandLine, case: Case) -> Samples:
     situations.dependents(case := Case(case.harness, "TerraformCluster"))
     yield "in-use", message(captf, case).partition(" Kubernetes cannot undo")[0]
-    yield "release", suggested(captf, case, "managed-by")
 
 
 def left_behind(captf: CommandLine, case: Case) -> Samples:
@@ -163,7 +151,7 @@ def terminating_namespace(captf: CommandLine, case: Case) -> Samples:
     for step in (do.delete_namespace, do.collect_garbage, do.settle):
         step(case)
     yield "namespace", message(captf, case)
-    yield "rescued", captf.run("rescue", TEAM, "--to", target, "--yes").text
+    assert "will be destroyed" in captf.run("rescue", TEAM, "--to", target, "--yes").text
 
 
 def retain(captf: CommandLine, case: Case) -> Samples:
@@ -171,17 +159,10 @@ def retain(captf: CommandLine, case: Case) -> Samples:
     assert captf.on(case, "retain --yes").code == 0
     case.delete(keep=False)
     case.reconcile()
-    yield "retained", transcript(captf, f"state retained -n {TEAM}")
+    assert f"{VM} (name m1, ID 4711)" in captf.run("state", "retained").text
     case.harness.add(case.kind, case.name, cluster=case.cluster)
     case.settle()
     yield "retained-found", message(captf, case)
-
-
-def abandon(captf: CommandLine, case: Case) -> Samples:
-    fail_on_volume(case)
-    yield "abandoned", captf.on(case, "abandon --yes").text
-    case.reconcile()
-    assert case.released
 
 
 def provision_with_password(case: Case) -> None:
@@ -261,7 +242,6 @@ SCENARIOS: dict[Path, tuple[Scenario, ...]] = {
         left_behind,
         terminating_namespace,
         retain,
-        abandon,
     ),
     APPLIED_VALUES: (
         password_is_changed_after_the_failure,

@@ -18,7 +18,7 @@ from tests.support import cluster_backup, velero
 from tests.support.deletion_case import Case
 from tests.support.environment import IDENTITY, KINDS, TEAM, Harness
 from tests.support.flux import sync_like_flux
-from tests.support.kubectl import Shell
+from tests.support.kubectl import ScriptResult, Shell
 from tests.support.runbooks import PAGE, RECOVERY_RUNBOOKS, RUNBOOKS, runbooks_of
 from tests.support.situations import DELETIONS, Situation, found_retained, paused_deletion
 from tests.support.steps import do, given, inject, reconcile, run_steps
@@ -102,8 +102,6 @@ WITH = {
     "left-behind-follow": Runbook(DELETIONS["left behind"], follows),
     "namespace": Runbook(DELETIONS["namespace terminating"], released),
     "adopt": Runbook(found_retained, is_adopted),
-    "discard": Runbook(found_retained, starts_fresh),
-    "abandon-annotation": Runbook(DELETIONS["state lost"], released),
     "strip": Runbook(DELETIONS["state lost"], released),
 }
 
@@ -150,6 +148,11 @@ def test_runbook(name: str, harness: Harness, tmp_path: Path) -> None:
         case.reconcile()
     else:
         runbook.situation(case)
+    if name == "state-lost":
+        shell.variables = {
+            **shell.variables,
+            "serial": str(case.object["status"]["stateBackups"][0]["serial"]),
+        }
     if name == "namespace":
         case.harness.step()
     shell.between = lambda: None if name == "strip" else manage(case)
@@ -160,12 +163,23 @@ def test_runbook(name: str, harness: Harness, tmp_path: Path) -> None:
     runbook.check(case, ran.text)
 
 
+def follow_advice(case: Case, purpose: str, folder: Path) -> ScriptResult:
+    """Run the commands of the option of `captf why` whose purpose starts with these words."""
+    shell = Shell(case.harness, folder)
+    finding = json.loads(shell.run(f"captf why tfm {case.name} -n {TEAM} -o json").text)["findings"][0]
+    (option,) = (one for one in finding["exits"] if one["purpose"].startswith(purpose))
+    shell.between = lambda: manage(case)
+    return shell.run("\n".join(option["commands"]))
+
+
 @pytest.mark.parametrize(
     ("situation", "purpose", "check"),
     [
         (DELETIONS["state lost"], "restore backup", destroy_starts),
         (DELETIONS["state lost"], "skip the destroy", released),
+        (DELETIONS["state lost"], "abandon", released),
         (DELETIONS["outcome unknown"], "confirm", released),
+        (found_retained, "delete the retained state", starts_fresh),
         (DELETIONS["left behind"], "destroy the infrastructure", destroy_starts),
         (paused_deletion, "unpause", destroy_starts),
     ],
@@ -174,10 +188,7 @@ def test_commands_that_the_page_leaves_to_captf_why(
     situation: Situation, purpose: str, check: Callable[[Case, str], None], harness: Harness, tmp_path: Path
 ) -> None:
     situation(case := RestoredCase(harness, "TerraformMachine"))
-    shell = Shell(harness, tmp_path)
-    finding = json.loads(shell.run(f"captf why tfm {case.name} -n {TEAM} -o json").text)["findings"][0]
-    options = [option for option in finding["exits"] if option["purpose"].startswith(purpose)]
-    ran = shell.run("\n".join(command for option in options for command in option["commands"]))
+    ran = follow_advice(case, purpose, tmp_path)
     assert ran.code == 0, ran.text
     for _ in range(4):
         manage(case)
@@ -208,9 +219,7 @@ def test_retained_inputs_without_a_state_are_discarded_too(machine_case: Case, t
         do.settle,
     )
     assert case.status_and_reason("StateReadable") == "False/RetainedStateFound"
-    shell = Shell(case.harness, tmp_path, between=lambda: manage(case))
-    shell.variables = {"kind": case.kind.lower(), "namespace": TEAM, "name": case.name, "suffix": case.suffix}
-    ran = shell.run(RUNBOOKS["discard"])
+    ran = follow_advice(case, "delete the retained state", tmp_path)
     assert ran.code == 0, ran.text
     for _ in range(4):
         manage(case)
