@@ -18,8 +18,8 @@ from captf_runtime.objects import Object, is_deleting, labels_of, name_of
 
 _RECOVERIES: Final = (
     RecoveryOption(
-        "start the VMs, restore them from their own backups or repair the network to them, if they still exist. "
-        "Check that first, because a network fault looks the same to Cluster API"
+        "start the VMs or repair the network to them, if they still exist. Check that first, because a network "
+        "fault looks the same to Cluster API"
     ),
     RecoveryOption(
         'otherwise follow the runbook "Back up and restore a control plane" (docs/control-plane-recovery.md). It '
