@@ -125,7 +125,7 @@ def test_backups_are_newest_first_and_checked(captf: CommandLine, case: Case) ->
 
 def test_damaged_backup_is_reported_and_not_restored(captf: CommandLine, case: Case) -> None:
     DELETIONS["state lost"](case)
-    assert "restore a backup of the state (available serials: 1;" in captf.on(case, "why").text
+    assert "(available serials: 1)" in captf.on(case, "why").text
     other = state_secrets.secret("x", state_secrets.payload(state_secrets.document(serial=1, resources=9)))
     case.harness.client.patch(SECRET, name_of(case.backups()[0]), {"data": other["data"]}, TEAM)
     assert captf.on(case, "state backups -o json").json[0]["check"] == "damaged"

@@ -397,7 +397,7 @@ def test_pool_whose_drain_is_blocked_can_be_abandoned(harness: Harness, captf: C
     for offered in (False, True):
         pool.settle()
         assert ("abandon" in pool.condition("ApplyJobSucceeded")[1]) == offered
-        assert ("abandon-infrastructure" in captf.run("why", f"tfmp/{NAME}").text) == offered
+        assert ("captf abandon" in captf.run("why", f"tfmp/{NAME}").text) == offered
         harness.advance(15 * 60)
     request_abandon(pool)
     pool.settle()
