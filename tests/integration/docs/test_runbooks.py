@@ -148,11 +148,6 @@ def test_runbook(name: str, harness: Harness, tmp_path: Path) -> None:
         case.reconcile()
     else:
         runbook.situation(case)
-    if name == "state-lost":
-        shell.variables = {
-            **shell.variables,
-            "serial": str(case.object["status"]["stateBackups"][0]["serial"]),
-        }
     if name == "namespace":
         case.harness.step()
     shell.between = lambda: None if name == "strip" else manage(case)
