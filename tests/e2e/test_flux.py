@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,6 +14,7 @@ from tests.e2e.demo import Demo, with_external_etcd
 from tests.e2e.images import Images
 from tests.e2e.simulated_nodes import Workload
 from tests.support.paths import REPOSITORY
+from tests.support.runbooks import examples_of
 
 from captf_runtime.objects import Object
 
@@ -57,8 +57,7 @@ def cluster(management: Cluster, workload: Workload, images: Images, namespace: 
 
 @pytest.fixture
 def flux(cluster: Demo, tmp_path: Path) -> Flux:
-    blocks = re.findall(r"```yaml\n(.*?)```", (REPOSITORY / "docs/gitops.md").read_text(), re.DOTALL)
-    (documented,) = [block for block in blocks if "healthCheckExprs" in block]
+    documented = examples_of(REPOSITORY / "docs/gitops.md")["flux-health-checks"]
     (tmp_path / "kustomization.yaml").write_text(documented)
     flux = Flux(cluster.management, tmp_path / "kustomization.yaml", cluster.generate(""))
     with_external_etcd(flux.of("KubeadmControlPlane")["spec"])

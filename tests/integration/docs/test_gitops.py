@@ -10,13 +10,14 @@ import yaml
 from tests.integration.reconcile.test_gitops_status import argo_health
 from tests.support.environment import TEAM, Harness
 from tests.support.paths import REPOSITORY
+from tests.support.runbooks import examples_of
 from tests.unit.project.test_templates import FLAVORS, generate
 
 from captf_controllers.api import names
 from captf_runtime.client import Invalid
 from captf_runtime.objects import LEASE, SECRET, Kind, Object, labels_of, name_of
 
-(SNIPPET,) = re.findall(r"```yaml\n(spec:.*?)```", (REPOSITORY / "docs/gitops.md").read_text(), re.DOTALL)
+SNIPPET = examples_of(REPOSITORY / "docs/gitops.md")["flux-health-checks"]
 CURRENT = {check["kind"]: check["current"] for check in yaml.safe_load(SNIPPET)["spec"]["healthCheckExprs"]}
 PROBE = Kind("test.captf.io", "v1", "HealthProbe", "healthprobes", namespaced=False)
 
