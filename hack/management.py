@@ -183,8 +183,9 @@ def back_up(environment: Mapping[str, str]) -> None:
     earlier = _backup_files(destination)
     is_complete = _run_captf(management, "backup", str(destination), *options)
     # A backup that lacks a namespace fails, but a restore would use its file.
-    if is_complete or _backup_files(destination) != earlier:
-        SavedBackup(destination).save_images(_copy_from_registry if target else _copy_from_kind)
+    files = _backup_files(destination)
+    if is_complete or files != earlier:
+        SavedBackup(files[-1]).save_images(_copy_from_registry if target else _copy_from_kind)
     if not is_complete:
         advice = f" {_AFTER_MOVE}" if not target and _target_folder().exists() else ""
         raise QuickstartError(f"The backup failed. Earlier backups are unchanged.{advice}")
@@ -193,6 +194,10 @@ def back_up(environment: Mapping[str, str]) -> None:
 
 def _kind_to_back_up() -> Management:
     management = Management(_folder() / "kubeconfig")
+    # A timer runs this every minute, so kind and Docker are asked only if the kubeconfig is outdated.
+    with suppress(CommandError):
+        if management.kubeconfig.exists() and management.get("namespace", MARKER_NAMESPACE):
+            return management
     kind = Kind(KIND_CLUSTER, management.kubeconfig)
     if not kind.exists():
         raise QuickstartError(

@@ -23,6 +23,7 @@ from hack.quickstart.management import VERSION
 from tests.unit.quickstart.conftest import Stubs
 
 from captf_controllers.api import labels, ledger_keys
+from captf_controllers.backup.lock import exclusive
 
 LIBVIRT = {"PLATFORM": "libvirt"}
 OLD_IMAGE = "captf.local/machine-module:aaaaaaaaaaaa"
@@ -141,6 +142,23 @@ def test_backup_saves_each_local_image_once_and_a_restore_loads_it_before_any_jo
     assert sorted(steps, key=calls.index) == list(steps)
     assert ".json --yes --kubeconfig=" in calls
     assert "apply --server-side --filename" not in calls
+
+
+def test_repeated_backup_runs_neither_kind_nor_docker(host: Stubs) -> None:
+    management.create(LIBVIRT)
+    folder = prepare_backup(host, OLD_IMAGE)
+    management.back_up({"DIR": str(folder)})
+    host.take_calls()
+    management.back_up({"DIR": str(folder)})
+    assert [call.split()[0] for call in host.take_calls().splitlines()] == ["kubectl", "captf"]
+
+
+def test_two_backups_do_not_save_an_image_at_the_same_time(host: Stubs) -> None:
+    folder = prepare_backup(host, OLD_IMAGE)
+    folder.mkdir()
+    with exclusive(folder / ".images.lock"), pytest.raises(QuickstartError, match="another backup is still"):
+        management.back_up({"DIR": str(folder)})
+    assert "docker save" not in host.take_calls()
 
 
 def test_backup_that_fails_after_writing_its_file_saves_the_images(
