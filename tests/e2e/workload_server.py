@@ -27,7 +27,7 @@ def workload_server(management: Cluster) -> Iterator[Path]:
     with RealControlPlane() as plane, relay(address, urlsplit(plane.url).port) as port:
         config = json.loads(plane.kubeconfig.read_text())
         (cluster,) = config["clusters"]
-        cluster["cluster"] |= {"server": f"https://{address}:{port}", "tls-server-name": "localhost"}
+        cluster["cluster"] |= {"server": f"https://{address}:{port}", "tls-server-name": "kubernetes"}
         plane.kubeconfig.write_text(json.dumps(config))
         yield plane.kubeconfig
 
