@@ -17,6 +17,7 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 from tests.support.manifests import CONFIG, REPOSITORY, of_kind
+from tests.support.runbooks import examples_of
 
 from captf_controllers.api.kinds import WORKLOAD_KINDS
 from captf_controllers.api.names import ELECTION_LEASE
@@ -129,10 +130,9 @@ def test_the_rule_points_to_its_runbook_and_to_a_panel_of_its_series(rule: dict[
     assert rule["alert"] in headings
 
 
-def documented_overlay(tmp_path: Path, containing: str) -> list[dict[str, Any]]:
+def documented_overlay(tmp_path: Path, name: str) -> list[dict[str, Any]]:
     """Build an overlay exactly as the documentation shows it."""
-    page = (REPOSITORY / "docs" / "monitoring.md").read_text()
-    (overlay,) = (one for one in re.findall(r"```yaml\n(.*?)```", page, re.DOTALL) if containing in one)
+    overlay = examples_of(REPOSITORY / "docs" / "monitoring.md")[name]
     beside = os.path.relpath(CONFIG, tmp_path.resolve())
     (tmp_path / "kustomization.yaml").write_text(overlay.replace("../captf/config", beside))
     rendered = subprocess.check_output([require("kubectl"), "kustomize", tmp_path])
@@ -140,14 +140,14 @@ def documented_overlay(tmp_path: Path, containing: str) -> list[dict[str, Any]]:
 
 
 def test_overlay_adds_the_release_label_without_changing_the_selectors(tmp_path: Path) -> None:
-    objects = documented_overlay(tmp_path, "release:")
+    objects = documented_overlay(tmp_path, "release-label")
     for kind in ("ServiceMonitor", "PrometheusRule"):
         assert of_kind(objects, kind)["metadata"]["labels"]["release"] == "monitoring"
     assert "release" not in of_kind(objects, "Service")["spec"]["selector"]
 
 
 def test_overlay_replaces_the_runbook_host(tmp_path: Path) -> None:
-    objects = documented_overlay(tmp_path, "runbook_url")
+    objects = documented_overlay(tmp_path, "runbook-host")
     rules = of_kind(objects, "PrometheusRule")["spec"]["groups"][0]["rules"]
     assert [rule["annotations"]["runbook_url"] for rule in rules] == [
         f"https://wiki.example.com/platform/captf/docs/monitoring.md#{rule['alert'].lower()}"
