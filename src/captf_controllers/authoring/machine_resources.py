@@ -199,9 +199,11 @@ def _fixed_addresses(resource: _Resource) -> Iterator[Finding]:
         for value in resource.arguments(path):
             _, resolved = resource.scope.resolve(value)
             values = resource.alternatives(value)
-            nodes = (node for one in (resolved, *values) for node in one.walk())
-            may_be_dynamic = not values or any("dhcp" in node.text or node.kind == "null" for node in nodes)
-            if not (may_be_dynamic or _differs_per_machine(resource, value)):
+            # A null in a map of nodes is often only the default for an entry without an address.
+            is_unset = all(one.kind == "null" for one in values)
+            may_be_null = any(node.kind == "null" for node in resolved.walk())
+            may_be_dhcp = any("dhcp" in node.text for one in (resolved, *values) for node in one.walk())
+            if not (is_unset or may_be_null or may_be_dhcp or _differs_per_machine(resource, value)):
                 message = (
                     f"The {path} of {resource.address} is the same for all Machines. Use DHCP, or take the address "
                     "from var.captf_addresses and set spec.addressesFromPools."

@@ -94,6 +94,9 @@ def _narrow(selection: Selection) -> list[Selection] | None:
         return _narrow_loop(selection)
     if node.selector:
         return _narrow_index(selection)
+    if node.splat:
+        collection, *keys = node.parts
+        return [selection.at(collection, ANY_ELEMENT, *node.splat), *map(selection.choice, keys)]
     if node.kind == "call":
         return _narrow_call(selection)
     if node.kind == "any" and len(node.parts) == 3:

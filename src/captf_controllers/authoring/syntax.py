@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import cache
+from itertools import takewhile
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -67,6 +68,7 @@ class Node:
         controls: The expressions that the node depends on, but that are not among its parts: its computed key, the
             collection and the condition of a `for` that builds a list, and the directives of a template in JSON.
         selector: For an attribute or an index of the first part, the name of the attribute or `ANY_ELEMENT`.
+        splat: For a splat of the first part, the attributes that it selects from each element.
         loop_names: For a `for` expression, its one or two variables.
     """
 
@@ -80,6 +82,7 @@ class Node:
     literals: tuple[str, ...] = ()
     controls: tuple[Node, ...] = ()
     selector: str = ""
+    splat: tuple[str, ...] = ()
     loop_names: tuple[str, ...] = ()
 
     def find(self, *path: str) -> Iterator[Node]:
@@ -268,8 +271,8 @@ class _Converter:
                 terms[-1] = replace(terms[-1], text=f"{terms[-1].text}.{self._text(_children(node)[0])}")
             else:
                 keys = tuple(map(self._value, _outermost_expressions(node)))
-                selector = self._selector(node, keys)
-                terms[-1] = Node(terms[-1].place, "any", parts=(terms[-1], *keys), selector=selector)
+                selected = Node(terms[-1].place, "any", parts=(terms[-1], *keys))
+                terms[-1] = replace(selected, selector=self._selector(node, keys), splat=self._splat(node))
         return terms
 
     def _selector(self, node: tree_sitter.Node, keys: tuple[Node, ...]) -> str:
@@ -278,6 +281,11 @@ class _Converter:
         if node.type == "splat":
             return ""
         return keys[0].text if keys and keys[0].kind == "string" and keys[0].text else ANY_ELEMENT
+
+    def _splat(self, node: tree_sitter.Node) -> tuple[str, ...]:
+        steps = [step for form in _children(node, "full_splat", "attr_splat") for step in _children(form)]
+        attributes = takewhile(lambda step: step.type == "get_attr", steps)
+        return tuple(self._text(_children(step)[0]) for step in attributes)
 
     def _loop_names(self, loop: tree_sitter.Node) -> tuple[str, ...]:
         intros = _children(loop, "for_intro")

@@ -154,6 +154,9 @@ def test_fixed_id_is_found_in_a_map_of_nodes(items: str, vm_id: str, is_fixed: b
         ("var.nodes", "each.value.host", True),
         ("toset(distinct([for name, node in var.nodes : node.host]))", "each.key", True),
         ('toset([for node in var.nodes : "${node.host}_v1"])', 'split("_", each.key)[0]', True),
+        ("toset(values(var.nodes)[*].host)", "each.key", True),
+        ("toset(values(var.nodes).*.host)", "each.key", True),
+        ("toset(values(var.nodes)[*].own)", "each.key", False),
         ("var.nodes", "each.key", False),
         ("toset(keys(var.nodes))", "each.value", False),
     ],
@@ -167,6 +170,12 @@ def test_shared_resource_is_found_in_a_map_of_nodes(items: str, name: str, is_sh
 def test_fixed_address_is_found_in_a_map_of_nodes(address: str, is_fixed: bool) -> None:
     vm = block("resource proxmox_vm_qemu v", f"ipconfig0 = each.value.{address}", "for_each = var.nodes")
     assert ("2 fixed-name" in notes({"main.tf": vm + block("variable nodes")}, NODES)) == is_fixed
+
+
+def test_fixed_address_is_found_beside_a_null_default() -> None:
+    items = "{ for name, node in var.nodes : name => merge({ address = null }, node) }"
+    vm = block("resource proxmox_vm_qemu v", "ipconfig0 = each.value.address", f"for_each = {items}")
+    assert "2 fixed-name" in notes({"main.tf": vm + block("variable nodes")}, NODES)
 
 
 @pytest.mark.parametrize(
