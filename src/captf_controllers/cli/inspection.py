@@ -24,7 +24,7 @@ from captf_controllers.observe.config import read_accepted, resolve_config
 from captf_controllers.observe.evidence import Evidence, Facts, gather_facts
 from captf_controllers.observe.kept import find_kept
 from captf_controllers.observe.owners import Owners, find_owners
-from captf_controllers.state.backups import list_backups, verify_backup
+from captf_controllers.state.backups import BackupSet, list_backups, verify_backup
 from captf_controllers.state.lock import read_lock
 from captf_controllers.state.parsing import StateReading
 from captf_controllers.status.conditions import Conditions, legible
@@ -115,14 +115,17 @@ class Inspection(Evidence):
         return self.ledger.unfinished.unknown_job
 
     @property
-    def complete_serials(self) -> tuple[int, ...]:
-        """The serials (state version numbers) that have a complete and undamaged backup, newest backup first.
-
-        An edit that never became the state comes last.
-        """
-        whole = [item for item in self.backups or () if item.complete and item.name not in self.damaged]
+    def ranked_backups(self) -> list[BackupSet]:
+        """All backups, newest first. An edit that never became the state comes last."""
+        ranked = list(self.backups or ())
         if observed := self.status.observed_state_serial:
-            whole.sort(key=lambda item: item.serial > observed and not item.source_job)
+            ranked.sort(key=lambda item: item.serial > observed and not item.source_job)
+        return ranked
+
+    @property
+    def complete_serials(self) -> tuple[int, ...]:
+        """The serials (state version numbers) of the `ranked_backups` that are complete and undamaged."""
+        whole = [item for item in self.ranked_backups if item.complete and item.name not in self.damaged]
         return tuple(dict.fromkeys(item.serial for item in whole))
 
     def retry_at(self, op: str) -> datetime | None:

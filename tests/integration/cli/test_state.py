@@ -153,6 +153,23 @@ def test_restore_takes_the_newest_backup_unless_it_is_damaged(captf: CommandLine
     assert "captf.io/restore-state" not in case.annotations
 
 
+def test_edit_that_was_never_stored_does_not_hide_a_damaged_newest_backup(
+    captf: CommandLine, machine_case: Case
+) -> None:
+    case = machine_case
+    case.provision()
+    case.advance(60)
+    write_outputs(case)
+    case.settle()
+    newest = max(map(name_of, case.backups()))
+    case.advance(60)
+    assert captf.run("state", "rm", case.kind, case.name, "x.r1", "--yes", "--no-wait").code == 0
+    case.remove_secrets(case.states())
+    other = state_secrets.secret("x", state_secrets.payload(state_secrets.document(serial=2, resources=9)))
+    case.harness.client.patch(SECRET, newest, {"data": other["data"]}, TEAM)
+    assert "serial 2, is incomplete or damaged" in captf.on(case, "state restore").text
+
+
 def test_restore_of_a_live_object_previews_and_replaces_the_state(captf: CommandLine, case: Case) -> None:
     case.provision()
     case.advance(60)
