@@ -30,9 +30,8 @@ _KEEP_VM: Final = (
     "retry may replace the VM"
 )
 _UNTRACKED_VM: Final = "A VM that is in no state stays unmanaged, and a new machine could get its address."
-_DELETED_MACHINE: Final = (
-    "A health check deletes a Machine without a Node, which destroys its VM and disks."
-)
+_DELETED_MACHINE: Final = "A health check deletes a Machine without a Node, which destroys its VM and disks."
+_SURPLUS_MACHINE: Final = "After a scale-down or in a rollout, Cluster API drains and deletes a Machine again, with its VM and disks."
 _MAX_RESOURCES: Final = 10
 
 
@@ -175,11 +174,7 @@ def undecided_deletion(saved: Object, states: SavedStates) -> Difference:
     key = Key.of(saved)
     command = _delete(f"{key.kind.lower()}.{key.group}", saved)
     checks = _steps_before_destroy(_states_of(saved, states)) if is_a(saved, MACHINE) else []
-    lost = (
-        "all VMs and disks of the Cluster"
-        if is_a(saved, CLUSTER)
-        else "its infrastructure, including any disks"
-    )
+    lost = "all VMs and disks of the Cluster" if is_a(saved, CLUSTER) else "its infrastructure and disks"
     return Difference(
         f"{key} was being deleted, but the backup does not show whether that was intended. It is restored without "
         "its deletion.",
@@ -188,6 +183,7 @@ def undecided_deletion(saved: Object, states: SavedStates) -> Difference:
             *checks,
             Step(f"To continue the deletion, which destroys {lost} after the resume:", [command]),
         ],
+        risk=_SURPLUS_MACHINE if is_a(saved, MACHINE) else "",
     )
 
 

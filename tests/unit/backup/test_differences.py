@@ -17,7 +17,7 @@ from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE,
 )
 from captf_controllers.backup import comparison
-from captf_controllers.backup.advice import Difference, differences_of, shared_pools
+from captf_controllers.backup.advice import Difference, differences_of, shared_pools, undecided_deletion
 from captf_controllers.backup.comparison import Inventory
 from captf_controllers.backup.contents import Key
 from captf_controllers.backup.states import SavedStates
@@ -220,6 +220,12 @@ def test_resources_of_a_machine_precede_the_command_that_destroys_them(provider_
     assert [line for step in checks for line in step.details] == [LISTED]
     assert "destroys its VM and disks" in delete.text
     assert "destroys its VM and disks" in difference.risk
+
+
+def test_resume_without_the_deletion_of_a_machine_names_what_cluster_api_may_delete() -> None:
+    difference = undecided_deletion(machine("a", "1", **TERMINATING), SavedStates([STATE]))
+    assert "deletes a Machine again, with its VM and disks" in difference.risk
+    assert [line for step in difference.steps for line in step.details] == [LISTED]
 
 
 def test_warning_about_etcd_precedes_the_states_of_machines_and_is_never_skipped() -> None:
