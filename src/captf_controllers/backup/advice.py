@@ -31,7 +31,10 @@ _KEEP_VM: Final = (
 )
 _UNTRACKED_VM: Final = "A VM that is in no state stays unmanaged, and a new machine could get its address."
 _DELETED_MACHINE: Final = "A health check deletes a Machine without a Node, which destroys its VM and disks."
-_SURPLUS_MACHINE: Final = "After a scale-down or in a rollout, Cluster API drains and deletes a Machine again, with its VM and disks."
+_SURPLUS_MACHINE: Final = (
+    "After a scale-down or in a rollout, Cluster API drains and deletes a Machine again, "
+    "with its VM and disks."
+)
 _MAX_RESOURCES: Final = 10
 
 
