@@ -22,6 +22,7 @@ OWN_TEST = (
     "other-backup-tools.md",
     "own-module.md",
     "proxmox.md",
+    "self-managed.md",
     "tutorial-module.md",
     "uninstall.md",
 )
