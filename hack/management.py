@@ -195,9 +195,12 @@ def back_up(environment: Mapping[str, str]) -> None:
 def _kind_to_back_up() -> Management:
     management = Management(_folder() / "kubeconfig")
     # A timer runs this every minute, so kind and Docker are asked only if the kubeconfig is outdated.
-    with suppress(CommandError):
-        if management.kubeconfig.exists() and management.get("namespace", MARKER_NAMESPACE):
-            return management
+    # Only a fresh export shows whether an expiring certificate has been renewed.
+    kubeconfig = management.kubeconfig
+    if kubeconfig.exists() and not expiry_warning(kubeconfig, KIND_CLUSTER, datetime.now(UTC)):
+        with suppress(CommandError):
+            if management.get("namespace", MARKER_NAMESPACE):
+                return management
     kind = Kind(KIND_CLUSTER, management.kubeconfig)
     if not kind.exists():
         raise QuickstartError(
