@@ -187,7 +187,9 @@ def test_repeated_restore_does_not_bring_back_the_last_cluster_of_a_namespace(
 def test_one_namespace_of_a_backup_can_be_restored_first(site: Site) -> None:
     site.back_up()
     site.lose()
-    assert "the backup has no objects in namespace other" in site.restore("-n", "other", expect=1)
+    output = site.restore("-n", "other", expect=1)
+    assert "the backup has no objects in namespace other" in output
+    assert "the last file from before its loss" in output
     site.restore("-n", TEAM)
     assert not site.is_paused
     assert not site.harness.client.list(SECRET, OPERATOR).items
