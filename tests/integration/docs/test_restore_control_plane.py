@@ -142,6 +142,12 @@ FAULTS: dict[str, Callable[[LostCluster], object]] = {
 }
 
 
+def failing_kubectl(pattern: str) -> str:
+    """Return shell commands after which kubectl fails if its arguments match a pattern."""
+    body = f'if [[ "$*" == {pattern} ]]; then echo "connection refused" >&2; return 1; fi; command kubectl "$@"'
+    return f"kubectl() {{ {body}; }}; export -f kubectl;"
+
+
 def assert_unchanged(lost: LostCluster, ran: ScriptResult, error: str) -> None:
     assert ran.code == 1
     assert error in ran.text
@@ -153,6 +159,24 @@ def assert_unchanged(lost: LostCluster, ran: ScriptResult, error: str) -> None:
 def test_failed_check_changes_nothing(lost: LostCluster, error: str) -> None:
     FAULTS[error](lost)
     assert_unchanged(lost, lost.restore(answer=lost.name), error)
+
+
+def test_failed_list_of_the_machines_does_not_confirm_the_outage(lost: LostCluster) -> None:
+    ran = lost.shell.run(f"{failing_kubectl('*get?machines.*')} {SCRIPT} --yes {lost.name} {SNAPSHOT}")
+    assert_unchanged(lost, ran, "has not confirmed the outage")
+
+
+@pytest.mark.parametrize(
+    "pattern", ["*get?machines.*'!'*", "*delete?nodes*"], ids=["list-of-workers", "deletion-of-nodes"]
+)
+def test_failed_command_keeps_the_health_checks_paused_and_says_how_to_continue(
+    lost: LostCluster, pattern: str
+) -> None:
+    lost.client.patch(MACHINE_HEALTH_CHECK, lost.name, {"metadata": {"annotations": {PAUSED: ""}}}, TEAM)
+    lost.report(CLUSTER, lost.name, ControlPlaneInitialized="True", Available="True")
+    ran = lost.shell.run(f"{failing_kubectl(pattern)} {SCRIPT} --finish {lost.name}")
+    assert (ran.code, lost.is_paused(MACHINE_HEALTH_CHECK)) == (1, True)
+    assert ran.text.rstrip().endswith(f"--finish {lost.name}")
 
 
 def test_restore_needs_the_name_of_the_cluster_as_confirmation(lost: LostCluster) -> None:
