@@ -695,3 +695,7 @@ def test_failed_job_of_a_machine_with_secret_variables_names_the_keys_of_the_cre
     case.fail()
     keys = re.findall(r"TF_VAR_\w+|hunter2", str(captf.why(case)["notes"]))
     assert keys == (["TF_VAR_password"] if case.kind == "TerraformMachine" else [])
+    case.advance(60)
+    case.settle()
+    case.fail(outcome="blocked")
+    assert "TF_VAR_" not in str(captf.why(case)["notes"])
