@@ -5,6 +5,7 @@ It runs on kind, unless it has moved into a workload cluster as docs/self-manage
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import shutil
@@ -18,6 +19,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from captf_controllers.backup.folder import backups_in
+from captf_controllers.jobs.own_cluster import CONTROL_PLANE_TOLERATION
+from captf_controllers.json_paths import list_at
 from captf_runtime.objects import Object, name_of, namespace_of
 from hack import release
 from hack.commands import CommandError, run
@@ -35,7 +38,7 @@ from hack.management_images import (
 from hack.quickstart import QuickstartError, prerequisites
 from hack.quickstart.console import report, run_command, shown
 from hack.quickstart.kind import Kind
-from hack.quickstart.management import VERSION, Management
+from hack.quickstart.management import PROVIDER_LABEL, VERSION, Management
 from hack.quickstart.settings import existing_file
 from hack.quickstart.workload import CLUSTERS
 
@@ -52,6 +55,7 @@ IN_USE = (
     ("terraformclusters,terraformmachines,terraformmachinepools",),
     ("secrets", "--selector=tfstate=true"),
 )
+IPAM_PROVIDER = "ipam-in-cluster"
 CLASS_FILE = "clusterclass-terraform-vms.yaml"
 _AFTER_MOVE = "If the Clusters have moved to another management cluster, add TARGET_KUBECONFIG=FILE."
 #: An object for the webhook of the IPAM provider. It is never stored.
@@ -143,9 +147,23 @@ def _install_in_target(
     folder = _target_folder()
     _upgrade(target, lambda: manager, folder / "repository", clusterctl_config)
     _install(target, lambda: manager, folder / "repository", clusterctl_config)
+    _let_ipam_tolerate_control_plane(target)
     target.wait_for_providers()
     _write_variables(folder, {"KUBECONFIG": str(target.kubeconfig), **images})
     _finish(target, folder, source)
+
+
+def _let_ipam_tolerate_control_plane(target: Management) -> None:
+    """Give the IPAM provider the toleration that the other providers have. The last worker's successor needs it."""
+    selector = f"--selector={PROVIDER_LABEL}={IPAM_PROVIDER}"
+    for deployment in target.objects("deployments", "--all-namespaces", selector):
+        tolerations = list_at(deployment, "spec", "template", "spec", "tolerations")
+        if CONTROL_PLANE_TOLERATION in tolerations:
+            continue
+        name = (f"deployment/{name_of(deployment)}", f"--namespace={namespace_of(deployment)}")
+        patch = {"spec": {"template": {"spec": {"tolerations": [*tolerations, CONTROL_PLANE_TOLERATION]}}}}
+        target.kubectl("patch", *name, "--type=merge", f"--patch={json.dumps(patch)}")
+        target.kubectl("rollout", "status", *name, "--timeout=10m")
 
 
 def _load_images_of(source: Management, mirror: Mirror) -> None:
@@ -306,7 +324,7 @@ def _install(
     management: Management, manager_image: Callable[[], str], repository: Path, clusterctl_config: Path | None
 ) -> None:
     """Install the missing providers with one command. Just after a first one, clusterctl cannot detect cert-manager."""
-    ipam = [] if management.has_provider("ipam-in-cluster") else ["--ipam=in-cluster"]
+    ipam = [] if management.has_provider(IPAM_PROVIDER) else ["--ipam=in-cluster"]
     if not management.has_captf():
         image = manager_image()
         report("Installing Cluster API, its IPAM provider and CAPTF with clusterctl")

@@ -401,12 +401,24 @@ def test_target_gets_captf_after_its_nodes_have_pulled_the_new_and_the_old_image
 def test_target_is_upgraded_without_kind(host: Stubs) -> None:
     host.set("target-provider", {"version": "v0.6.0"})
     for name in ("target-manager", "target-ipam", "target-cluster"):
-        host.set(name, {"metadata": {}})
+        host.set(name, {"metadata": {"name": name}})
     management.create(LIBVIRT | prepare_target(host))
     calls = host.take_calls()
     assert f"--infrastructure=terraform:{VERSION} --wait-providers" in calls
     assert "kind create" not in calls
     assert "clusterctl init" not in calls
+
+
+@pytest.mark.parametrize("has_toleration", [False, True])
+def test_ipam_provider_of_a_target_can_run_without_a_worker(host: Stubs, has_toleration: bool) -> None:
+    needed = {"key": "node-role.kubernetes.io/control-plane", "operator": "Exists", "effect": "NoSchedule"}
+    users = {"key": "dedicated", "operator": "Exists"}
+    spec = {"template": {"spec": {"tolerations": [users, needed] if has_toleration else [users]}}}
+    host.set("target-ipam", {"metadata": {"name": "ipam", "namespace": "system"}, "spec": spec})
+    management.create(LIBVIRT | prepare_target(host))
+    patches = re.findall("/target patch deployment/ipam --namespace=system .*--patch=(.*)", host.take_calls())
+    patched = [json.loads(patch)["spec"]["template"]["spec"]["tolerations"] for patch in patches]
+    assert patched == ([] if has_toleration else [[users, needed]])
 
 
 @pytest.mark.parametrize(
