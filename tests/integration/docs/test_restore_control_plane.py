@@ -144,7 +144,9 @@ FAULTS: dict[str, Callable[[LostCluster], object]] = {
 
 def failing_kubectl(pattern: str) -> str:
     """Return shell commands after which kubectl fails if its arguments match a pattern."""
-    body = f'if [[ "$*" == {pattern} ]]; then echo "connection refused" >&2; return 1; fi; command kubectl "$@"'
+    body = (
+        f'if [[ "$*" == {pattern} ]]; then echo "connection refused" >&2; return 1; fi; command kubectl "$@"'
+    )
     return f"kubectl() {{ {body}; }}; export -f kubectl;"
 
 
