@@ -276,7 +276,8 @@ def _steps_to_remove_node(cluster: Object, node: Object, *, can_use_kubeconfig: 
         )
         drain = f"kubectl --kubeconfig {file} drain {name} --ignore-daemonsets --delete-emptydir-data"
         yield Step(
-            "Drain the Node, which evicts its pods:", [f"(umask 077 && {read} | base64 -d >{file})", drain]
+            "Drain the Node, which evicts its pods and deletes their emptyDir data:",
+            [f"(umask 077 && {read} | base64 -d >{file})", drain],
         )
     else:
         yield Step(
