@@ -14,6 +14,7 @@ from captf_controllers.authoring.binaries import Binary
 from captf_controllers.authoring.download_root import download_root
 from captf_controllers.authoring.lock_file import LOCK_FILE
 from captf_controllers.authoring.runtime import Runtime
+from captf_controllers.runner.state.registries import OPENTOFU_REGISTRY, TERRAFORM_REGISTRY
 
 
 def fetch_providers(
@@ -80,7 +81,6 @@ def copy_providers(
     Raises:
         AuthoringError: The directory is not a mirror, or a provider is damaged or missing for the architecture.
     """
-    platform = f"linux_{architecture}"
     target.mkdir(parents=True)
     providers = sorted(path for path in mirror.glob("*/*/*") if path.is_dir())
     if not providers and any(mirror.glob("[!.]*")):
@@ -89,32 +89,54 @@ def copy_providers(
         )
     binaries = []
     for provider in providers:
-        address = provider.relative_to(mirror)
-        if only is not None and address.as_posix().lower() not in only:
-            continue
-        locked = versions.get(address.as_posix().lower())
-        version = glob.escape(locked) if locked else "*"
-        for directory in provider.glob(f"{version}/{platform}"):
-            shutil.copytree(directory, target / directory.relative_to(mirror))
-        for packed in provider.glob(f"terraform-provider-*_{version}_{platform}.zip"):
-            try:
-                with zipfile.ZipFile(packed) as archive:
-                    archive.extractall(target / address / packed.name.split("_")[-3] / platform)
-            except zipfile.BadZipFile:
-                raise AuthoringError(f"{packed} is damaged. Mirror the provider again.") from None
-        # If several files have this prefix, the runtime executes the first.
-        found = [
-            Binary.inspect(path)
-            for directory in (target / address).glob("*/*")
-            for path in sorted(directory.glob("terraform-provider-*"))[:1]
-        ]
-        if {binary.architecture for binary in found} != {architecture}:
-            wanted = f" in version {locked}, which {LOCK_FILE} selects" if locked else ""
-            raise AuthoringError(
-                f"The mirror has no {address} for {platform}{wanted}. "
-                f"Run: terraform providers mirror -platform={platform} DIR"
-            )
-        for binary in found:
-            binary.path.chmod(0o755)
-        binaries += found
+        for address in _addresses_served_by(provider.relative_to(mirror), mirror, only):
+            binaries += _copy_provider(provider, target, address, architecture, versions)
     return binaries
+
+
+def _addresses_served_by(address: Path, mirror: Path, needed: Collection[str] | None) -> list[Path]:
+    """Return the needed addresses for which a provider of the mirror is copied.
+
+    A provider from Terraform's registry also serves OpenTofu if the mirror has no other copy. A mirror therefore keeps
+    working after a module has omitted the registry's host.
+    """
+    if needed is None:
+        return [address]
+    host, *name = address.parts
+    for_tofu = Path(OPENTOFU_REGISTRY, *name)
+    candidates = [address]
+    if host == TERRAFORM_REGISTRY and not (mirror / for_tofu).is_dir():
+        candidates.append(for_tofu)
+    return [candidate for candidate in candidates if candidate.as_posix().lower() in needed]
+
+
+def _copy_provider(
+    provider: Path, target: Path, address: Path, architecture: str, versions: Mapping[str, str]
+) -> list[Binary]:
+    """Copy one folder of a mirror to `address` in the target mirror, and return its binaries."""
+    platform = f"linux_{architecture}"
+    locked = versions.get(address.as_posix().lower())
+    version = glob.escape(locked) if locked else "*"
+    for directory in provider.glob(f"{version}/{platform}"):
+        shutil.copytree(directory, target / address / directory.relative_to(provider))
+    for packed in provider.glob(f"terraform-provider-*_{version}_{platform}.zip"):
+        try:
+            with zipfile.ZipFile(packed) as archive:
+                archive.extractall(target / address / packed.name.split("_")[-3] / platform)
+        except zipfile.BadZipFile:
+            raise AuthoringError(f"{packed} is damaged. Mirror the provider again.") from None
+    # If several files have this prefix, the runtime executes the first.
+    found = [
+        Binary.inspect(path)
+        for directory in (target / address).glob("*/*")
+        for path in sorted(directory.glob("terraform-provider-*"))[:1]
+    ]
+    if {binary.architecture for binary in found} != {architecture}:
+        wanted = f" in version {locked}, which {LOCK_FILE} selects" if locked else ""
+        raise AuthoringError(
+            f"The mirror has no {address} for {platform}{wanted}. "
+            f"Run: terraform providers mirror -platform={platform} DIR"
+        )
+    for binary in found:
+        binary.path.chmod(0o755)
+    return found

@@ -365,6 +365,19 @@ def test_providers_of_the_mirror_that_the_module_does_not_require_are_left_out()
     assert [Path(name).name for name in image_files() if "providers" in name] == ["terraform-provider-toy"]
 
 
+@pytest.mark.parametrize(
+    ("hosts", "expected"), [(["terraform.io"], "1.0.0"), (["terraform.io", "opentofu.org"], "2.0.0")]
+)
+def test_mirror_of_terraforms_registry_serves_opentofu_without_its_own_copy(
+    hosts: list[str], expected: str
+) -> None:
+    for host, version in zip(hosts, ("1.0.0", "2.0.0"), strict=False):
+        binary = {f"{version}/linux_arm64/terraform-provider-vm": stub_binary("arm64")}
+        write_files(f"mirror/registry.{host}/a/vm", binary)
+    (copied,) = copy_providers(Path("mirror"), Path("image"), "arm64", {"registry.opentofu.org/a/vm"})
+    assert copied.path.parent == Path(f"image/registry.opentofu.org/a/vm/{expected}/linux_arm64")
+
+
 def test_lock_file_selects_from_a_mirror_only_for_a_wrapped_configuration() -> None:
     lock = f'provider "{TOY}" {{\n  version = "%s"\n}}\n'
     write_files(f"mirror/{TOY}", {"2.0.0/linux_arm64/terraform-provider-toy": stub_binary("arm64")})
