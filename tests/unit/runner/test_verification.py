@@ -331,6 +331,8 @@ def outputs_after_check(found: str, missing: str, *, named: str = "", **outputs:
         ("acme_vm.a", "cmdb_virtual_machine.a", "", False),
         ("acme_server.a", "acme_db_instance.a", "", False),
         ("acme_vm.a", "aws_instance.gateway", "acme_vm.a", False),
+        ("linode_instance.a", "cmdb_virtual_machine.a", "", False),
+        ("box.a", "cmdb_virtual_machine.a", "box.a", False),
         ("box.a", "record.a", "", False),
         ("box.a", "thing.a", "", False),
         ("cmdb_virtual_machine.a", "hcloud_server.a", "", True),
@@ -339,6 +341,10 @@ def outputs_after_check(found: str, missing: str, *, named: str = "", **outputs:
         ("libvirt_domain.router", "libvirt_domain.a", "", True),
         ("disk.a", "acme_vm.a cmdb_virtual_machine.a", "", True),
         ("acme_volume.a acme_floating_ip.a", "box.a", "", True),
+        ("acme_firewall.a acme_security_group.a", "acme_device.a", "", True),
+        ("kubernetes_secret.a", "kubernetes_manifest.a", "", True),
+        ("acme_db_instance.a", "box.a", "box.a", True),
+        ("acme_db_instance.a", "libvirt_domain.a", "", True),
     ],
 )
 def test_loss_ends_the_instance_only_if_no_resource_that_was_found_is_as_likely_to_be_it(
