@@ -335,8 +335,10 @@ def node_change(env: CheckedEnvironment, ref: ObjectRef) -> tuple[str, str] | No
     """Return the status and reason that Cluster API will set in `NodeReady`, or None if they are current or frozen."""
     reported, running = env.node_condition(ref), env.cloud.has_live_kubelet(ref)
     machine = env.peek(MACHINE, ref.name)
-    if ref not in env.cloud.nodes or not (running or reported) or machine is None or env.is_paused(machine):
+    if ref not in env.cloud.nodes or machine is None or env.is_paused(machine):
         return None
+    if not (running or reported or "nodeRef" in machine.get("status", {})):
+        return None  # The Node has not joined yet.
     status, reason = ("True", "NodeReady") if running else ("Unknown", "NodeReadyUnknown")
     if env.cloud.connection_down:
         status, reason = "Unknown", "ConnectionDown"

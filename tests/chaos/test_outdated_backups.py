@@ -13,10 +13,12 @@ from tests.chaos import actions, backup_file, starting_points
 from tests.chaos.backup_file import BackupFile
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, MACHINE_REF, ObjectRef
-from tests.chaos.fleet import Fleet
+from tests.chaos.fleet import JOB_SECONDS, Fleet
 from tests.chaos.profile import chaos_profile
 from tests.chaos.starting_points import StartingPoint
+from tests.chaos.test_false_reasons import assert_recovers, lose_contact
 from tests.chaos.test_invariants import ManagementCluster
+from tests.chaos.test_workflows import health
 
 from captf_controllers.api import ledger_keys
 from captf_runtime.objects import annotations_of, is_deleting, uid_of
@@ -90,6 +92,29 @@ def test_restore_does_not_count_as_the_first_of_two_checks(fleet: Fleet) -> None
         600, until=lambda: "Terminated" in env.status_and_reason(*ref, "InfrastructureHealthy")
     )
     assert env.cloud.tracked(ref, "server")
+
+
+def test_miss_from_before_the_backup_does_not_count_as_the_first_of_two_checks(fleet: Fleet) -> None:
+    ref, _ = fleet.machines
+    lose_contact(fleet, ref, JOB_SECONDS + 5)
+    fleet.run(JOB_SECONDS + 10)
+    file = take(fleet)
+    fleet.run(600)
+    backup_file.restore(fleet.env, file)
+    actions.respond_not_found(fleet.env, ref, 170, "server")
+    assert not fleet.run(600, until=lambda: health(fleet, ref) == "False/InstanceTerminated")
+    assert not is_marked(fleet, ref)
+    assert_recovers(fleet, ref)
+
+
+def test_vm_that_was_deleted_since_the_backup_is_replaced_without_a_person(fleet: Fleet) -> None:
+    ref, _ = fleet.machines
+    file = take(fleet)
+    actions.delete_by_hand(fleet.env, ref, "server")
+    backup_file.restore(fleet.env, file)
+    assert backup_file.reuse_ids(fleet.env, ref)
+    fleet.wait_for("the replacement", lambda: ref in fleet.replaced, within=400)
+    fleet.wait_until_destroyed(ref)
 
 
 def is_marked(fleet: Fleet, ref: ObjectRef) -> bool:

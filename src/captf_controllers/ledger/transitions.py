@@ -176,8 +176,11 @@ def missing_changed(ledger: Ledger, missing: MissingRecord) -> Ledger:
 
 
 def restored_state_compared(ledger: Ledger) -> Ledger:
-    """Record that a Job has read the resources of a state from a backup."""
-    return with_marks(ledger, restored=None)
+    """Record that a Job has read the resources of a state from a backup.
+
+    A miss from before the backup no longer counts as the first of two, because the resource may have been found since.
+    """
+    return with_marks(ledger, restored=None, missing=ledger.missing.without_first_miss().encode())
 
 
 def state_unsaved(ledger: Ledger, job: str, cause: str) -> Ledger:
