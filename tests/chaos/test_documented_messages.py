@@ -48,7 +48,9 @@ def not_found_events(fleet: Fleet) -> list[str]:
 def deleted_vm(captf: CommandLine, fleet: Fleet) -> Samples:
     actions.delete_by_hand(fleet.env, M1, "server")
     fleet.stop_remediation(M1)
-    fleet.run(NODE_SECONDS + REFRESH_SECONDS + CONFIRM_SECONDS)
+    fleet.run(NODE_SECONDS + REFRESH_SECONDS)
+    assert "waiting for a second check" in why(captf)
+    fleet.run(CONFIRM_SECONDS)
     assert health(fleet, M1) == "False/InstanceTerminated"
     yield "deleted", message(captf)
 

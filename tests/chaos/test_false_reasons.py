@@ -17,6 +17,7 @@ from tests.support.environment import TEAM
 
 from captf_controllers.api.annotations import REMEDIATE_MACHINE
 from captf_controllers.api.kinds import MACHINE
+from captf_controllers.observe.classification import classify
 
 
 @pytest.fixture
@@ -52,6 +53,15 @@ def test_host_that_responds_not_found_for_a_while_costs_no_machine(fleet: Fleet,
     assert_recovers(fleet, ref)
 
 
+def test_wait_for_the_second_check_needs_no_person(fleet: Fleet) -> None:
+    ref = fleet.machines[0]
+    lose_contact(fleet, ref, 600)
+    fleet.run(JOB_SECONDS + 10)
+    assert classify(fleet.env.get(*ref))[:2] == ("waiting", "HealthUnknown")
+    fleet.wait_for("the second check starts", lambda: fleet.env.unfinished_jobs(ref), CONFIRM_SECONDS)
+    assert classify(fleet.env.get(*ref)).state == "running"
+
+
 def test_host_that_is_wrong_for_longer_costs_the_machine(fleet: Fleet) -> None:
     ref = fleet.machines[0]
     lose_contact(fleet, ref, 600)
@@ -76,7 +86,7 @@ def test_request_ends_if_the_node_returns_while_the_health_check_waits(fleet: Fl
     assert fleet.replaced == {}
 
 
-@pytest.mark.parametrize("server_type", ["hcloud_server", "libvirt_domain", "acme_vm"])
+@pytest.mark.parametrize("server_type", ["hcloud_server", "libvirt_domain", "acme_vm", "linode_instance"])
 def test_lost_inventory_record_does_not_replace_a_server_that_was_found(
     plain_fleet: Fleet, server_type: str
 ) -> None:

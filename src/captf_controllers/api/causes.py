@@ -19,6 +19,10 @@ AWAITING_NODE: Final = "AwaitingNode"
 #: Another healthy machine of the cluster has the same provider ID.
 SHARED_INSTANCE: Final = "SharedInstance"
 
+# HealthUnknown
+#: One check did not find the instance, and the second one is scheduled.
+AWAITING_SECOND_CHECK: Final = "AwaitingSecondCheck"
+
 # A failed destroy
 RESOURCES_MISSING: Final = "ResourcesMissing"
 WOULD_FORGET: Final = "WouldForget"

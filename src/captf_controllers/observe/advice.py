@@ -140,6 +140,10 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     ),
     (reasons.DRIFT_JOB_DEADLINE_EXCEEDED, ""): Advice(*_TRY_AGAIN),
     (reasons.DRIFT_REPORTED, ""): Advice(*do.LOGS, do.CHECK_DRIFT, do.REMEDIATE),
+    (reasons.HEALTH_UNKNOWN, causes.AWAITING_SECOND_CHECK): Advice(
+        title="waiting for a second check of the instance",
+        ends="that check succeeds; CAPTF starts it by itself",
+    ),
     (reasons.INSTANCE_UNHEALTHY, ""): Advice(do.REFRESH),
     (reasons.INSTANCE_DEGRADED, ""): Advice(do.REFRESH),
     (reasons.INSTANCE_DEGRADED, causes.MOVED): Advice(do.MOVE_BACK, do.REMOVE_MOVED),
