@@ -57,7 +57,7 @@ def test_every_kind_is_created_and_destroyed(
         create_and_delete_pool(tenant)
         machine.wait_ready()
         job, *_ = tenant.client.list(JOB, tenant.namespace)
-        (apply,) = machine.jobs("apply")
+        apply = tenant.client.get(JOB, machine.jobs("apply")[0].name, tenant.namespace)
         for workload in (static, machine, cluster):
             workload.delete()
             workload.wait_deleted()
