@@ -175,6 +175,7 @@ class CloudPool(MemberPool):
             del self.servers[name]
             self.destroyed.append(name)
         self.servers |= {name: wanted[name] for name in new if name not in failed}
+        self._rejoin(name for name in new if name not in failed)
         self._tainted = set(failed if self.failure == "tainted" else ())
         self._in_state = {*self.servers, *self._tainted}
         if not failed:
@@ -236,6 +237,14 @@ class CloudPool(MemberPool):
                 self.set_conditions(name, NodeReady="True/NodeReady")
             elif name not in {*self.servers, *self.stale_nodes} and is_node_ready(machine):
                 self.set_conditions(name, NodeReady="Unknown/NodeReadyUnknown")
+
+    def _rejoin(self, created: Iterable[str]) -> None:
+        """Make the dead Node of a member Ready if an apply has created its instance again."""
+        machines = self.machines()
+        for name in machines.keys() & created:
+            conditions = machines[name].get("status", {}).get("conditions", ())
+            if [one["type"] for one in conditions] == ["NodeReady"]:
+                self.set_conditions(name, NodeReady="True/NodeReady")
 
     def delete_machine(self, name: str) -> None:
         self.client.delete(MACHINE, name, TEAM, propagation_policy="Background")
