@@ -393,14 +393,18 @@ class ManagementCluster(RuleBasedStateMachine):
                 self.env.remove(POD, name_of(pod))
 
 
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("start", starting_points.ALL)
-def test_invariants_hold_for_random_event_sequences(env: CheckedEnvironment, start: StartingPoint) -> None:
+def run_examples(machine: type[ManagementCluster], env: CheckedEnvironment, start: StartingPoint) -> None:
     # Within one run, Hypothesis derives most examples from earlier ones. Separate seeds cover more for the same
     # time. Each run has two examples, because the first is always the simplest possible.
     profile = chaos_profile(4)
     for number in range(profile.max_examples):
-        factory = partial(ManagementCluster, env, start)
+        factory = partial(machine, env, start)
         if profile.derandomize:
             seed(f"{start.__name__} {number}")(factory)
         run_state_machine_as_test(factory, settings=settings(profile, max_examples=2))
+
+
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("start", starting_points.ALL)
+def test_invariants_hold_for_random_event_sequences(env: CheckedEnvironment, start: StartingPoint) -> None:
+    run_examples(ManagementCluster, env, start)

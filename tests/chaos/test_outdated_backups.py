@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 import sys
-from functools import partial
 
 import pytest
-from hypothesis import seed, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import initialize, invariant, rule, run_state_machine_as_test
+from hypothesis.stateful import initialize, invariant, rule
 from tests.chaos import actions, backup_file, starting_points
 from tests.chaos.backup_file import BackupFile
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, MACHINE_REF, ObjectRef
 from tests.chaos.fleet import JOB_SECONDS, Fleet
-from tests.chaos.profile import chaos_profile
 from tests.chaos.starting_points import StartingPoint
 from tests.chaos.test_false_reasons import assert_recovers, lose_contact
-from tests.chaos.test_invariants import ManagementCluster
+from tests.chaos.test_invariants import ManagementCluster, run_examples
 from tests.chaos.test_workflows import health
 
 from captf_controllers.api import ledger_keys
@@ -187,9 +184,4 @@ class RestoredManagementCluster(ManagementCluster):
 def test_invariants_hold_after_the_restore_of_a_random_moment(
     env: CheckedEnvironment, start: StartingPoint
 ) -> None:
-    profile = chaos_profile(4)
-    for number in range(profile.max_examples):
-        factory = partial(RestoredManagementCluster, env, start)
-        if profile.derandomize:
-            seed(f"{start.__name__} {number}")(factory)
-        run_state_machine_as_test(factory, settings=settings(profile, max_examples=2))
+    run_examples(RestoredManagementCluster, env, start)

@@ -43,6 +43,15 @@ def use_wrong_key(fleet: Fleet) -> None:
     actions.replace_key(fleet.env, CLUSTER_REF, OTHER_ACCOUNT)
 
 
+def assert_new_machine_waits_for_the_right_key(fleet: Fleet) -> None:
+    use_wrong_key(fleet)
+    new = fleet.add_machine()
+    fleet.run(WITNESS_SECONDS + JOB_SECONDS + 5)
+    assert OTHER_ACCOUNT not in accounts(fleet)
+    fleet.rotate_key()
+    fleet.wait_until_ready(new, within=120)
+
+
 def accounts(fleet: Fleet) -> set[str]:
     return {resource.values.account for resource in fleet.env.cloud.existing.values()}
 
@@ -298,12 +307,7 @@ def test_wrong_key_is_tested_in_time_without_the_pinned_digests(fleet: Fleet, si
         for ref in fleet.refs:
             actions.request_run(fleet.env, ref, "drift", "now")
         fleet.run(1)
-    use_wrong_key(fleet)
-    new = fleet.add_machine()
-    fleet.run(WITNESS_SECONDS + JOB_SECONDS + 5)
-    assert OTHER_ACCOUNT not in accounts(fleet)
-    fleet.rotate_key()
-    fleet.wait_until_ready(new, within=120)
+    assert_new_machine_waits_for_the_right_key(fleet)
 
 
 def test_wrong_key_is_tested_after_an_upgrade_from_v0_4_0(fleet: Fleet) -> None:
@@ -317,12 +321,7 @@ def test_wrong_key_is_tested_after_an_upgrade_from_v0_4_0(fleet: Fleet) -> None:
         del record["providers"]
         annotations = {ledger_keys.WITNESSED_VALUES: json.dumps(record)}
         env.client.patch(SECRET, durable, {"metadata": {"annotations": annotations}}, TEAM)
-    use_wrong_key(fleet)
-    new = fleet.add_machine()
-    fleet.run(WITNESS_SECONDS + JOB_SECONDS + 5)
-    assert OTHER_ACCOUNT not in accounts(fleet)
-    fleet.rotate_key()
-    fleet.wait_until_ready(new, within=120)
+    assert_new_machine_waits_for_the_right_key(fleet)
 
 
 @pytest.mark.parametrize("joins", [False, True], ids=["other network", "same network"])
