@@ -14,9 +14,11 @@ import pytest
 from click.testing import CliRunner
 from tests.support import network_module
 from tests.support.modules import captf_module, git_source, write_files
+from tests.system.places import write_mirror
 
 from captf_controllers.cli.captf import main
 from captf_controllers.localenv.environment import MODULES, find_runtime
+from captf_runtime.testing.programs import require
 
 # A file represents the infrastructure. Its path is absolute, because each Job has its own working directory.
 RESOURCE = """
@@ -104,6 +106,18 @@ def test_wrapped_and_scaffolded_modules_become_ready(tmp_path: Path, monkeypatch
     assert re.findall(r"(?m)^[- ] address: (.+)", done.stdout) == ["10.0.0.5", "fd00::5"]
     assert "for the cluster\ncontrolPlaneEndpoint:\n  host: 10.0.0.10\n  port: 6443\n" in done.stdout
     assert done.stdout.count("health: Healthy") == done.stdout.count("was destroyed") == 3
+
+
+@pytest.mark.slow
+@pytest.mark.long
+def test_mirror_of_terraforms_registry_serves_opentofu(tmp_path: Path) -> None:
+    mirror = tmp_path / "mirror"
+    write_mirror(mirror)
+    shutil.rmtree(mirror / "registry.opentofu.org")
+    module = shutil.copytree(MODULES / "cluster", tmp_path / "cluster")
+    write_files(module, {"z.tf": 'data "local_file" "own" { filename = "${path.module}/main.tf" }'})
+    done = captf_module(f"try {module} --providers {mirror} --runtime {require('tofu')}")
+    assert (done.exit_code, "The cluster was destroyed" in done.stdout) == (0, True), done.output
 
 
 @pytest.mark.slow

@@ -249,7 +249,9 @@ class _Build:
                     f"Warning: packing all providers of the mirror, because the required ones are unknown: {error}"
                 )
             versions = mirror_versions(options.directory)
-            binaries = copy_providers(options.providers, target, architecture, needed, versions)
+            binaries = copy_providers(
+                options.providers, target, architecture, needed, versions, tofu=self._runtime.is_tofu
+            )
         else:
             binaries = install_providers(options.runtimes[architecture], self._module, target, architecture)
         for binary in binaries:

@@ -71,12 +71,15 @@ def copy_providers(
     architecture: str,
     only: Collection[str] | None = None,
     versions: Mapping[str, str] = {},
+    *,
+    tofu: bool = False,
 ) -> list[Binary]:
     """Copy the providers for one architecture from a packed or unpacked mirror, and return their binaries.
 
     Args:
         only: The addresses of the providers to copy. None copies all.
         versions: The locked version by address. All versions of the other providers are copied.
+        tofu: Whether the copy is for OpenTofu.
 
     Raises:
         AuthoringError: The directory is not a mirror, or a provider is damaged or missing for the architecture.
@@ -89,25 +92,39 @@ def copy_providers(
         )
     binaries = []
     for provider in providers:
-        for address in _addresses_served_by(provider.relative_to(mirror), mirror, only):
-            binaries += _copy_provider(provider, target, address, architecture, versions)
+        for address in _addresses_served_by(provider, mirror, tofu=tofu):
+            if only is None or address.as_posix().lower() in only:
+                binaries += _copy_provider(provider, target, address, architecture, versions)
     return binaries
 
 
-def _addresses_served_by(address: Path, mirror: Path, needed: Collection[str] | None) -> list[Path]:
-    """Return the needed addresses for which a provider of the mirror is copied.
+def link_for_opentofu(mirror: Path, target: Path) -> Path:
+    """Create a mirror in `target` that links to each package of `mirror` under every address that it serves.
+
+    The runtimes follow a link to a package, but not to a folder above it.
+    """
+    target.mkdir()
+    for provider in mirror.glob("*/*/*/"):
+        for address in _addresses_served_by(provider, mirror, tofu=True):
+            for package in (*provider.glob("*.zip"), *provider.glob("*/*")):
+                link = target / address / package.relative_to(provider)
+                link.parent.mkdir(parents=True, exist_ok=True)
+                link.symlink_to(package.absolute())
+    return target
+
+
+def _addresses_served_by(provider: Path, mirror: Path, *, tofu: bool) -> list[Path]:
+    """Return the addresses under which a runtime gets one folder of a mirror.
 
     A provider from Terraform's registry also serves OpenTofu if the mirror has no other copy. A mirror therefore keeps
     working after a module has omitted the registry's host.
     """
-    if needed is None:
-        return [address]
+    address = provider.relative_to(mirror)
     host, *name = address.parts
     for_tofu = Path(OPENTOFU_REGISTRY, *name)
-    candidates = [address]
-    if host == TERRAFORM_REGISTRY and not (mirror / for_tofu).is_dir():
-        candidates.append(for_tofu)
-    return [candidate for candidate in candidates if candidate.as_posix().lower() in needed]
+    if tofu and host == TERRAFORM_REGISTRY and not (mirror / for_tofu).is_dir():
+        return [address, for_tofu]
+    return [address]
 
 
 def _copy_provider(

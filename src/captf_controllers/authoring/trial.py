@@ -29,7 +29,7 @@ from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.addresses import reserve_addresses
 from captf_controllers.authoring.contents import copy_module
 from captf_controllers.authoring.lock_file import mirror_versions
-from captf_controllers.authoring.providers import fetch_providers
+from captf_controllers.authoring.providers import fetch_providers, link_for_opentofu
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.source import read_module
 from captf_controllers.authoring.static_values import source_variables
@@ -89,6 +89,8 @@ def trial(
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             stack.callback(signal.signal, number, signal.signal(number, signal.default_int_handler))
         binary = Runtime(runtime)
+        if providers and binary.is_tofu:
+            providers = link_for_opentofu(providers, folder / "mirror")
         copies, mirrors = {}, {}
         for role, (_, image) in _ROLES.items():
             copies[image], mirrors[image] = folder / role / "module", folder / role / "providers"

@@ -374,8 +374,22 @@ def test_mirror_of_terraforms_registry_serves_opentofu_without_its_own_copy(
     for host, version in zip(hosts, ("1.0.0", "2.0.0"), strict=False):
         binary = {f"{version}/linux_arm64/terraform-provider-vm": stub_binary("arm64")}
         write_files(f"mirror/registry.{host}/a/vm", binary)
-    (copied,) = copy_providers(Path("mirror"), Path("image"), "arm64", {"registry.opentofu.org/a/vm"})
+    needed = {"registry.opentofu.org/a/vm"}
+    (copied,) = copy_providers(Path("mirror"), Path("image"), "arm64", needed, tofu=True)
     assert copied.path.parent == Path(f"image/registry.opentofu.org/a/vm/{expected}/linux_arm64")
+
+
+def test_mirror_of_terraforms_registry_serves_an_opentofu_that_is_not_installed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(Runtime, "installed", lambda *_names: None)
+    Path("arm64").write_bytes(stub_binary("arm64") + b"opentofu/opentofu")
+    binary = {"1.0.0/linux_arm64/terraform-provider-vm": stub_binary("arm64")}
+    write_files("mirror/registry.terraform.io/a/vm", binary)
+    result = build("--providers mirror")
+    assert result.exit_code == 0, result.stderr
+    hosts = {Path(name).parts[2] for name in image_files() if name.endswith("terraform-provider-vm")}
+    assert hosts == {"registry.terraform.io", "registry.opentofu.org"}
 
 
 def test_lock_file_selects_from_a_mirror_only_for_a_wrapped_configuration() -> None:
