@@ -11,7 +11,7 @@ from tests.integration.reconcile.test_gitops_status import argo_health
 from tests.support.environment import TEAM, Harness
 from tests.support.paths import REPOSITORY
 from tests.support.runbooks import examples_of
-from tests.unit.project.test_templates import FLAVORS, generate
+from tests.support.templates import FLAVORS, generate
 
 from captf_controllers.api import names
 from captf_runtime.client import Invalid

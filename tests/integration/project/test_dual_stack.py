@@ -14,7 +14,7 @@ import yaml
 from tests.support.paths import REPOSITORY
 from tests.support.private_network import private_network
 from tests.support.runbooks import examples_of
-from tests.unit.project.test_templates import generate
+from tests.support.templates import generate
 
 from captf_runtime.objects import Object
 from captf_runtime.testing.programs import ProgramMissing

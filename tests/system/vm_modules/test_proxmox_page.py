@@ -14,10 +14,10 @@ import yaml
 from tests.e2e.tutorial import KEY
 from tests.support.ipam import Allocator
 from tests.support.modules import write_files
+from tests.support.templates import generate
 from tests.system.vm_modules.platforms import StandIn
 from tests.system.vm_modules.proxmox_page import RUNBOOKS, Nodes, write_command
 from tests.system.vm_modules.user import User
-from tests.unit.project.test_templates import generate
 
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.localenv import manifests

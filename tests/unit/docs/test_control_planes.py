@@ -6,7 +6,7 @@ import re
 
 import pytest
 from tests.support.paths import REPOSITORY
-from tests.unit.project.test_templates import substitute
+from tests.support.templates import substitute
 
 from captf_controllers.authoring.source import read_module
 from captf_runtime.objects import Object

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.paths import REPOSITORY
-from tests.unit.project.test_templates import generate
+from tests.support.templates import generate
 
 from captf_runtime.objects import Object
 

@@ -6,7 +6,7 @@ import re
 
 import pytest
 from tests.support.paths import REPOSITORY
-from tests.unit.project.test_templates import substitute
+from tests.support.templates import substitute
 
 #: A cluster's settings for Jobs also apply to its machines and pools.
 CLUSTER = re.compile(r"(?m)^kind: TerraformCluster(Template)?$")

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from hack.compat.releases import RELEASES, check_out
 from tests.support.paths import REPOSITORY
-from tests.unit.project.test_templates import substitute
+from tests.support.templates import substitute
 from tests.unit.webhooks.test_rules import violations_of
 
 from captf_controllers.api.kinds import ALL_KINDS

@@ -2,40 +2,19 @@
 
 from __future__ import annotations
 
-import re
-
 import pytest
 import yaml
 from hack import manifests, release
+from tests.support.templates import FLAVORS, generate
 
 from captf_runtime.objects import Object
 
-FLAVORS = [name for name in release.TEMPLATES if name.startswith("cluster-template")]
 CLASSES = [name for name in release.TEMPLATES if name.startswith("clusterclass")]
 TIMEOUTS = {
     "NODE_STARTUP_TIMEOUT_SECONDS": "31",
     "NODE_UNREACHABLE_TIMEOUT_SECONDS": "32",
     "NODE_NOT_READY_TIMEOUT_SECONDS": "33",
 }
-
-
-def generate(name: str, variables: dict[str, str]) -> list[Object]:
-    return substitute(release.template(name), variables)
-
-
-def substitute(text: str, variables: dict[str, str]) -> list[Object]:
-    """Return a template's objects. A variable without a value or a default is replaced by its name."""
-    text = re.sub(
-        r"\$\{(\w+)/([^/]+)/([^}]*)\}",
-        lambda found: variables.get(found[1], "").replace(found[2], found[3], 1),
-        text,
-    )
-    count = 1
-    while count:
-        text, count = re.subn(
-            r"\$\{(\w+)(?::=([^${}]*))?\}", lambda found: variables.get(found[1], found[2] or found[1]), text
-        )
-    return list(yaml.safe_load_all(text))
 
 
 def health_checks(objects: list[Object]) -> list[Object]:

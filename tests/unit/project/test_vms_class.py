@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.unit.project.test_templates import generate
+from tests.support.templates import generate
 from tests.unit.project.test_vms_flavor import bootstrap_configs
 
 from captf_runtime.objects import Object

@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from tests.unit.project.test_templates import generate
+from tests.support.templates import generate
 
 from captf_controllers.authoring.provider_ids import HOST_NAME_PROVIDER_ID
 from captf_runtime.objects import Object

@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 import pytest
-from tests.unit.project.test_templates import generate
+from tests.support.templates import generate
 from tests.unit.project.test_vms_class import by_kind
 from tests.unit.webhooks.test_vms_class_warnings import cluster, overrides
 
