@@ -15,13 +15,13 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from tests.e2e.cluster import Cluster, status
+from tests.e2e.cluster import Cluster, Report, status
 
 from captf_runtime.testing.real_control_plane import RealControlPlane
 
 
 @contextmanager
-def workload_server(management: Cluster) -> Iterator[Path]:
+def workload_server(management: Cluster, report: Report) -> Iterator[Path]:
     """Run a control plane without nodes on this machine, and yield its kubeconfig."""
     address = address_for_pods(management)
     with RealControlPlane() as plane, relay(address, urlsplit(plane.url).port) as port:
@@ -29,6 +29,9 @@ def workload_server(management: Cluster) -> Iterator[Path]:
         (cluster,) = config["clusters"]
         cluster["cluster"] |= {"server": f"https://{address}:{port}", "tls-server-name": "kubernetes"}
         plane.kubeconfig.write_text(json.dumps(config))
+        report(
+            f"the workload API server is {address}:{port}. If pods cannot reach it, set WORKLOAD_KUBECONFIG"
+        )
         yield plane.kubeconfig
 
 
