@@ -24,6 +24,10 @@ _NAME_FORMAT: Final = "captf-backup-%Y%m%dT%H%M%SZ.json"
 #: A file that a user has compressed or encrypted counts as a backup, but is never deleted.
 _NAME: Final = re.compile(r"(captf-backup-\d{8}T\d{6}Z\.json)(\.(gz|zst|xz|bz2|age|gpg))?")
 _MAX_HEADER_BYTES: Final = 1 << 16
+_PARTIAL_PREFIX: Final = ".captf-backup-"
+_PARTIAL_SUFFIX: Final = ".partial"
+#: A backup that has not written to its partial file for this long was killed.
+_ABANDONED_SECONDS: Final = 3600
 
 
 class OtherSources(NamedTuple):
@@ -110,7 +114,7 @@ def check_scope(folder: Path, namespace: str) -> None:
 
 def write(folder: Path, backup: Backup, now: datetime) -> Path:
     """Write a new file that only its owner can read, and return its path. The file appears only when it is complete."""
-    descriptor, partial = tempfile.mkstemp(prefix=".captf-backup-", suffix=".partial", dir=folder)
+    descriptor, partial = tempfile.mkstemp(prefix=_PARTIAL_PREFIX, suffix=_PARTIAL_SUFFIX, dir=folder)
     try:
         with open(descriptor, "wb") as file:
             file.writelines(file_format.encode(backup))
@@ -128,7 +132,8 @@ def write(folder: Path, backup: Backup, now: datetime) -> Path:
 def prune(folder: Path, keep: int | None) -> list[Path]:
     """Delete old backups of the management cluster that wrote the newest file, and return the deleted files.
 
-    Files without a source count as its own, apart from the last good one of each other management cluster.
+    Files without a source count as its own, apart from the last good one of each other management cluster. The partial
+    files of killed backups are deleted too.
 
     Args:
         keep: the number of files to keep, or None to thin them by age.
@@ -146,6 +151,17 @@ def prune(folder: Path, keep: int | None) -> list[Path]:
     deleted = [path for path in expired if path not in spared]
     for path in deleted:
         path.unlink(missing_ok=True)
+    return deleted + _delete_abandoned(folder, newest)
+
+
+def _delete_abandoned(folder: Path, newest: Path) -> list[Path]:
+    """Delete the partial files of killed backups. Ages are measured from the newest file, on the same clock."""
+    deleted = []
+    for path in folder.glob(f"{_PARTIAL_PREFIX}*{_PARTIAL_SUFFIX}"):
+        with suppress(OSError):  # Its backup has just finished, or it belongs to another user.
+            if newest.stat().st_mtime - path.stat().st_mtime > _ABANDONED_SECONDS:
+                path.unlink()
+                deleted.append(path)
     return deleted
 
 
@@ -199,7 +215,8 @@ def _newest_by_source(files: Sequence[Path]) -> dict[str, Path]:
 
 
 def _newest_good(files: Sequence[Path], source: str) -> tuple[Path, Backup] | None:
-    for path in reversed(files):
+    # A folder can have thousands of encrypted files, and none of them can be decoded.
+    for path in reversed([path for path in files if path.suffix in (".json", ".gz")]):
         with suppress(OSError):
             if _source_of(path) == source and (backup := _read_if_good(path)):
                 return path, backup

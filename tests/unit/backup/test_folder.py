@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import json
+import os
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
@@ -140,3 +141,26 @@ def test_newer_compressed_or_encrypted_file_is_not_passed_over(tmp_path: Path) -
     compressed.unlink()
     with pytest.raises(BackupError, match=f"{encrypted} is still encrypted"):
         folder.choose_file(tmp_path)
+
+
+def test_backup_does_not_read_the_encrypted_files_of_its_folder(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    plain = save(tmp_path, backup_of("a"))
+    Path(f"{plain}.age").write_text("age-encryption.org/v1\n")
+    read: list[Path] = []
+    monkeypatch.setattr(folder, "read_file", read.append)
+    assert folder.other_sources(tmp_path, backup_of("a")).unrelated == []
+    assert read == []
+
+
+def test_partial_file_is_deleted_an_hour_after_its_last_write(tmp_path: Path) -> None:
+    newest = save(tmp_path, backup_of("a"))
+    killed = tmp_path / ".captf-backup-killed.partial"
+    running = tmp_path / ".captf-backup-running.partial"
+    for path, minutes in ((killed, 61), (running, 59)):
+        path.write_text("{")
+        written = newest.stat().st_mtime - minutes * 60
+        os.utime(path, (written, written))
+    assert folder.prune(tmp_path, keep=1) == [killed]
+    assert set(tmp_path.iterdir()) == {running, newest}
