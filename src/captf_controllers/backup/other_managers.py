@@ -6,7 +6,8 @@ Any backup from before a `clusterctl move` would otherwise give a Cluster two ma
 * An annotation that Cluster API maintains on a Node is corrected after it was changed. The restored Cluster is
   missing or paused, so only another management cluster can do that.
 
-A manager that is stopped, has paused the Cluster or does not reach it gives no such sign.
+A manager that is stopped, has paused the Cluster or does not reach it gives no such sign. Neither does a workload
+cluster that denies the change. The restore then relies on the user's confirmation that the old manager is gone.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from captf_controllers.backup.planning import Plan
 from captf_controllers.json_paths import at
 from captf_controllers.observe.owners import is_cluster_paused
 from captf_runtime.client import Client
-from captf_runtime.client.errors import ApiError, Forbidden, NotFound
+from captf_runtime.client.errors import ApiError, BadRequest, Forbidden, Invalid, NotFound
 from captf_runtime.objects import NODE, Kind, Object, annotations_of, name_of, namespace_of, uid_of
 
 #: Cluster API never reads this annotation. Each reconcile of a Machine sets it to the kind of the Machine's owner, or
@@ -53,10 +54,20 @@ class Sign(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """The sign for one Cluster, and the error if it is `UNKNOWN`."""
+    """The sign for one Cluster.
+
+    Attributes:
+        cause: the error, if the sign is `UNKNOWN`.
+        denial: why no Node was probed, if RBAC or an admission policy has denied that.
+    """
 
     sign: Sign
     cause: str = ""
+    denial: str = ""
+
+
+class _ProbeDeniedError(Exception):
+    """No Node has accepted the change of its annotation."""
 
 
 class ManagedElsewhere(BackupError):
@@ -84,7 +95,14 @@ def find_other_managers(client: Client, plan: Plan, report: Callable[[str], None
     ]
     with ThreadPoolExecutor(_MAX_THREADS) as threads:
         answers = threads.map(lambda saved, kubeconfig: _ask(plan, saved, kubeconfig), clusters, kubeconfigs)
-        return dict(zip(map(Key.of, clusters), answers, strict=True))
+        found = dict(zip(map(Key.of, clusters), answers, strict=True))
+    for key, answer in found.items():
+        if answer.denial:
+            report(
+                f"Warning: cannot check whether {key} has another manager, because its Nodes do not accept an empty "
+                f"annotation {PROBED_ANNOTATION}: {answer.denial}. If it has one, pause one of the two copies at once."
+            )
+    return found
 
 
 def _ask(plan: Plan, saved: Object, kubeconfig: Object | None) -> Answer:
@@ -93,9 +111,12 @@ def _ask(plan: Plan, saved: Object, kubeconfig: Object | None) -> Answer:
             copy = _own_copy(client, plan.kind_of(saved), saved, plan.unfinished[Key.of(saved)])
             if copy and not is_cluster_paused(copy):
                 return Answer(Sign.ACTIVE_COPY)
-            if _is_annotation_corrected(client, workload.list_nodes(client)):
-                return Answer(Sign.UPDATED_NODE)
-            return Answer(Sign.PAUSED_COPY if copy else Sign.NONE)
+            sign = Sign.PAUSED_COPY if copy else Sign.NONE
+            try:
+                is_corrected = _is_annotation_corrected(client, workload.list_nodes(client))
+            except _ProbeDeniedError as error:
+                return Answer(sign, denial=str(error))
+            return Answer(Sign.UPDATED_NODE if is_corrected else sign)
     except BackupError as error:
         return Answer(Sign.UNKNOWN, str(error))
 
@@ -116,18 +137,31 @@ def _is_annotation_corrected(client: Client, nodes: Sequence[Object]) -> bool:
     managed = sorted(
         filter(machine_named_by, nodes), key=lambda node: (not is_ready(node), not is_control_plane(node))
     )
-    if not (probed := managed[:_PROBED_NODES]):
+    if not (chosen := managed[:_PROBED_NODES]):
         return False
     with ExitStack() as undo:
-        for node in probed:
+        probed = []
+        for node in chosen:
             undo.callback(_put_back, client, node)
-            _annotate(client, node, "")
+            if not (denial := _empty_annotation(client, node)):
+                probed.append(node)
+        if not probed:
+            raise _ProbeDeniedError(denial)
         deadline = client.clock.monotonic() + PROBE_SECONDS
         while client.clock.monotonic() < deadline:
             client.clock.sleep(_POLL_SECONDS)
             if any(_current_value(client, node) != "" for node in probed):
                 return True
     return False
+
+
+def _empty_annotation(client: Client, node: Object) -> str:
+    """Empty the annotation of a Node. Return why the API server has not stored that, or "" if it has."""
+    try:
+        stored = _annotate(client, node, "")
+    except (BadRequest, Forbidden, Invalid) as error:
+        return str(error)
+    return "" if annotations_of(stored).get(PROBED_ANNOTATION) == "" else "an admission policy has changed it"
 
 
 def _current_value(client: Client, node: Object) -> str | None:
@@ -140,6 +174,6 @@ def _put_back(client: Client, node: Object) -> None:
         _annotate(client, node, annotations_of(node).get(PROBED_ANNOTATION) or None)
 
 
-def _annotate(client: Client, node: Object, value: str | None) -> None:
+def _annotate(client: Client, node: Object, value: str | None) -> Object:
     patch = {"metadata": {"annotations": {PROBED_ANNOTATION: value}}}
-    client.patch(NODE, name_of(node), patch, timeout=workload.ATTEMPT_SECONDS)
+    return client.patch(NODE, name_of(node), patch, timeout=workload.ATTEMPT_SECONDS)

@@ -110,6 +110,7 @@ def test_restore_that_is_interrupted_after_every_write_ends_like_any_other(site:
         if result.exit_code == 0:
             break
         assert "captf restore" in result.output
+        assert " safe " in result.output
         assert not harness.exists(CLUSTER, "prod") or site.is_paused
     after = items_of(site.back_up())
     assert essentials(after) == essentials(before)

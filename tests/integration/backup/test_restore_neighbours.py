@@ -79,6 +79,33 @@ def test_cluster_stays_paused_if_the_probe_fails(site: Site, workload: FakeApiSe
     assert node_annotations(workload) == NODE_ANNOTATIONS
 
 
+@pytest.mark.parametrize("code", [400, 403, 422])
+def test_nodes_are_still_compared_if_a_policy_denies_the_probe(
+    site: Site, workload: FakeApiServer, code: int
+) -> None:
+    site.back_up()
+    site.lose()
+    workload.faults.add(Match("patch", "nodes"), faults.error(code))
+    with connect(workload) as client:
+        client.create(NODE, {"metadata": {"name": "m2"}, "spec": {"providerID": "noop:///m2"}})
+        assert "Node m2 has no Machine" in site.restore(expect=3)
+        client.delete(NODE, "m2", propagation_policy="Background")
+    assert f"Warning: cannot check whether Cluster {TEAM}/prod has another manager" in site.restore()
+    assert not site.is_paused
+
+
+@pytest.mark.usefixtures("workload")
+def test_policy_that_keeps_the_annotation_is_no_manager(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    annotate = other_managers._annotate
+    monkeypatch.setattr(
+        other_managers, "_annotate", lambda client, node, _: annotate(client, node, "MachineSet")
+    )
+    site.back_up()
+    site.lose()
+    assert "an admission policy has changed it" in site.restore()
+    assert not site.is_paused
+
+
 def test_cluster_that_manages_itself_is_restored_only_after_its_own_copy_is_paused(
     site: Site, workload: FakeApiServer
 ) -> None:
