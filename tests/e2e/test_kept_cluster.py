@@ -5,9 +5,15 @@ The scenarios share one cluster, but each can also run alone.
 
 from __future__ import annotations
 
+import base64
 import shutil
+import ssl
+from datetime import datetime
+from urllib.parse import urlsplit
 
 import pytest
+import yaml
+from cryptography import x509
 from hack.management import KIND_CLUSTER
 from tests.e2e.artifacts import Artifacts
 from tests.e2e.cluster import Cluster, Report, run
@@ -36,6 +42,8 @@ pytestmark = [
     pytest.mark.skipif(not ON_KIND, reason="the tutorial creates a kind cluster: set QUICKSTART_ON_KIND=1"),
 ]
 
+KEEP_A_CLUSTER = runbooks_of(REPOSITORY / "docs/keep-a-cluster.md")
+
 
 @pytest.fixture(scope="module")
 def kept(vms: RealCluster, reader: Reader, snapshots: SnapshotServer, report: Report) -> RealCluster:
@@ -57,7 +65,7 @@ def test_lost_management_cluster_is_restored_and_destroys_an_old_machine(
     nodes = kept.nodes()
     (worker,) = kept.nodes(WORKERS)
     folder = str(reader.folder / "backups")
-    back_up = runbooks_of(REPOSITORY / "docs/keep-a-cluster.md")["management-backup"]
+    back_up = KEEP_A_CLUSTER["management-backup"]
     report(reader.run(back_up.replace("/mnt/other-host/captf", '"$folder"'), folder=folder))
 
     report("delete the kind cluster, its files and the module images")
@@ -97,6 +105,30 @@ def test_upgrade_of_captf_replaces_no_machine(kept: RealCluster, reader: Reader,
     assert kept.nodes() == nodes
 
 
+def test_management_cluster_works_after_its_certificates_are_renewed(
+    kept: RealCluster, reader: Reader, artifacts: Artifacts, report: Report
+) -> None:
+    nodes = kept.nodes()
+    client_expiry, server_expiry = expiry_dates()
+    report(reader.run(KEEP_A_CLUSTER["renew-certificates"]))
+    kept.management = Cluster(KUBECONFIG)
+    kept.management.until("the API server is ready", lambda: kept.management.kubectl("get", "--raw=/readyz"))
+    artifacts.follow(kept.management, f"{NAME}-renewed")
+
+    new_client_expiry, new_server_expiry = expiry_dates()
+    assert new_client_expiry > client_expiry
+    assert new_server_expiry > server_expiry
+    # The status is from before the restart until a manager acts, so request a change that needs all of them.
+    (worker,) = kept.nodes(WORKERS)
+    kept.management.until(
+        "the webhooks respond",
+        lambda: kept.kubectl("delete", "machines.cluster.x-k8s.io", worker, "--wait=false"),
+    )
+    kept.management.until("the Machine is deleted", lambda: worker not in kept.machines())
+    until_complete(kept, 2)
+    assert nodes - kept.nodes() == {worker}
+
+
 def test_control_plane_is_restored_with_the_variable(
     kept: RealCluster, reader: Reader, snapshots: SnapshotServer, report: Report
 ) -> None:
@@ -111,6 +143,17 @@ def test_control_plane_is_restored_with_the_pasted_recipe(
     reader.edit(SNAPSHOT_URL, snapshots.url)
     roll_out_control_plane(kept, reader)
     lose_and_restore_control_plane(kept, reader, snapshots, report, "recipe")
+
+
+def expiry_dates() -> list[datetime]:
+    """Return when the certificate in kind's kubeconfig expires, and the one that its API server presents."""
+    config = yaml.safe_load(KUBECONFIG.read_text())
+    (user,) = config["users"]
+    (cluster,) = config["clusters"]
+    url = urlsplit(cluster["cluster"]["server"])
+    client = base64.b64decode(user["user"]["client-certificate-data"])
+    server = ssl.get_server_certificate((url.hostname, url.port)).encode()
+    return [x509.load_pem_x509_certificate(pem).not_valid_after_utc for pem in (client, server)]
 
 
 def module_images(reader: Reader) -> set[str]:
