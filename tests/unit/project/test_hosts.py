@@ -35,6 +35,22 @@ def test_clean_removes_another_environment_only_if_the_command_line_names_it() -
     assert "rm -rf other " in plan("VENV=other")
 
 
+@pytest.mark.parametrize("name", ["TARGET_KUBECONFIG", "SOURCE_KUBECONFIG"])
+def test_management_targets_use_another_cluster_only_if_the_command_line_names_it(name: str) -> None:
+    def value(*arguments: str, **variables: str) -> str:
+        command = [
+            require("make"),
+            "--no-print-directory",
+            f"--eval=show:; @echo $${name}",
+            "show",
+            *arguments,
+        ]
+        return subprocess.check_output(command, cwd=REPOSITORY, env=os.environ | variables, text=True).strip()
+
+    assert value(**{name: "other"}) == ""
+    assert value(f"{name}=other") == "other"
+
+
 def test_scripts_keep_their_line_endings_with_autocrlf(tmp_path: Path) -> None:
     shutil.copy(REPOSITORY / ".gitattributes", tmp_path)
     (tmp_path / "script").write_bytes(b"#!/bin/sh\n")
