@@ -203,7 +203,8 @@ def back_up(environment: Mapping[str, str]) -> None:
     # A backup that lacks a namespace fails, but a restore would use its file.
     files = _backup_files(destination)
     if is_complete or files != earlier:
-        SavedBackup(files[-1]).save_images(_copy_from_registry if target else _copy_from_kind)
+        saved = SavedBackup(files[-1] if files else destination)
+        saved.save_images(_copy_from_registry if target else _copy_from_kind)
     if not is_complete:
         advice = f" {_AFTER_MOVE}" if not target and _target_folder().exists() else ""
         raise QuickstartError(f"The backup failed. Earlier backups are unchanged.{advice}")
