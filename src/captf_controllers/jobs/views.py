@@ -16,6 +16,7 @@ import msgspec
 from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.kinds import WORKLOAD_KINDS
 from captf_controllers.api.workspace import OPERATIONS, Operation
+from captf_controllers.jobs.drain_label import WAIT_COMPLETED
 from captf_controllers.json_paths import mapping_at
 from captf_runtime.client import Conflict, NotFound, Reader
 from captf_runtime.client.verbs import Verbs
@@ -438,7 +439,7 @@ def pod_facts(pod: Mapping[str, Any]) -> PodFacts:
         source_succeeded=exited.get("exitCode") == 0,
         node=mapping_at(pod, "spec").get("nodeName", ""),
         grace_ends=time_of(mapping_at(pod, "metadata").get("deletionTimestamp")),
-        has_drain_label=labels.DRAIN in labels_of(pod),
+        has_drain_label=labels_of(pod).get(labels.DRAIN) == WAIT_COMPLETED,
     )
 
 
