@@ -192,7 +192,8 @@ def test_moved_vm_is_deleted_in_the_order_that_why_prints(captf: CommandLine) ->
     migrate(fleet, M1)
     check(fleet, M1)
     assert "kubectl delete machines.cluster.x-k8s.io -n team-a m1" in why(captf)
-    assert "allow-missing" not in why(captf), "the Node must be drained first"
+    assert "/allow-missing" not in why(captf), "the Node must be drained first"
+    assert 'until it reports "the last destroy failed". The drain has then ended' in why(captf)
     fleet.delete_machine(M1)
     fleet.run(2 * JOB_SECONDS + 5)
     assert re.match("(?s)the last destroy failed.*moved to another host", message(captf))

@@ -352,9 +352,10 @@ MOVE_BACK = _safe(
     when="can_check",
 )
 REMOVE_MOVED = Option(
-    "remove the machine instead, take three steps. 1. Run the command below, which drains the Node; the destroy then "
-    "fails without deleting anything. 2. Only then delete the VM on its new host. 3. Run captf why again for the last "
-    "command, which destroys the machine's disks. Start with",
+    "remove the machine instead, take three steps. 1. Run the command below, which drains the Node. 2. Repeat captf "
+    'why until it reports "the last destroy failed". The drain has then ended, and nothing is destroyed. Only then '
+    "delete the VM on its new host. 3. Run the command with allow-missing from that report, which destroys the "
+    "machine's disks. Start with",
     _DELETE_OWNER,
     when="can_replace",
     unless="deleting",
