@@ -485,6 +485,31 @@ webhooks:
   - name: deletion
     expression: '!(!has(oldObject.metadata.deletionTimestamp) && has(request.options) && has(request.options.preconditions)
       && has(request.options.preconditions.uid))'
+- name: delete.validation.cluster.infrastructure.cluster.x-k8s.io
+  admissionReviewVersions:
+  - v1
+  clientConfig:
+    service:
+      namespace: system
+      name: webhook-service
+      path: /validate-cluster-x-k8s-io-v1beta2-cluster
+  failurePolicy: Ignore
+  matchPolicy: Equivalent
+  sideEffects: None
+  timeoutSeconds: 10
+  rules:
+  - apiGroups:
+    - cluster.x-k8s.io
+    apiVersions:
+    - v1beta2
+    operations:
+    - DELETE
+    resources:
+    - clusters
+  matchConditions:
+  - name: deletion
+    expression: has(oldObject.spec) && has(oldObject.spec.infrastructureRef) && oldObject.spec.infrastructureRef.kind
+      == 'TerraformCluster'
 - name: collect.validation.terraformmachine.infrastructure.cluster.x-k8s.io
   admissionReviewVersions:
   - v1

@@ -111,12 +111,6 @@ KEEP_ADDRESS: Final = _annotation(
     "captf.io/keep-address", "On an IPAddressClaim: the deletion of the machine does not release the address."
 )
 
-_annotation = ANNOTATIONS.section("Set by users on a Cluster")
-ALLOW_DELETION: Final = _annotation(
-    "captf.io/allow-deletion",
-    "If `true`, the Cluster can be deleted although the management cluster's own Nodes name it.",
-)
-
 _annotation = ANNOTATIONS.section("Set by Cluster API")
 CLONED_FROM_NAME: Final = _annotation(
     "cluster.x-k8s.io/cloned-from-name", "The template from which the object was created."

@@ -3,5 +3,6 @@
 The rules in `policy`, `workload`, `templates`, `identity` and `plan` are pure functions that return every violation.
 `dropped_variables` finds variables that kubectl has removed from a request.
 `validators` selects the rules for a request, and runs the checks that need the API server if no rule is violated.
-`drain` has the check for the deletion of a machine. `configuration` builds the ValidatingWebhookConfiguration.
+`drain` and `own_cluster` have the checks for the deletion of a machine and of a Cluster.
+`configuration` builds the ValidatingWebhookConfiguration.
 """

@@ -8,6 +8,7 @@ from captf_controllers.api.kinds import (
     CLUSTER,
     GROUP,
     MACHINE_HEALTH_CHECK,
+    TERRAFORM_CLUSTER,
     TERRAFORM_CLUSTER_IDENTITY,
     TERRAFORM_MACHINE,
     TERRAFORM_MACHINE_POOL_MACHINE,
@@ -51,6 +52,10 @@ _NEW_CHECK_OF_DEPLOYMENT = (
     "has(object.spec) && has(object.spec.selector) && has(object.spec.selector.matchLabels)"
     f" && '{DEPLOYMENT_NAME}' in object.spec.selector.matchLabels && {_NEW_SPEC}"
 )
+_HAS_TERRAFORM_CLUSTER = (
+    "has(oldObject.spec) && has(oldObject.spec.infrastructureRef)"
+    f" && oldObject.spec.infrastructureRef.kind == '{TERRAFORM_CLUSTER.kind}'"
+)
 
 
 def path_of(kind: Kind) -> str:
@@ -67,8 +72,8 @@ def webhook_configuration(client_config: Object) -> Object:
     Deletions fail open, except that the garbage collector cannot delete a machine or a pool member. It retries during
     the whole drain of a foreground deletion, so one attempt during a restart of the manager would end the drain.
 
-    Clusters of the class `terraform-vms` and the MachineHealthChecks of MachineDeployments only get warnings, and
-    those webhooks fail open.
+    Changes to Clusters of the class `terraform-vms` and to the MachineHealthChecks of MachineDeployments only get
+    warnings, and those webhooks fail open.
 
     Args:
         client_config: how the API server reaches the manager, as `{"service": {"namespace": ..., "name": ...}}` or
@@ -93,6 +98,11 @@ def webhook_configuration(client_config: Object) -> Object:
         )
         for kind in GUARDED
     ]
+    deletes.append(
+        _entry(
+            CLUSTER, client_config, ["DELETE"], "Ignore", prefix="delete.", condition=_HAS_TERRAFORM_CLUSTER
+        )
+    )
     collections = [
         _entry(kind, client_config, ["DELETE"], "Fail", prefix="collect.", condition=_COLLECTED)
         for kind in DRAINED

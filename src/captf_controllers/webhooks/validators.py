@@ -20,6 +20,7 @@ from captf_controllers.webhooks.dropped_variables import check_dropped_variables
 from captf_controllers.webhooks.gitops import retain_warnings
 from captf_controllers.webhooks.health_check import health_check_warnings
 from captf_controllers.webhooks.identity import check_identity, read_check_due
+from captf_controllers.webhooks.own_cluster import check_cluster_deletion
 from captf_controllers.webhooks.plan import check_plan
 from captf_controllers.webhooks.policy import forbidden, null_warnings
 from captf_controllers.webhooks.templates import check_template
@@ -47,7 +48,7 @@ class Registry(Protocol):
 
 
 def register_all(server: Registry, client: Client, manager_username: str) -> None:
-    """Register the validators of all CAPTF kinds, and the warnings about Clusters and MachineHealthChecks.
+    """Register the validators of all CAPTF kinds, of Clusters and of MachineHealthChecks.
 
     Args:
         manager_username: the manager's own user name. If it is empty, no request gets the manager's privileges.
@@ -55,13 +56,19 @@ def register_all(server: Registry, client: Client, manager_username: str) -> Non
     """
     for kind in kinds.ALL_KINDS:
         server.register(path_of(kind), partial(_validate, kind, client, manager_username))
-    server.register(path_of(kinds.CLUSTER), _warn_about_cluster)
+    server.register(path_of(kinds.CLUSTER), partial(_validate_cluster, client))
     server.register(path_of(kinds.MACHINE_HEALTH_CHECK), partial(_warn_about_health_check, client))
 
 
-def _warn_about_cluster(request: AdmissionRequest) -> AdmissionResponse:
-    cluster = request.object or {}
-    return AdmissionResponse.allow(warnings=[*cluster_warnings(cluster), *data_disk_warnings(cluster)])
+def _validate_cluster(client: Client, request: AdmissionRequest) -> AdmissionResponse:
+    if request.operation != "DELETE":
+        cluster = request.object or {}
+        return AdmissionResponse.allow(warnings=[*cluster_warnings(cluster), *data_disk_warnings(cluster)])
+    try:
+        found = check_cluster_deletion(_with_timeout(client), request.old_object or {})
+    except (ApiError, ReconcileTimeout):
+        found = []  # A failed lookup must not block the deletion of another Cluster, or an uninstall.
+    return AdmissionResponse.invalid(request, found) if found else AdmissionResponse.allow()
 
 
 def _warn_about_health_check(client: Client, request: AdmissionRequest) -> AdmissionResponse:

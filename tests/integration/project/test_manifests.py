@@ -9,11 +9,10 @@ import pytest
 from tests.support.captf_api import captf_api
 from tests.support.manifests import rendered
 
-from captf_controllers.api.annotations import ALLOW_DELETION, DELETE_FOR_MOVE
-from captf_controllers.api.kinds import ALL_KINDS, CLUSTER, TERRAFORM_PLAN
+from captf_controllers.api.kinds import ALL_KINDS, TERRAFORM_PLAN
 from captf_runtime.client import Client
 from captf_runtime.client.errors import AlreadyExists, Forbidden
-from captf_runtime.objects import NAMESPACE, NODE, Object
+from captf_runtime.objects import NAMESPACE, Object
 from captf_runtime.testing.waiting import eventually
 
 pytestmark = pytest.mark.real_apiserver
@@ -78,19 +77,15 @@ def _create(api: Client, sample: Object) -> Object:
     return api.create(kind, sample, "default" if kind.namespaced else "", dry_run=True)
 
 
-def install_policy(api: Client, name: str) -> None:
-    for obj in rendered("default"):
-        if obj["kind"].startswith("ValidatingAdmissionPolicy") and obj["metadata"]["name"] == name:
-            api.create(api.kind(obj["apiVersion"], obj["kind"]), obj)
-
-
 def test_admission_policy_rejects_an_approval_in_another_users_name(api: Client) -> None:
     (sample,) = [obj for obj in rendered("samples") if obj["kind"] == "TerraformPlan"]
     open_ = {key: value for key, value in sample["spec"].items() if not key.startswith("approved")}
     by_joe = {"approved": True, "approvedBy": "joe"}
     for name, spec in {"open": {}, "denied": {"approved": False}, "approved": by_joe}.items():
         api.create(TERRAFORM_PLAN, {"metadata": {"name": name}, "spec": open_ | spec}, "default")
-    install_policy(api, "captf-plan-approval")
+    for obj in rendered("default"):
+        if obj["kind"].startswith("ValidatingAdmissionPolicy"):
+            api.create(api.kind(obj["apiVersion"], obj["kind"]), obj)
 
     def allowed(name: str, spec: Object) -> bool:
         patch = {"metadata": {"labels": {"seen": "yes"}}, "spec": spec}
@@ -107,46 +102,3 @@ def test_admission_policy_rejects_an_approval_in_another_users_name(api: Client)
         assert allowed(name, {"approved": False})
         assert allowed(name, {})
     assert allowed("approved", by_joe)
-
-
-def test_admission_policy_rejects_only_the_deletion_of_the_own_cluster(api: Client) -> None:
-    install_policy(api, "captf-own-cluster")
-    api.create(NAMESPACE, {"metadata": {"name": "elsewhere"}})
-    own = {"infrastructureRef": {"kind": "TerraformCluster"}, "controlPlaneRef": {"name": "demo-x7k2p"}}
-
-    def is_deletable(
-        name: str = "demo", namespace: str = "default", annotations: Object | None = None, **spec: object
-    ) -> bool:
-        cluster = {"metadata": {"name": name, "annotations": annotations}, "spec": own | spec}
-        api.create(CLUSTER, cluster, namespace)
-        try:
-            api.delete(CLUSTER, name, namespace, propagation_policy="Background")
-        except Forbidden as error:
-            assert "Move it to another management cluster" in error.message  # noqa: PT017
-            allowed = {"metadata": {"annotations": {ALLOW_DELETION: "true"}}}
-            api.patch(CLUSTER, name, allowed, namespace)
-            api.delete(CLUSTER, name, namespace, propagation_policy="Background")
-            return False
-        return True
-
-    def add_node(name: str, role: str, **names: str) -> None:
-        annotations = {f"cluster.x-k8s.io/{key.replace('_', '-')}": value for key, value in names.items()}
-        labels = {f"node-role.kubernetes.io/{role}": ""}
-        api.create(NODE, {"metadata": {"name": name, "labels": labels, "annotations": annotations}})
-
-    assert is_deletable()
-    add_node("just-joined", "control-plane")
-    add_node("worker", "worker", cluster_name="other", cluster_namespace="default", owner_name="demo-x7k2p")
-    add_node(
-        "first", "control-plane", cluster_name="demo", cluster_namespace="default", owner_name="demo-x7k2p"
-    )
-    eventually(lambda: not is_deletable(), timeout=120)
-
-    assert is_deletable(name="other")
-    assert is_deletable(namespace="elsewhere")
-    assert is_deletable(controlPlaneRef={"name": "demo-child"})
-    assert is_deletable(controlPlaneRef=None)
-    assert is_deletable(infrastructureRef={"kind": "AWSCluster"})
-    assert not is_deletable(paused=True)
-    assert not is_deletable(annotations={DELETE_FOR_MOVE: ""})
-    assert is_deletable(annotations={DELETE_FOR_MOVE: ""}, paused=True)

@@ -36,6 +36,7 @@ from captf_controllers.api.annotations import (
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE, TERRAFORM_PLAN
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY as IDENTITY
 from captf_controllers.api.labels import CLUSTER_NAME, RUNNER
+from captf_controllers.jobs.own_cluster import CONTROL_PLANE_ROLE
 from captf_controllers.rbac.runner_access import ensure_runner_access
 from captf_controllers.webhooks import validators
 from captf_controllers.webhooks.configuration import DRAINED, TIMEOUT_SECONDS, webhook_configuration
@@ -405,6 +406,72 @@ def test_machine_deletion_for_a_move_requires_a_paused_cluster(admission: Admiss
         with denied("metadata"):
             delete(*wrong)
     delete(paused)
+
+
+def add_cluster(admission: AdmissionEnvironment, namespace: str, **on_node: str) -> Object:
+    """Create a Cluster with one object of each kind, and a control plane Node that names its Machine."""
+    client, metadata = admission.admin, {"name": "demo", "labels": {CLUSTER_NAME: "demo"}}
+    client.create(objects.NAMESPACE, {"metadata": {"name": namespace}})
+    for kind in kinds.WORKLOAD_KINDS:
+        client.create(kind, {"metadata": metadata, "spec": spec()}, namespace)
+    client.create(MACHINE, {"metadata": metadata, "spec": {"clusterName": "demo"}}, namespace)
+    written = {"cluster-namespace": namespace, "cluster-name": "demo", "machine": "demo"} | on_node
+    annotations = {f"cluster.x-k8s.io/{key}": value for key, value in written.items()}
+    node = {"name": namespace, "labels": {CONTROL_PLANE_ROLE: ""}, "annotations": annotations}
+    client.create(objects.NODE, {"metadata": node})
+    reference = {"apiGroup": kinds.GROUP, "kind": TERRAFORM_CLUSTER.kind, "name": "demo"}
+    return client.create(CLUSTER, {"metadata": metadata, "spec": {"infrastructureRef": reference}}, namespace)
+
+
+def assert_manages_itself(admission: AdmissionEnvironment, cluster: Object) -> None:
+    with denied("metadata", message="this Cluster manages itself"):
+        admission.delete(cluster)
+
+
+def test_own_cluster_can_be_deleted_by_a_move(admission: AdmissionEnvironment) -> None:
+    cluster = add_cluster(admission, "own-moved")
+    assert_manages_itself(admission, cluster)
+    for paused, announced in ((True, None), (False, "")):
+        admission.patch(
+            cluster, spec={"paused": paused}, metadata={"annotations": {DELETE_FOR_MOVE: announced}}
+        )
+        assert_manages_itself(admission, cluster)
+    admission.patch(cluster, spec={"paused": True})
+    admission.delete(cluster)
+
+
+def test_own_cluster_can_be_deleted_if_everything_is_retained(admission: AdmissionEnvironment) -> None:
+    def set_policy(kind: Kind, policy: str | None) -> None:
+        admission.admin.patch(kind, "demo", {"spec": {"deletionPolicy": policy}}, "own-retained")
+
+    cluster = add_cluster(admission, "own-retained")
+    for destroyed in kinds.WORKLOAD_KINDS:
+        for kind in kinds.WORKLOAD_KINDS:
+            set_policy(kind, "Destroy" if kind == destroyed else "Retain")
+        assert_manages_itself(admission, cluster)
+    for kind in kinds.WORKLOAD_KINDS:  # The machine and the pool inherit the policy.
+        set_policy(kind, "Retain" if kind == TERRAFORM_CLUSTER else None)
+    admission.delete(cluster)
+
+
+def test_own_cluster_does_not_block_a_terminating_namespace(admission: AdmissionEnvironment) -> None:
+    cluster = add_cluster(admission, "own-leaving")
+    assert_manages_itself(admission, cluster)
+    admission.admin.delete(objects.NAMESPACE, "own-leaving", propagation_policy="Background")
+    admission.delete(cluster)
+
+
+def test_child_cluster_with_the_names_of_its_parent_can_be_deleted(admission: AdmissionEnvironment) -> None:
+    admission.delete(add_cluster(admission, "child", machine="demo-of-parent"))
+
+
+def test_failed_lookup_does_not_block_the_deletion_of_a_cluster(admission: AdmissionEnvironment) -> None:
+    cluster = add_cluster(admission, "own-unread")
+    assert not review(CLUSTER, None, cluster, client=admission.admin).allowed
+    with socket.create_server(("127.0.0.1", 0)) as silent, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(validators, "LOOKUP_SECONDS", 0.3)
+        with Client(ClientConfig(f"http://127.0.0.1:{silent.getsockname()[1]}")) as client:
+            assert review(CLUSTER, None, cluster, client=client).allowed
 
 
 @pytest.mark.acceptance("RA5")
