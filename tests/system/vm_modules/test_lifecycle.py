@@ -5,12 +5,15 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
 from hack.compat.releases import RELEASES, check_out
 from tests.system.module_image import EXAMPLES
 from tests.system.vm_modules.platforms import Machine, Platform, StandIn
+
+from captf_runtime.testing.programs import require
 
 ADDRESS = {"address": "192.0.2.10", "prefix": 24, "gateway": "192.0.2.1"}
 #: Every platform has its modules in the folder of its name, and a new one must get a stand-in.
@@ -68,5 +71,26 @@ def test_vm_of_the_last_release_has_no_drift_and_is_terminated_once_it_is_delete
     platform.remove_vm()
     assert machine.health() == ("terminated", False)
     assert machine.image.outputs().get("provider_id") is None
+    machine.run("destroy")
+    assert platform.resources() == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["libvirt", "proxmox"])
+def test_opentofu_checks_and_destroys_a_state_that_names_terraforms_registry(
+    name: str, tmp_path: Path
+) -> None:
+    platform = StandIn(name, tmp_path / "platform")
+    machine = Machine(tmp_path / "image", platform, require("tofu"))
+    release = check_out("v0.8.0", tmp_path / "release", f"examples/modules/{name}")
+    machine.use_modules(release / "examples/modules")
+    machine.run("apply")
+    applied = machine.image.state_file.read_bytes()
+    assert b"registry.terraform.io" in applied
+
+    machine.use_modules(EXAMPLES)
+    shutil.rmtree(tmp_path / "platform/mirror/registry.terraform.io")
+    machine.assert_no_drift()
+    machine.image.state_file.write_bytes(applied)  # The check may have stored the new address.
     machine.run("destroy")
     assert platform.resources() == []
