@@ -256,7 +256,9 @@ class JobActions(StateActions):
                 "blocked": "blocked",
                 "plan-changed": "plan-changed",
             }[outcome]
-            step = op if steps[-1] == "apply" else steps[-1]
+            step: str | None = op if steps[-1] == "apply" else steps[-1]
+            if kind not in ("step", "interrupted"):
+                step = None
             document["error"] = {"kind": kind, "step": step, "tail": tail, "resources": errors}
         return json.dumps(document)
 
