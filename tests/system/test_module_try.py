@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -116,7 +117,7 @@ def test_mirror_of_terraforms_registry_serves_opentofu(tmp_path: Path) -> None:
     shutil.rmtree(mirror / "registry.opentofu.org")
     module = shutil.copytree(MODULES / "cluster", tmp_path / "cluster")
     write_files(module, {"z.tf": 'data "local_file" "own" { filename = "${path.module}/main.tf" }'})
-    done = captf_module(f"try {module} --providers {mirror} --runtime {require('tofu')}")
+    done = captf_module(f"try {module} --providers {mirror} --runtime {shlex.quote(str(require('tofu')))}")
     assert (done.exit_code, "The cluster was destroyed" in done.stdout) == (0, True), done.output
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import shutil
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -117,7 +118,7 @@ class Migration:
         Path("prod.tfstate").write_text(self.terraform(directory, "state", "pull"))
 
     def captf_module(self, arguments: str) -> None:
-        result = captf_module(f"{arguments} --runtime {self.runtime.path}")
+        result = captf_module(f"{arguments} --runtime {shlex.quote(str(self.runtime.path))}")
         assert result.exit_code == 0, result.stdout + result.stderr
 
     def build(self, wrap: str, options: str = "") -> Mapping[str, bytes]:
@@ -247,5 +248,5 @@ def test_wrapper_is_tried_with_its_saved_values(runtime: Runtime) -> None:
         "init --role cluster --wrap old new",
         "try new --var-file new/.variables.yaml --providers mirror",
     ):
-        result = captf_module(f"{command} --runtime {runtime.path}")
+        result = captf_module(f"{command} --runtime {shlex.quote(str(runtime.path))}")
         assert result.exit_code == 0, result.stdout + result.stderr
