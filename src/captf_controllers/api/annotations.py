@@ -111,6 +111,12 @@ KEEP_ADDRESS: Final = _annotation(
     "captf.io/keep-address", "On an IPAddressClaim: the deletion of the machine does not release the address."
 )
 
+_annotation = ANNOTATIONS.section("Set by users on a Cluster")
+ALLOW_DELETION: Final = _annotation(
+    "captf.io/allow-deletion",
+    "If `true`, a Cluster that manages itself can be deleted. Such a deletion leaves VMs behind.",
+)
+
 _annotation = ANNOTATIONS.section("Set by Cluster API")
 CLONED_FROM_NAME: Final = _annotation(
     "cluster.x-k8s.io/cloned-from-name", "The template from which the object was created."

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import cast
 
 from captf_controllers.api import labels, names
-from captf_controllers.api.annotations import DELETE_FOR_MOVE
+from captf_controllers.api.annotations import ALLOW_DELETION, DELETE_FOR_MOVE
 from captf_controllers.api.definitions import RESOURCES
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER, WORKLOAD_KINDS
 from captf_controllers.api.workspace import DeletionPolicy, WorkspaceSpec, WorkspaceStatus
@@ -26,10 +26,12 @@ def check_cluster_deletion(client: Verbs, cluster: Object) -> list[Violation]:
     """Deny the deletion of the management cluster's own Cluster, unless it destroys nothing.
 
     That is so for a move, for a terminating namespace, whose deletions are held, and if everything is retained.
+    The annotation `ALLOW_DELETION` turns the check off.
     """
     namespace, name = namespace_of(cluster), name_of(cluster)
     is_moved = DELETE_FOR_MOVE in annotations_of(cluster) and is_cluster_paused(cluster)
-    if is_moved or is_deleting(cluster):
+    is_allowed = annotations_of(cluster).get(ALLOW_DELETION) == "true"
+    if is_moved or is_allowed or is_deleting(cluster):
         return []
     if not OwnCluster(SYSTEM_CLOCK).matches(client, client, namespace, name):
         return []

@@ -27,6 +27,7 @@ from tests.unit.webhooks.test_rules import ALICE, MANAGER, PHASE, PLAN, SHARED, 
 
 from captf_controllers.api import kinds
 from captf_controllers.api.annotations import (
+    ALLOW_DELETION,
     BLOCK_MOVE,
     DELETE_FOR_MOVE,
     DESTROY_IMAGE,
@@ -451,6 +452,14 @@ def test_own_cluster_can_be_deleted_if_everything_is_retained(admission: Admissi
         assert_manages_itself(admission, cluster)
     for kind in kinds.WORKLOAD_KINDS:  # The machine and the pool inherit the policy.
         set_policy(kind, "Retain" if kind == TERRAFORM_CLUSTER else None)
+    admission.delete(cluster)
+
+
+def test_own_cluster_can_be_deleted_with_the_annotation(admission: AdmissionEnvironment) -> None:
+    cluster = add_cluster(admission, "own-allowed")
+    admission.patch(cluster, metadata={"annotations": {ALLOW_DELETION: "false"}})
+    assert_manages_itself(admission, cluster)
+    admission.patch(cluster, metadata={"annotations": {ALLOW_DELETION: "true"}})
     admission.delete(cluster)
 
 
