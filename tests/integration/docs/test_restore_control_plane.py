@@ -8,11 +8,13 @@ from __future__ import annotations
 import base64
 import hashlib
 import itertools
+import json
 import shlex
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+import yaml
 from tests.support.environment import TEAM, secret
 from tests.support.kubectl import ScriptResult, Shell
 from tests.support.paths import REPOSITORY
@@ -99,6 +101,12 @@ class LostCluster:
     def delete_secret(self, suffix: str) -> None:
         self.client.delete(SECRET, f"{self.name}-{suffix}", TEAM, propagation_policy="Background")
 
+    def add_to_kubeconfig(self, **user: object) -> None:
+        config = yaml.safe_load(self.shell.kubeconfig.read_text())
+        config["users"][0]["user"] |= user
+        patch = {"stringData": {"value": json.dumps(config)}}
+        self.client.patch(SECRET, f"{self.name}-kubeconfig", patch, TEAM)
+
     def names(self, kind: Kind) -> set[str]:
         found = self.client.list(kind, TEAM if kind.namespaced else "")
         own = (one for one in found if labels_of(one).get(CLUSTER_NAME) == self.name)
@@ -138,6 +146,9 @@ FAULTS: dict[str, Callable[[LostCluster], object]] = {
     "needs Kubernetes v1.34.3": lambda lost: lost.patch_spec(KUBEADM_CONTROL_PLANE, version="v1.34.2"),
     '-ca" not found': lambda lost: lost.delete_secret("ca"),
     '-encryption" not found': lambda lost: lost.delete_secret("encryption"),
+    '-kubeconfig" not found': lambda lost: lost.delete_secret("kubeconfig"),
+    "has the field tokenFile": lambda lost: lost.add_to_kubeconfig(tokenFile=str(lost.snapshot)),
+    "has the field exec": lambda lost: lost.add_to_kubeconfig(exec={"command": "false"}),
     "do not restore": lambda lost: lost.report(CLUSTER, lost.name, RemoteConnectionProbe="True"),
 }
 
