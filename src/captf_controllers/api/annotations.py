@@ -114,7 +114,8 @@ KEEP_ADDRESS: Final = _annotation(
 _annotation = ANNOTATIONS.section("Set by users on a Cluster")
 ALLOW_DELETION: Final = _annotation(
     "captf.io/allow-deletion",
-    "If `true`, a Cluster that manages itself can be deleted. Such a deletion leaves VMs behind.",
+    "If `true`, a Cluster that manages itself can be deleted. "
+    "That destroys VMs with their disks until the manager loses its Node, and leaves the others running.",
 )
 
 _annotation = ANNOTATIONS.section("Set by Cluster API")

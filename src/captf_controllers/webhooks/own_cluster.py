@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import cast
 
 from captf_controllers.api import labels, names
@@ -15,8 +16,10 @@ from captf_controllers.observe.config import resolve_config
 from captf_controllers.observe.observer import is_namespace_terminating
 from captf_controllers.observe.owners import is_cluster_paused
 from captf_controllers.webhooks.policy import forbidden
+from captf_runtime.client.errors import ApiError
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.clock import SYSTEM_CLOCK
+from captf_runtime.controller import ReconcileTimeout
 from captf_runtime.objects import Object, annotations_of, is_deleting, name_of, namespace_of
 from captf_runtime.resources import spec_of, status_of
 from captf_runtime.webhook import Violation
@@ -35,8 +38,10 @@ def check_cluster_deletion(client: Verbs, cluster: Object) -> list[Violation]:
         return []
     if not OwnCluster(SYSTEM_CLOCK).matches(client, client, namespace, name):
         return []
-    if is_namespace_terminating(client, namespace) or "Destroy" not in _policies(client, namespace, name):
-        return []
+    # The Cluster is known to be the management cluster, so from here on a failed lookup denies the deletion.
+    with suppress(ApiError, ReconcileTimeout):
+        if is_namespace_terminating(client, namespace) or "Destroy" not in _policies(client, namespace, name):
+            return []
     message = (
         "this Cluster manages itself, so its deletion would destroy the Nodes that have to finish it. Move it to "
         "another management cluster with clusterctl move, and delete it there. To keep its infrastructure instead, "

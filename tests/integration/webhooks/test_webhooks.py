@@ -39,7 +39,7 @@ from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY as IDENTITY
 from captf_controllers.api.labels import CLUSTER_NAME, RUNNER
 from captf_controllers.jobs.own_cluster import CONTROL_PLANE_ROLE
 from captf_controllers.rbac.runner_access import ensure_runner_access
-from captf_controllers.webhooks import validators
+from captf_controllers.webhooks import own_cluster, validators
 from captf_controllers.webhooks.configuration import DRAINED, TIMEOUT_SECONDS, webhook_configuration
 from captf_runtime import log, objects
 from captf_runtime.client import ApiError, Client, Invalid, NotFound, TransportError
@@ -481,6 +481,15 @@ def test_failed_lookup_does_not_block_the_deletion_of_a_cluster(admission: Admis
         patch.setattr(validators, "LOOKUP_SECONDS", 0.3)
         with Client(ClientConfig(f"http://127.0.0.1:{silent.getsockname()[1]}")) as client:
             assert review(CLUSTER, None, cluster, client=client).allowed
+
+
+def test_own_cluster_is_not_deleted_if_its_deletion_policies_cannot_be_read(
+    admission: AdmissionEnvironment, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = add_cluster(admission, "own-unsure")
+    # The API server does not serve this kind, so its list fails.
+    monkeypatch.setattr(own_cluster, "WORKLOAD_KINDS", [Kind("example.com", "v1", "Absent", "absents")])
+    assert not review(CLUSTER, None, cluster, client=admission.admin).allowed
 
 
 @pytest.mark.acceptance("RA5")
