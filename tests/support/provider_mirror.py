@@ -9,7 +9,6 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
-from captf_controllers.localenv.environment import find_runtime
 from captf_controllers.runner.state.registries import OPENTOFU_REGISTRY, TERRAFORM_REGISTRY
 
 REGISTRIES = (TERRAFORM_REGISTRY, OPENTOFU_REGISTRY)
@@ -17,15 +16,13 @@ REGISTRIES = (TERRAFORM_REGISTRY, OPENTOFU_REGISTRY)
 
 @cache
 def provider_mirror() -> Path | None:
-    """Return a mirror for the tests' runtime, or None to download the providers from its registry.
+    """Return a mirror for both runtimes, or None to download the providers from their registries.
 
     OpenTofu needs each provider under both registries, because the modules of earlier releases name Terraform's.
     """
     if not (named := os.environ.get("CAPTF_PROVIDER_MIRROR")):
         return None
     folder = Path(named).absolute()
-    if find_runtime().name == "terraform" and (folder / TERRAFORM_REGISTRY).is_dir():
-        return folder
     both = Path(tempfile.mkdtemp(prefix="captf-mirror-"))
     atexit.register(shutil.rmtree, both, ignore_errors=True)
     both.chmod(0o755)  # A module may run as another user.
