@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import itertools
 import os
-import threading
 import weakref
 from collections.abc import Callable
 from types import MethodType
@@ -17,7 +16,6 @@ from typing import cast
 #: Each object with its unbound method. A `weakref.WeakMethod` can print an error when the interpreter exits.
 _resets: dict[int, tuple[weakref.ref[object], Callable[[object], None]]] = {}
 _keys = itertools.count()
-_had_other_threads = False
 
 
 def reset_in_child(method: Callable[[], None]) -> None:
@@ -30,16 +28,6 @@ def reset_in_child(method: Callable[[], None]) -> None:
     _resets[key] = weakref.ref(bound.__self__, lambda _: forget(key, None)), bound.__func__
 
 
-def had_other_threads() -> bool:
-    """Return whether another thread was running during the last fork, and may have held a lock."""
-    return _had_other_threads
-
-
-def _before_fork() -> None:
-    global _had_other_threads
-    _had_other_threads = threading.active_count() > 1
-
-
 def _after_fork_in_child() -> None:
     # The newest first, so that a connection is closed before its pool forgets it.
     for reference, reset in reversed([*_resets.values()]):
@@ -48,4 +36,4 @@ def _after_fork_in_child() -> None:
 
 
 if hasattr(os, "register_at_fork"):  # Windows cannot fork.
-    os.register_at_fork(before=_before_fork, after_in_child=_after_fork_in_child)
+    os.register_at_fork(after_in_child=_after_fork_in_child)

@@ -132,6 +132,22 @@ def test_child_waits_for_no_lock_that_another_thread_held(tmp_path: Path) -> Non
             run_in_child(work)
 
 
+def test_child_of_a_parent_with_threads_counts_its_requests() -> None:
+    metrics = Metrics()
+
+    def work() -> None:
+        read(client, "child")
+        [family] = metrics.rest_requests.collect()
+        assert [sample.value for sample in family.samples if sample.name.endswith("_total")] == [1]
+
+    with (
+        ScriptedServer(echo_name) as server,
+        Client(ClientConfig(server.url), observer=RequestMetrics(metrics)) as client,
+        held_by_another_thread(),
+    ):
+        run_in_child(work)
+
+
 def test_child_does_not_wait_for_the_credential_plugin_of_its_parent() -> None:
     started, may_return = threading.Event(), threading.Event()
 
