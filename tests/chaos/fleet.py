@@ -75,6 +75,8 @@ class Fleet:
         self.failing: set[ObjectRef] = set()
         #: The objects whose pinned digest the registry has deleted. Their tag can still be pulled.
         self.without_digest: set[ObjectRef] = set()
+        #: The objects whose finished Jobs a TTL deletes before the manager reads them.
+        self.short_ttl: set[ObjectRef] = set()
         #: The seconds after which an operator replaces each key, or 0 if keys do not expire.
         self.key_lifetime = 0
         #: The seconds after which Cluster API reports a change of a Node.
@@ -236,6 +238,8 @@ class Fleet:
     def _finish(self, job: Object) -> None:
         self.env.runner.finish(job, "failed" if ref_of(job) in self.failing else "succeeded", "recorded")
         self.failing.discard(ref_of(job))
+        if ref_of(job) in self.short_ttl:
+            actions.delete_finished_jobs(self.env, ref_of(job))
 
     def rotate_key(self) -> None:
         actions.replace_key(self.env, CLUSTER_REF, actions.HOME_ACCOUNT)

@@ -73,6 +73,31 @@ def test_host_that_is_wrong_for_longer_costs_the_machine(fleet: Fleet) -> None:
     fleet.wait_for("the replacement", lambda: ref in fleet.replaced, 5)
 
 
+def test_deleted_vm_is_replaced_although_the_jobs_of_its_second_check_are_deleted_unread(
+    fleet: Fleet,
+) -> None:
+    ref = fleet.machines[0]
+    actions.delete_by_hand(fleet.env, ref, "server")
+    fleet.wait_for("the first miss", lambda: health(fleet, ref) == "Unknown/HealthUnknown", 120)
+    fleet.short_ttl.add(ref)
+    fleet.wait_for("the replacement", lambda: ref in fleet.replaced, CONFIRM_SECONDS + 120)
+
+
+def test_second_check_that_is_deleted_before_it_reads_the_instance_does_not_agree(plain_fleet: Fleet) -> None:
+    env, ref = plain_fleet.env, plain_fleet.machines[0]
+    lose_contact(plain_fleet, ref, JOB_SECONDS + 5)
+    plain_fleet.run(JOB_SECONDS + 10)
+    plain_fleet.hanging.add(ref)
+    for _ in range(3):
+        plain_fleet.wait_for("a check starts", lambda: env.unfinished_jobs(ref), CONFIRM_SECONDS)
+        plain_fleet.run(70)
+        actions.delete_running_job(env, ref, "unchanged", pod_stays=False)
+    plain_fleet.run(5)
+    assert health(plain_fleet, ref) == "Unknown/HealthUnknown"
+    plain_fleet.hanging.clear()
+    assert_recovers(plain_fleet, ref)
+
+
 def test_request_ends_if_the_node_returns_while_the_health_check_waits(fleet: Fleet) -> None:
     ref = fleet.machines[0]
     fleet.stop_remediation(ref)

@@ -68,6 +68,7 @@ class CloudPool(MemberPool):
         self._in_state: set[str] = set()
         self._outputs: Object = {}
         self._verification: Object | None = None
+        self._check_time = ""
         self._state: Object = {"version": 4, "resources": []}
         self._tainted: set[str] = set()
 
@@ -131,6 +132,7 @@ class CloudPool(MemberPool):
         if operation != "apply":
             observation = observation.with_outputs(NO_CHANGES)
         self._verification = check.report(observation) | {"providers": [PROVIDER]}
+        self._check_time = check.check_time
         step = check.next_step(observation, is_check=operation != "apply")
         assert step != Step.REMOVE_RENAMED, "a Job removed a running instance from the state"
         if not isinstance(step, Stop):
@@ -191,7 +193,9 @@ class CloudPool(MemberPool):
         self._outputs = {name: output["value"] for name, output in observation.after["outputs"].items()}
         self._finish(job)
         self._write_state(
-            observation.state_with_missing() if observation.missing else dict(observation.after)
+            observation.state_with_missing(self._check_time)
+            if observation.missing
+            else dict(observation.after)
         )
 
     def _document(self, members: Iterable[str], outputs: Object) -> Object:

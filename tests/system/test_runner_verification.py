@@ -215,6 +215,14 @@ def test_disk_that_returns_after_an_outage_is_destroyed(tmp_path: Path, runtime:
     assert (module.verify("destroy").exit, module.cloud.servers()) == (0, [])
 
 
+def test_late_second_check_stores_its_time_in_a_readable_state(module: AppliedModule) -> None:
+    module.cloud.delete("prod.east/a")
+    assert module.verify("refresh").exit == 0
+    assert module.verify("refresh", checkTime="2027-01-02T03:04:05Z").exit == 0
+    assert module.outputs()["captf_missing"]["checked"] == "2027-01-02T03:04:05Z"
+    assert (module.verify("destroy").exit, module.cloud.servers()) == (0, [])
+
+
 def test_known_losses_need_no_confirmation_after_a_rotation(module: AppliedModule) -> None:
     module.cloud.delete("prod.east/a")
     module.cloud.delete("prod.east/b")

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from datetime import datetime
+from typing import Annotated
 
 import msgspec
 
@@ -18,11 +20,13 @@ class Missing(msgspec.Struct, frozen=True, rename="camel"):
         remaining: `State.managed_resources` without them.
         may_include_instance: whether their loss shows the end of the machine's instance. A resource does not count if
             the Node has stayed Ready for ten minutes without it. See `RefreshResult.state_with_missing`.
+        checked: the `VerificationRequest.check_time` of that check, if it had one.
     """
 
     addresses: frozenset[str]
     remaining: int
     may_include_instance: bool = False
+    checked: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
 
 
 def missing_in(state: State | None) -> Missing:

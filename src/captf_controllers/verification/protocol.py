@@ -31,6 +31,8 @@ class VerificationRequest(msgspec.Struct, frozen=True, omit_defaults=True, renam
         rejected: for a first apply, the credentials with which the witnesses found none of their resources.
         ready, is_first_destroy, outputs_current: see `runner.plan.verification.Verification`.
         history: see `runner.plan.missing.encode_history`.
+        check_time: the start of a late second check, which the runner stores with the missing resources. The state then
+            shows the result, even if a TTL deletes every finished Job before the manager reads it.
         node_down, observe, peers: see `older_runners`.
     """
 
@@ -49,6 +51,7 @@ class VerificationRequest(msgspec.Struct, frozen=True, omit_defaults=True, renam
     node_down: bool = False
     is_first_destroy: bool = msgspec.field(default=False, name="earlyAttempt")
     outputs_current: bool = False
+    check_time: str = ""
     observe: bool = False
     peers: tuple[TestedAccess, ...] = ()
 
