@@ -18,6 +18,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final
 
@@ -30,6 +31,8 @@ from captf_runtime.objects import NODE, SECRET, Kind, Object, name_of, owner_ref
 from captf_runtime.testing.apiserver import ApiServer
 
 NAMESPACE: Final = "bench"
+POOL: Final = {"apiGroup": "ipam.cluster.x-k8s.io", "kind": "InClusterIPPool", "name": "nodes"}
+FIRST_ADDRESS: Final = IPv4Address("10.0.0.10")
 #: The KiB of each Secret of a machine. CAPTF manages all but the first.
 SECRET_KIB: Final = {"bootstrap": 12, "state": 4, "state-backup": 4, "inputs": 20, "applied-inputs": 20}
 #: The fleet is this many times as large as the comparison.
@@ -115,8 +118,10 @@ def _machine(number: int) -> Iterator[Object]:
     machine = _with_uid(manifests.machine(name, namespace=NAMESPACE))
     machine["spec"]["providerID"] = f"vm://{number}"
     infrastructure = _with_uid(manifests.terraform_machine(machine, NAMESPACE))
-    claim = _object(IP_ADDRESS_CLAIM, name)
-    yield from (machine, infrastructure, claim, _object(IP_ADDRESS, name, claim))
+    claim = _object(IP_ADDRESS_CLAIM, name) | {"spec": {"poolRef": POOL}}
+    assignment = {"claimRef": {"name": name}, "address": str(FIRST_ADDRESS + number), "prefix": 8}
+    address = _object(IP_ADDRESS, name, claim) | {"spec": claim["spec"] | assignment}
+    yield from (machine, infrastructure, claim, address)
     for purpose, kib in SECRET_KIB.items():
         secret = _object(SECRET, f"{name}-{purpose}", infrastructure)
         if purpose != "bootstrap":
