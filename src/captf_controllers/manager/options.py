@@ -2,16 +2,31 @@
 
 from __future__ import annotations
 
+import os
 import re
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from captf_controllers.api.images import is_image_reference, is_registry
+from captf_controllers.api.labels import WATCH_FILTER
 from captf_runtime.election import ElectionTimes
 from captf_runtime.objects import ObjectKey
 from captf_runtime.serving import TlsOptions, parse_bind_address
 
 T = TypeVar("T")
+
+#: The plural and the default concurrency of each kind that has a flag for it.
+WORKERS = {
+    "terraformcluster": ("TerraformClusters", 10),
+    "terraformmachine": ("TerraformMachines", 10),
+    "terraformmachinepool": ("TerraformMachinePools", 10),
+    "terraformmachinetemplate": ("TerraformMachineTemplates", 10),
+    "terraformclusteridentity": ("TerraformClusterIdentities", 4),
+}
+
+_NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
+_LABEL_VALUE = re.compile(r"[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?")
 
 
 def _flag(default: T, help: str, section: str = "generic", prefix: str = "") -> T:
@@ -21,7 +36,11 @@ def _flag(default: T, help: str, section: str = "generic", prefix: str = "") -> 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ManagerOptions:
-    """The settings from the command line of `captf-manager`. Durations are in seconds."""
+    """The settings from the command line of `captf-manager`, with the defaults of its flags.
+
+    Durations are in seconds. `concurrency` maps a kind in lower case, such as `terraformmachine`, to its number of
+    workers. A kind that it omits keeps its default.
+    """
 
     own_pod: ObjectKey | None = None
     namespace: str = _flag("", "Watch only this namespace. If empty, all namespaces are watched.")
@@ -162,6 +181,12 @@ class ManagerOptions:
         0, "Log verbosity as in other providers. 4 or more selects debug, unless --log-level is set.", "logs"
     )
 
+    def __post_init__(self) -> None:
+        defaults = {kind: count for kind, (_, count) in WORKERS.items()}
+        object.__setattr__(self, "concurrency", {**defaults, **self.concurrency})
+        if not self.runner_image:
+            object.__setattr__(self, "runner_image", os.environ.get("CAPTF_MANAGER_IMAGE", ""))
+
     @property
     def election_times(self) -> ElectionTimes:
         return ElectionTimes(self.lease_duration, self.renew_deadline, self.retry_period)
@@ -177,7 +202,7 @@ def problems(options: ManagerOptions) -> list[str]:
     def values(*flags: str) -> list[tuple[str, Any]]:
         return [(flag, getattr(options, flag.replace("-", "_"))) for flag in flags]
 
-    found: list[str] = []
+    found = list(_name_problems(options))
     for kind, count in options.concurrency.items():
         if count < 1:
             found.append(f"--{kind}-concurrency={count}: must be at least 1")
@@ -223,3 +248,31 @@ def problems(options: ManagerOptions) -> list[str]:
         except ValueError as error:
             found.append(f"--leader-elect-lease-duration, -renew-deadline, -retry-period: {error}")
     return found
+
+
+def _name_problems(options: ManagerOptions) -> Iterator[str]:
+    """Yield a message for each name that nothing can have. With such a name, a manager would reconcile nothing."""
+    one_namespace = "must be one namespace name, of at most 63 lower-case letters, digits and inner hyphens"
+    if options.namespace and not _NAMESPACE.fullmatch(options.namespace):
+        yield (
+            f"--namespace={options.namespace}: {one_namespace}. To serve several namespaces, omit the flag, or "
+            "deploy one manager for each"
+        )
+    if options.watch_filter and not _LABEL_VALUE.fullmatch(options.watch_filter):
+        yield (
+            f"--watch-filter={options.watch_filter}: must be one valid value of the label {WATCH_FILTER}, without "
+            "the key, such as team-a. To serve several values, omit the flag, or deploy one manager for each"
+        )
+    lease_namespace = options.leader_elect_namespace
+    if options.leader_elect and lease_namespace and not _NAMESPACE.fullmatch(lease_namespace):
+        yield f"--leader-elect-namespace={lease_namespace}: {one_namespace}"
+
+
+def pod_key_warnings(options: ManagerOptions) -> Iterator[str]:
+    """Yield a warning for each entry of --job-pod-keys that matches nothing. The manager works without it."""
+    for key in options.job_pod_keys:
+        if re.search(r"[=:;'\"\s]", key):
+            yield (
+                f"--job-pod-keys={key} matches no key. Separate keys with commas, and omit their values, "
+                "effects and quotes."
+            )

@@ -17,6 +17,7 @@ from captf_runtime.election import ElectionTimes
 from captf_runtime.manager import LeaderElectionConfig, Manager
 from captf_runtime.metrics import Metrics
 from captf_runtime.objects import Object
+from captf_runtime.resources.fields import DNS_LABEL
 
 _GC_THRESHOLD = 10_000
 _DURATION_PART = r"(\d{1,9}(?:\.\d+)?)(ms|s|m|h)"
@@ -185,6 +186,12 @@ def build_cli(operator: _Operator) -> click.Group:
             _describe_scope(watch_namespaces or operator.watch_namespaces, namespace in watch_namespaces)
         )
         namespace = operator_namespace or namespace or operator.namespace
+        needs_namespace = leader_elect is not False or webhook
+        if operator_namespace and needs_namespace and not re.fullmatch(DNS_LABEL, operator_namespace):
+            raise click.UsageError(
+                f"--operator-namespace={operator_namespace}: must be one valid namespace name. To watch several "
+                "namespaces, pass --watch-namespace once for each."
+            )
         registry = Metrics(process=True)
         options: dict[str, Any] = {}
         try:

@@ -44,6 +44,9 @@ def start(*arguments: str, **environment: str) -> Result:
         (["--insecure-diagnostics"], "insecure_diagnostics", True),
         (["--insecure_diagnostics=true"], "insecure_diagnostics", True),
         (["--runner-events=false"], "runner_events", False),
+        (["--namespace=1-a"], "namespace", "1-a"),
+        (["--watch-filter=Team_a.1"], "watch_filter", "Team_a.1"),
+        (["--leader-elect-namespace=$(UNUSED)"], "leader_elect", False),
         (["--sync-period", "1h30m"], "sync_period", 5400.0),
         (["--job-pod-keys=a,b", "--job_pod_keys", "c,"], "job_pod_keys", ("a", "b", "c")),
         (["--tls-curve-preferences=24"], "tls_curve_preferences", (24,)),
@@ -57,6 +60,26 @@ def test_flag_values_are_parsed_into_options(
     result = start(*arguments)
     assert result.exit_code == 0, result.output
     assert getattr(started[0], name) == value
+
+
+def test_options_have_the_defaults_of_the_flags(started: list[ManagerOptions]) -> None:
+    start()
+    start("--terraformmachine-concurrency=3")
+    assert started == [ManagerOptions(), ManagerOptions(concurrency={"terraformmachine": 3})]
+
+
+@pytest.mark.parametrize(
+    ("argument", "is_reported"),
+    [
+        ("--job-pod-keys=dedicated=infra:NoSchedule", True),
+        ("--job-pod-keys=example.com/*", False),
+    ],
+)
+def test_pod_key_that_matches_nothing_is_a_warning(
+    started: list[ManagerOptions], argument: str, is_reported: bool
+) -> None:
+    assert ("matches no" in start(argument).output) == is_reported
+    assert started
 
 
 def test_runner_image_is_required_unless_the_manager_knows_its_pod(started: list[ManagerOptions]) -> None:
@@ -126,6 +149,13 @@ FLAGS = [param.opts[0][2:] for param in main.params if isinstance(param, Section
         ("--log-level=loud", "must be one of debug, info, warning, error"),
         ("--log-format=xml", "must be one of text, json"),
         ("--logging-format=xml", "must be one of text, json"),
+        ("--namespace=a,b", "one manager for each"),
+        ("--namespace=Team", "one namespace name"),
+        ("--namespace=*", "omit the flag"),
+        (f"--namespace={'a' * 64}", "at most 63"),
+        ("--watch-filter=a,b", "one manager for each"),
+        ("--watch-filter=key=a", "without the key"),
+        ("--leader-elect-namespace=a.b", "one namespace name"),
         ("--v=-1", "must not be negative"),
         ("--feature-gates=MachinePool", "must be NAME=true or NAME=false"),
     ],

@@ -99,3 +99,10 @@ def test_run_command_configures_leader_election(
         assert expected in result.output
     else:
         assert seen == [expected and LeaderElectionConfig("notes-system", "notes", times=expected)]
+
+
+def test_run_rejects_a_namespace_in_which_no_lease_can_exist(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("captf_runtime.log.configure", lambda *_: None)
+    result = CliRunner().invoke(build_cli(note_operator()), ["run", "--operator-namespace=a,b"])
+    assert result.exit_code == 2
+    assert "--operator-namespace=a,b: must be one valid namespace name" in result.output
