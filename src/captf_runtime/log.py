@@ -146,6 +146,10 @@ class _Bridge(logging.Handler):
         pairs: dict[str, Any] = {}
         if record.exc_info and record.exc_info[1] is not None:
             pairs["err"] = record.exc_info[1]
+            add_traceback(pairs)
+        elif stack := record.exc_text or record.stack_info:
+            # A record from another process has its traceback only as text.
+            pairs["stack"] = stack
         if record.levelno >= logging.ERROR:
             logger.error(message, **pairs)
         elif record.levelno >= logging.WARNING:

@@ -122,6 +122,25 @@ def test_standard_logger_with_a_lower_level_is_forwarded_from_info(stream: io.St
     assert [line["msg"] for line in lines(stream)] == ["mine"]
 
 
+def test_standard_logging_keeps_its_traceback(stream: io.StringIO) -> None:
+    log.configure("info", "json", stream)
+    other = logging.getLogger("another_package")
+    try:
+        int("one")
+    except ValueError:
+        other.exception("failed")
+        other.warning("retrying", exc_info=True)
+        other.error("plain")
+    other.warning("here", stack_info=True)
+    other.handle(logging.makeLogRecord({"levelno": logging.ERROR, "exc_text": "a worker's traceback"}))
+    failed, retrying, plain, here, received = lines(stream)
+    assert 'int("one")' in failed["stack"]
+    assert retrying["stack"] == failed["stack"]
+    assert "stack" not in plain
+    assert "stack_info=True" in here["stack"]
+    assert received["stack"] == "a worker's traceback"
+
+
 def test_closed_stream_does_not_raise(stream: io.StringIO) -> None:
     closed = io.StringIO()
     log.configure("info", "json", closed)
