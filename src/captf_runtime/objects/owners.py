@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from captf_runtime.objects.accessors import (
@@ -12,6 +12,7 @@ from captf_runtime.objects.accessors import (
     kind_name_of,
     metadata,
     name_of,
+    namespace_of,
     string_or_empty,
     uid_of,
 )
@@ -20,7 +21,12 @@ from captf_runtime.objects.kinds import group_of
 
 @dataclass(frozen=True, slots=True)
 class OwnerReference:
-    """One entry of `metadata.ownerReferences`."""
+    """One entry of `metadata.ownerReferences`.
+
+    Attributes:
+        namespace: The owner's namespace, or "" if it is unknown or the owner is cluster-scoped. It is no part of the
+            entry, so comparisons and `to_dict` ignore it.
+    """
 
     api_version: str
     kind: str
@@ -28,6 +34,7 @@ class OwnerReference:
     uid: str
     controller: bool = False
     block_owner_deletion: bool = False
+    namespace: str = field(default="", compare=False, repr=False, kw_only=True)
 
     @property
     def group(self) -> str:
@@ -99,13 +106,14 @@ def owner_reference_to(
         uid=uid_of(owner),
         controller=controller,
         block_owner_deletion=block_owner_deletion,
+        namespace=namespace_of(owner),
     )
-    for field, value in (
+    for path, value in (
         ("apiVersion", reference.api_version),
         ("kind", reference.kind),
         ("metadata.name", reference.name),
         ("metadata.uid", reference.uid),
     ):
         if not value:
-            raise ValueError(f"the owner has no {field}: read it from the API server before referencing it")
+            raise ValueError(f"the owner has no {path}: read it from the API server before referencing it")
     return reference

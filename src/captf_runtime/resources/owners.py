@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from captf_runtime.objects import Object, OwnerReference, key_of, kind_name_of, metadata
+from captf_runtime.objects import Object, OwnerReference, key_of, kind_name_of, metadata, namespace_of
 
 
 class AlreadyOwned(ValueError):
@@ -23,7 +23,13 @@ def references_with(obj: Mapping[str, Any], owner: OwnerReference) -> list[Objec
 
     Raises:
         AlreadyOwned: `owner` is a controller reference, and the object already has a different controller.
+        ValueError: The object and the owner name different namespaces.
     """
+    if owner.namespace and namespace_of(obj) not in ("", owner.namespace):
+        raise ValueError(
+            f"{key_of(obj)} cannot be owned by {owner.kind} {owner.namespace}/{owner.name}, because the garbage "
+            "collector deletes an object whose owner is in another namespace: use a label and a finalizer instead"
+        )
     references: list[Object] = []
     wanted = owner.to_dict()
     for item in metadata(obj).get("ownerReferences") or ():
