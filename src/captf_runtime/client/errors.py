@@ -65,6 +65,10 @@ class ApiError(Exception):
         self.retry_after = retry_after
         self.server = server
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        # By default, unpickling calls the class with `args` alone, which fails if it requires a keyword argument.
+        return _without_init, (type(self), self.args), vars(self)
+
     def __str__(self) -> str:
         what = " ".join(part for part in (str(self.code) if self.code else "", self.reason) if part)
         where = f"{self.method} {self.path}".strip()
@@ -324,3 +328,8 @@ def _whole_seconds(text: str | None) -> int | None:
     if text is None or not (text.isascii() and text.isdigit()):
         return None
     return int(text[:9])
+
+
+def _without_init(cls: type[ApiError], args: tuple[object, ...]) -> ApiError:
+    """Create an error whose attributes `pickle` or `copy` then restores."""
+    return cls.__new__(cls, *args)

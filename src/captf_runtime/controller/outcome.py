@@ -46,13 +46,17 @@ _TERMINAL: Final = Outcome("forget", "error", terminal=True)
 _DROP: Final = Outcome("drop", None)
 
 
-def outcome_of(end: Result | BaseException | None, *, stopping: bool, conflicts: int) -> Outcome:
+def outcome_of(
+    end: Result | BaseException | None, *, stopping: bool, conflicts: int, leading: bool = False
+) -> Outcome:
     """Decide from the result or exception of a reconcile how to requeue the object and which metrics to count.
 
     Args:
         end: The value that the reconciler returned, or the exception that it raised.
         stopping: Whether the process is shutting down.
         conflicts: The number of consecutive resourceVersion conflicts of this request before this reconcile.
+        leading: Whether this process is still the leader. A `NotLeader` then came from elsewhere, such as a forked
+            worker. It is an error, because no other replica takes over the request.
     """
     if end is None:
         return _SUCCESS
@@ -60,6 +64,8 @@ def outcome_of(end: Result | BaseException | None, *, stopping: bool, conflicts:
         if end.requeue_after > 0:
             return Outcome("after", "requeue_after", delay=end.requeue_after)
         return _REQUEUE if end.requeue else _SUCCESS
+    if isinstance(end, NotLeader) and leading:
+        return _ERROR
     if isinstance(end, (Stopping, NotLeader)) or (stopping and isinstance(end, Stopped)):
         return _DROP
     if isinstance(end, TerminalError):
@@ -70,6 +76,9 @@ def outcome_of(end: Result | BaseException | None, *, stopping: bool, conflicts:
     if isinstance(end, (ReconcileError, ReconcileTimeout, ApiError)):
         return _ERROR
     if isinstance(end, ExceptionGroup):
-        parts = [outcome_of(part, stopping=stopping, conflicts=conflicts) for part in end.exceptions]
+        parts = [
+            outcome_of(part, stopping=stopping, conflicts=conflicts, leading=leading)
+            for part in end.exceptions
+        ]
         return next((one for one in (_PANIC, _ERROR) if one in parts), parts[0])
     return _PANIC

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 
 from captf_runtime.clock import SYSTEM_CLOCK, Clock
 
@@ -22,10 +23,11 @@ class Fence:
         leading_until: The monotonic time at which the fence closes. By default it starts closed.
     """
 
-    __slots__ = ("_clock", "_until")
+    __slots__ = ("_clock", "_pid", "_until")
 
     def __init__(self, clock: Clock = SYSTEM_CLOCK, *, leading_until: float = -math.inf) -> None:
         self._clock = clock
+        self._pid = os.getpid()
         self._until = leading_until
 
     @classmethod
@@ -45,11 +47,18 @@ class Fence:
 
     def check(self) -> None:
         """Raise `NotLeader` unless this process may act as the leader now."""
-        if not self.is_open:
-            raise NotLeader("this process is not the leader")
+        if self.is_open:
+            return
+        if os.getpid() != self._pid:
+            raise NotLeader(
+                "this process is not the leader: a forked worker does not see its parent renew the Lease, so "
+                "return the worker's result and send the request from the parent"
+            )
+        raise NotLeader("this process is not the leader")
 
     def extend(self, leading_until: float) -> None:
         """Allow this process to act as the leader until the given monotonic time, after a Lease renewal."""
+        self._pid = os.getpid()
         self._until = leading_until
 
     def close(self) -> None:

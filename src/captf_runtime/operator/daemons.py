@@ -134,7 +134,8 @@ class _Instance:
             status = invocation.finish(outcome.result())
             invocation.store(partial(invocation.update_status, status, is_result=True))
         except BaseException as error:  # noqa: BLE001 - reported, and the daemon is restarted
-            if self.cancelled or isinstance(error, NotLeader):
+            lost_leadership = isinstance(error, NotLeader) and not self.target.dependencies.fence.is_open
+            if self.cancelled or lost_leadership:
                 return None
             self._failures = 1 if seconds >= _STABLE_AFTER else self._failures + 1
             invocation.log_failure(self.target.registration.kind.resource, error)

@@ -260,7 +260,8 @@ class Invocation:
 
         `keep` repeats a failed write. No reconcile can do that while a handler is still running.
         """
-        if outcome_of(error, stopping=self.context.stopping, conflicts=0).label is None:
+        leading = self.dependencies.fence.is_open
+        if outcome_of(error, stopping=self.context.stopping, conflicts=0, leading=leading).label is None:
             return
         self._explain_denial(error)
         message = failure_message(error, self.dependencies.client.server)

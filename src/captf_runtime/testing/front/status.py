@@ -20,6 +20,9 @@ class ApiStatus(Exception):
         self.reason = reason
         self.details = details or {}
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.code, self.message), vars(self)
+
     def response(self) -> Response:
         """Return the error as an HTTP response."""
         fields = {"message": self.message, "reason": self.reason, "details": self.details, "code": self.code}

@@ -242,7 +242,8 @@ def test_sync_timeout_names_the_kinds_and_their_last_errors() -> None:
         (None, "success", None, 0, None, "debug"),
         (Result(requeue_after=30), "requeue_after", None, 0, 30, "debug"),
         (Result(requeue=True), "requeue", None, 2, 0.01, "debug"),
-        (NotLeader(), None, None, 1, None, "debug"),
+        (NotLeader(), "error", None, 2, 0.01, "error"),  # The process still leads.
+        (ExceptionGroup("workers", [NotLeader()]), "error", None, 2, 0.01, "error"),
         (ReconcileError("known"), "error", None, 2, 0.01, "error"),
         (ExceptionGroup("both", [ApiError("x"), ApiError("y")]), "error", None, 2, 0.01, "error"),
         (NamespaceTerminating("x", code=403), "error", None, 2, 0.01, "info"),
