@@ -14,8 +14,9 @@ from collections.abc import Callable, Iterator, Mapping
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
-from urllib.parse import urljoin, urlsplit
+from urllib.parse import parse_qs, urljoin, urlsplit
 
+import msgspec
 import requests
 import tenacity
 
@@ -24,6 +25,7 @@ from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.credentials import config_file, find_credentials
 from captf_controllers.images.bearer import bearer_authorization, token_request
 from captf_controllers.images.registry import MANIFEST_TYPES, USER_AGENT
+from captf_controllers.text import printable
 
 T = TypeVar("T")
 
@@ -31,6 +33,8 @@ STALL_SECONDS = 120.0
 FIRST_RETRY_SECONDS = 0.5
 _ATTEMPTS = 5
 _BLOCK_BYTES = 1 << 16
+_MAX_ERROR_BYTES = 1 << 14
+_MAX_REASON_LENGTH = 500
 
 
 class Reporter(Protocol):
@@ -47,6 +51,25 @@ class _TransientError(Exception):
     """The registry responded with an error that a retry may fix."""
 
 
+class _CookielessSession(requests.Session):
+    """Sends no cookies, also after a redirect. Harbor denies a write that has its cookie but no CSRF token."""
+
+    def send(self, request: requests.PreparedRequest, **options: Any) -> requests.Response:
+        request.headers.pop("Cookie", None)
+        return super().send(request, **options)
+
+
+class _ErrorEntry(msgspec.Struct):
+    message: str
+    detail: object = None
+
+
+class _ErrorBody(msgspec.Struct):
+    """An error response in the format of the OCI distribution specification."""
+
+    errors: list[_ErrorEntry]
+
+
 class Repository:
     """The repository of an image reference. All methods raise `AuthoringError` if they fail.
 
@@ -61,7 +84,7 @@ class Repository:
         server = "registry-1.docker.io" if self.host == "docker.io" else self.host
         self._url = f"{'http' if plain_http else 'https'}://{server}/v2/{name}/"
         self._scope, self._reporter = f"repository:{name}:{actions}", reporter
-        self._session = requests.Session()
+        self._session = _CookielessSession()
         self._session.auth = lambda request: (
             request
         )  # Otherwise ~/.netrc would replace the Authorization header.
@@ -174,16 +197,19 @@ class Repository:
     def _raise_for_status(self, response: requests.Response) -> None:
         if response.ok:
             return
-        code, status = response.status_code, f"{response.status_code} {response.reason}"
-        detail = " ".join(response.text.split())[:300]
+        code = response.status_code
+        status = f"{code} {response.reason}"
+        if reason := _reason(response):
+            status += f": {reason}"
         if code in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS) or code >= 500:
-            raise _TransientError(f"{status} {detail}".strip())
+            raise _TransientError(status)
+        message = f"{self.host} responded with {status}."
         if code in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
-            detail = (
-                f"Check the image name, and run `docker login {self.host}` with an account that has the "
-                f"permission {self._scope}. Credentials are read from {config_file()}."
+            message += (
+                f" If a permission is missing, check the image name, and run `docker login {self.host}` with an "
+                f"account that has {self._scope}. Credentials are read from {config_file()}."
             )
-        raise AuthoringError(f"{self.host} responded with {status}. {detail}")
+        raise AuthoringError(message)
 
     def _log_in(self, challenge: str) -> str:
         """Return the Authorization header that satisfies a WWW-Authenticate challenge."""
@@ -232,6 +258,28 @@ class _Upload:
             while block := file.read(_BLOCK_BYTES):
                 yield block
                 self._report(file.tell(), self._size)
+
+
+def _reason(response: requests.Response) -> str:
+    """Return the explanation in an error response as one printable line, without the request's credentials."""
+    body = next(response.iter_content(_MAX_ERROR_BYTES), b"")
+    response.close()
+    try:
+        errors = msgspec.json.decode(body, type=_ErrorBody).errors
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        text = body.decode(errors="replace")
+    else:
+        parts = (part for error in errors for part in (error.message, error.detail))
+        text = "; ".join(part for part in parts if part and isinstance(part, str))
+    for secret in _credentials_in(response.request):
+        text = text.replace(secret, "[redacted]")
+    return printable(" ".join(text.split()))[:_MAX_REASON_LENGTH].rstrip(".")
+
+
+def _credentials_in(request: requests.PreparedRequest) -> list[str]:
+    """Return the tokens that a request has sent. A server may quote the one that it rejects."""
+    form = parse_qs(request.body) if isinstance(request.body, str) else {}
+    return [*str(request.headers.get("Authorization", "")).split()[1:], *form.get("refresh_token", ())]
 
 
 def _origin(url: str) -> tuple[str, str]:

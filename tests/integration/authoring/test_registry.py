@@ -105,10 +105,9 @@ def archive_of(files: dict[str, str]) -> bytes:
 
 def test_push_uses_the_docker_login(registry: str) -> None:
     tag = f"{registry}/team/modules/machine:v1"
-    assert (
-        f"401 Unauthorized. Check the image name, and run `docker login {registry}`"
-        in build(f"{PUSH} {tag}").stderr
-    )
+    denial = build(f"{PUSH} {tag}").stderr
+    assert "401 Unauthorized: authentication required. " in denial
+    assert f"run `docker login {registry}`" in denial
     log_in(registry, "wrong")
     assert "401 Unauthorized" in build(f"{PUSH} {tag}").stderr
     for options, kind in (("", "manifest"), ("--runtime ./amd64", "index")):
@@ -184,13 +183,16 @@ class TokenRegistry(ThreadingHTTPServer):
         self.faults: list[int | None] = []  # the status of each next upload; None closes the connection
         self.seconds_per_megabyte = 0.0
         self.stored: list[str] = []
+        self.cookies: list[str] = []
 
 
 class TokenHandler(BaseHTTPRequestHandler):
     server: TokenRegistry
 
     def respond(self, status: int, body: bytes = b"") -> None:
+        self.server.cookies += self.headers.get_all("Cookie", [])
         self.send_response_only(status)
+        self.send_header("Set-Cookie", "sid=1; Path=/")
         self.send_header("WWW-Authenticate", f'Bearer realm="http://{self.server.host}/token",service="test"')
         self.send_header("Location", "/upload?id=1")
         self.end_headers()
@@ -252,6 +254,39 @@ def test_identity_token_is_exchanged(
         install_helper(monkeypatch, "azure", '{"Username": "<token>", "Secret": "id"}')
         log_in(server.host, credsStore="azure")
     assert (build(f"{PUSH} {server.host}/a:v1").exit_code, len(server.stored)) == (0, 4)
+
+
+def test_cookies_are_never_returned(server: TokenRegistry) -> None:
+    server.faults = [307]
+    assert build(f"{PUSH} {server.host}/a:v1").exit_code == 0
+    assert server.cookies == []
+
+
+@pytest.mark.parametrize(
+    ("method", "status", "body", "shown"),
+    [
+        ("do_PUT", 403, b'{"errors": [{"message": "quota is full."}]}', "Forbidden: quota is full. If"),
+        (
+            "do_PUT",
+            403,
+            b'{"errors": [{"message": "denied", "detail": "read-only"}]}',
+            ": denied; read-only.",
+        ),
+        ("do_PUT", 403, b"CSRF\n token\x07", ": CSRF token\ufffd."),
+        ("do_PUT", 403, b"", "403 Forbidden. If"),
+        ("do_PUT", 401, b"token access expired", ": token [redacted] expired."),
+        ("do_POST", 401, b"token id expired", ": token [redacted] expired."),
+    ],
+)
+def test_denial_shows_the_reason_of_the_registry_or_its_token_service(
+    server: TokenRegistry, monkeypatch: pytest.MonkeyPatch, method: str, status: int, body: bytes, shown: str
+) -> None:
+    def deny(handler: TokenHandler) -> None:
+        list(handler.read_body())
+        handler.respond(status, body)
+
+    monkeypatch.setattr(TokenHandler, method, deny)
+    assert shown in build(f"{PUSH} {server.host}/a:v1").stderr
 
 
 def test_credential_helper_that_hangs_is_stopped(

@@ -52,11 +52,12 @@ class Handler(BaseHTTPRequestHandler):
             ("/storage", None): (200, {"config": {"Labels": self.server.labels}}),
         }
         code, body = responses.get((self.path.partition("?")[0], self.headers["Authorization"]), (401, None))
-        if not self.headers["User-Agent"].startswith("captf/"):
+        if not self.headers["User-Agent"].startswith("captf/") or "Cookie" in self.headers:
             code = 403
         self.server.requests += 1
         self.send_response_only(503 if self.server.failing else code)
         self.send_header("WWW-Authenticate", f'Bearer realm="http://{self.server.host}/token"')
+        self.send_header("Set-Cookie", "sid=1; Path=/")
         self.send_header("Location", "/storage")
         self.end_headers()
         self.wfile.write(json.dumps(body).encode())
