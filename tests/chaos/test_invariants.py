@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, get_args
 
+import hypothesis
 import pytest
-from hypothesis import seed, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import (
     RuleBasedStateMachine,
@@ -50,6 +50,10 @@ class Action:
 
     def __repr__(self) -> str:
         return f"Action(actions.{self.function.__name__}, {self.arguments!r})"
+
+    def _repr_pretty_(self, printer: Any, _cycle: bool) -> None:
+        """Without this method, Hypothesis prints the expression that created the action."""
+        printer.text(repr(self))
 
 
 def calls(function: Callable[..., None], *arguments: st.SearchStrategy[Any]) -> st.SearchStrategy[Action]:
@@ -393,18 +397,21 @@ class ManagementCluster(RuleBasedStateMachine):
                 self.env.remove(POD, name_of(pod))
 
 
-def run_examples(machine: type[ManagementCluster], env: CheckedEnvironment, start: StartingPoint) -> None:
+PROFILE = chaos_profile(4)
+
+
+def run_sequence(
+    machine: type[ManagementCluster], env: CheckedEnvironment, start: StartingPoint, seed: int
+) -> None:
     # Within one run, Hypothesis derives most examples from earlier ones. Separate seeds cover more for the same
     # time. Each run has two examples, because the first is always the simplest possible.
-    profile = chaos_profile(4)
-    for number in range(profile.max_examples):
-        factory = partial(machine, env, start)
-        if profile.derandomize:
-            seed(f"{start.__name__} {number}")(factory)
-        run_state_machine_as_test(factory, settings=settings(profile, max_examples=2))
+    factory = hypothesis.seed(f"{start.__name__} {seed}")(partial(machine, env, start))
+    run_state_machine_as_test(factory, settings=hypothesis.settings(PROFILE, max_examples=2))
 
 
-@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("seed", range(PROFILE.max_examples))
 @pytest.mark.parametrize("start", starting_points.ALL)
-def test_invariants_hold_for_random_event_sequences(env: CheckedEnvironment, start: StartingPoint) -> None:
-    run_examples(ManagementCluster, env, start)
+def test_invariants_hold_for_random_event_sequences(
+    env: CheckedEnvironment, start: StartingPoint, seed: int
+) -> None:
+    run_sequence(ManagementCluster, env, start, seed)

@@ -14,7 +14,7 @@ from tests.chaos.cloud import ALL_REFS, MACHINE_REF, ObjectRef
 from tests.chaos.fleet import JOB_SECONDS, Fleet
 from tests.chaos.starting_points import StartingPoint
 from tests.chaos.test_false_reasons import assert_recovers, lose_contact
-from tests.chaos.test_invariants import ManagementCluster, run_examples
+from tests.chaos.test_invariants import PROFILE, ManagementCluster, run_sequence
 from tests.chaos.test_workflows import health
 
 from captf_controllers.api import ledger_keys
@@ -173,6 +173,7 @@ class RestoredManagementCluster(ManagementCluster):
 
 
 @pytest.mark.timeout(3600)
+@pytest.mark.parametrize("seed", range(PROFILE.max_examples))
 @pytest.mark.parametrize(
     "start",
     [
@@ -182,6 +183,6 @@ class RestoredManagementCluster(ManagementCluster):
     ],
 )
 def test_invariants_hold_after_the_restore_of_a_random_moment(
-    env: CheckedEnvironment, start: StartingPoint
+    env: CheckedEnvironment, start: StartingPoint, seed: int
 ) -> None:
-    run_examples(RestoredManagementCluster, env, start)
+    run_sequence(RestoredManagementCluster, env, start, seed)

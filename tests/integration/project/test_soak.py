@@ -1,0 +1,77 @@
+"""`make soak` gives the randomized tests fresh seeds, and prints a command that replays each failure."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+from hack import soak
+
+ROOT = Path(__file__).parents[3]
+CONFTEST = """
+from tests.support.seeds import Seeds
+
+def pytest_configure(config):
+    config.pluginmanager.register(Seeds(config))
+"""
+TESTS = """
+import pytest
+from hypothesis import given, strategies
+
+def record(value):
+    with open("values", "a") as file:
+        print(value, file=file)
+
+@pytest.mark.parametrize("seed", [0])
+@pytest.mark.parametrize("name", ["it's wrong", "right"])
+def test_sequence(name, seed):
+    if name != "right":
+        record(seed)
+        raise AssertionError
+
+@given(strategies.integers())
+def test_property(number):
+    record(number)
+    assert number < 1000
+
+def test_without_chance():
+    raise AssertionError
+"""
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    (tmp_path / "tests/chaos").mkdir(parents=True)
+    (tmp_path / soak.LOGS).mkdir(parents=True)
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n  sequence\n  randomized\n")
+    (tmp_path / "conftest.py").write_text(CONFTEST)
+    (tmp_path / "tests/chaos/test_random.py").write_text(TESTS)
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    monkeypatch.setenv("CI", "1")
+    monkeypatch.chdir(tmp_path)
+
+
+def take_values():
+    values = Path("values").read_text()
+    Path("values").unlink()
+    return values
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("selection", "tests"), [(soak.SEQUENCES, 2), (soak.OTHER_TESTS, 1)])
+def test_each_round_has_new_values_which_its_command_replays(selection, tests):
+    result = soak.run_round(selection, [], seconds=600)
+    values = take_values()
+    assert result.tests == tests
+
+    (replay,) = result.replays
+    assert subprocess.run(["sh", "-c", replay], check=False).returncode == 1
+    assert take_values() == values
+
+    soak.run_round(selection, [], seconds=600)
+    assert take_values() != values
+
+
+def test_search_fails_at_once_if_the_tests_cannot_be_collected():
+    Path("tests/chaos/test_random.py").write_text("import missing_module")
+    rounds = soak.search(minutes=10, workers=1, options=[])
+    assert soak.summarize(rounds) == "Sequences: 0. Other randomized tests: 0. Failures: 1."
