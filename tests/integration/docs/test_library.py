@@ -21,8 +21,8 @@ from tests.support.environment import RUNNER_IMAGE, Harness
 from tests.support.notes import NOTE, NoteSpec, NoteStatus, StartOperator, create_note
 from tests.support.paths import REPOSITORY
 
-from captf_runtime import Client, Manager, Operator
-from captf_runtime.objects import CONFIG_MAP, EVENTS_V1
+from captf_runtime import Cache, Client, Controller, Manager, Operator, Request
+from captf_runtime.objects import CONFIG_MAP, EVENTS_V1, Kind
 from captf_runtime.resources import Resource
 from captf_runtime.testing.apiserver import ApiServer
 from captf_runtime.testing.faults import Match, internal_error
@@ -73,6 +73,28 @@ def programs() -> list[Any]:
 def test_the_examples_run(chapter: Chapter, api_server: ApiServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KUBECONFIG", str(api_server.kubeconfig()))
     exec(compile(chapter.program, f"{chapter.title}.py", "exec"), {"__name__": "example"})
+
+
+def test_controller_runs_without_its_optional_crd(client: Client) -> None:
+    (program,) = [each.program for each in chapters(GUIDE) if each.title == "Run the controller"]
+    exec(program, example := {})
+    absent = Kind("example.com", "v1", "Monitor", "monitors")
+    cache = Cache(client)
+    example["watch_if_installed"](cache, absent)
+    reconciled = threading.Event()
+    controller = Controller(
+        "monitors", for_=absent, reconciler=lambda ctx, request: reconciled.set(), cache=cache
+    )
+    controller.enqueue(Request("default", "a"))
+    manager = Manager(client=client, caches=[cache])
+    manager.add(controller)
+    with ThreadPoolExecutor(1) as thread:
+        exit_status = thread.submit(manager.run, stop := threading.Event())
+        try:
+            eventually(reconciled.is_set)
+        finally:
+            stop.set()
+    assert exit_status.result() == 0
 
 
 def test_each_public_module_has_an_api_page() -> None:
