@@ -6,8 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from captf_controllers.authoring.selection import Selection, trace
-from captf_controllers.authoring.source import Module, called_directory, is_local, referenced
+from captf_controllers.authoring.source import Module, called_directory, is_local
 from captf_controllers.authoring.syntax import Node
 
 
@@ -65,23 +64,6 @@ class Scope:
             else:
                 node = scope.module.locals.get(node.text, node)
         return scope, node
-
-    def origins(self, node: Node, block: Node) -> set[str]:
-        """Return everything that an expression in `block` depends on, directly or indirectly.
-
-        These are the references, apart from the variables of called modules, and the names of the called functions.
-        """
-        found = set()
-        for selection, _ in trace(Selection(self, block, node), inputs=True):
-            name = selection.node.text if selection.node.kind == "call" else referenced(selection.node)
-            if name and not (selection.scope.calls and name.startswith("var.")):
-                found.add(name)
-        return found
-
-    def alternatives(self, node: Node, block: Node) -> list[Node]:
-        """Return the expressions from which an expression in `block` takes its value, such as entries of a map."""
-        traced = trace(Selection(self, block, node), inputs=False)
-        return [selection.node for selection, is_final in traced if is_final]
 
 
 def call_tree(modules: Sequence[Module], wrapper: Scope | None = None) -> list[Scope]:

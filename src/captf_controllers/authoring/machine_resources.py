@@ -11,6 +11,7 @@ from captf_controllers.authoring.call_tree import Scope
 from captf_controllers.authoring.findings import Finding, Rule
 from captf_controllers.authoring.provider_table import RESOURCE_TYPES, ResourceType, UserData
 from captf_controllers.authoring.provider_versions import provider_version
+from captf_controllers.authoring.selection import alternatives_of, origins_of
 from captf_controllers.authoring.syntax import Node
 
 # A value that depends on one of these differs between the machines of a template.
@@ -42,7 +43,7 @@ class _Resource(NamedTuple):
         return list(self.block.find(*path.split(".")))
 
     def origins(self, node: Node) -> set[str]:
-        return self.scope.origins(node, self.block)
+        return origins_of(self.scope, node, self.block)
 
     def alternatives(self, node: Node) -> list[Node]:
         """Return the expressions from which an argument takes its value. A default counts as the value."""
@@ -50,7 +51,7 @@ class _Resource(NamedTuple):
         return (
             [resolved]
             if resolved.kind in ("null", "number", "string")
-            else self.scope.alternatives(node, self.block)
+            else alternatives_of(self.scope, node, self.block)
         )
 
 
@@ -278,7 +279,7 @@ def _depends_on_bootstrap_data(vm: _Resource) -> bool:
     if _BOOTSTRAP_DATA in vm.origins(vm.block):
         return True
     return any(
-        _BOOTSTRAP_DATA in scope.origins(dependencies, block)
+        _BOOTSTRAP_DATA in origins_of(scope, dependencies, block)
         for scope, block in _enclosing_blocks(vm.scope, vm.block)
         for dependencies in block.find("depends_on")
     )
@@ -316,7 +317,7 @@ def _has_host_name(resource: _Resource, metadata: Sequence[Node]) -> bool:
         scope, resolved = resource.scope.resolve(value)
         # If the key is visible, the machine's name in another key, such as instance-id, does not count.
         if keys := [node for node in resolved.walk() if node.name == "local-hostname"]:
-            origins = scope.origins(keys[0], resource.block)
+            origins = origins_of(scope, keys[0], resource.block)
         else:
             origins = resource.origins(value)
         if origins & _HOST_NAME_SOURCES:
@@ -335,7 +336,9 @@ def _altered_host_names(resources: Sequence[_Resource]) -> Iterator[Finding]:
     """Report a host name that is derived from the machine's name, but differs from it."""
     for resource in resources:
         for scope, value, text in _host_names(resource):
-            if "var.machine_name" in scope.origins(value, resource.block) and _is_altered(scope, value, text):
+            if "var.machine_name" in origins_of(scope, value, resource.block) and _is_altered(
+                scope, value, text
+            ):
                 message = (
                     f"The host name of {resource.address} differs from var.machine_name, so the Node would not get "
                     "the ID in the output provider_id. Use the name unchanged, or output captf://<host name>."

@@ -8,13 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING
 
+from captf_controllers.authoring.call_tree import Scope
 from captf_controllers.authoring.source import referenced
 from captf_controllers.authoring.syntax import ANY_ELEMENT, Node
-
-if TYPE_CHECKING:
-    from captf_controllers.authoring.call_tree import Scope
 
 #: Selects the keys of a collection.
 _KEYS = "<keys>"
@@ -50,6 +47,25 @@ class Selection:
     def choice(self, node: Node) -> Selection:
         """Return the selection of an expression in the same place that chooses among values."""
         return Selection(self.scope, self.block, node, (), self.loops, is_choice=True)
+
+
+def origins_of(scope: Scope, node: Node, block: Node) -> set[str]:
+    """Return everything that an expression in `block` depends on, directly or indirectly.
+
+    These are the references, apart from the variables of called modules, and the names of the called functions.
+    """
+    found = set()
+    for selection, _ in trace(Selection(scope, block, node), inputs=True):
+        name = selection.node.text if selection.node.kind == "call" else referenced(selection.node)
+        if name and not (selection.scope.calls and name.startswith("var.")):
+            found.add(name)
+    return found
+
+
+def alternatives_of(scope: Scope, node: Node, block: Node) -> list[Node]:
+    """Return the expressions from which an expression in `block` takes its value, such as entries of a map."""
+    traced = trace(Selection(scope, block, node), inputs=False)
+    return [selection.node for selection, is_final in traced if is_final]
 
 
 def trace(start: Selection, *, inputs: bool) -> Iterator[tuple[Selection, bool]]:

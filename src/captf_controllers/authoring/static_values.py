@@ -14,6 +14,7 @@ from pathlib import Path
 
 from captf_controllers.authoring.call_tree import Scope, call_tree
 from captf_controllers.authoring.findings import Finding, Rule
+from captf_controllers.authoring.selection import origins_of
 from captf_controllers.authoring.source import module_tree, read_module, read_utf8
 from captf_controllers.authoring.syntax import Node
 
@@ -55,6 +56,6 @@ def _variable_sources(scopes: Sequence[Scope]) -> Iterator[tuple[Node, set[str]]
     for scope in scopes:
         for call in scope.module.calls.values():
             for argument in (*call.find("source"), *call.find("version")):
-                origins = scope.origins(argument, call)
+                origins = origins_of(scope, argument, call)
                 if names := {name.removeprefix("var.") for name in origins if name.startswith("var.")}:
                     yield argument, names
