@@ -4,7 +4,7 @@ These modules are pure:
 
 * `contents` chooses the kinds and objects of a backup, and `images` lists the module images that they need.
 * `file_format` encodes and decodes the file.
-* `retention` thins backups by age, and `succession` relates those of two management clusters.
+* `retention` chooses the backups to keep, and `succession` relates those of two management clusters.
 * `reused_ids` marks the objects whose resources a Job must recognize by their names.
 * `progress`, `conflicts`, `manifests` and `deletions` decide what a restore creates, rejects and deletes again.
 * `statuses` chooses the status that it keeps.
@@ -14,6 +14,7 @@ These modules are pure:
 These modules do the I/O:
 
 * `folder` writes, finds and deletes the files, `unpacking` reads their text, and `lock` keeps two runs apart.
+  `lost_namespace` finds the file from which a deleted namespace is restored.
 * `discovery` and `snapshot` read the management cluster.
 * `restore` runs the steps of a restore: `planning`, `other_managers`, `creation` and `resumption`. `failures` limits
   an error to its namespace.

@@ -136,8 +136,8 @@ def unreachable(cause: str) -> Difference:
     steps = [
         Step("Start the workload cluster, or run this command on a host that reaches its API server."),
         Step(
-            "If its control plane is lost, resume the Cluster yourself, and follow the manual's page "
-            "control-plane-recovery.md."
+            "If its control plane is lost, resume the Cluster yourself, and follow docs/control-plane-recovery.md "
+            "in CAPTF's repository."
         ),
         Step(
             "If the Cluster was still being created, its later resources are in no state. Restore a newer backup, or "

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from captf_controllers.api import labels
@@ -25,10 +25,12 @@ from captf_runtime.objects import (
     Object,
     api_version_of,
     group_of,
+    is_deleting,
     kind_name_of,
     labels_of,
     name_of,
     namespace_of,
+    uid_of,
 )
 
 CLUSTER_CLASS: Final = Kind(CAPI_GROUP, CLUSTER.version, "ClusterClass", "clusterclasses")
@@ -121,6 +123,21 @@ def describes_infrastructure(obj: Object) -> bool:
 def home_of(obj: Object) -> str:
     """Return the namespace of an object, the name of a Namespace, or "" for any other cluster-scoped object."""
     return name_of(obj) if is_a(obj, NAMESPACE) else namespace_of(obj)
+
+
+def terminating_namespaces(objects: Iterable[Object]) -> set[str]:
+    """Return the names of the terminating Namespaces among these objects."""
+    return {name_of(obj) for obj in objects if is_a(obj, NAMESPACE) and is_deleting(obj)}
+
+
+def live_clusters(objects: Sequence[Object]) -> dict[str, dict[str, str]]:
+    """Return each namespace with the names of its Clusters by UID. Terminating ones of both are left out."""
+    namespaces = set(map(home_of, objects)) - terminating_namespaces(objects) - {""}
+    live: dict[str, dict[str, str]] = {namespace: {} for namespace in sorted(namespaces)}
+    for obj in objects:
+        if is_a(obj, CLUSTER) and not is_deleting(obj) and namespace_of(obj) in live:
+            live[namespace_of(obj)][uid_of(obj)] = name_of(obj)
+    return live
 
 
 def cluster_of(obj: Object) -> Key:

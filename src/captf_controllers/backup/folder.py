@@ -9,21 +9,25 @@ from __future__ import annotations
 import os
 import re
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
+import msgspec
+
 from captf_controllers.backup import file_format, retention, succession, unpacking
 from captf_controllers.backup.contents import describes_infrastructure
 from captf_controllers.backup.errors import BackupError
 from captf_controllers.backup.file_format import MAX_BYTES, MAX_GIB, Backup, Header
+from captf_runtime.objects import format_time
 
 _NAME_FORMAT: Final = "captf-backup-%Y%m%dT%H%M%SZ.json"
 #: A file that a user has compressed or encrypted counts as a backup, but is never deleted.
 _NAME: Final = re.compile(r"(captf-backup-\d{8}T\d{6}Z\.json)(\.(gz|zst|xz|bz2|age|gpg))?")
-_MAX_HEADER_BYTES: Final = 1 << 16
+#: The header has about 60 bytes for each Cluster.
+_MAX_HEADER_BYTES: Final = 16 << 20
 _PARTIAL_PREFIX: Final = ".captf-backup-"
 _PARTIAL_SUFFIX: Final = ".partial"
 #: A backup that has not written to its partial file for this long was killed.
@@ -81,6 +85,12 @@ def read_file(path: Path) -> Backup:
         return read(file, str(path))
 
 
+def read_header(path: Path) -> Header | None:
+    """Read only the header of a backup. Return None if the file is damaged, encrypted or reformatted."""
+    with path.open("rb") as file:
+        return file_format.header_in(unpacking.first_line(file, _MAX_HEADER_BYTES))
+
+
 def read(file: BinaryIO, name: str) -> Backup:
     """Read a backup from a file or a pipe. Raises BackupError if it is damaged or too large."""
     limit = f"{MAX_GIB} GiB, which is the limit for a backup"
@@ -136,22 +146,46 @@ def prune(folder: Path, keep: int | None) -> list[Path]:
     files of killed backups are deleted too.
 
     Args:
-        keep: the number of files to keep, or None to thin them by age.
+        keep: the number of files to keep, or None to thin them by the rules of `retention`.
     """
-    times = _times_in(folder)
-    sources = {path: _source_of(path) for path in sorted(filter(_is_plain, times))}
+    sources = _own_files(folder)
     newest = max(sources)
-    own = [path for path, source in sources.items() if source in (sources[newest], "")]
     if keep is None:
-        kept = retention.kept_by_age([times[path] for path in own])
-        expired = [path for path in own if times[path] not in kept]
+        headers = _dated_headers(sources)
+        expired = sorted(headers.keys() - retention.kept_files(headers))
     else:
-        expired = own[:-keep]
+        expired = list(sources)[:-keep]
     spared = _last_of_other_clusters([path for path in expired if not sources[path]], newest)
     deleted = [path for path in expired if path not in spared]
     for path in deleted:
         path.unlink(missing_ok=True)
     return deleted + _delete_abandoned(folder, newest)
+
+
+def ended_clusters(folder: Path) -> dict[Path, list[str]]:
+    """Return the files that thinning keeps as the last backup of a Cluster, with the names of these Clusters."""
+    return retention.ended_clusters(_dated_headers(_own_files(folder)))
+
+
+def _own_files(folder: Path) -> dict[Path, str]:
+    """Return the source of each plain file that has the newest one's source or none, oldest first."""
+    sources = {path: _source_of(path) for path in filter(_is_plain, backups_in(folder))}
+    own = sources[max(sources)] if sources else ""
+    return {path: source for path, source in sources.items() if source in (own, "")}
+
+
+def _dated_headers(files: Iterable[Path]) -> dict[Path, Header]:
+    """Return a header with a time for each file that can be opened.
+
+    The time in the name is only a fallback. After one run with a date in the future, all later names have that date.
+    """
+    headers = {}
+    for path in files:
+        with suppress(OSError):
+            header = read_header(path) or Header()
+            taken_at = header.taken_at or format_time(_time_in(path.name))
+            headers[path] = msgspec.structs.replace(header, taken_at=taken_at)
+    return headers
 
 
 def _delete_abandoned(folder: Path, newest: Path) -> list[Path]:
@@ -234,8 +268,7 @@ def _read_if_good(path: Path) -> Backup | None:
 
 def _header_of(path: Path) -> Header | None:
     try:
-        with path.open("rb") as file:
-            return file_format.header_in(unpacking.first_line(file, _MAX_HEADER_BYTES))
+        return read_header(path)
     except OSError:  # A timer has just deleted it, or it belongs to another user.
         return None
 
@@ -260,8 +293,12 @@ def _times_in(folder: Path) -> dict[Path, datetime]:
     for path in folder.iterdir():
         if match := _NAME.fullmatch(path.name):
             with suppress(ValueError):
-                times[path] = datetime.strptime(match[1], _NAME_FORMAT).replace(tzinfo=UTC)
+                times[path] = _time_in(match[1])
     return times
+
+
+def _time_in(name: str) -> datetime:
+    return datetime.strptime(name, _NAME_FORMAT).replace(tzinfo=UTC)
 
 
 def _is_plain(path: Path) -> bool:

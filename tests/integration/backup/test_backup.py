@@ -160,14 +160,13 @@ def test_timer_needs_its_folder_and_does_not_overlap(site: Site) -> None:
     assert "does not exist: mount or create it" in missing.stderr
     assert "Warning: created the folder" in site.captf("backup", site.folder).stderr
     (first,) = site.folder.iterdir()
-    expired = first.rename(site.folder / "captf-backup-20200101T000000Z.json")
 
     with lock.exclusive(site.folder / ".captf-backup.lock"):
         overlapping = site.captf("backup", site.folder, "--thin")
-    assert (overlapping.exit_code, folder.backups_in(site.folder)) == (1, [expired])
+    assert (overlapping.exit_code, folder.backups_in(site.folder)) == (1, [first])
     assert "another backup is still writing" in overlapping.stderr
     newest = site.back_up("--thin")
-    assert folder.backups_in(site.folder) == [newest] != [expired]
+    assert folder.backups_in(site.folder) == [first, newest]
 
 
 @pytest.mark.parametrize(("flags", "namespace"), [((), "kube-system"), (("-n", TEAM), TEAM)])

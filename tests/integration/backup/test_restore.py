@@ -190,7 +190,7 @@ def test_one_namespace_of_a_backup_can_be_restored_first(site: Site) -> None:
     site.lose()
     output = site.restore("-n", "other", expect=1)
     assert "the backup has no objects in namespace other" in output
-    assert "the last file from before its loss" in output
+    assert "a file from before the loss" in output
     site.restore("-n", TEAM)
     assert not site.is_paused
     assert not site.harness.client.list(SECRET, OPERATOR).items

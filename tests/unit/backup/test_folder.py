@@ -7,17 +7,16 @@ import json
 import os
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
-from itertools import pairwise
 from pathlib import Path
 
 import msgspec
 import pytest
 
 from captf_controllers.api.kinds import CLUSTER
-from captf_controllers.backup import folder, progress, retention
+from captf_controllers.backup import folder, progress
 from captf_controllers.backup.errors import BackupError
 from captf_controllers.backup.file_format import Backup, Header
-from captf_runtime.objects import Object
+from captf_runtime.objects import Object, format_time
 
 START = datetime(2026, 1, 31, 12, tzinfo=UTC)
 
@@ -43,28 +42,23 @@ def save(path: Path, backup: Backup, now: datetime = START) -> Path:
     return folder.write(path, replace(backup, header=header), now)
 
 
-def test_timer_leaves_about_140_files_without_a_gap() -> None:
-    kept: list[datetime] = []
-    # Days of minutes would take long. The last hours have every minute.
-    minutes = [*range(0, 40 * 1440, 50), *range(40 * 1440, 40 * 1440 + 150)]
-    for minute in minutes:
-        kept = sorted(retention.kept_by_age([*kept, START + timedelta(minutes=minute)]))
-    now = kept[-1]
-    assert 130 <= len(kept) <= 145
-    assert timedelta(days=29) <= now - kept[0] <= timedelta(days=30)
-    for older, newer in pairwise(kept):
-        limit = timedelta(hours=25) if now - older > timedelta(days=2) else timedelta(minutes=100)
-        assert newer - older <= (timedelta(minutes=1) if now - older <= timedelta(hours=1) else limit)
-
-
 def test_thinning_deletes_only_plain_files_of_the_same_source(tmp_path: Path) -> None:
     other = save(tmp_path, backup_of("staging", "test"))
     first, second = (save(tmp_path, backup_of("a"), START + timedelta(minutes=n)) for n in (1, 2))
-    compressed = Path(f"{second}.gz")
-    compressed.write_bytes(gzip.compress(second.read_bytes()))
-    newest = save(tmp_path, backup_of("a"), START + timedelta(hours=2))
-    assert folder.prune(tmp_path, None) == [second]
-    assert set(tmp_path.iterdir()) == {other, first, compressed, newest}
+    compressed = Path(f"{first}.gz")
+    compressed.write_bytes(gzip.compress(first.read_bytes()))
+    newest = [folder.write(tmp_path, backup_of("a"), START + timedelta(hours=2)) for _ in range(60)]
+    assert folder.prune(tmp_path, None) == [first]
+    assert set(tmp_path.iterdir()) == {other, second, compressed, *newest}
+
+
+def test_hours_are_still_counted_after_a_run_with_a_future_date(tmp_path: Path) -> None:
+    def write(now: datetime) -> Path:
+        return folder.write(tmp_path, Backup(Header(source="a", taken_at=format_time(now)), []), now)
+
+    write(START.replace(year=2036))
+    files = [write(START + timedelta(minutes=30 * number)) for number in range(64)]
+    assert folder.prune(tmp_path, None) == [files[0], files[2]]
 
 
 @pytest.mark.parametrize(
