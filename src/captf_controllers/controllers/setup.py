@@ -171,7 +171,7 @@ def _controller(env: Environment, caches: Caches, kind: Kind, concurrency: int) 
         missed_deletion = isinstance(event, Deleted) and event.final_unknown
         if is_cluster_paused(cluster := event.obj.decode()) or missed_deletion:
             for request in dependents.by_cluster(cluster):
-                reconciler.seen_unpaused.forget(request.namespace, request.name)
+                reconciler.seen_unpaused.record_pause(request.namespace, request.name)
         return ()
 
     watched = [

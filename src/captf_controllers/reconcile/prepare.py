@@ -65,7 +65,11 @@ def run_preflight_checks(scope: Scope) -> Outcome | None:
         scope.emitter.emit("Normal", reasons.EVENT_FOREGROUND_DELETION_CONVERTED, note)
     if scope.external:
         return _release_externally_managed(scope) if scope.deleting else Outcome()
-    scope.owners = owners = _find_owners(scope.client, scope.env.cache, scope)
+    # The watch on Clusters also sees a pause that is too short for a reconcile to record it.
+    was_paused = scope.previous.cluster_paused_since is not None or scope.seen_unpaused.was_paused(
+        scope.owner
+    )
+    scope.owners = owners = _find_owners(scope.client, scope.env.cache, scope, was_paused=was_paused)
     scope.preflight.paused = scope.paused
     scope.seen_unpaused.observe(scope.owner, owners)
     if scope.deleting:
@@ -83,17 +87,19 @@ def run_preflight_checks(scope: Scope) -> Outcome | None:
     return _check_pause(scope)
 
 
-def _find_owners(client: Verbs, cache: CacheReader, evidence: Evidence) -> Owners:
-    """Look up the owners in the cache, and on the API server if the object is deleted while its owner seems to live.
+def _find_owners(client: Verbs, cache: CacheReader, evidence: Evidence, *, was_paused: bool) -> Owners:
+    """Look up the owners in the cache, and on the API server if an outdated owner could cause a destroy.
 
-    That looks like a direct `kubectl delete`, but the cache may not yet show that the owner was deleted or replaced.
-    The owner is also read again while a pause is recorded, so that a stale cache cannot end that pause.
+    The cache may not yet show that the owner was deleted or replaced. That matters in two cases:
+
+    - The object is deleted while its owner seems to live, which looks like a direct `kubectl delete`.
+    - The Cluster's pause ends. A move may have removed the owner, which would later look like a requested deletion.
     """
     owners = find_owners(cache, evidence.kind, evidence.obj)
-    previous = evidence.previous
-    is_undecided = evidence.deleting and (
-        previous.deleting_since is None or previous.cluster_paused_since is not None
-    )
+    if evidence.deleting:
+        is_undecided = was_paused or evidence.previous.deleting_since is None
+    else:
+        is_undecided = was_paused and not owners.pausing_cluster
     if is_undecided and owners.owner is not None and not is_deleting(owners.owner):
         try:
             live = client.get(
