@@ -30,10 +30,14 @@ def request_verification(ledger: Ledger, inputs: RunInputs, new_salt: str) -> Ve
 
     Without a record, the settings of the last apply that ran count as witnessed, and its credentials are unknown. This
     covers the objects of earlier releases, and an apply that ended without a result.
+
+    A first apply of unknown outcome is the exception. No Job has seen its resources, and its pod may have mounted the
+    key of another account, so even the cluster's accepted access does not show that a missing resource is deleted.
     """
     role, witnessed, source = ledger.owner.role, ledger.witnessed, source_of(inputs)
     if witnessed is None:
-        if (applied := last_run_inputs(ledger)) is None:
+        applied = last_run_inputs(ledger)
+        if applied is None or (ledger.never_worked and ledger.unfinished.unconfirmed_job):
             settings = _fingerprints(role, inputs, new_salt)
             return VerificationRequest(new_salt, settings, changed=(UNKNOWN,), source=source)
         settings = _fingerprints(role, with_environment(applied, inputs), new_salt)
