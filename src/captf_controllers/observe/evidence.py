@@ -301,6 +301,11 @@ class Evidence:
         return checked if checked is not None and checked >= self.created else None
 
     @property
+    def newest_check_time(self) -> datetime | None:
+        """The start of the newest successful check, if its Job or the state shows it."""
+        return max(filter(None, (self.last_check_started, self.check_time_in_state)), default=None)
+
+    @property
     def second_check_time(self) -> datetime | None:
         """When a second check is due, if only one has missed resources. Until it agrees, they may still exist."""
         has_checked = self.status.last_refresh is not None or self.check_time_in_state is not None

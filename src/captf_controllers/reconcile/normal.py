@@ -224,6 +224,7 @@ def _schedule(
         refresh_after_apply=due and adapter.refresh_after_apply,
         resources_missing=last_check is not None and last_check.resources_missing,
         second_check=evidence.second_check_time if adapter.needs_second_check(health) else None,
+        loss_confirmed=evidence.ledger.missing.loss_confirmed,
         converging=adapter.is_converging(evidence),
         health_pending=pending,
         pending_refreshes=evidence.status.pending_refreshes or 0,
