@@ -37,6 +37,7 @@ class Member:
         failures: the number of consecutive failures to create or destroy the member's instance.
         undeletable: the last attempt to destroy the member has failed.
         ready: the Node of the member's Machine is Ready, and the instance is not terminated.
+        in_doubt: the instance looks terminated, but may still exist.
         warming_up: the Node has been Ready for less than `minReadySeconds`.
         unhealthy: a MachineHealthCheck asks for the replacement of the Machine.
         marked: the Machine has the annotation `cluster.x-k8s.io/delete-machine`.
@@ -52,6 +53,7 @@ class Member:
     undeletable: bool = False
     has_instance: bool = True
     ready: bool = False
+    in_doubt: bool = False
     warming_up: bool = False
     unhealthy: bool = False
     marked: bool = False
@@ -205,7 +207,7 @@ def observe(members: Sequence[Member], changes: Changes, replicas: int, stale: i
     if changes.add:
         text = f"Adding {len(changes.add)} to {len(members)} members"
         return Observation(types.MEMBERS_READY, types.FALSE, reasons.MEMBER_NOT_READY, text)
-    if waiting := [one for one in members if not one.available]:
+    if waiting := [one for one in members if one.in_doubt or not one.available]:
         # One error is enough, because the Machine of each member has its own.
         failed = [one for one in waiting if one.failures]
         if failed[1:]:
