@@ -4,7 +4,8 @@ The ledger lists the images that could not be pulled, and a Job skips them. A fa
 code by now, so that list does not hold for ever:
 
 - A destroy always tries the digest first.
-- The Jobs of a live object try it again at growing intervals, and the list ends when a check has pulled it.
+- The Jobs of a live object try it again at growing intervals, and the list ends when a check has succeeded
+  with it. Until then, the state may have the outputs of the tag, which are no reason to replace an instance.
 """
 
 from __future__ import annotations
@@ -23,6 +24,11 @@ _PULL_TIMEOUT: Final = timedelta(minutes=2)
 #: How long a live object keeps its fallback after the first, the second and each further attempt in `_RECENT`.
 _RETRY_DELAYS: Final = (timedelta(minutes=10), timedelta(hours=1), timedelta(hours=6))
 _RECENT: Final = timedelta(days=1)
+#: Follows a module's report in a condition.
+FALLBACK_NOTE: Final = (
+    "The check ran the image's tag, which may name other code by now, so CAPTF requests no replacement. Make sure "
+    "that the image in status.source.imageDigest can be pulled"
+)
 
 
 def needs_fallback(job: JobView, pods: Sequence[PodFacts], now: datetime, *, failed_before: bool) -> bool:
@@ -61,7 +67,7 @@ def has_fallback_ended(jobs: History, status: WorkspaceStatus, *, deleting: bool
     if check is None or not check.is_new:
         return False
     ran_digest = bool(check.job.fallback_images)  # The tag is the last image that a check tries.
-    return ran_digest and (check.succeeded or check.result is not None)
+    return ran_digest and check.succeeded
 
 
 def _operation_to_replace(jobs: History, status: WorkspaceStatus) -> str:

@@ -212,3 +212,8 @@ class Ledger:
     def unpullable_images(self) -> tuple[str, ...]:
         """The images that could not be pulled, oldest first."""
         return self.durable.unpullable_images if self.durable is not None else ()
+
+    @property
+    def uses_fallback_image(self) -> bool:
+        """Whether checks run the tag instead of the pinned digest. The stored outputs may then come from other code."""
+        return self.pinned_digest in self.unpullable_images

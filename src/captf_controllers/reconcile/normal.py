@@ -156,7 +156,7 @@ def _snapshot(results: Results, backoff: Mapping[Operation, float], schedule: Sc
         schedule=schedule,
         remediation=Remediation(
             enabled=results.config.drift_action == "Remediate" and results.mutable,
-            drift_detected=drift is not None and drift.detected,
+            drift_detected=drift is not None and drift.detected and not results.drift_may_be_other_code,
             # A retry request allows one more attempt after the limit has been reached.
             failures=0
             if run_requests.served_by(results, "apply")
