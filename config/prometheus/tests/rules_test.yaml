@@ -324,7 +324,7 @@ tests:
     - exp_labels: {severity: warning, kind: TerraformMachine, namespace: team-a, name: m1, reason: JobPodStranded, job_node: worker-1}
       exp_annotations:
         summary: An object needs a person
-        description: 'TerraformMachine team-a/m1 needs you to act (JobPodStranded). The pod of its Job is on Node worker-1. Once that Node is certainly powered off, declare it out of service (kubectl taint node worker-1 node.kubernetes.io/out-of-service=nodeshutdown:NoExecute). Run: captf why terraformmachine m1 -n team-a'
+        description: 'TerraformMachine team-a/m1 needs you to act (JobPodStranded). The pod of its Job is on Node worker-1. Once that Node is certainly powered off, declare it out of service (kubectl taint node worker-1 node.kubernetes.io/out-of-service=nodeshutdown:NoExecute). Remove that taint when the Node returns. Run: captf why terraformmachine m1 -n team-a'
         runbook_url: https://captf.invalid/docs/monitoring.md#captfneedsattention
         dashboard_path: /d/captf?viewPanel=14
 - name: a state is lost for two hours

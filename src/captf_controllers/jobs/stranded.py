@@ -40,7 +40,8 @@ class StrandedPod:
         """The description of the problem, with the next step."""
         command = out_of_service_command(self.node)
         return (
-            f"{self.finding}. Once that Node is certainly powered off, declare it out of service ({command})"
+            f"{self.finding}. Once that Node is certainly powered off, declare it out of service ({command}). "
+            "Remove that taint when the Node returns"
         )
 
     def observation(self, type_: str) -> Observation:

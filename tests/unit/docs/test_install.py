@@ -17,7 +17,7 @@ IMAGE = "ghcr.io/owner/captf-manager:v1.2.3"
 PUBLISH = f"""
 mkdir published && cd published
 echo '        image: {IMAGE}' >infrastructure-components.yaml
-touch metadata.yaml clusterclass-terraform-vms.yaml captf-1.2.3-py3-none-any.whl
+touch metadata.yaml clusterclass-terraform-vms.yaml captf-1.2.3-py3-none-any.whl restore-control-plane
 sha256sum -- * >checksums.txt
 touch checksums.txt.sigstore.json
 cd ..
@@ -52,12 +52,18 @@ def test_intact_release_is_configured(tmp_path: Path) -> None:
         )
 
 
+def test_release_without_the_recovery_script_is_configured(tmp_path: Path) -> None:
+    earlier = "(cd published && rm restore-control-plane && sha256sum -- *.yaml *.whl >checksums.txt)"
+    assert download(tmp_path, earlier) == "Verified v1.2.3\n"
+
+
 @pytest.mark.parametrize(
     "fault",
     [
         "rejected=verify-blob",
         "rejected=verify",
         "echo changed >published/metadata.yaml",
+        "echo changed >published/restore-control-plane",
         "rm published/metadata.yaml",
         "touch published/cluster-template-added.yaml",
     ],
