@@ -8,7 +8,9 @@ RUN apt-get update \
  && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
 # Copy only the runner's sources, so that other changes do not invalidate this layer.
-COPY hack/__init__.py hack/runner.py hack/runner_link.py hack/runner_signals.c hack/runner-build-requirements.txt hack/runner-requirements.txt hack/
+COPY hack/__init__.py hack/
+COPY hack/runner hack/runner
+COPY hack/requirements/runner-build.txt hack/requirements/runner.txt hack/requirements/
 COPY src/captf_controllers/__init__.py src/captf_controllers/json_paths.py src/captf_controllers/text.py src/captf_controllers/
 COPY src/captf_controllers/runner src/captf_controllers/runner
 RUN python3 -m hack.runner --output /runner
@@ -17,10 +19,10 @@ RUN python3 -m hack.runner --output /runner
 FROM python:3.11-slim-bookworm AS manager
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1
 WORKDIR /source
-COPY hack/build-requirements.txt hack/manager-requirements.txt hack/
-RUN python -m venv /build && /build/bin/pip install --require-hashes -r hack/build-requirements.txt
+COPY hack/requirements/build.txt hack/requirements/manager.txt hack/requirements/
+RUN python -m venv /build && /build/bin/pip install --require-hashes -r hack/requirements/build.txt
 # Remove the generated models and APIs of `kubernetes`. They are half of the environment and are never imported.
-RUN python -m venv /opt/captf && /opt/captf/bin/pip install --require-hashes -r hack/manager-requirements.txt \
+RUN python -m venv /opt/captf && /opt/captf/bin/pip install --require-hashes -r hack/requirements/manager.txt \
  && cd /opt/captf/lib/python3*/site-packages/kubernetes \
  && rm -rf aio client/api/*_api.py client/models/v* client/*/__pycache__
 COPY LICENSE README.md pyproject.toml ./

@@ -10,7 +10,7 @@ from typing import Any
 from urllib.parse import parse_qsl, unquote
 
 import yaml
-from hack import crds
+from hack.manifests import crds
 from tests.support.paths import REPOSITORY
 
 from captf_runtime.client import Client

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 import yaml
-from hack import crds
+from hack.manifests import crds
 
 from captf_controllers.api.kinds import ALL_KINDS
 

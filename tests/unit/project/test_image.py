@@ -102,7 +102,7 @@ def test_image_locks_the_tested_versions_of_all_manager_dependencies() -> None:
 
     everything, manager = (
         locked(REPOSITORY / "requirements.txt"),
-        locked(REPOSITORY / "hack" / "manager-requirements.txt"),
+        locked(REPOSITORY / "hack" / "requirements" / "manager.txt"),
     )
     assert manager.items() <= everything.items()
     assert {re.split(r"[>=]", need)[0] for need in PROJECT["dependencies"]} <= set(manager)

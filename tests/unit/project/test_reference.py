@@ -9,7 +9,8 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
-from hack import api_reference, command_reference, reference
+from hack.reference import __main__ as reference
+from hack.reference import api_reference, command_reference
 
 import captf_controllers
 from captf_controllers.api import annotations as keys

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 import yaml
-from hack import manifests, release
+from hack import release
+from hack.manifests import __main__ as manifests
 from tests.support.templates import FLAVORS, generate
 
 from captf_runtime.objects import Object

@@ -15,9 +15,11 @@ from pathlib import Path
 
 import pytest
 import trustme
-from hack import management, management_images, release
+from hack import release
 from hack.commands import CommandError
 from hack.images import Builder
+from hack.management import __main__ as management
+from hack.management import images as management_images
 from hack.quickstart import QuickstartError
 from hack.quickstart.management import VERSION
 from tests.unit.quickstart.conftest import Stubs

@@ -25,9 +25,10 @@ from captf_runtime.objects import Object, name_of, namespace_of
 from hack import release
 from hack.commands import CommandError, run
 from hack.images import Builder, load_into_kind
-from hack.management_backup import SavedBackup
-from hack.management_certificates import expiry_warning
-from hack.management_images import (
+from hack.management import KIND_CLUSTER
+from hack.management.backup import SavedBackup
+from hack.management.certificates import expiry_warning
+from hack.management.images import (
     LOCAL_REGISTRY,
     Mirror,
     check_pulls,
@@ -42,8 +43,6 @@ from hack.quickstart.management import PROVIDER_LABEL, VERSION, Management
 from hack.quickstart.settings import existing_file
 from hack.quickstart.workload import CLUSTERS
 
-#: No quick start can have this name, so `make quickstart-clean` never removes this cluster.
-KIND_CLUSTER = "captf"
 #: An empty namespace that distinguishes this cluster from one of the same name that the user created.
 MARKER_NAMESPACE = "created-by-make-management"
 #: The variable for the image of each role.

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 import yaml
 
-from hack.markdown import code, escape, table
+from hack.reference.markdown import code, escape, table
 
-_VARIABLES: Final = Path(__file__).resolve().parent.parent / "templates/vms/class-variables.yaml"
+_VARIABLES: Final = Path(__file__).resolve().parents[2] / "templates/vms/class-variables.yaml"
 _INTRODUCTION: Final = """\
 # Variables of the ClusterClass for VMs
 

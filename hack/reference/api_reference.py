@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from captf_controllers.api.definitions import RESOURCES
 from captf_controllers.api.kinds import API_VERSION, WORKLOAD_KINDS
 from captf_runtime.objects import Object
-from hack.markdown import code, table
+from hack.reference.markdown import code, table
 
 #: Fields with a type of the Kubernetes API, which the page names instead of listing its fields.
 KUBERNETES_TYPES: Final = {

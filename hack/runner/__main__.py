@@ -17,11 +17,11 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-REPOSITORY = Path(__file__).parents[1]
+REPOSITORY = Path(__file__).parents[2]
 # The locked requirements, in the order of their installation.
-REQUIREMENTS = [Path(__file__).with_name(f"{name}-requirements.txt") for name in ("runner-build", "runner")]
-SIGNALS = Path(__file__).with_name("runner_signals.c")
-LINKER = Path(__file__).with_name("runner_link.py")
+REQUIREMENTS = [REPOSITORY / f"hack/requirements/{name}.txt" for name in ("runner-build", "runner")]
+SIGNALS = Path(__file__).with_name("signals.c")
+LINKER = Path(__file__).with_name("link.py")
 ENTRY = REPOSITORY / "src" / "captf_controllers" / "runner" / "__main__.py"
 
 # The Debian package of each build tool.
@@ -112,7 +112,7 @@ def build(python: str, work: Path, output: Path) -> None:
     uncompressed = {"PYINSTALLER_ZLIB_COMPRESSION_LEVEL": "0"}
     subprocess.run(freeze, check=True, env=reproducible | uncompressed)
     static = work / "captf-runner"
-    # Without -P, the modules in `hack` would shadow those of the environment.
+    # Without -P, the modules in this folder would shadow those of the environment.
     link = [environment / "bin" / "python", "-P", LINKER, packed / "captf-runner" / "captf-runner", static]
     subprocess.run(link, check=True, env=reproducible)
     output.parent.mkdir(parents=True, exist_ok=True)

@@ -1,6 +1,6 @@
 """Packs the folder that PyInstaller has built into one static executable. It runs in the environment of `hack.runner`.
 
-    python runner_link.py PROGRAM OUTPUT
+    python link.py PROGRAM OUTPUT
 
 StaticX's command takes only a single file. If that were PyInstaller's self-extracting form, both containers of every
 Job would unpack the runner twice. This script therefore uses StaticX's Python classes, which are not a documented

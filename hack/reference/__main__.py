@@ -22,10 +22,10 @@ from captf_controllers.api.labels import IDENTITY_SOURCE, LABELS, REFERENCE_COPY
 from captf_controllers.manager.main import SECTIONS, SectionedOption
 from captf_controllers.manager.main import main as manager_command
 from captf_runtime import metrics as runtime_metrics
-from hack import api_reference, class_reference, command_reference
-from hack.markdown import code, include_files, table
+from hack.reference import api_reference, class_reference, command_reference
+from hack.reference.markdown import code, include_files, table
 
-REPOSITORY: Final = Path(__file__).resolve().parent.parent
+REPOSITORY: Final = Path(__file__).resolve().parents[2]
 DIRECTORY: Final = REPOSITORY / "docs" / "reference"
 
 _KINDS: Final = (

@@ -10,7 +10,7 @@ import click
 
 from captf_controllers.authoring.findings import Rule
 from captf_controllers.cli.captf import main
-from hack.markdown import code, escape, table
+from hack.reference.markdown import code, escape, table
 
 _CONNECTION_OPTIONS: Final = ("namespace", "context", "kubeconfig")
 

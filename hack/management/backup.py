@@ -16,7 +16,7 @@ from captf_controllers.backup import folder as backup_folder
 from captf_controllers.backup.errors import BackupError
 from captf_controllers.backup.lock import exclusive
 from hack.commands import run
-from hack.management_images import LOCAL_IMAGE, Images, is_in_docker, local_images
+from hack.management.images import LOCAL_IMAGE, Images, is_in_docker, local_images
 from hack.quickstart import QuickstartError
 
 

@@ -1,0 +1,1 @@
+"""The generators of config/. `make manifests` runs them."""

@@ -1,0 +1,1 @@
+"""`make runner`: the build of the runner as a static executable."""
