@@ -11,13 +11,16 @@ from typing import Literal
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 from tests.support.examples import examples
+from tests.support.strategies import builds_all
 from tests.unit.deletion.test_decision import FAILED, STARTABLE
 
+from captf_controllers.api.causes import AWAITING_RESCUE
 from captf_controllers.api.reasons import SIDE_EFFECTS
 from captf_controllers.deletion import decision
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step
 from captf_controllers.inputs.rendering import Files
 from captf_controllers.jobs.blocker import Blocker
+from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import DurableInputs
 from captf_controllers.ledger.unfinished import Progress
@@ -45,8 +48,8 @@ UID = "5f1d3c2a-0000-4000-8000-00000000000a"
 RETAIN = "spec.deletionPolicy: Retain"
 ABANDON = f"captf.io/abandon-infrastructure={UID}"
 CAUSES = (NO_CREDENTIALS, TERMINATING, NO_INPUTS)
-#: A deletion passes each step at most once: dependents, adoption, restore, side effect, backoff, destroy, cleanup.
-MAX_STEPS = 7
+#: Each step occurs at most once: dependents, adoption, restore, side effect, drain, destroy, backoff, cleanup.
+MAX_STEPS = 8
 
 NOW = datetime(2026, 9, 25, 12, 0, tzinfo=UTC)
 moments = st.one_of(
@@ -61,11 +64,20 @@ subjects = st.sampled_from(
 )
 texts = st.text(max_size=60)
 names = st.text(string.ascii_lowercase + string.digits + "-", min_size=1, max_size=20)
-dependents = st.builds(Dependent, st.sampled_from(("TerraformMachine", "TerraformMachinePool")), names)
-unreadable = st.builds(
+dependents = builds_all(
+    Dependent,
+    kind=st.sampled_from(("TerraformMachine", "TerraformMachinePool")),
+    name=names,
+    deleting=st.booleans(),
+    owned=st.booleans(),
+)
+unreadable = builds_all(
     Hold,
-    st.sampled_from(("StateLost", "StateCorrupt", "StateEncrypted", "StateInconsistent")),  # type: ignore[arg-type]
-    texts,
+    reason=st.sampled_from(("StateLost", "StateCorrupt", "StateEncrypted", "StateInconsistent")),
+    detail=texts,
+    job=st.just(""),
+    annotation=st.sampled_from(("", "", ACCEPT_STATE, START_FRESH)),
+    too_large=st.booleans(),
 )
 unknown_outcome = st.builds(Hold, st.just("ApplyOutcomeUnknown"), texts, names)  # type: ignore[arg-type]
 abandons = st.one_of(st.none(), st.just(UID), st.sampled_from((UID.upper(), f" {UID}", "")), texts)
@@ -78,7 +90,11 @@ restores = st.sampled_from(
         STARTABLE,
     )
 )
-failures = st.sampled_from(("", "DestroyFailed", "JobDeadlineExceeded", "ImagePullFailed", "ImageInvalid"))
+failures = st.builds(
+    FAILED._replace,
+    reason=st.sampled_from(("DestroyFailed", "JobDeadlineExceeded", "ImagePullFailed", "ImageInvalid")),
+    error=texts,
+)
 blockers = st.one_of(
     st.builds(
         Observation,
@@ -98,37 +114,57 @@ blockers = st.one_of(
 
 
 side_effects = st.builds(SideEffect, st.sampled_from(sorted(SIDE_EFFECTS)), texts)
-# Hypothesis validates each new strategy, so these are not built again for every example.
-backoffs = st.one_of(st.just(0.0), st.floats(0.001, 600))
-dependent_lists = st.one_of(st.just([]), st.lists(dependents, max_size=6))
-rare_side_effects = st.one_of(st.none(), st.none(), side_effects)
+rarely = st.sampled_from((False, False, False, True))
 
 
-@st.composite
-def all_facts(draw: st.DrawFn) -> Facts:
-    """Generate the facts that a reconcile can gather, with a readable, an unreadable or no state."""
-    kind = draw(st.sampled_from(("readable", "held", "unknown", "none")))
-    hold = draw(unreadable) if kind == "held" else draw(unknown_outcome) if kind == "unknown" else None
-    foreign = draw(st.sampled_from(("", "", "", "another-uid")))
-    failure = draw(failures)
-    backoff = draw(backoffs) if failure else 0.0
-    return Facts(
-        subject=draw(subjects),
-        destroy_succeeded=draw(st.integers(0, 9)) == 0,
-        cluster_name=draw(names),
-        dependents=tuple(draw(dependent_lists)),
-        policy=draw(st.sampled_from(("Destroy", "Destroy", "Retain"))),
-        adopt_retained=draw(st.booleans()),
-        retained_by=foreign,
-        has_state=kind == "readable",
-        hold=hold,
-        abandon=draw(abandons),
-        restore=draw(restores),
-        side_effect=draw(rare_side_effects),
-        failed_destroy=FAILED._replace(reason=failure, error=draw(texts)) if failure else None,
-        destroy_backoff=backoff,
-        next_attempt=draw(st.sampled_from(("", "2026-09-25T12:01:00Z"))),
+def make_consistent(facts: Facts) -> Facts:
+    """Remove the combinations that no reconcile can observe."""
+    return dataclasses.replace(
+        facts,
+        has_state=facts.has_state and facts.hold is None,
+        retain_loses_state=facts.retain_loses_state and facts.namespace_terminating,
+        destroy_backoff=facts.destroy_backoff if facts.failed_destroy else 0.0,
     )
+
+
+def all_facts() -> st.SearchStrategy[Facts]:
+    """Generate the facts that a reconcile can gather, with a readable, an unreadable or no state."""
+    return builds_all(
+        Facts,
+        subject=subjects,
+        destroy_succeeded=st.integers(0, 9).map(lambda number: number == 9),
+        cluster_name=names,
+        dependents=st.just(()) | st.lists(dependents, max_size=6).map(tuple),
+        owner_is_live=st.booleans(),
+        policy=st.sampled_from(("Destroy", "Destroy", "Retain")),
+        adopt_retained=st.booleans(),
+        retained_by=st.sampled_from(("", "", "", "another-uid")),
+        has_state=st.sampled_from((True, True, False)),
+        hold=sometimes(unreadable | unknown_outcome),
+        abandon=abandons,
+        restore=restores,
+        side_effect=sometimes(side_effects),
+        namespace_terminating=rarely,
+        retain_loses_state=st.booleans(),
+        drain=st.sampled_from(("", "", "Waiting for the drain of Node n1")),
+        failed_creations=st.sampled_from(((), ("module.role.aws_instance.node",))),
+        failed_destroy=st.none() | failures,
+        resources_missing=st.booleans(),
+        destroy_backoff=st.just(0.0) | st.floats(0.001, 600),
+        next_attempt=st.sampled_from(("", "2026-09-25T12:01:00Z")),
+    ).map(make_consistent)
+
+
+def sometimes(values: st.SearchStrategy) -> st.SearchStrategy:
+    """Generate mostly None, so that enough examples reach the last rules of the decision."""
+    return rarely.flatmap(lambda is_set: values if is_set else st.none())
+
+
+def retains(facts: Facts, step: Step) -> bool:
+    """Return whether the step keeps the state. In a terminating namespace, that needs `captf rescue` first."""
+    if facts.retain_loses_state:
+        return isinstance(step, Wait) and step.reason == AWAITING_RESCUE
+    return step == Cleanup("retained")
 
 
 def describes_resources(facts: Facts) -> bool:
@@ -168,6 +204,7 @@ class TestSafety:
                     assert not facts.retained_by
                 case "retained":
                     assert facts.policy == "Retain"
+                    assert not facts.retain_loses_state
                 case "abandoned":
                     assert facts.abandon == UID
                     assert facts.policy != "Retain"
@@ -176,13 +213,15 @@ class TestSafety:
                     assert step.retaining_uid == facts.retained_by != ""
                     assert not facts.adopt_retained
 
+    @settings(max_examples=examples(400))
     @given(all_facts())
-    def test_destroy_never_starts_on_an_unreadable_state(self, facts):
+    def test_destroy_never_starts_on_an_unreadable_state_or_during_a_drain(self, facts):
         step = decision.decide(facts)
         if isinstance(step, Start) and step.operation == "destroy":
             assert facts.has_state
             assert facts.hold is None
             assert facts.side_effect is None
+            assert not facts.drain
             assert not facts.retained_by
             assert facts.policy == "Destroy"
         if isinstance(step, Start) and step.operation == "restore":
@@ -193,7 +232,7 @@ class TestSafety:
     def test_retain_takes_precedence_over_abandon_backoff_holds_and_restores(self, facts, blocker):
         facts = dataclasses.replace(facts, policy="Retain", retained_by="")
         assume(not facts.destroy_succeeded and not facts.dependents)
-        assert final_step(facts, blocker) == Cleanup("retained")
+        assert retains(facts, final_step(facts, blocker))
 
     @given(all_facts())
     def test_successful_destroy_always_leads_to_cleanup(self, facts):
@@ -202,6 +241,9 @@ class TestSafety:
     @given(all_facts(), st.one_of(st.none(), blockers))
     def test_cluster_always_waits_for_its_machines(self, facts, blocker):
         assume(facts.dependents and not facts.destroy_succeeded)
+        # Retain after a side effect must not require the deletion of a running cluster's machines.
+        keeps_cluster = facts.side_effect is not None and facts.policy == "Retain"
+        assume(not keeps_cluster or any(dependent.deleting for dependent in facts.dependents))
         step = final_step(facts, blocker)
         assert isinstance(step, Wait)
         assert step.requeue_after == 30
@@ -237,7 +279,7 @@ class TestSafety:
             assert isinstance(ended, Cleanup if cause else Wait)
 
 
-move_evidence = st.builds(
+move_evidence = builds_all(
     MoveEvidence,
     confirmed=st.booleans(),
     marked_for_move=st.booleans(),
@@ -316,7 +358,7 @@ class TestRecoveryOptions:
             return
         text = commands_of(facts, step)
         retained = final_step(dataclasses.replace(facts, policy="Retain"), blocker)
-        assert retained == Cleanup("retained")
+        assert retains(facts, retained)
         abandoned = final_step(dataclasses.replace(facts, abandon=UID), blocker)
         assert (ABANDON in text) == isinstance(abandoned, Cleanup)
         if step.reason not in SIDE_EFFECTS:
@@ -424,7 +466,8 @@ def walk(facts: Facts, blocker: Blocker | None, action: Action) -> list[Step]:
     """Return the sequence of decisions after one user action, simulating the effect of each step on the facts.
 
     A destroy fails if the action is abandon and succeeds otherwise. Dependents are deleted, retained Secrets are
-    adopted if that was requested, and a deletion that is a side effect is confirmed.
+    adopted if that was requested, and a deletion that is a side effect is confirmed. A drain ends, and the user
+    rescues a retained object from a terminating namespace.
     """
     facts = _apply_action(facts, action)
     path: list[Step] = []
@@ -440,6 +483,10 @@ def walk(facts: Facts, blocker: Blocker | None, action: Action) -> list[Step]:
                 facts = dataclasses.replace(facts, dependents=())
             case Wait(reason) if reason in SIDE_EFFECTS:
                 facts = dataclasses.replace(facts, side_effect=None)
+            case Wait("WaitingForDrain"):
+                facts = dataclasses.replace(facts, drain="")
+            case Wait(reason) if reason == AWAITING_RESCUE:
+                facts = dataclasses.replace(facts, namespace_terminating=False, retain_loses_state=False)
             case Wait("DeletingBackoff"):
                 facts = dataclasses.replace(facts, destroy_backoff=0.0)
             case Start("restore"):
@@ -467,7 +514,7 @@ def _apply_action(facts: Facts, action: Action) -> Facts:
 
 hashes = st.sampled_from(("h2:a", "h2:b", "h2:c"))
 intervals = st.sampled_from((0.0, 60.0, 300.0, 1800.0))
-snapshots = st.builds(
+snapshots = builds_all(
     live.Snapshot,
     now=st.just(NOW),
     uid=st.sampled_from(("", "uid-1", UID)),
@@ -480,28 +527,35 @@ snapshots = st.builds(
     restore=st.booleans(),
     last_apply_failed=st.booleans(),
     backoff=st.dictionaries(st.sampled_from(("apply", "plan", "refresh", "drift")), st.floats(0, 600)),
-    approval=st.builds(
+    approval=builds_all(
         live.Approval,
         policy=st.sampled_from(("Automatic", "Manual")),
         wanted_hash=st.one_of(st.none(), hashes),
         plan=st.one_of(
             st.none(),
-            st.builds(
+            builds_all(
                 live.LivePlan,
                 name=st.just("plan-1"),
                 reason=st.sampled_from(("Manual", "Destructive", "ExportsChange")),
                 plan_hash=hashes,
                 inputs_hash=hashes,
                 approved=st.booleans(),
+                missing_since=moments,
             ),
         ),
         blocked_hash=st.one_of(st.none(), hashes),
         blocked_at=moments,
         empty_plan_hash=st.one_of(st.none(), hashes),
     ),
-    schedule=st.builds(
+    schedule=builds_all(
         live.Schedule,
         refresh_after_apply=st.booleans(),
+        requested=st.sampled_from((None, None, "refresh", "drift")),
+        resources_missing=rarely,
+        second_check=moments,
+        awaits_address=st.booleans(),
+        node_unhealthy_since=moments,
+        fleet_size=st.sampled_from((0, 100, 10_000)),
         converging=st.booleans(),
         health_pending=st.booleans(),
         pending_refreshes=st.integers(-1, 10**6),
@@ -512,7 +566,7 @@ snapshots = st.builds(
         last_drift_check=moments,
         newest_successful_apply=moments,
     ),
-    remediation=st.builds(
+    remediation=builds_all(
         live.Remediation,
         enabled=st.booleans(),
         drift_detected=st.booleans(),

@@ -151,6 +151,7 @@ def test_result_is_read_from_the_newest_pod():
     old = pod(created=0, suffix="aaaaa", message=result(kind="interrupted"))
     new = pod(created=10, suffix="bbbbb", message=result(kind="step"))
     assert not classify(job(outcome="Failed"), [new, old]).interrupted
+    assert not classify(job(outcome="Failed"), [old, new]).interrupted
 
 
 def test_pod_of_an_earlier_job_with_the_same_name_is_ignored():
