@@ -37,7 +37,8 @@ class Program:
 
     Attributes:
         is_reference: Whether the library's limits are relative to this peer.
-        is_slow: Whether the program runs only in the first round, to keep the benchmark short.
+        is_slow: Whether the program runs only in the first round, to keep the benchmark short. The best of
+            several runs has an advantage over a single one, so never set it for a peer in a headline figure.
     """
 
     name: str
@@ -82,7 +83,7 @@ def find_programs(options: argparse.Namespace) -> tuple[list[Program], list[Prog
         runtime = f"controller-runtime {versions['controller-runtime']}"
         writers += [
             Program(f"{runtime}, server-side apply", (websites, "--apply"), is_reference=True),
-            Program(f"{runtime}, CreateOrUpdate", (websites,), is_slow=True),
+            Program(f"{runtime}, CreateOrUpdate", (websites,)),
         ]
         readers += [
             Program(f"{runtime}, typed, protobuf", (secrets, "--with=typed"), is_reference=True),
