@@ -46,6 +46,7 @@ _NOT_BUILT = {
     "osx-64": {"kube-apiserver", "kube-controller-manager", "kubectl"},
 }
 _ENVTEST_BINARIES = frozenset({"etcd", "kube-apiserver", "kubectl"})
+_HOMEBREW_FORMULAS = {"etcd": "etcd", "kubectl": "kubernetes-cli", "tofu": "opentofu"}
 
 
 class ProgramMissing(RuntimeError):
@@ -80,7 +81,8 @@ def require(*names: str) -> Path:
 def install(names: Iterable[str]) -> None:
     """Install the binaries that are not yet in the cache.
 
-    Several processes may call this function concurrently. Each binary is installed atomically.
+    Several processes may call this function concurrently. Each binary is installed atomically. If the channel lacks
+    some of the binaries, the others are still installed, and the error names only the missing ones.
 
     Raises:
         ProgramMissing: The channel is unreachable or has no build, a download is corrupt, or the disk is full.
@@ -92,23 +94,31 @@ def install(names: Iterable[str]) -> None:
         raise ProgramMissing(
             f"Downloading binaries requires the dev extra: run {install_command('dev')}\n{_advice(names)}"
         ) from None
+    folder = None
     try:
         folder = _writable_cache()
         with (folder / "lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            missing = [name for name in names if not os.access(folder / name, os.X_OK)]
             for left in folder.glob("download-*"):
                 shutil.rmtree(left)
-            if missing:
+            if missing := _missing_in(folder, names):
                 with tempfile.TemporaryDirectory(prefix="download-", dir=folder) as downloads:
                     _fetch(missing, str(rattler.Subdir.current()), folder, Path(downloads))
     except OSError as error:
-        raise ProgramMissing(f"cannot install {', '.join(names)}: {error}. {_advice(names)}") from error
+        failed = (folder and _missing_in(folder, names)) or names
+        raise ProgramMissing(f"cannot install {', '.join(failed)}: {error}. {_advice(failed)}") from error
+
+
+def _missing_in(folder: Path, names: Sequence[str]) -> list[str]:
+    return [name for name in names if not os.access(folder / name, os.X_OK)]
 
 
 def _advice(names: Sequence[str]) -> str:
     """Return instructions for installing these binaries manually."""
     advice = f"Put {', '.join(names)} on the PATH or in the directory that {ASSETS_VARIABLE} names."
+    if sys.platform == "darwin" and all(name in _HOMEBREW_FORMULAS for name in names):
+        formulas = " ".join(_HOMEBREW_FORMULAS[name] for name in names)
+        return f"{advice}\nWith Homebrew, run:\n  brew install {formulas}"
     if _ENVTEST_BINARIES.intersection(names):
         advice += (
             "\nsetup-envtest downloads etcd, kube-apiserver and kubectl for Linux and macOS:\n"
@@ -162,16 +172,37 @@ def _writable_cache() -> Path:
 
 
 def _fetch(names: Sequence[str], platform: str, folder: Path, downloads: Path) -> None:
-    wanted = {spec: [name for name in programs if name in names] for spec, programs in PACKAGES.items()}
-    wanted = {spec: programs for spec, programs in wanted.items() if programs}
-    if platform not in locked() and (unavailable := _NOT_BUILT.get(platform, set()).intersection(names)):
-        raise PackageNotFoundError(f"conda-forge has no {', '.join(sorted(unavailable))} for {platform}")
-    builds = locked().get(platform) or run_in_child(newest, platform, list(wanted), downloads, CHANNEL)
-    print(f"installing {', '.join(names)} into {folder} (the first time only)", file=sys.stderr)
-    binaries = {builds[spec]: programs for spec, programs in wanted.items()}
-    run_in_child(
-        install_binaries, binaries, channel=CHANNEL, platform=platform, folder=folder, downloads=downloads
-    )
+    """Install the binaries that the channel has, and then raise `PackageNotFoundError` if it lacks any."""
+    binaries = {}
+    unavailable = []
+    for spec, programs in PACKAGES.items():
+        wanted = [name for name in programs if name in names]
+        if not wanted:
+            continue
+        if build := _find_build(spec, platform, downloads):
+            binaries[build] = wanted
+        else:
+            unavailable.append(spec)
+    if binaries:
+        available = ", ".join(name for wanted in binaries.values() for name in wanted)
+        print(f"installing {available} into {folder} (the first time only)", file=sys.stderr)
+        run_in_child(
+            install_binaries, binaries, channel=CHANNEL, platform=platform, folder=folder, downloads=downloads
+        )
+    if unavailable:
+        raise PackageNotFoundError(f"{CHANNEL} has no {' or '.join(unavailable)} for {platform}")
+
+
+def _find_build(spec: str, platform: str, cache: Path) -> Build | None:
+    """Return the locked build of a package, otherwise the channel's newest, or `None` if the channel has none."""
+    if builds := locked().get(platform):
+        return builds[spec]
+    if _NOT_BUILT.get(platform, set()).intersection(PACKAGES[spec]):
+        return None
+    try:
+        return run_in_child(newest, platform, [spec], cache, CHANNEL)[spec]
+    except PackageNotFoundError:
+        return None
 
 
 def locked() -> dict[str, dict[str, Build]]:

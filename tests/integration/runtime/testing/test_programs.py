@@ -55,6 +55,13 @@ class Channel:
         content = path.read_bytes()
         return {**index, "size": len(content), "sha256": sha256(content).hexdigest()}
 
+    def unlist(self, name: str) -> None:
+        """Remove every version of a package from the channel index."""
+        path = self.folder / PLATFORM / "repodata.json"
+        index = json.loads(path.read_text())
+        index["packages"] = {file: each for file, each in index["packages"].items() if each["name"] != name}
+        path.write_text(json.dumps(index))
+
 
 @pytest.fixture
 def channel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Channel]:
@@ -180,10 +187,7 @@ def test_failed_installation_reports_the_cause_and_the_next_step(
             package.unlink()
         case "unlocked and absent":
             programs.LOCK.write_text("{}")
-            index = package.with_name("repodata.json")
-            index.write_text(
-                index.read_text().replace('"name": "etcd"', '"name": "other"').replace("etcd-", "other-")
-            )
+            channel.unlist("etcd")
         case "full disk":
             resource.setrlimit(resource.RLIMIT_FSIZE, (64, limit[1]))
     try:
@@ -212,8 +216,8 @@ def test_platform_without_builds_is_reported_before_any_request(
 ) -> None:
     platform = "osx-64" if PLATFORM == "linux-aarch64" else "linux-aarch64"
     monkeypatch.setattr(rattler.Subdir, "current", lambda: platform)
-    with pytest.raises(ProgramMissing, match=f"(?s)has no .*kube-apiserver.* for {platform}.*setup-envtest"):
-        programs.install(NAMES)
+    with pytest.raises(ProgramMissing, match=f"(?s)kube-apiserver.* has no .* for {platform}.*setup-envtest"):
+        programs.install(NAMES[1:])
     assert channel.requested == []
 
 
@@ -224,6 +228,21 @@ def test_platform_without_packages_gets_setup_envtest_instructions(channel: Chan
         programs.install(NAMES)
     assert 'export KUBEBUILDER_ASSETS="$(setup-envtest use 1.34.x -p path)"' in str(caught.value)
     assert "make WHAT=cmd/kube-controller-manager" in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("system", "command"), [("darwin", "brew install etcd"), ("linux", "setup-envtest use")]
+)
+def test_available_binaries_are_installed_and_only_the_missing_one_is_named(
+    channel: Channel, monkeypatch: pytest.MonkeyPatch, system: str, command: str
+) -> None:
+    programs.LOCK.write_text("{}")
+    channel.unlist("etcd")
+    monkeypatch.setattr("sys.platform", system)
+    with pytest.raises(ProgramMissing, match=f"(?s)^cannot install etcd: .*{command}") as caught:
+        programs.install(NAMES)
+    assert "kube-controller-manager" not in str(caught.value)
+    assert [name for name in NAMES if not find(name)] == ["etcd"]
 
 
 def test_user_without_a_home_gets_a_private_cache(
