@@ -9,6 +9,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
+from tests.support.linux_node import require_linux
 from tests.support.paths import REPOSITORY
 from tests.support.templates import generate
 
@@ -46,6 +47,7 @@ class Machine:
     """An image with some programs, each of which records its arguments and then runs the given commands."""
 
     def __init__(self, root: Path, programs: dict[str, str], *, services: str = "") -> None:
+        require_linux()
         self.root = root
         #: Everything that the last boot printed.
         self.output = ""

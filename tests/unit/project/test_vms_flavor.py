@@ -7,6 +7,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from tests.support.linux_node import require_linux
 from tests.support.templates import generate
 
 from captf_controllers.authoring.provider_ids import HOST_NAME_PROVIDER_ID
@@ -27,6 +28,7 @@ def bootstrap_configs(**variables: str) -> tuple[Object, Object]:
 
 def boot(folder: Path, address: str, routes: str, **variables: str) -> str:
     """Run the command for the virtual IP as cloud-init does, with stubs for its programs, and return the output."""
+    require_linux()
     config, _ = bootstrap_configs(CONTROL_PLANE_ENDPOINT_IP=address, **variables)
     for name, output in {"ip": routes, "keepalived": "", "curl": "", "systemctl": ""}.items():
         (folder / name).write_text(f"#!/bin/sh\nprintf '{output}'\n")

@@ -8,6 +8,7 @@ import subprocess
 from base64 import b64encode
 from pathlib import Path
 
+from tests.support.linux_node import require_linux
 from tests.support.paths import REPOSITORY
 
 TOKEN = "abcdef.0123456789abcdef"
@@ -29,6 +30,7 @@ def file(path: Path, content: str, encoding: str = "", append: str = "false") ->
 
 def bootstrap(folder: Path, *steps: str, kubeadm: str = "", timeout: int = 600) -> str:
     """Run these steps and return what the script wrote to the console."""
+    require_linux()
     (folder / "steps").write_text("\n".join(steps))
     (folder / "kubeadm").write_text(f"#!/bin/sh\n{kubeadm}")
     (folder / "kubeadm").chmod(0o755)
