@@ -118,6 +118,8 @@ class Mirror:
     def url(self) -> str:
         """The value for the class's variable `registryMirrors`, if the registry has TLS."""
         host, _, path = self.registry.partition("/")
+        if host == "docker.io":  # This name does not serve the registry API.
+            host = "registry-1.docker.io"
         return f"https://{host}/v2/{path}" if path else f"https://{host}"
 
     def push(self, image: str) -> None:
@@ -203,7 +205,8 @@ def _nodes_with_images(pods: Iterable[Object], mirror: Mirror) -> set[str]:
                     f"Node {node} cannot pull {container['image']}, so CAPTF is not installed or upgraded: "
                     f"{waiting.get('message') or waiting['reason']}\n"
                     f'Set the Cluster\'s variable registryMirrors to {{{LOCAL_REGISTRY}: "{mirror.url}"}}, wait until '
-                    "all machines are replaced, and repeat the command. See docs/self-managed.md."
+                    "all machines are replaced, and repeat the command. containerd cannot use GHCR or Artifact "
+                    "Registry as this mirror. See docs/self-managed.md."
                 )
         if containers and all(container.get("imageID") for container in containers):
             finished.add(node)

@@ -516,3 +516,7 @@ def test_certificates_that_expire_within_30_days_are_reported(
     command(LIBVIRT | {"DIR": str(folder)})
     printed = capsys.readouterr().err
     assert f"{warning} {expires:%Y-%m-%d}" in printed if warning else not printed
+
+
+def test_mirror_on_docker_hub_names_the_host_of_its_api() -> None:
+    assert management_images.Mirror("docker.io/team").url == "https://registry-1.docker.io/v2/team"
