@@ -553,6 +553,7 @@ snapshots = builds_all(
         requested=st.sampled_from((None, None, "refresh", "drift")),
         resources_missing=rarely,
         second_check=moments,
+        loss_confirmed=moments,
         awaits_address=st.booleans(),
         node_unhealthy_since=moments,
         fleet_size=st.sampled_from((0, 100, 10_000)),
