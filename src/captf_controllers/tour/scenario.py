@@ -84,9 +84,6 @@ class Scenario:
             subresource="status",
         )
 
-    def annotate(self, kind: Kind, name: str, annotations: dict[str, str]) -> None:
-        self.client.patch(kind, name, {"metadata": {"annotations": annotations}}, self.namespace)
-
     def delete(self, kind: Kind, name: str) -> None:
         with suppress(NotFound):
             self.client.delete(kind, name, self.namespace, propagation_policy="Background")

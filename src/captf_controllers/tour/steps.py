@@ -12,7 +12,6 @@ from pathlib import Path
 
 import click
 
-from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE
 from captf_controllers.localenv import manifests, shims
@@ -156,14 +155,14 @@ class _Tour:
         scenario, report, name = self.scenario, self.progress.report, name_of(machine)
         scenario.wait_until_held(TERRAFORM_MACHINE, name)
         report(f"CAPTF holds the deletion of {name}, because it cannot destroy without the state", "yellow")
-        self._run_captf("why", "terraformmachine", name, "-n", scenario.namespace)
+        target = ("terraformmachine", name, "-n", scenario.namespace)
+        self.progress.quote(self._run_captf("why", *target))
         self.progress.heading("3. Restore the state from its backup, so that the deletion continues")
-        scenario.annotate(TERRAFORM_MACHINE, name, {keys.RESTORE_STATE: str(serial)})
-        report(f"Annotated {name} with {keys.RESTORE_STATE}={serial}")
+        self._run_captf("state", "restore", *target, "--serial", str(serial), "--yes", "--wait=false")
         report(scenario.wait_for_event(machine, reasons.STATE_RESTORED))
 
-    def _run_captf(self, *arguments: str) -> None:
-        """Run a `captf` command against the tour's API server, and print the command and its output."""
+    def _run_captf(self, *arguments: str) -> str:
+        """Print a `captf` command, run it against the tour's API server, and return its output."""
         command = " ".join(["captf", *arguments])
         self.progress.report(f"$ {command}", "cyan")
         result = subprocess.run(
@@ -175,7 +174,7 @@ class _Tour:
         )
         if result.returncode != 0:
             raise TourError(f"{command} exited with status {result.returncode}: {result.stderr.strip()}")
-        self.progress.quote(result.stdout)
+        return result.stdout
 
     def _verify_cleanup(self) -> None:
         if remaining := self.scenario.wait_for_cleanup():
