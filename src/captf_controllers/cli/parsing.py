@@ -6,7 +6,7 @@ import atexit
 import gc
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
@@ -32,10 +32,29 @@ class Command(click.Command):
 
 
 class Group(Command, click.Group):
-    """A group whose commands and subgroups are a `Command`."""
+    """A group whose commands and subgroups are a `Command`.
+
+    With `sections`, the help lists the commands under these headings instead of alphabetically.
+    """
 
     command_class = Command
     group_class = type
+
+    def __init__(
+        self, *args: Any, sections: Mapping[str, Sequence[str]] | None = None, **kwargs: Any
+    ) -> None:
+        super().__init__(*args, **kwargs)
+        self._sections = sections
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, self.commands))
+        for heading, names in (self._sections or {"Commands": self.list_commands(ctx)}).items():
+            # The formatter wraps a long summary, so none has to be cut off.
+            rows = [
+                (name.ljust(width), self.commands[name].get_short_help_str(sys.maxsize)) for name in names
+            ]
+            with formatter.section(heading):
+                formatter.write_dl(rows)
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         """Run as the process's program. Code that embeds the commands calls `main`, which changes no global setting."""

@@ -250,7 +250,7 @@ def test_restore_ignores_the_result_of_an_earlier_request(
         ),
         (Scenario(given.provisioned, do.pause), RESTORE, "no restore starts until it is unpaused"),
         (Scenario(given.provisioned, do.mark_externally_managed), RESTORE, "is externally managed"),
-        (Scenario(situations.deleted), RESTORE, "its deletion is not held: a restore would be ignored"),
+        (Scenario(situations.deleted), RESTORE, "its state is readable: a restore would be ignored"),
         (Scenario(situations.retained), RESTORE, "deletionPolicy Retain: no restore starts"),
         (
             Scenario(situations.abandoned),
