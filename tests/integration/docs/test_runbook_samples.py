@@ -82,14 +82,6 @@ def lost_state(captf: CommandLine, case: Case) -> Samples:
     assert case.job("destroy")
 
 
-def readme_example(captf: CommandLine, case: Case) -> Samples:
-    case.provision()
-    case.remove_secrets(case.states())
-    case.delete()
-    case.settle()
-    yield "why", message(captf, case)
-
-
 def corrupt_state(captf: CommandLine, case: Case) -> Samples:
     situations.corrupt(case)
     yield "state-corrupt", message(captf, case)
@@ -250,7 +242,6 @@ SCENARIOS: dict[Path, tuple[Scenario, ...]] = {
         lost_inputs,
     ),
     APPROVALS: (plan_waits,),
-    REPOSITORY / "README.md": (readme_example,),
 }
 
 
