@@ -6,4 +6,4 @@ from pathlib import Path
 from hack import conda
 
 if __name__ == "__main__":
-    conda.create_environment(["python 3.14.* *_cp314"], Path(sys.argv[1]).absolute())
+    conda.create_environment(["python 3.15.* *_cp315"], Path(sys.argv[1]).absolute())
