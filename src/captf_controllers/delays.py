@@ -17,6 +17,8 @@ GATE: Final = policies.GATE.delay()
 STATE: Final = policies.STATE.delay()
 #: A Job is running. Its completion triggers a reconcile, so this is only a fallback.
 ACTIVE: Final = policies.ACTIVE.delay()
+#: The longest backoff after a failed request. No event marks a raised quota or a repaired webhook.
+REJECTED: Final = 60.0
 #: A Job failed: 60, 120, 240, 480, 600, 600 …
 RETRY: Final = policies.RETRY
 #: All Job slots are in use. Jitter from the object's UID keeps waiting objects from being requeued together.

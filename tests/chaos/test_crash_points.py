@@ -187,6 +187,17 @@ def crash_at_each_write(case: Case, drive: Callable[[], None], stride: int = 1) 
         yield last
 
 
+def approve_plans(harness: Harness) -> None:
+    for plan in harness.reader.list(TERRAFORM_PLAN, TEAM, label_selector="captf.io/plan-phase=Pending"):
+        approval = {"spec": {"approved": True, "approvedBy": "alice"}}
+        harness.client.patch(TERRAFORM_PLAN, name_of(plan), approval, TEAM)
+
+
+def has_adopted(case: Case) -> bool:
+    owners = {reference.uid for secret in case.states() for reference in owner_references(secret)}
+    return case.status_and_reason("StateReadable") == "True/StateRead" and owners == {case.uid}
+
+
 def startable_jobs(case: Case) -> list[Object]:
     return [job for job in case.unfinished_jobs() if case.has_secret(names.per_run_secret(name_of(job)))]
 
@@ -203,14 +214,10 @@ def test_deletion_has_the_same_result_after_a_crash_at_any_write(
     case, stays = Case(harness, kind), scenario[-1] is do.adopt_retained_state
     run_steps(case, *scenario)
 
-    def adopted() -> bool:
-        owners = {reference.uid for secret in case.states() for reference in owner_references(secret)}
-        return case.status_and_reason("StateReadable") == "True/StateRead" and owners == {case.uid}
-
     def drive() -> None:
         for _ in range(MAX_RECONCILES):
             requeue = case.reconcile()
-            if (adopted() if stays else case.released) and not case.unfinished_jobs():
+            if (has_adopted(case) if stays else case.released) and not case.unfinished_jobs():
                 return
             if startable_jobs(case):
                 case.end()
@@ -259,11 +266,7 @@ def test_update_has_the_same_result_after_a_crash_at_any_write(
         idle = 0
         for _ in range(MAX_RECONCILES):
             requeue, jobs = case.reconcile(), case.unfinished_jobs()
-            for plan in harness.reader.list(
-                TERRAFORM_PLAN, TEAM, label_selector="captf.io/plan-phase=Pending"
-            ):
-                approval = {"spec": {"approved": True, "approvedBy": "alice"}}
-                harness.client.patch(TERRAFORM_PLAN, name_of(plan), approval, TEAM)
+            approve_plans(harness)
             if startable_jobs(case):
                 case.advance(1)
                 finish_job(case, jobs[0], module)

@@ -31,6 +31,11 @@ STALLED: Final = _type(
     "A change has failed, or the state cannot be used. Absent otherwise. GitOps tools read this condition.",
     on="cluster, machine, pool, plan",
 )
+REQUEST_REJECTED: Final = _type(
+    "RequestRejected",
+    "The API server rejected a request of the last reconcile, so the rest of the status may be outdated. "
+    "Absent otherwise.",
+)
 DEPENDENCIES_READY: Final = _type(
     "DependenciesReady", "The owner, the Cluster, the bootstrap data and the variables are available."
 )
@@ -83,7 +88,9 @@ CAPACITY_RESOLVED: Final = _type(
 )
 APPROVED: Final = _type("Approved", "The plan was approved.", on="plan")
 
-NEGATIVE_POLARITY: Final = frozenset({RECONCILING, STALLED, DELETING, DRIFT_DETECTED, DELETION_BLOCKED})
+NEGATIVE_POLARITY: Final = frozenset(
+    {RECONCILING, STALLED, REQUEST_REJECTED, DELETING, DRIFT_DETECTED, DELETION_BLOCKED}
+)
 """The types for which True, rather than False, is the abnormal status."""
 
 OWNED_TYPES: Final = frozenset(TYPES)

@@ -32,6 +32,7 @@ from captf_controllers.api import names
 from captf_controllers.api.kinds import IP_ADDRESS, IP_ADDRESS_CLAIM, TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.cache.contents import ContentCache
 from captf_controllers.cache.reads import Read, ReadSet, VersionLookup, Versions, versions_of
+from captf_controllers.status.rejections import hide_secret_data
 from captf_runtime import objects
 from captf_runtime.client import ApiError, Client, NotFound
 from captf_runtime.client.api import ContextClient
@@ -75,6 +76,8 @@ class RevalidatingClient(ContextClient):
         super().__init__(client, ctx)
         self.reads = ReadSet()
         self.written: list[tuple[Kind, str, str]] = []
+        #: The errors of all writes, including those that a caller has handled.
+        self.failed_writes: list[ApiError] = []
         self._contents, self._lookup = contents, lookup
         self._uses_informers = True
         self._in_bookkeeping = False
@@ -245,7 +248,13 @@ class RevalidatingClient(ContextClient):
             read for read in self._live if (read.kind, read.namespace, read.name) == (kind, namespace, "")
         ]
         listed = {read: self._live.pop(read) for read in lists}
-        stored = send()
+        try:
+            stored = send()
+        except ApiError as error:
+            if kind == objects.SECRET:
+                hide_secret_data(error)
+            self.failed_writes.append(error)
+            raise
         self.written.append((kind, name, "" if deletes else objects.resource_version_of(stored)))
         if not deletes and not objects.is_deleting(stored) and _is_cacheable(kind, name):
             self._contents.store_write(kind, before, stored)

@@ -75,11 +75,13 @@ from captf_runtime.objects import (
     is_deleting,
     namespace_of,
 )
-from captf_runtime.queue import LOW
+from captf_runtime.queue import LOW, RateLimits
 
 MANAGED_SELECTOR = f"{labels.MANAGED}=true"
 JOB_SELECTOR = f"{MANAGED_SELECTOR},{labels.OWNER_KIND}"
 VARIABLES_SELECTOR = f"{labels.VARIABLES}=true"
+#: A controller retries up to 600 failing objects every minute, and a larger number less often.
+RETRY_LIMITS = RateLimits(cap=delays.REJECTED, rate_at_cap=10)
 #: Transforms that drop unused fields from the cache for the kinds that exist once or more per machine.
 _CACHE_TRANSFORMS: dict[Kind, Callable[[Object], Object]] = {
     JOB: trim_job,
@@ -121,7 +123,12 @@ class Caches:
 
     def controller(self, kind: Kind, name: str = "", **more: Any) -> Controller:
         return Controller(
-            name or kind.kind.lower(), for_=kind, cache=self.main, options=self.options(kind), **more
+            name or kind.kind.lower(),
+            for_=kind,
+            cache=self.main,
+            options=self.options(kind),
+            limits=RETRY_LIMITS,
+            **more,
         )
 
 

@@ -25,6 +25,7 @@ from captf_controllers.runner.origin import JOB_UID_FILE
 from captf_controllers.state.lock import lock_unchanged, lock_version
 from captf_controllers.state.parsing import data_of
 from captf_controllers.state.restore import StateEdit, parse_edit
+from captf_controllers.status.rejections import is_uid_mismatch
 from captf_runtime.client.errors import ApiError, Conflict, Invalid, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.lazy_log import lazy_logger
@@ -295,8 +296,12 @@ def annotate_outcome(client: Verbs, finished: FinishedJob) -> Object | None:
     patch = {"metadata": {"uid": finished.job.uid, "annotations": annotations}}
     try:
         return client.patch(JOB, finished.name, patch, finished.job.namespace)
-    except (NotFound, Conflict, Invalid):  # A different UID is rejected as a change of an immutable field.
+    except (NotFound, Conflict):
         return None
+    except Invalid as error:
+        if is_uid_mismatch(error):
+            return None
+        raise
 
 
 def delete_run_secret(client: Verbs, job: JobView) -> bool:

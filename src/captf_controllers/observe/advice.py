@@ -50,6 +50,7 @@ _WAITS: Final = {
 
 #: By reason and cause. The cause "" stands for a condition without one.
 CATALOG: Final[dict[tuple[str, str], Advice]] = {
+    (reasons.REQUEST_REJECTED, ""): Advice(*do.END_REJECTION),
     # Dependencies and credentials
     **{(reason, ""): Advice(do.SHOW_OWNER) for reason in reasons.REASONS.that(Is.OWNER_GATE)},
     (reasons.WAITING_FOR_BOOTSTRAP_DATA, ""): Advice(do.SHOW_OWNER),
@@ -83,7 +84,7 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (reasons.JOB_DEADLINE_EXCEEDED, ""): Advice(*_TRY_AGAIN, *_GIVE_UP),
     (reasons.IMAGE_PULL_FAILED, ""): Advice(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
     (reasons.IMAGE_INVALID, ""): Advice(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
-    (reasons.JOB_CANNOT_START, ""): Advice(do.RETRY, *_NO_DESTROY),
+    (reasons.JOB_CANNOT_START, ""): Advice(*do.END_REJECTION, do.RETRY, *_NO_DESTROY),
     **{
         (reasons.JOB_POD_STRANDED, cause): Advice(*do.STRANDED_NODE) for cause in ("", reasons.DESTROY_FAILED)
     },
@@ -159,9 +160,13 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (reasons.DEPENDENTS_EXIST, TERMINATING): Advice(do.RESCUE, *do.RETAIN),
     (reasons.DELETING, ""): Advice(*do.RETAIN, title="the deletion is waiting"),
     (reasons.DELETING, causes.NOT_STARTED): Advice(
-        *_NO_DESTROY, title="the deletion is waiting", ends="the next reconcile starts the Job"
+        *do.END_REJECTION,
+        *_NO_DESTROY,
+        title="the deletion is waiting",
+        ends="the next reconcile starts the Job",
     ),
     (reasons.DELETING, causes.STEP_REJECTED): Advice(
+        *do.END_REJECTION,
         title="a step of the deletion failed",
         ends="the error above is fixed; every reconcile retries the step",
     ),

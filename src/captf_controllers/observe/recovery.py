@@ -15,6 +15,7 @@ from captf_controllers.api.commands import kubectl
 from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.stranded import out_of_service_command
+from captf_controllers.status.rejections import REJECTION_ADVICE
 
 #: What is known about an object, by placeholder. A value that costs a request is a function without arguments.
 Context: TypeAlias = Mapping[str, object]
@@ -29,6 +30,8 @@ PLACEHOLDERS: Final = frozenset(
         # Jobs
         "job", "operation", "logged_job", "saved_job", "pod_started", "pod_pending", "in_backoff", "lease",
         "lease_holder", "stranded_node", "plan", "can_check", "can_remediate", "failed_addresses",
+        # Rejected requests
+        "rejected", "own_webhook_failed",
         # Deletion
         "deleting", "abandonable", "namespace_terminating", "retain_loses_state", "rescue_namespace", "in_use",
         "delete_unowned", "destroy_follows",
@@ -190,6 +193,21 @@ RETRY = _safe(
     f"captf retry {_TARGET}",
     destroying=f"retry now and destroy {_EVERYTHING}, after you have fixed the cause",
     when="in_backoff",
+)
+_OWN_COMPONENTS = "-A -l cluster.x-k8s.io/provider=infrastructure-terraform"
+END_REJECTION = (
+    _safe(
+        "check that CAPTF's webhook has a ready pod, and that cert-manager has renewed its certificate",
+        f"kubectl get pods {_OWN_COMPONENTS}",
+        f"kubectl describe certificates.cert-manager.io {_OWN_COMPONENTS}",
+        when="own_webhook_failed",
+    ),
+    _safe(
+        REJECTION_ADVICE,
+        destroying=f"{REJECTION_ADVICE}, which lets the deletion destroy {_EVERYTHING}",
+        when="rejected",
+        unless="own_webhook_failed",
+    ),
 )
 LOGS = (
     _safe(

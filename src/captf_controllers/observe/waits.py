@@ -41,6 +41,7 @@ from captf_controllers.observe.recovery import Context, context_of
 from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.status.conditions import MAX_NOTE_BYTES, legible, next_attempt, sentence
 from captf_controllers.status.observation import Observation, Observations
+from captf_controllers.status.rejections import REJECTION_ADVICE
 
 #: The credential conditions that can block a Job.
 CREDENTIALS: Final = (types.IDENTITY_ALLOWED, types.CREDENTIALS_MIRRORED, types.RUNNER_RBAC_READY)
@@ -300,4 +301,7 @@ def for_rejected_start(subject: Subject, operation: str, why: str, context: Cont
     """Return the wait of a deletion whose Job was postponed or rejected, for example by a quota."""
     cause = messages.cannot_start(operation, legible(why, MAX_NOTE_BYTES))
     condition = messages.deleting(cause, causes.NOT_STARTED)
-    return wait(subject, causes.NOT_STARTED, delays.LAG, condition, context, "The controller will retry.")
+    advice = "The controller will retry."
+    if context.get("rejected"):
+        advice += f" To let the Job run, {REJECTION_ADVICE}."
+    return wait(subject, causes.NOT_STARTED, delays.LAG, condition, context, advice)

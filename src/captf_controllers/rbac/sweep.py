@@ -2,7 +2,8 @@
 
 The sweep reads from the API server and ignores the watch filter, because the objects of another manager need these
 resources too. It runs for one namespace when a TerraformCluster or its last object is deleted, and periodically for
-all namespaces, which also cleans up after `clusterctl move`, and deletes the per-run Secrets of deleted Jobs.
+all namespaces, which also cleans up after `clusterctl move`, deletes the per-run Secrets of deleted Jobs, and removes
+the drain label from finished pods.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from captf_controllers.api.kinds import (
 )
 from captf_controllers.api.workspace import DEFAULT_SERVICE_ACCOUNT_NAME
 from captf_controllers.identity.copies import delete_unused_copies
+from captf_controllers.jobs.drain_label import finished_pods_with_drain_label, remove_drain_label
 from captf_controllers.json_paths import at
 from captf_controllers.ledger.access import JobEnvironment
 from captf_controllers.ledger.per_run import delete_orphaned_per_run
@@ -77,6 +79,11 @@ def sweep_all(client: Verbs, namespace: str = "") -> None:
             delete_orphaned_per_run(
                 client, namespace_of(secret), name_of(secret).removeprefix(_PER_RUN_PREFIX)
             )
+        except ApiError as error:
+            errors.append(error)
+    for pod in finished_pods_with_drain_label(client, namespace):
+        try:
+            remove_drain_label(client, namespace_of(pod), name_of(pod))
         except ApiError as error:
             errors.append(error)
     if errors:

@@ -119,7 +119,8 @@ def _write_status_and_remove_finalizer(scope: Scope, desired: Observations, outc
     write = partial(patch_object, scope.client, scope.kind, scope.before, optimistic_lock=True)
     others = [name for name in finalizers_of(scope.obj) if name != scope.owner.finalizer]
     try:
-        _track_resource_version(scope.before, write({**scope.before, "status": to_object(scope.status)}))
+        scope.write.stored = write({**scope.before, "status": to_object(scope.status)})
+        _track_resource_version(scope.before, scope.write.stored)
         emission.changes(scope, desired, scope.events, scope.emitter, scope.env.metrics, scope.ctx.logger)
         scope.write.stored = write({**scope.obj, "metadata": {**scope.obj["metadata"], "finalizers": others}})
     except Conflict:

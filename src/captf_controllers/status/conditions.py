@@ -29,7 +29,7 @@ MESSAGE_LENGTH: Final = 400
 
 
 def prepare_for_write(conditions: Conditions, generation: int) -> tuple[Condition, ...]:
-    """Return the conditions as they are stored: Ready first, the others by name, then Paused and Deleting.
+    """Return the conditions as they are stored.
 
     The conditions that CAPTF owns get `generation` as their observedGeneration. Every message is truncated to the
     API's limit.
@@ -42,8 +42,13 @@ def prepare_for_write(conditions: Conditions, generation: int) -> tuple[Conditio
             if item.type in types.OWNED_TYPES
             else item.observed_generation,
         )
-        for item in sorted(conditions, key=lambda item: (_rank(item.type), item.type))
+        for item in in_stored_order(conditions)
     )
+
+
+def in_stored_order(conditions: Conditions) -> tuple[Condition, ...]:
+    """Sort the conditions: Ready first, the others by name, then Paused and Deleting."""
+    return tuple(sorted(conditions, key=lambda item: (_rank(item.type), item.type)))
 
 
 def _rank(type_: str) -> int:

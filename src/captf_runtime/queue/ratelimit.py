@@ -24,6 +24,9 @@ class RateLimits:
         forget_after: Seconds without a failure after which a key's failure count is reset.
         rate: The maximum retries per second across all keys, or None for no limit.
         burst: The number of retries that are allowed at once before `rate` applies.
+        rate_at_cap: The maximum retries per second of keys that keep failing, or None for no limit. With more than
+            `cap * rate_at_cap` failing keys, the maximum delay grows with their number. Unlike `rate`, this never
+            delays the first retries of another key.
 
     Raises:
         ValueError: A value is out of range.
@@ -34,12 +37,15 @@ class RateLimits:
     forget_after: float = 7200.0
     rate: float | None = None
     burst: int = 100
+    rate_at_cap: float | None = None
 
     def __post_init__(self) -> None:
         if self.base <= 0 or self.cap < self.base:
             raise ValueError(f"base, cap: need 0 < base <= cap, got {self.base} and {self.cap}")
         if self.rate is not None and (self.rate <= 0 or self.burst < 1):
             raise ValueError(f"rate, burst: need rate > 0 and burst >= 1, got {self.rate} and {self.burst}")
+        if self.rate_at_cap is not None and self.rate_at_cap <= 0:
+            raise ValueError(f"rate_at_cap: need a value above 0, got {self.rate_at_cap}")
 
 
 class RateLimiter(Generic[K]):
@@ -61,7 +67,10 @@ class RateLimiter(Generic[K]):
         self._expire(now)
         failures = self.failing.pop(key, (0, 0.0))[0]
         self.failing[key] = (failures + 1, now)
-        delay = exponential(failures, base=self._limits.base, cap=self._limits.cap)
+        cap = self._limits.cap
+        if self._limits.rate_at_cap is not None:
+            cap = max(cap, len(self.failing) / self._limits.rate_at_cap)
+        delay = exponential(failures, base=self._limits.base, cap=cap)
         return max(delay, self._reserve(now))
 
     def forget(self, key: K) -> None:

@@ -113,7 +113,7 @@ class WorkQueue(Generic[K]):
     - With a `fairness_key`, the groups of one priority take turns, and FIFO order applies within each group. The first
       key of a group therefore waits for at most one key of each other group, however long those groups are.
     - Of two delayed adds of a key, the earlier time wins. An immediate add cancels the delay.
-    - The backoff of one key is independent of other keys, unless `RateLimits.rate` is set.
+    - The backoff of one key is independent of other keys, unless `RateLimits.rate` or `rate_at_cap` is set.
 
     Args:
         limits: The settings of the queue's rate limiter.

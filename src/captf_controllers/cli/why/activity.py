@@ -146,6 +146,8 @@ def _not_reconciled(
     """Return a `NotReconciled` finding if no manager appears to reconcile the object."""
     if inspection.external or (inspection.deleting and not inspection.held_by_captf):
         return None
+    if inspection.conditions.is_true(types.REQUEST_REJECTED):
+        return None  # The rejection explains why the status is behind.
     deleted = deletion_timestamp_of(inspection.obj)
     if deleted is not None:
         seen = inspection.conditions.is_true(types.DELETING)
