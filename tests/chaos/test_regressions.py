@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import pytest
-from tests.chaos import actions
+from tests.chaos import actions, starting_points
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment
-from tests.chaos.cloud import CLUSTER_REF, ObjectRef
+from tests.chaos.cloud import CLUSTER_REF, MACHINE_REF, ObjectRef
 from tests.chaos.cloud_environment import is_finished
 from tests.chaos.simulated_runner import pod_name
 from tests.support.environment import TEAM
 
 from captf_controllers.api import ledger_keys
+from captf_controllers.api.kinds import MACHINE
 from captf_runtime.objects import JOB, NAMESPACE, POD, Object, annotations_of, name_of
 from captf_runtime.testing import faults
 
@@ -202,3 +203,47 @@ def test_failed_job_is_not_reported_again_if_it_could_not_be_marked(env: Checked
     assert [event["reason"] for event in env.events.events if event["related"] == name_of(job)] == [
         "JobFailed"
     ]
+
+
+@pytest.mark.parametrize("seen_by", ["a reconcile", "an earlier manager", "only the watch"])
+def test_stale_owner_does_not_end_the_pause_of_an_incomplete_move(
+    env: CheckedEnvironment, seen_by: str
+) -> None:
+    ref = MACHINE_REF
+    starting_points.reset(env, starting_points.all_ready)
+    actions.pause_cluster(env, CLUSTER_REF, True)
+    if seen_by == "only the watch":
+        env.reconcilers[ref.kind].seen_unpaused.record_pause(TEAM, ref.name)
+    else:
+        env.settle(*ref)
+    if seen_by == "an earlier manager":
+        env.restart()
+    env.cache.lag({"Machine": 8, "TerraformMachine": 3})
+    env.server.objects.remove(MACHINE, env.client.get(MACHINE, ref.name, TEAM))
+    env.collect_garbage()
+    actions.pause_cluster(env, CLUSTER_REF, False)
+    for _ in range(12):
+        env.checked_reconcile(ref)
+    assert (env.status_and_reason(*ref, "Paused"), env.unfinished_jobs(ref)) == ("True/LeftBehind", [])
+
+
+@pytest.mark.parametrize("is_deleted", [True, False])
+def test_unread_first_apply_with_a_wrong_key_keeps_its_resources_tracked(
+    env: CheckedEnvironment, is_deleted: bool
+) -> None:
+    ref = MACHINE_REF
+    starting_points.reset(env, starting_points.machine_and_pool_applying)
+    actions.replace_key(env, ref, actions.OTHER_ACCOUNT)
+    env.settle(*ref)
+    actions.finish_job(env, ref, "succeeded")
+    created = env.state_of(ref).ids
+    assert created
+    env.delete_finished_jobs(ref)
+    actions.recreate_identity(env, ref)
+    if is_deleted:
+        actions.delete(env, ref)
+    for _ in range(5):
+        env.advance(61)
+        env.settle(*ref)
+        actions.finish_job(env, ref, "succeeded")
+    assert env.state_of(ref).ids == created

@@ -252,6 +252,11 @@ def awaiting_message(plan: PlanView, namespace: str) -> str:
 def blocked_message(job: FinishedJob | None, plan: PlanView | None, namespace: str) -> str:
     """Return the condition message of an object whose apply stopped before changes that need approval."""
     prefix = f"Job {job.name}: " if job is not None else ""
+    if plan is None and job is not None and job.resources_missing:  # A check has superseded the plan.
+        return (
+            f"{prefix}cannot find resources that may still exist, such as the instance of a Ready Node; nothing was "
+            "applied. The apply runs again within ten minutes"
+        )
     if plan is None:
         return (
             f"{prefix}stopped before a plan that needs approval; nothing was applied. The TerraformPlan could not be "
@@ -264,8 +269,12 @@ def blocked_message(job: FinishedJob | None, plan: PlanView | None, namespace: s
         effect = (
             f"{effect} and forgets others" if deletes else "forgets resources, which keep running untracked"
         )
-    if plan.summary.missing:
+    if plan.summary.missing and plan.summary.changed_settings:
         effect = "cannot find resources, which may be in another cloud account or region"
+    elif plan.summary.missing:
+        effect = (
+            "cannot find resources although a Node is Ready, so an approval may leave a running VM untracked"
+        )
     if plan.summary.changed_settings:
         effect += f" (changed: {plan.summary.changed_settings})"
     text = (

@@ -175,6 +175,56 @@ def test_missing_member_is_neither_created_again_nor_spared_its_drain_before_the
     assert "second check" in pool.condition("InputsApplied")[1]
 
 
+@pytest.mark.parametrize("ending", ["the instance is found", "the instance is deleted"])
+def test_missed_member_whose_node_returns_is_not_created_again(pool: CloudPool, ending: str) -> None:
+    member = miss_once(pool)
+    applies = pool.applies
+    pool.set_conditions(member, NodeReady="True/NodeReady")
+    pool.run(6, seconds=130)
+    assert f"{member}, but its Node is Ready" in pool.condition()[1]
+    pool.change(replicas=3)
+    pool.run(6, seconds=61)
+    assert pool.applies == applies
+    assert "although a Node is Ready" in pool.condition("ApplyJobSucceeded")[1]
+    pool.run(4, seconds=61)
+    assert "the instance of a Ready Node" in pool.condition("ApplyJobSucceeded")[1]
+
+    pool.hidden = set()
+    if ending == "the instance is deleted":
+        del pool.servers[member]
+    pool.run_until_ready(25, seconds=130)
+    assert (len(pool.servers), member in pool.servers) == (3, ending == "the instance is found")
+
+
+def test_new_miss_neither_restarts_nor_shares_the_wait_of_an_earlier_one(pool: CloudPool) -> None:
+    miss_once(pool)
+    applies = pool.applies
+    second = min(pool.servers)
+    pool.set_conditions(second, NodeReady="Unknown/NodeReadyUnknown")
+    pool.hidden.add(second)
+    pool.harness.advance(120)
+    pool.run(2)
+    pool.harness.patch(POOL, NAME, {"spec": {"membershipRefreshIntervalSeconds": 3600}})
+    pool.harness.restart()
+    assert pool.harness.settle(POOL, NAME) == pytest.approx(60, abs=10)
+    pool.harness.advance(60)
+    pool.run(6)
+    assert (pool.published(), len(pool.harness.events.of("RemediationRequested"))) == ({second}, 1)
+    assert pool.applies == applies
+
+
+def test_pool_that_keeps_losing_instances_creates_new_ones(pool: CloudPool) -> None:
+    pool.change(replicas=6)
+    pool.run_until_ready(seconds=1)
+    clock = pool.harness.clock
+    for member in sorted(pool.servers):
+        del pool.servers[member]
+        next_loss = clock.monotonic() + 130
+        while clock.monotonic() < next_loss:
+            pool.tick(68)
+    assert len(pool.servers) >= 3
+
+
 def test_apply_does_not_wait_for_a_second_check_that_fails(pool: CloudPool) -> None:
     miss_once(pool)
     change_variables(pool)
