@@ -223,6 +223,17 @@ def test_late_second_check_stores_its_time_in_a_readable_state(module: AppliedMo
     assert (module.verify("destroy").exit, module.cloud.servers()) == (0, [])
 
 
+def test_check_with_the_fallback_tag_stores_no_move(module: AppliedModule) -> None:
+    assert module.verify("refresh", isFallback=True).exit == 0
+    moved = "moved {\n  from = local_file.server\n  to = local_file.node\n}\n"
+    (module.module / "servers.tf").write_text(SERVERS.replace('"server" {', '"node" {') + moved)
+    module.cloud.delete("prod.east/b")  # A refresh stores a move only together with another change.
+    before = module.state_file.read_bytes()
+    ran = module.verify("drift", isFallback=True)
+    assert module.state_file.read_bytes() == before
+    assert f"which moves {A}" in ran.error["tail"]
+
+
 def test_known_losses_need_no_confirmation_after_a_rotation(module: AppliedModule) -> None:
     module.cloud.delete("prod.east/a")
     module.cloud.delete("prod.east/b")

@@ -29,7 +29,7 @@ class VerificationRequest(msgspec.Struct, frozen=True, omit_defaults=True, renam
         variables: the environment variables whose values come from Secrets and ConfigMaps.
         accepted: the cluster's accepted access for this source.
         rejected: for a first apply, the credentials with which the witnesses found none of their resources.
-        ready, is_first_destroy, outputs_current: see `runner.plan.verification.Verification`.
+        ready, is_first_destroy, outputs_current, is_fallback: see `runner.plan.verification.Verification`.
         history: see `runner.plan.missing.encode_history`.
         check_time: the start of a late second check, which the runner stores with the missing resources. The state then
             shows the result, even if a TTL deletes every finished Job before the manager reads it.
@@ -52,6 +52,7 @@ class VerificationRequest(msgspec.Struct, frozen=True, omit_defaults=True, renam
     is_first_destroy: bool = msgspec.field(default=False, name="earlyAttempt")
     outputs_current: bool = False
     check_time: str = ""
+    is_fallback: bool = False
     observe: bool = False
     peers: tuple[TestedAccess, ...] = ()
 

@@ -9,6 +9,7 @@ from tests.support.pool_cloud import CloudPool
 from tests.support.pool_machines import NAME, POOL, pool_outputs
 
 from captf_controllers.api.annotations import REFRESH_REQUESTED_AT
+from captf_controllers.verification.protocol import read_request
 from captf_runtime.objects import Object, format_time
 
 REMEDIATION = {"annotateMachine": True, "unhealthyThreshold": 1}
@@ -86,6 +87,18 @@ def test_machine_is_replaced_only_when_the_digest_confirms_the_report(machine: C
         start_check(machine, after=100)
         finish_check(machine)
     assert requested_replacements(machine.harness) == 1
+
+
+def test_runner_knows_whether_it_runs_the_tag(machine: Case) -> None:
+    def is_fallback() -> bool:
+        found = read_request(machine.harness.client, machine.job())
+        assert found is not None
+        return found[1].is_fallback
+
+    assert is_fallback()
+    finish_check(machine)
+    start_check(machine, after=600)
+    assert not is_fallback()
 
 
 def test_missing_instance_is_replaced_after_the_second_check(machine: Case) -> None:
