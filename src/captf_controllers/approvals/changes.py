@@ -93,7 +93,7 @@ def _outdated_by(job: FinishedJob, plan: PlanView) -> str:
     if not job.succeeded:
         return ""
     if found is not None and plan.summary.changed_settings in (None, "", CREDENTIALS):
-        return f"Job {job.name} has found the resources"
+        return f"Job {job.name} has {'checked' if found.not_found else 'found'} the resources"
     if job.op == "restore":
         return "the state was replaced"
     # A pool has scaled in with its held exports. Those deletions may have been the only reason for the approval.
