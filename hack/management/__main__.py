@@ -206,7 +206,7 @@ def back_up(environment: Mapping[str, str]) -> None:
         saved.save_images(_copy_from_registry if target else _copy_from_kind)
     if not is_complete:
         advice = f" {_AFTER_MOVE}" if not target and _target_folder().exists() else ""
-        raise QuickstartError(f"The backup failed. Earlier backups are unchanged.{advice}")
+        raise QuickstartError(f"The backup failed.{advice}")
     report(f"The objects and their module images are saved in {shown(destination)}")
 
 

@@ -58,6 +58,7 @@ class Page:
         self._registry = registry
         self._artifacts = artifacts
         self._report = report
+        (reader.folder / "backups").mkdir(exist_ok=True)
 
     def run(self, runbook: str) -> str:
         """Run a block, and return its output."""
@@ -65,6 +66,8 @@ class Page:
             RUNBOOKS[runbook]
             .replace("PLATFORM=libvirt", 'PLATFORM="$PWD/platform" ARGS="$BUILD_OPTIONS"')
             .replace(PAGE_REGISTRY, self._registry)
+            .replace("-C /home/me/captf", '-C "$CHECKOUT"')
+            .replace("/home/me/captf", '"$PWD"')
             .replace("/mnt/other-host/captf", '"$PWD/backups"')
         )
         self._report(commands)

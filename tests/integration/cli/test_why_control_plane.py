@@ -49,7 +49,7 @@ def test_lost_control_plane_leads_to_its_runbook_and_promises_no_replacement(
     for target in ("tfc/prod", "tfm/m1", "tfm/worker"):
         text = captf.run("why", target).text
         assert text.split("\n\n")[1].startswith(LOST)
-        assert f'"{heading}" ({RUNBOOK})' in text
+        assert f'"{heading}" ({RUNBOOK} in CAPTF\'s repository)' in text
         for false_hope in ("replaces the Machine", "Machine is replaced", "scale the control plane", DELETE):
             assert false_hope not in text
 
