@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Mapping
 from functools import partial
 from string import Template
@@ -16,8 +17,10 @@ from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.stranded import out_of_service_command
 from captf_controllers.status.rejections import REJECTION_ADVICE
+from captf_controllers.text import printable
 
 #: What is known about an object, by placeholder. A value that costs a request is a function without arguments.
+#: Do not quote a value: a string becomes one argument of a command, and a tuple several.
 Context: TypeAlias = Mapping[str, object]
 
 #: The names that an option and a context may use. An option whose name has no value is not offered, so a misspelled
@@ -43,6 +46,27 @@ PLACEHOLDERS: Final = frozenset(
         "drop_exports", "ignored_fields", "use_current",
     }
 )  # fmt: skip
+#: The placeholders for whole commands, one on each line. CAPTF builds them from valid object names.
+_COMMANDS: Final = frozenset({"delete_unowned", "fix_sources", "override", "unlock"})
+#: The placeholders for a part of a sentence. No command may use them.
+_PHRASES: Final = frozenset({"backups", "ignored_fields", "lock_holder", "no_backup"})
+_UNKNOWN_SERIAL: Final = "<serial>"
+
+
+def _as_text(name: str, value: object) -> str:
+    """Return a value that is safe to print and to paste into a shell, or "" if a program would read it as a flag.
+
+    A tenant writes many of the values, and an administrator runs the commands.
+    """
+    if name in _COMMANDS:
+        return printable(str(value), keep="\n")
+    if name in _PHRASES or (name, value) == ("serial", _UNKNOWN_SERIAL):
+        text = str(value)
+    elif isinstance(value, tuple):
+        text = shlex.join(value)
+    else:
+        text = "" if str(value).startswith("-") else shlex.quote(str(value))
+    return printable(text, keep="")
 
 
 def _check_placeholders(used: Iterable[str]) -> None:
@@ -91,7 +115,8 @@ class Option:
     ) -> None:
         texts = (purpose, destroying or purpose, "\n".join(commands), setting, interactive)
         self._texts = [Template(text) for text in texts]
-        self.needs = [*when.split(), *(name for text in self._texts for name in text.get_identifiers())]
+        self._printed = [name for text in self._texts for name in text.get_identifiers()]
+        self.needs = [*when.split(), *self._printed]
         self.unless = unless
         self.safe = safe
         _check_placeholders([*self.needs, *filter(None, [unless])])
@@ -105,7 +130,9 @@ class Option:
 
         if value(self.unless) or not all(map(value, self.needs)):
             return None
-        values = {name: value(name) for name in self.needs}
+        values = {name: _as_text(name, value(name)) for name in self._printed}
+        if not all(values.values()):
+            return None
         purpose, destroying, commands, setting, interactive = (
             text.substitute(values) for text in self._texts
         )
@@ -126,7 +153,7 @@ def context_of(owner: Owner, **values: object) -> Context:
         "name": owner.name,
         "uid": owner.uid,
         "rescue_namespace": f"{owner.namespace[:56]}-rescue",  # A namespace name has at most 63 characters.
-        "serial": "<serial>",
+        "serial": _UNKNOWN_SERIAL,
         "backups": "captf state backups lists the serials",
         **values,
     }

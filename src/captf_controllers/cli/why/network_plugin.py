@@ -5,6 +5,7 @@ A ClusterResourceSet reports success even if a ConfigMap that it names does not 
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Final
@@ -36,7 +37,7 @@ def missing_network_plugin(inspection: Inspection, machines: Iterable[Object]) -
     if not waiting:
         return
     names = join_limited(sorted(waiting), 200)
-    cluster = inspection.cluster_name
+    cluster = shlex.quote(inspection.cluster_name)
     yield Finding(
         _NO_PLUGIN,
         f"Node {names} has no network plugin"

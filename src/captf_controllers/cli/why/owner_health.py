@@ -5,6 +5,7 @@ The infrastructure can be healthy according to its module while the Machine, Mac
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from datetime import datetime
 
@@ -181,7 +182,7 @@ def _since(condition: Object) -> datetime | None:
 
 
 def _describe(inspection: Inspection, resource: str, name: str) -> RecoveryOption:
-    command = f"kubectl describe {resource}.cluster.x-k8s.io -n {inspection.namespace} {name}"
+    command = f"kubectl describe {resource}.cluster.x-k8s.io -n {inspection.namespace} {shlex.quote(name)}"
     return RecoveryOption("see the conditions and events of Cluster API", (command,))
 
 
