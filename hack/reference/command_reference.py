@@ -8,7 +8,7 @@ from typing import Final
 
 import click
 
-from captf_controllers.authoring.findings import Rule
+from captf_controllers.authoring.checking.findings import Rule
 from captf_controllers.cli.captf import main
 from hack.reference.markdown import code, escape, table
 

@@ -22,7 +22,7 @@ from hack.aws_provider import providers
 from hack.mock_aws import mock_aws
 from tests.support.modules import write_files
 
-from captf_controllers.authoring.trial import Trial, trial
+from captf_controllers.authoring.trying.trial import Trial, trial
 from captf_controllers.localenv.environment import MODULES, find_runtime
 
 REGION = "eu-west-1"

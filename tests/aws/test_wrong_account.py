@@ -17,7 +17,7 @@ from hack.mock_aws import mock_aws
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
-from captf_controllers.authoring.trial import trial
+from captf_controllers.authoring.trying.trial import trial
 from captf_controllers.localenv.environment import MODULES, find_runtime
 from captf_runtime.objects import SECRET
 from captf_runtime.testing.waiting import eventually

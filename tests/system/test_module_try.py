@@ -176,7 +176,7 @@ def test_invalid_options_are_reported_before_anything_starts(
     options: str, output: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(MODULES)
-    monkeypatch.delattr("captf_controllers.authoring.trial.Trial")
+    monkeypatch.delattr("captf_controllers.authoring.trying.trial.Trial")
     ran = CliRunner().invoke(main, f"module try {options}", catch_exceptions=False)
     assert output in ran.stderr
     assert "secret" not in ran.output

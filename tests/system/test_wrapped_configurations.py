@@ -179,11 +179,13 @@ def runtime(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     # Local Jobs run the binary of this machine, and compressing it would take most of the time.
     monkeypatch.setattr(
-        "captf_controllers.authoring.build._Build._pack_runtime",
+        "captf_controllers.authoring.building.build._Build._pack_runtime",
         lambda build, architecture, _: (build._scratch / architecture / "runtime").mkdir(parents=True),
     )
     # The provider needs a libc. Local Jobs use the one of this machine, so the image needs no base.
-    monkeypatch.setattr("captf_controllers.authoring.binaries.Binary.require_loader", lambda *_: None)
+    monkeypatch.setattr(
+        "captf_controllers.authoring.building.binaries.Binary.require_loader", lambda *_: None
+    )
     return Runtime(binary)
 
 

@@ -1,10 +1,10 @@
 """The implementation of `captf module`: scaffold, check, try and build Terraform modules.
 
-- `syntax` and `source` parse a module. `check`, `portability` and `advice` report `findings` about it.
-  `provider_table` has the facts about particular providers.
-- `build` packs a module into an image: `contents`, `vendoring` and `providers` collect the files, `verification` runs
-  the runtime on them, and `image` and `repository` write and push the result.
-- `scaffold` writes a new module, or a wrapper from `wrapping`. `trial` applies modules in a local environment.
+- `reading` parses a configuration, and `checking` reports findings about it.
+- `building` collects and verifies the files of an image, which `oci` writes and pushes.
+- `trying` applies modules in a local environment.
+- `scaffolding` writes a new module, or a wrapper from `wrapping`. Both use `formatting`.
+- `runtime` runs Terraform or OpenTofu.
 
 Only this package needs the `module` extra. The manager does not import it.
 """

@@ -6,8 +6,8 @@ import json
 from collections.abc import Iterable, Mapping
 
 from captf_controllers.authoring import AuthoringError
-from captf_controllers.authoring.source import read_utf8
-from captf_controllers.authoring.syntax import Node
+from captf_controllers.authoring.reading.source import read_utf8
+from captf_controllers.authoring.reading.syntax import Node
 
 
 def source_text(value: Node) -> str:

@@ -29,18 +29,18 @@ from tests.support.modules import (
 )
 
 from captf_controllers.authoring import AuthoringError
-from captf_controllers.authoring.contents import copy_module
-from captf_controllers.authoring.providers import (
+from captf_controllers.authoring.building.contents import copy_module
+from captf_controllers.authoring.building.providers import (
     copy_providers,
     fetch_providers,
     install_providers,
     required_providers,
 )
+from captf_controllers.authoring.building.vendoring import vendor_modules
+from captf_controllers.authoring.building.verification import verify
+from captf_controllers.authoring.checking.static_values import source_variables
+from captf_controllers.authoring.reading.source import read_module
 from captf_controllers.authoring.runtime import Runtime
-from captf_controllers.authoring.source import read_module
-from captf_controllers.authoring.static_values import source_variables
-from captf_controllers.authoring.vendoring import vendor_modules
-from captf_controllers.authoring.verification import verify
 from captf_controllers.inputs.contract import CONTRACT_INPUTS
 from captf_controllers.inputs.rendering import render
 from captf_runtime.testing.programs import require
@@ -301,7 +301,7 @@ def test_image_for_another_platform_is_validated_with_local_providers(
 ) -> None:
     # `providers mirror` works only with a provider registry.
     monkeypatch.setattr(
-        "captf_controllers.authoring.build.install_providers",
+        "captf_controllers.authoring.building.build.install_providers",
         lambda _runtime, _module, target, architecture: copy_providers(Path("mirror"), target, architecture),
     )
     write_files("module", {"z.tf": "locals { a = var.undeclared }"})

@@ -9,8 +9,8 @@ import pytest
 from tests.support.cloud_init import ADDRESSES, cloud_init_values
 from tests.support.modules import captf_module, write_files
 
-from captf_controllers.authoring.cloud_init import CLOUD_INIT_FILE, cloud_init_file
 from captf_controllers.authoring.runtime import Runtime
+from captf_controllers.authoring.scaffolding.cloud_init import CLOUD_INIT_FILE, cloud_init_file
 
 
 @pytest.fixture

@@ -24,9 +24,10 @@ import pytest
 import urllib3
 from tests.support.modules import GLIBC_LOADER, build, image_config, image_files, stub_binary, write_files
 
-from captf_controllers.authoring import AuthoringError, credentials
-from captf_controllers.authoring import repository as repository_module
-from captf_controllers.authoring.repository import Repository
+from captf_controllers.authoring import AuthoringError
+from captf_controllers.authoring.oci import credentials
+from captf_controllers.authoring.oci import repository as repository_module
+from captf_controllers.authoring.oci.repository import Repository
 
 PUSH = "--no-verify --push --tag"
 LOCAL_EXEC = 'resource "terraform_data" "hook" {\nprovisioner "local-exec" { command = "true" }\n}\n'

@@ -12,10 +12,10 @@ from tests.support.modules import write_files
 
 from captf_controllers.api.canonical import parse
 from captf_controllers.authoring import AuthoringError
-from captf_controllers.authoring.constraints import variables_schema
+from captf_controllers.authoring.reading.constraints import variables_schema
+from captf_controllers.authoring.reading.source import read_module
 from captf_controllers.authoring.runtime import Runtime
-from captf_controllers.authoring.source import read_module
-from captf_controllers.authoring.variables import MAX_FILE_BYTES, null_warnings, read_values
+from captf_controllers.authoring.trying.variables import MAX_FILE_BYTES, null_warnings, read_values
 from captf_controllers.images.schema import variable_problems
 from captf_runtime.testing.programs import require
 

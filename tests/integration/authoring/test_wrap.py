@@ -19,7 +19,7 @@ from tests.support.modules import (
 )
 
 from captf_controllers.authoring.runtime import Runtime
-from captf_controllers.authoring.variables import evaluate_tfvars, read_values
+from captf_controllers.authoring.trying.variables import evaluate_tfvars, read_values
 
 
 def wrap(files: dict[str, str], options: str = "", source: str = "old") -> str:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from tests.support.modules import captf_module, write_files
 
-from captf_controllers.authoring.provider_table import PROVIDERS, RESOURCE_TYPES
+from captf_controllers.authoring.checking.provider_table import PROVIDERS, RESOURCE_TYPES
 from captf_controllers.authoring.runtime import Runtime
 
 CONNECTED = "--connect name=var.machine_name --connect " + shlex.quote(

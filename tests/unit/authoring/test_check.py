@@ -12,9 +12,9 @@ import pytest
 from tests.support.modules import captf_module, stub_binary, write_files
 from tests.support.paths import REPOSITORY
 
-from captf_controllers.authoring.findings import Rule
+from captf_controllers.authoring.checking.findings import Rule
+from captf_controllers.authoring.reading.source import MAX_LOCALS_CHAIN
 from captf_controllers.authoring.runtime import Runtime
-from captf_controllers.authoring.source import MAX_LOCALS_CHAIN
 from captf_controllers.inputs.contract import CONTRACT_INPUTS
 
 EXAMPLES = REPOSITORY / "examples" / "modules"
@@ -282,7 +282,7 @@ def test_every_rule_is_documented() -> None:
 
 def test_missing_extra_is_reported_with_the_install_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "lark", None)
-    monkeypatch.delitem(sys.modules, "captf_controllers.authoring.syntax", raising=False)
+    monkeypatch.delitem(sys.modules, "captf_controllers.authoring.reading.syntax", raising=False)
     status, (line,) = check(EXAMPLES / "machine")
     assert (status, "-m pip install 'captf[dev,module]'" in line) == (1, True)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.support.paths import REPOSITORY
 
-from captf_controllers.authoring.cloud_init import CLOUD_INIT_FILE, cloud_init_file
+from captf_controllers.authoring.scaffolding.cloud_init import CLOUD_INIT_FILE, cloud_init_file
 
 
 def test_shipped_modules_have_the_text_of_the_scaffold() -> None:

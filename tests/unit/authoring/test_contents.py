@@ -8,9 +8,9 @@ import pytest
 from tests.support.modules import STATE_HEADER, write_files
 
 from captf_controllers.authoring import AuthoringError
-from captf_controllers.authoring.contents import remove_ignored_files, select_files
-from captf_controllers.authoring.ignore_files import MAX_IGNORE_FILE_BYTES
-from captf_controllers.authoring.packed_secrets import packed_secret_findings
+from captf_controllers.authoring.building.contents import remove_ignored_files, select_files
+from captf_controllers.authoring.building.ignore_files import MAX_IGNORE_FILE_BYTES
+from captf_controllers.authoring.building.packed_secrets import packed_secret_findings
 
 
 def packed(directory: Path, files: dict[str, str | bytes], *include: str) -> list[str]:

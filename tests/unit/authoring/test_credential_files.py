@@ -8,7 +8,7 @@ import pytest
 from tests.support.modules import write_files
 
 from captf_controllers.authoring import AuthoringError
-from captf_controllers.authoring.credential_files import read_credential_files
+from captf_controllers.authoring.trying.credential_files import read_credential_files
 
 #: The largest value that Linux accepts for a variable with a name of five characters.
 LARGEST = "a" * ((128 << 10) - len("large=\0"))

@@ -11,8 +11,8 @@ from tempfile import mkdtemp
 import pytest
 from tests.support.modules import write_files
 
-from captf_controllers.authoring import layer_cache
-from captf_controllers.authoring.image import Layout
+from captf_controllers.authoring.oci import layer_cache
+from captf_controllers.authoring.oci.image import Layout
 
 Build = Callable[[str], dict[str, bytes]]
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from tests.support.modules import write_files
 
-from captf_controllers.authoring.check import contract_findings
-from captf_controllers.authoring.findings import Rule
-from captf_controllers.authoring.source import read_module
+from captf_controllers.authoring.checking.check import contract_findings
+from captf_controllers.authoring.checking.findings import Rule
+from captf_controllers.authoring.reading.source import read_module
 
 
 def rules(directory: Path, files: dict[str, str]) -> set[Rule]:

@@ -8,7 +8,7 @@ import pytest
 from tests.support.paths import REPOSITORY
 from tests.support.templates import substitute
 
-from captf_controllers.authoring.source import read_module
+from captf_controllers.authoring.reading.source import read_module
 from captf_runtime.objects import Object
 
 PAGE = (REPOSITORY / "docs/control-planes.md").read_text()

@@ -10,7 +10,7 @@ import pytest
 from tests.support.linux_node import require_linux
 from tests.support.templates import generate
 
-from captf_controllers.authoring.provider_ids import HOST_NAME_PROVIDER_ID
+from captf_controllers.authoring.checking.provider_ids import HOST_NAME_PROVIDER_ID
 from captf_runtime.objects import Object
 
 #: A field without a setting must be absent, because server-side apply rejects a null.

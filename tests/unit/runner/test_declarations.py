@@ -10,7 +10,7 @@ from tests.support.modules import write_files
 from tests.support.paths import REPOSITORY
 from tests.system.module_image import contract_inputs
 
-from captf_controllers.authoring.source import read_module
+from captf_controllers.authoring.reading.source import read_module
 from captf_controllers.inputs.rendering import BACKEND_ONLY, Files, render
 from captf_controllers.runner.redaction import Redactor, add_credential
 from captf_controllers.runner.terraform.credential_variables import set_variables

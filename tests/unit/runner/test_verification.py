@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from tests.support.fake_runtime import FakeImage
 
-from captf_controllers.authoring.provider_table import PROVIDERS
+from captf_controllers.authoring.checking.provider_table import PROVIDERS
 from captf_controllers.runner.plan.missing import MissingResource, Stage, resource_id
 from captf_controllers.runner.plan.provider_table import KNOWN_VM_TYPES, is_vm
 from captf_controllers.runner.plan.refresh_result import RefreshResult

@@ -10,11 +10,11 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from captf_controllers.authoring import AuthoringError
-from captf_controllers.authoring.download_root import DownloadRoot
-from captf_controllers.authoring.paths import file_reads
+from captf_controllers.authoring.building.download_root import DownloadRoot
+from captf_controllers.authoring.building.vendoring import VENDOR_DIRECTORY, installed_modules
+from captf_controllers.authoring.checking.paths import file_reads
+from captf_controllers.authoring.reading.source import Module, called_directory, module_tree, read_module
 from captf_controllers.authoring.runtime import Runtime
-from captf_controllers.authoring.source import Module, called_directory, module_tree, read_module
-from captf_controllers.authoring.vendoring import VENDOR_DIRECTORY, installed_modules
 
 _LINKS = Path("wrapped")
 

@@ -8,12 +8,12 @@ from pathlib import Path
 
 from captf_controllers.api.kinds import Role
 from captf_controllers.authoring import AuthoringError
-from captf_controllers.authoring.check import accepts_input
-from captf_controllers.authoring.constraints import parse_type
+from captf_controllers.authoring.checking.check import accepts_input
+from captf_controllers.authoring.checking.kubernetes_version import VERSION_INPUT, converted_version
 from captf_controllers.authoring.formatting import source_text
-from captf_controllers.authoring.kubernetes_version import VERSION_INPUT, converted_version
-from captf_controllers.authoring.source import Module, references
-from captf_controllers.authoring.syntax import parse_native
+from captf_controllers.authoring.reading.constraints import parse_type
+from captf_controllers.authoring.reading.source import Module, references
+from captf_controllers.authoring.reading.syntax import parse_native
 from captf_controllers.authoring.wrapping.tags import why_no_tags_can_be_added
 from captf_controllers.inputs.contract import InputVariable
 from captf_controllers.inputs.variables import variable_name_problem

@@ -12,14 +12,17 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from captf_controllers.authoring.contents import is_excluded_by_default, select_files
-from captf_controllers.authoring.data_flow import carriers_of, uses
-from captf_controllers.authoring.lock_file import LOCK_FILE
-from captf_controllers.authoring.packed_secrets import downloaded_secret_findings, packed_secret_findings
-from captf_controllers.authoring.paths import FILE_FUNCTIONS, KNOWN_HOSTS, file_reads
-from captf_controllers.authoring.source import Module, is_inside, referenced
-from captf_controllers.authoring.syntax import Place
-from captf_controllers.authoring.vendoring import installed_modules
+from captf_controllers.authoring.building.contents import is_excluded_by_default, select_files
+from captf_controllers.authoring.building.packed_secrets import (
+    downloaded_secret_findings,
+    packed_secret_findings,
+)
+from captf_controllers.authoring.building.vendoring import installed_modules
+from captf_controllers.authoring.checking.lock_file import LOCK_FILE
+from captf_controllers.authoring.checking.paths import FILE_FUNCTIONS, KNOWN_HOSTS, file_reads
+from captf_controllers.authoring.reading.data_flow import carriers_of, uses
+from captf_controllers.authoring.reading.source import Module, is_inside, referenced
+from captf_controllers.authoring.reading.syntax import Place
 from captf_controllers.authoring.wrapping.configuration import Configuration
 from captf_runtime.objects import Object
 

@@ -12,11 +12,11 @@ from contextlib import suppress
 from pathlib import Path
 
 from captf_controllers.api.kinds import Role
-from captf_controllers.authoring.advice import advice_findings
-from captf_controllers.authoring.call_tree import Scope, call_tree
-from captf_controllers.authoring.findings import unsuppressed
-from captf_controllers.authoring.source import Module
-from captf_controllers.authoring.syntax import Node, Place, parse_json, parse_native
+from captf_controllers.authoring.checking.advice import advice_findings
+from captf_controllers.authoring.checking.findings import unsuppressed
+from captf_controllers.authoring.reading.call_tree import Scope, call_tree
+from captf_controllers.authoring.reading.source import Module
+from captf_controllers.authoring.reading.syntax import Node, Place, parse_json, parse_native
 from captf_controllers.authoring.wrapping.configuration import Configuration
 from captf_runtime.objects import Object
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from captf_controllers.authoring.call_tree import Scope, call_tree
-from captf_controllers.authoring.provider_table import PROVIDERS
-from captf_controllers.authoring.source import Module, references
+from captf_controllers.authoring.checking.provider_table import PROVIDERS
+from captf_controllers.authoring.reading.call_tree import Scope, call_tree
+from captf_controllers.authoring.reading.source import Module, references
 
 
 def why_no_tags_can_be_added(modules: Sequence[Module]) -> str:

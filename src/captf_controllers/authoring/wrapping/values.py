@@ -10,10 +10,10 @@ from pathlib import Path
 import yaml
 
 from captf_controllers.api import labels
-from captf_controllers.authoring.constraints import parse_type
+from captf_controllers.authoring.reading.constraints import parse_type
+from captf_controllers.authoring.reading.source import Module
 from captf_controllers.authoring.runtime import Runtime
-from captf_controllers.authoring.source import Module
-from captf_controllers.authoring.variables import evaluate_tfvars, read_values
+from captf_controllers.authoring.trying.variables import evaluate_tfvars, read_values
 from captf_runtime.objects import Object
 
 # This matches generously, because the wrapper plans the same with a value from a Secret. `\n` finds scripts and files.

@@ -11,14 +11,14 @@ from textwrap import indent
 
 from captf_controllers.api.kinds import Role
 from captf_controllers.authoring import AuthoringError
-from captf_controllers.authoring.call_tree import call_tree
-from captf_controllers.authoring.contents import MANIFEST_FILE
+from captf_controllers.authoring.building.contents import MANIFEST_FILE
+from captf_controllers.authoring.checking.lock_file import LOCK_FILE, locked_versions
+from captf_controllers.authoring.checking.provider_secrets import provider_secrets
 from captf_controllers.authoring.formatting import format_block, format_file, quoted, source_text
-from captf_controllers.authoring.lock_file import LOCK_FILE, locked_versions
-from captf_controllers.authoring.provider_secrets import provider_secrets
+from captf_controllers.authoring.reading.call_tree import call_tree
+from captf_controllers.authoring.reading.source import Module, read_utf8
+from captf_controllers.authoring.reading.syntax import Node
 from captf_controllers.authoring.runtime import Runtime
-from captf_controllers.authoring.source import Module, read_utf8
-from captf_controllers.authoring.syntax import Node
 from captf_controllers.authoring.wrapping.configuration import Configuration, open_configuration
 from captf_controllers.authoring.wrapping.connections import Choices, connect
 from captf_controllers.authoring.wrapping.differences import differences

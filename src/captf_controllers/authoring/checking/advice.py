@@ -1,0 +1,84 @@
+"""The notes that both `captf module check` and `init --wrap` report: edits that an existing configuration needs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from captf_controllers.api.kinds import Role
+from captf_controllers.authoring.checking.findings import Finding, Rule
+from captf_controllers.authoring.checking.job_environment import job_environment_findings
+from captf_controllers.authoring.checking.kubernetes_version import version_findings
+from captf_controllers.authoring.checking.machine_resources import machine_findings
+from captf_controllers.authoring.checking.provider_secrets import provider_secret_findings
+from captf_controllers.authoring.checking.static_values import source_findings
+from captf_controllers.authoring.reading.call_tree import Scope
+from captf_controllers.authoring.reading.source import Module, references
+from captf_controllers.inputs.contract import DESIRED_REPLICAS_OUTPUT, MEMBERS_INPUT
+
+
+def advice_findings(scopes: Sequence[Scope], role: Role, *, tofu: bool | None) -> Iterator[Finding]:
+    """Report what is valid Terraform, but would not give a working or healthy cluster. All findings are notes.
+
+    Args:
+        tofu: Whether the runtime is OpenTofu, or None if it is unknown.
+    """
+    yield from job_environment_findings(scopes)
+    yield from provider_secret_findings(scopes)
+    yield from version_findings(scopes)
+    yield from source_findings(scopes)
+    for scope in scopes:
+        yield from _action_triggers(scope)
+    if role == "machine":
+        yield from machine_findings(scopes)
+    if role == "machinepool":
+        yield from _desired_replicas(scopes[0].module)
+    if not tofu:
+        for scope in scopes:
+            yield from _postconditions(scope)
+
+
+def _postconditions(scope: Scope) -> Iterator[Finding]:
+    for address, _, block in scope.resources():
+        if not (block.get("count") or block.get("for_each")):
+            continue
+        for condition in block.find("lifecycle", "postcondition"):
+            if any(name.partition(".")[0] == "self" for name in references(condition)):
+                message = (
+                    f"With Terraform, this postcondition fails every check after {address} was deleted, so CAPTF "
+                    "cannot report the deletion. Remove it, and report the condition in the output health."
+                )
+                yield Finding(condition.place, Rule.POSTCONDITION, message, "note")
+
+
+def _action_triggers(scope: Scope) -> Iterator[Finding]:
+    """Report the actions that run after their resource is stored. No later plan has them, even if they failed."""
+    for address, _, block in scope.resources():
+        for trigger in block.find("lifecycle", "action_trigger"):
+            events = {event.text for listed in trigger.find("events") for event in listed.parts}
+            # Source of `on_failure`: hashicorp/terraform#38722. Only a new resource can be tainted.
+            on_failure = (trigger.get("on_failure") or trigger).text
+            unrepeated = events & (
+                {"after_update"} if on_failure == "taint" else {"after_create", "after_update"}
+            )
+            if unrepeated and on_failure != "continue":
+                message = (
+                    f"If an action of the event {min(unrepeated)} fails, the retry of the apply skips it and "
+                    "succeeds, so the object becomes Ready without it. Move the trigger to a terraform_data whose "
+                    f"triggers_replace refers to {address}, with the event before_create."
+                )
+                yield Finding(trigger.place, Rule.ACTION_TRIGGER, message, "note")
+
+
+def _desired_replicas(module: Module) -> Iterator[Finding]:
+    # Cluster API scales a pool whose members have Machines.
+    if DESIRED_REPLICAS_OUTPUT in module.outputs or MEMBERS_INPUT in module.variables or module.unparsed:
+        return
+    nodes = (node for block in module.files.find("*") if block.name != "variable" for node in block.walk())
+    for node in nodes:
+        if node.kind == "reference" and references(node) == {"var.autoscaling"}:
+            message = (
+                f"The module uses autoscaling, but has no output {DESIRED_REPLICAS_OUTPUT}. After the cloud scales "
+                "the pool in, an apply requests the old size again. Output the desired capacity of the group."
+            )
+            yield Finding(node.place, Rule.DESIRED_REPLICAS, message, "note")
+            return

@@ -1,0 +1,1 @@
+"""`captf module init`: write the files of a new module."""

@@ -1,0 +1,195 @@
+"""`captf module init`: write a new module, or a wrapper that adapts an existing module to the contract."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping
+from pathlib import Path
+
+from captf_controllers.api.kinds import Role
+from captf_controllers.authoring import AuthoringError
+from captf_controllers.authoring.building.contents import MANIFEST_FILE
+from captf_controllers.authoring.checking.check import input_type
+from captf_controllers.authoring.checking.provider_ids import HOST_NAME_PROVIDER_ID, PLACEHOLDER_ID_PREFIX
+from captf_controllers.authoring.formatting import format_block, format_file
+from captf_controllers.authoring.reading.syntax import Node
+from captf_controllers.authoring.scaffolding.cloud_init import CLOUD_INIT_FILE, cloud_init_file
+from captf_controllers.authoring.wrapping.wrapper import Draft, WrapOptions, draft_wrapper
+from captf_controllers.inputs.contract import (
+    ADDRESSES_INPUT,
+    CONTRACT_INPUTS,
+    MEMBERS_INPUT,
+    OPTIONAL_INPUTS,
+    InputVariable,
+    contract_inputs,
+)
+from captf_controllers.inputs.variables import RESERVED_PREFIX
+
+_DECLARATION = re.compile(r'^variable "(.+)" \{$', re.MULTILINE)
+_PLACEHOLDER = """\
+# Replace this placeholder with your resources, and put var.captf_tags on everything that takes tags.
+resource "terraform_data" "placeholder" {
+  input = var.captf_tags
+}
+"""
+_BOOTSTRAP_PLACEHOLDER = """
+# Replace this placeholder too: the instance needs var.bootstrap_data, which is base64-encoded, to join the cluster.
+resource "terraform_data" "bootstrap_placeholder" {
+  input = sha256(var.bootstrap_data)
+}
+"""
+_NAME_PLACEHOLDER = """
+# Replace this placeholder too: the output provider_id needs the host name from this metadata, var.machine_name.
+resource "terraform_data" "name_placeholder" {
+  input = local.cloud_init_metadata
+}
+"""
+_HEALTH = (
+    "Report what the cloud knows. try() detects a deleted resource only if it has count or for_each.",
+    '{ state = "running", healthy = true }',
+)
+_ID = PLACEHOLDER_ID_PREFIX + "${var.captf_object.namespace}/${var.captf_object.name}"
+# For each output of the contract, a comment and a value with which the object becomes Ready.
+_OUTPUTS: Mapping[Role, Mapping[str, tuple[str, str]]] = {
+    "cluster": {
+        "control_plane_endpoint": (
+            "If the module creates a load balancer for the API server, output its host and port instead.",
+            "var.control_plane_endpoint",
+        ),
+        "failure_domains": ('The zones for machines, such as [{ name = "zone-a" }].', "[]"),
+        "exports": (
+            "Machine and pool modules receive this as var.captf_cluster_outputs. Export no secrets.",
+            "{}",
+        ),
+        "health": _HEALTH,
+    },
+    "machine": {
+        "provider_id": (
+            "The Node's spec.providerID. The flavor vms sets this one if the host name is var.machine_name.",
+            HOST_NAME_PROVIDER_ID,
+        ),
+        "addresses": (
+            "The addresses of the instance. Add those that it does not get from spec.addressesFromPools.",
+            f'[for each in var.{ADDRESSES_INPUT} : {{ type = "InternalIP", address = each.address }}]',
+        ),
+        "failure_domain": ("The zone of the instance.", "var.failure_domain"),
+        "interruptible": ("Whether this is a spot instance.", "false"),
+        "health": _HEALTH,
+    },
+    "machinepool": {
+        "provider_id": ("The ID of the scaling group, if it has one.", "null"),
+        "provider_id_list": (
+            "Replace the placeholder with the spec.providerID of each member's Node.",
+            f'[for index in range(var.replicas) : {_ID}/${{index}}"]',
+        ),
+        "replicas": (
+            "Replace the placeholder with the number of members that exist, not the desired number.",
+            "var.replicas",
+        ),
+        "instances": ('Details of the members, such as [{ provider_id = "...", state = "running" }].', "[]"),
+        "health": _HEALTH,
+    },
+}
+# The outputs that differ for a pool whose members have Machines.
+_MEMBER_OUTPUTS: Mapping[str, tuple[str, str]] = {
+    "provider_id_list": (
+        "Replace the placeholder with the spec.providerID of each member's Node.",
+        f'[for name in keys(var.{MEMBERS_INPUT}) : {_ID}/${{name}}"]',
+    ),
+    "instances": (
+        f"One entry for each instance that exists. Create the instances with for_each = var.{MEMBERS_INPUT}.",
+        f'[for name in keys(var.{MEMBERS_INPUT}) : {{ member = name, provider_id = {_ID}/${{name}}" }}]',
+    ),
+}
+
+
+def init_module(
+    directory: Path, role: Role, wrap: WrapOptions | None, *, pool_machines: bool = False
+) -> list[str]:
+    """Write a module to a new or empty directory, and return the lines that report the result.
+
+    Args:
+        pool_machines: Whether to write a pool module for `spec.machinePoolMachines`.
+
+    Raises:
+        AuthoringError: The directory is not empty, or the wrapped module cannot be read.
+    """
+    if any(directory.glob("[!.]*")) or os.path.lexists(directory / MANIFEST_FILE):
+        raise AuthoringError(
+            f"{directory} is not empty. Specify a new directory, or delete this one if you have not edited it."
+        )
+    if pool_machines and (role != "machinepool" or wrap is not None):
+        raise AuthoringError("--pool-machines needs --role machinepool and cannot be combined with --wrap.")
+    if wrap is None:
+        main = _PLACEHOLDER + (_BOOTSTRAP_PLACEHOLDER if "bootstrap_data" in CONTRACT_INPUTS[role] else "")
+        main += _NAME_PLACEHOLDER if role == "machine" else ""
+        draft = Draft({"main.tf": main})
+    else:
+        draft = draft_wrapper(directory, role, _inputs(role), wrap)
+    if role == "machine":
+        draft.files[CLOUD_INIT_FILE] = cloud_init_file(
+            _DECLARATION.findall(draft.files.get("variables.tf", ""))
+        )
+    draft.files["contract.tf"] = _contract(role, pool_machines=pool_machines)
+    draft.files["outputs.tf"] = _outputs(role, draft.outputs, pool_machines=pool_machines)
+    _write(directory, draft)
+    created = sorted([*draft.files, *map(str, draft.links)])
+    lines = [f"Created {directory / name}" for name in created] + draft.notes
+    if wrap is not None:
+        lines.append(
+            f"To change what a variable receives, edit the module call in {directory / 'main.tf'}.\n"
+            f"  Or delete {directory}, and run init again with --connect or --no-connect."
+        )
+    return lines
+
+
+def _write(directory: Path, draft: Draft) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
+    if MANIFEST_FILE in draft.files:  # It may contain secrets.
+        (directory / MANIFEST_FILE).touch(0o600)
+        for name in (".gitignore", ".dockerignore"):
+            with (directory / name).open("a") as ignored:
+                ignored.write(f"\n{MANIFEST_FILE}\n")
+    for name, text in draft.files.items():
+        (directory / name).write_text(text, "utf-8")
+    for path, target in draft.links.items():
+        link = directory / path
+        link.parent.mkdir(parents=True, exist_ok=True)
+        link.symlink_to(os.path.relpath(target, link.parent.resolve()), target.is_dir())
+
+
+def _inputs(role: Role, *requested: str) -> Mapping[str, InputVariable]:
+    """Return the inputs of a new module. An optional input is included if it has a default or is requested."""
+    with_default = (name for name, variable in OPTIONAL_INPUTS[role].items() if variable.default)
+    return contract_inputs(role, {*requested, *with_default})
+
+
+def _contract(role: Role, *, pool_machines: bool) -> str:
+    blocks = []
+    for name, variable in (_inputs(role, MEMBERS_INPUT) if pool_machines else _inputs(role)).items():
+        arguments = {"type": input_type(role, name).replace("=", " = ").replace("{", "{ ").replace("}", " }")}
+        arguments |= {"default": "null"} if variable.nullable else {}
+        arguments |= {"sensitive": "true"} if variable.sensitive else {}
+        arguments |= {"default": variable.default} if variable.default else {}
+        comment = f"# Passed only if spec.{variable.spec_field} is set.\n" if variable.spec_field else ""
+        blocks.append(comment + format_block(f'variable "{name}"', arguments))
+    return format_file(f"The inputs that CAPTF passes to a {role} module.", blocks)
+
+
+def _outputs(role: Role, wrapped: Mapping[str, Node], *, pool_machines: bool) -> str:
+    passed = {
+        name: block
+        for name, block in wrapped.items()
+        if not name.startswith(RESERVED_PREFIX) and not block.is_true("ephemeral")
+    }
+    blocks = []
+    for name, (comment, value) in {**_OUTPUTS[role], **(_MEMBER_OUTPUTS if pool_machines else {})}.items():
+        if passed.pop(name, None):
+            comment += f" The wrapped module has module.this.{name}."
+        blocks.append(f"# {comment}\n" + format_block(f'output "{name}"', {"value": value}))
+    for name, block in passed.items():
+        sensitive = {"sensitive": "true"} if block.is_true("sensitive") else {}
+        blocks.append(format_block(f'output "{name}"', {"value": f"module.this.{name}", **sensitive}))
+    others = " spec.outputs can copy the other outputs to a Secret or ConfigMap." if passed else ""
+    return format_file(f"The outputs that CAPTF reads from every {role} module.{others}", blocks)
