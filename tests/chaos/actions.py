@@ -16,7 +16,7 @@ from typing import Literal
 from tests.chaos import cluster_api
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment, TakenBackup
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, ObjectRef, Run
-from tests.chaos.cloud_environment import MACHINE_FINALIZER, ref_of
+from tests.chaos.cloud_environment import MACHINE_FINALIZER, kind_of, ref_of
 from tests.chaos.invariants import CREDENTIALS_MARKER, VARIABLE_MARKER, conditions_of
 from tests.chaos.simulated_runner import Effect, pod_name
 from tests.support import cluster_backup
@@ -210,7 +210,7 @@ def start_drain(env: CheckedEnvironment, ref: ObjectRef, propagation: Propagatio
 def end_drain(env: CheckedEnvironment, ref: ObjectRef) -> None:
     """Delete the TerraformMachine as Cluster API does: without options, and before it reports the end of the drain."""
     if env.is_draining(ref) and (obj := env.object_of(ref)) is not None and not is_deleting(obj):
-        kind = KINDS[ref.kind]
+        kind = kind_of(ref)
         path = f"/apis/{kind.api_version}/namespaces/{TEAM}/{kind.plural}/{ref.name}"
         response = env.client.raw("DELETE", path)
         assert response.status == 200, f"the request of Cluster API was denied: {response.data!r}"
@@ -321,6 +321,19 @@ def cut_off_node(env: CheckedEnvironment, ref: ObjectRef, is_cut_off: bool) -> N
         env.cloud.cut_off.discard(ref)
 
 
+def set_power(env: CheckedEnvironment, ref: ObjectRef, is_on: bool) -> None:
+    if is_on:
+        env.cloud.stopped.difference_update(env.cloud.tracked(ref, "server"))
+    else:
+        env.cloud.stopped.update(env.cloud.tracked(ref, "server"))
+
+
+def rename_server(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    env.cloud.new_names |= dict.fromkeys(
+        env.cloud.tracked(ref, "server"), f"restored-{env.cloud.next_number()}"
+    )
+
+
 def delete_inventory_record(env: CheckedEnvironment, ref: ObjectRef) -> None:
     env.cloud.deleted_parts.add((ref, "inventory_virtual_machine"))
 
@@ -349,18 +362,24 @@ def update_node(env: CheckedEnvironment, ref: ObjectRef) -> None:
     """Report on the Machine whether its server runs, as Cluster API does after a delay."""
     if change := node_change(env, ref):
         set_machine_condition(env, ref, "NodeReady", *change, nodeRef={"name": ref.name})
+        if env.node_status(ref) == "True":
+            env.cloud.down_since_miss.discard(ref)
 
 
 def check_health(env: CheckedEnvironment, ref: ObjectRef) -> bool:
-    """Delete the Machine if it fails its MachineHealthCheck, as Cluster API does. Return whether it was deleted."""
+    """Return whether the Machine fails its MachineHealthCheck. If so, delete it, or leave that to its pool."""
     failure = cluster_api.next_failure(env, ref)
     if failure is None or failure.time > env.clock.now():
         return False
     # The Machine only mirrors its Node, but the check reads the Node itself.
-    if failure.cause != "annotation" and node_change(env, ref):
+    if failure.cause in ("silent Node", "no Node") and node_change(env, ref):
         return False
     env.cloud.remediate(ref, failure.cause, node_ready=env.node_status(ref) == "True")
-    start_drain(env, ref)
+    if ref.is_member:
+        set_machine_condition(env, ref, "HealthCheckSucceeded", "False", "UnhealthyNode")
+        set_machine_condition(env, ref, "OwnerRemediated", "False", "WaitingForRemediation")
+    else:
+        start_drain(env, ref)
     env.check_invariants()
     return True
 

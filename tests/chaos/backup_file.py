@@ -14,6 +14,7 @@ from unittest import mock
 from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, ObjectRef, Run
+from tests.chaos.cloud_environment import infrastructure_of
 from tests.support import cluster_backup
 from tests.support.environment import TEAM
 
@@ -104,7 +105,7 @@ def _rebuild_statuses(env: CheckedEnvironment) -> None:
         status = {"status": {"initialization": {"infrastructureProvisioned": True}}}
         env.client.patch(CLUSTER, name_of(cluster), status, TEAM, subresource="status")
     for machine in filter(is_deleting, env.stored(MACHINE)):
-        ref = ObjectRef("TerraformMachine", name_of(machine))
+        ref = infrastructure_of(machine)
         actions.set_machine_condition(env, ref, "Deleting", "True", "DrainingNode")
 
 

@@ -9,6 +9,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
+from unittest import mock
 
 from tests.chaos.cloud import CLUSTER_REF, Cloud, ObjectRef, Run, StoredState, resource_ids
 from tests.chaos.simulated_runner import SimulatedRunner
@@ -18,7 +19,7 @@ from tests.support.environment import KINDS, TEAM, Harness
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import ledger_keys, names, storage_keys
 from captf_controllers.api.finalizers import finalizer_of
-from captf_controllers.api.kinds import CLUSTER, MACHINE, OWNER_KINDS
+from captf_controllers.api.kinds import CLUSTER, MACHINE, OWNER_KINDS, TERRAFORM_MACHINE_POOL_MACHINE
 from captf_controllers.api.labels import CLUSTER_NAME, OP, OWNER_KIND, OWNER_NAME
 from captf_controllers.state.protection import discard
 from captf_runtime.client.errors import NotFound
@@ -45,6 +46,15 @@ MACHINE_FINALIZER = "machine.cluster.x-k8s.io"
 def ref_of(job: Object) -> ObjectRef:
     """Return the object that a Job, or its pod, runs for."""
     return ObjectRef(labels_of(job)[OWNER_KIND], labels_of(job)[OWNER_NAME])
+
+
+def infrastructure_of(machine: Object) -> ObjectRef:
+    """Return the TerraformMachine or the pool member of a Machine."""
+    return ObjectRef(machine["spec"]["infrastructureRef"]["kind"], name_of(machine))
+
+
+def kind_of(ref: ObjectRef) -> Kind:
+    return TERRAFORM_MACHINE_POOL_MACHINE if ref.is_member else KINDS[ref.kind]
 
 
 def is_finished(job: Object) -> bool:
@@ -79,6 +89,11 @@ class CloudEnvironment(Harness):
         self.cached_setup(name, build_and_save)
         self.cloud = copy.deepcopy(self._saved_clouds[name])
 
+    def reconcile(self, kind: str, name: str, namespace: str = TEAM) -> float:
+        """Reconcile with seeded names for new pool members. Their order decides which member a scale-in removes."""
+        with mock.patch.object(names, "secrets", self.cloud.member_names):
+            return super().reconcile(kind, name, namespace)
+
     @contextmanager
     def webhooks_down(self) -> Iterator[None]:
         before, self.server.webhooks_respond = self.server.webhooks_respond, False
@@ -103,10 +118,11 @@ class CloudEnvironment(Harness):
         return cached
 
     def _read_state(self, ref: ObjectRef) -> StoredState:
+        suffix = ref.suffix
         chunks = {
             name_of(secret): secret
             for secret in self.stored(SECRET)
-            if labels_of(secret).get("tfstateSecretSuffix") == ref.suffix
+            if secret["metadata"].get("labels", {}).get("tfstateSecretSuffix") == suffix
             and labels_of(secret).get("tfstate") == "true"
             and labels_of(secret).get("tfstateWorkspace") == "default"
         }
@@ -129,7 +145,7 @@ class CloudEnvironment(Harness):
             return StoredState(secrets=found)
 
     def object_of(self, ref: ObjectRef) -> Object | None:
-        return self.peek(KINDS[ref.kind], ref.name)
+        return self.peek(kind_of(ref), ref.name)
 
     def has_finalizer(self, ref: ObjectRef) -> bool:
         """Return whether the object exists and has CAPTF's finalizer."""
@@ -167,12 +183,18 @@ class CloudEnvironment(Harness):
         return self._owner_condition(ref, "NodeReady")
 
     def _owner_condition(self, ref: ObjectRef, type_: str) -> Object:
-        owner = self.peek(OWNER_KINDS[ref.kind], ref.name) or {}
+        owner = self.peek(MACHINE if ref.is_member else OWNER_KINDS[ref.kind], ref.name) or {}
         conditions = (owner.get("status") or {}).get("conditions") or ()
         return next((item for item in conditions if item["type"] == type_), {})
 
     def node_status(self, ref: ObjectRef) -> str:
         return str(self.node_condition(ref).get("status", ""))
+
+    def ready_machines(self) -> set[ObjectRef]:
+        """Return the machines and pool members whose Node is Ready."""
+        return {
+            ref for ref in map(infrastructure_of, self.stored(MACHINE)) if self.node_status(ref) == "True"
+        }
 
     def is_paused(self, obj: Object) -> bool:
         cluster = self.peek(CLUSTER, labels_of(obj).get(CLUSTER_NAME, ""))
@@ -227,9 +249,9 @@ class CloudEnvironment(Harness):
             self.client.delete(kind, name, namespace, propagation_policy="Background")
 
     def release_machines(self) -> None:
-        """Remove the finalizer of each terminating Machine whose TerraformMachine is deleted, as Cluster API does."""
+        """Remove the finalizer of each terminating Machine whose infrastructure is deleted, as Cluster API does."""
         for machine in filter(is_deleting, self.stored(MACHINE)):
-            if self.object_of(ObjectRef("TerraformMachine", name_of(machine))) is None:
+            if self.object_of(infrastructure_of(machine)) is None:
                 self.client.patch(MACHINE, name_of(machine), {"metadata": {"finalizers": None}}, TEAM)
 
     def force_delete_secrets(self, secrets: Iterable[str]) -> None:
@@ -251,7 +273,7 @@ class CloudEnvironment(Harness):
             durable = run.op != "apply" and self.peek(SECRET, names.durable_inputs_secret(*ref))
             run.inputs_lost = not durable and self.peek(SECRET, names.applied_inputs_secret(*ref)) is None
             if (obj := self.object_of(ref)) and (values := self.runner.values_of(job)):
-                run.fingerprint = uid_of(obj), obj["spec"], values
+                run.fingerprint = uid_of(obj), obj["spec"], values, self.runner.members_of(job)
             self.cloud.runs[uid_of(job)] = run
             new.append(run)
         return new

@@ -1,4 +1,4 @@
-"""A cluster with several machines, in which time passes as it does in production.
+"""A cluster with several machines or a pool, in which time passes as it does in production.
 
 `Fleet.run` plays Cluster API, the kubelets, the garbage collector and the Job controller. Cluster API replaces each
 Machine that fails its health check. The fleet reconciles an object only when its requeue delay has passed or a watch
@@ -13,16 +13,16 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import NamedTuple
 
-from tests.chaos import actions, cluster_api
+from tests.chaos import actions, cluster_api, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import CLUSTER_REF, HealthCheck, Module, ObjectRef
-from tests.chaos.cloud_environment import MACHINE_FINALIZER, ref_of
+from tests.chaos.cloud import CLUSTER_REF, POOL_REF, HealthCheck, Module, ObjectRef
+from tests.chaos.cloud_environment import MACHINE_FINALIZER, infrastructure_of, ref_of
 from tests.chaos.invariants import conditions_of
 from tests.chaos.simulated_runner import pod_name
 from tests.support.environment import IDENTITY, OPERATOR, TEAM
 
 from captf_controllers.api import labels, names
-from captf_controllers.api.kinds import MACHINE, OWNER_KINDS
+from captf_controllers.api.kinds import MACHINE, OWNER_KINDS, TERRAFORM_MACHINE_POOL_MACHINE
 from captf_controllers.jobs.views import view_job
 from captf_runtime.objects import (
     JOB,
@@ -32,7 +32,6 @@ from captf_runtime.objects import (
     is_deleting,
     labels_of,
     name_of,
-    owner_references,
     resource_version_of,
     uid_of,
 )
@@ -46,6 +45,8 @@ CONFIRM_SECONDS = 180 + JOB_SECONDS
 REMEDIATION_SECONDS = 2
 #: The settings of the shipped templates.
 REMEDIATION = {"annotateMachine": True, "unhealthyThreshold": 100, "healthCheckIntervalSeconds": 86400}
+#: The interval of a pool's refreshes. The default of one minute would double the cost of a sequence.
+MEMBERSHIP_SECONDS = 150
 _MAX_ROUNDS = 20
 
 
@@ -55,19 +56,20 @@ class Shape(NamedTuple):
     name: str
     cluster: Module
     machine: Module
+    pool_health_check: HealthCheck = "stateful"
 
 
 #: The cluster has resources of the machines' provider, and a machine reports the health of its server.
-WITH_NETWORK = Shape("network", Module(parts=("role",)), Module(("server", "disk")))
+WITH_NETWORK = Shape("network", Module(parts=("role",)), Module(("server", "disk")), "default")
 #: The cluster creates nothing, and a machine has a VM, a cloud-init disk and the generated outputs.
 PLAIN_VMS = Shape("plain VMs", Module(types=()), Module(("server", "disk"), reads_health=False))
 SHAPES = WITH_NETWORK, PLAIN_VMS
 
 
 class Fleet:
-    """Starts with a Ready cluster and `size` machines whose Nodes are Ready."""
+    """Starts with a Ready cluster, `size` machines, and a pool with `members` Machines. Their Nodes are Ready."""
 
-    def __init__(self, env: CheckedEnvironment, shape: Shape, size: int = 2) -> None:
+    def __init__(self, env: CheckedEnvironment, shape: Shape, size: int = 2, members: int = 0) -> None:
         self.env, self.shape = env, shape
         #: The objects whose Jobs start, but do not end before their deadline.
         self.hanging: set[ObjectRef] = set()
@@ -75,6 +77,8 @@ class Fleet:
         self.failing: set[ObjectRef] = set()
         #: The objects whose pinned digest the registry has deleted. Their tag can still be pulled.
         self.without_digest: set[ObjectRef] = set()
+        #: Whether every pull of an image fails.
+        self.registry_down = False
         #: The objects whose finished Jobs a TTL deletes before the manager reads them.
         self.short_ttl: set[ObjectRef] = set()
         #: The seconds after which an operator replaces each key, or 0 if keys do not expire.
@@ -87,14 +91,23 @@ class Fleet:
         self._draining: dict[ObjectRef, int] = {}
         self._requeues: dict[ObjectRef, float] = {}
         self._seen: dict[ObjectRef, object] = {}
-        env.start_from(f"{size} machines, {shape.name}", lambda: self._provision(size))
+        env.start_from(
+            f"{size} machines, {members} members, {shape.name}", lambda: self._provision(size, members)
+        )
         self._requeues, self._seen = {}, {}
 
-    def _provision(self, size: int) -> None:
+    def _provision(self, size: int, members: int) -> None:
         self.env.cloud.modules = {CLUSTER_REF: self.shape.cluster}
         self.env.provisioned(*CLUSTER_REF, defaults={"remediation": REMEDIATION})
         for _ in range(size):
             self.wait_until_ready(self.add_machine())
+        if members:
+            self.env.cloud.modules[POOL_REF] = self.shape.machine
+            self.env.add(
+                *POOL_REF, machinePoolMachines=True, membershipRefreshIntervalSeconds=MEMBERSHIP_SECONDS
+            )
+            machine_pool.scale(self.env, members)
+            self.wait_until_pool_is_complete()
         self.run(NODE_SECONDS + 1)
 
     @property
@@ -107,6 +120,14 @@ class Fleet:
         """The machines whose deletion was not requested, oldest first."""
         owners = {name_of(machine) for machine in self.env.stored(MACHINE) if not is_deleting(machine)}
         return [ref for ref in self.refs if ref.name in owners]
+
+    @property
+    def members(self) -> list[ObjectRef]:
+        """The pool members with a Machine that is not terminating, sorted by name."""
+        live = (
+            infrastructure_of(machine) for machine in self.env.stored(MACHINE) if not is_deleting(machine)
+        )
+        return sorted(ref for ref in live if ref.is_member)
 
     def is_ready(self, ref: ObjectRef) -> bool:
         return self.env.status_and_reason(*ref, "Ready").startswith("True")
@@ -137,7 +158,7 @@ class Fleet:
 
     def _remediate(self, ref: ObjectRef) -> None:
         cloud = self.env.cloud
-        if actions.check_health(self.env, ref):
+        if actions.check_health(self.env, ref) and not ref.is_member:
             self.replaced[ref] = self.add_machine(
                 module=cloud.modules[ref], health_check=cloud.health_checks[ref]
             )
@@ -146,6 +167,16 @@ class Fleet:
 
     def wait_until_ready(self, ref: ObjectRef, within: float = 300) -> None:
         self.wait_for(f"{ref.name} is Ready", lambda: self.is_ready(ref), within)
+
+    def wait_until_pool_is_complete(self, within: float = 300) -> None:
+        """Wait until the pool has exactly one running server and one Ready Node for each replica."""
+        env = self.env
+
+        def is_complete() -> bool:
+            working = [ref for ref in env.ready_machines() & {*self.members} if env.cloud.is_running(ref)]
+            return len(working) == len(env.cloud.tracked(POOL_REF, "server")) == machine_pool.replicas(env)
+
+        self.wait_for("the pool is complete", is_complete, within)
 
     def wait_until_destroyed(self, *refs: ObjectRef, within: float = 900) -> None:
         """Wait until the objects are deleted, and check that none of their resources remains."""
@@ -162,7 +193,7 @@ class Fleet:
     def _problems(self) -> Iterator[str]:
         for ref in self.refs:
             for type_, item in conditions_of(self.env.get(*ref)).items():
-                if type_.endswith(("JobSucceeded", "Healthy")) and item["status"] != "True":
+                if type_.endswith(("JobSucceeded", "Healthy", "MembersReady")) and item["status"] != "True":
                     yield f"{ref.name}: {type_}={item['status']}/{item['reason']}: {item.get('message')}"
 
     def run(self, seconds: float, until: Callable[[], object] = lambda: False) -> bool:
@@ -182,6 +213,7 @@ class Fleet:
         """Run everything that is due now, and everything that this causes."""
         for _ in range(_MAX_ROUNDS):
             version = self.env.server.objects.version
+            machine_pool.reconcile_machines(self.env, self.shape.pool_health_check)
             self._fire_timers()
             self.env.collect_garbage()
             for ref in self.env.cloud.modules:
@@ -208,12 +240,12 @@ class Fleet:
         if self.key_lifetime:
             yield "key", self.key_lifetime, self.rotate_key
         for job in env.unfinished_jobs():
-            if ref_of(job) in self.without_digest and "@" in view_job(job).image:
+            if env.run_of(job).values is None and not self._can_pull(job):
                 self._fail_to_pull(job)
             elif env.runner.start_pod(job) and ref_of(job) not in self.hanging:
                 yield uid_of(job), JOB_SECONDS, partial(self._finish, job)
         for machine in env.stored(MACHINE):
-            ref = ObjectRef("TerraformMachine", name_of(machine))
+            ref = infrastructure_of(machine)
             if change := actions.node_change(env, ref):
                 yield (ref, change), self.node_seconds, partial(actions.update_node, env, ref)
             if failure := cluster_api.next_failure(env, ref):
@@ -221,6 +253,11 @@ class Fleet:
                 yield (ref, failure.cause), seconds, partial(self._remediate, ref)
             if env.is_draining(ref):
                 yield (ref, "drain"), self._draining.get(ref, 0), partial(actions.end_drain, env, ref)
+
+    def _can_pull(self, job: Object) -> bool:
+        return not self.registry_down and not (
+            ref_of(job) in self.without_digest and "@" in view_job(job).image
+        )
 
     def _fail_to_pull(self, job: Object) -> None:
         """Keep the Job's pod waiting for its image, and end the Job once it is stopped."""
@@ -261,7 +298,8 @@ class Fleet:
 
     def _watched_by(self, ref: ObjectRef) -> object:
         """Return the versions of the objects whose events enqueue this one in `controllers/setup.py`."""
-        env, obj = self.env, self.env.get(*ref)
+        env, obj = self.env, self.env.object_of(ref) or {}
+        uid = uid_of(obj)
         watched: list[Object | None] = [
             obj,
             env.peek(OWNER_KINDS[ref.kind], ref.name),
@@ -271,10 +309,13 @@ class Fleet:
             *(
                 secret
                 for secret in env.stored(SECRET)
-                if labels.MIRRORED not in labels_of(secret)
-                and any(owner.uid == uid_of(obj) for owner in owner_references(secret))
+                for owner in secret["metadata"].get("ownerReferences", ())
+                if owner["uid"] == uid and labels.MIRRORED not in labels_of(secret)
             ),
         ]
+        if ref == POOL_REF:
+            watched += env.stored(TERRAFORM_MACHINE_POOL_MACHINE)
+            watched += (machine for machine in env.stored(MACHINE) if infrastructure_of(machine).is_member)
         if obj.get("status", {}).get("failures"):
             watched.append(env.peek(SECRET, names.accepted_access_secret(CLUSTER_REF.name)))
         members = len(self.refs) if ref == CLUSTER_REF else 0

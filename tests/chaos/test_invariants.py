@@ -7,10 +7,10 @@ example, a user must be able to delete every object.
 
 from __future__ import annotations
 
+import itertools
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, get_args
 
 import hypothesis
@@ -166,6 +166,8 @@ host_events = st.one_of(
     calls(actions.respond_not_found, st.sampled_from([30, 150, 900])),
     calls(actions.delete_inventory_record),
     calls(actions.cut_off_node, st.booleans()),
+    calls(actions.rename_server),
+    calls(actions.set_power, st.booleans()),
 )
 run_requests = calls(
     actions.request_run,
@@ -405,7 +407,15 @@ def run_sequence(
 ) -> None:
     # Within one run, Hypothesis derives most examples from earlier ones. Separate seeds cover more for the same
     # time. Each run has two examples, because the first is always the simplest possible.
-    factory = hypothesis.seed(f"{start.__name__} {seed}")(partial(machine, env, start))
+    examples = itertools.count()
+
+    @hypothesis.seed(f"{start.__name__} {seed}")
+    def factory() -> ManagementCluster:
+        example = machine(env, start)
+        if next(examples) == 0 and seed != 0:
+            example.teardown = lambda: None  # The simplest example is the same for every seed.
+        return example
+
     run_state_machine_as_test(factory, settings=hypothesis.settings(PROFILE, max_examples=2))
 
 

@@ -1,0 +1,127 @@
+"""Faults of VMs, hosts, the registry and the management cluster cost no VM when they overlap.
+
+Most faults last until the end of a random sequence, and hit one of few machines or pool members. The checks in
+`invariants.py` run after every reconcile. Once the faults have ended, the cluster must recover without a person.
+"""
+
+from __future__ import annotations
+
+import pytest
+from tests.chaos import actions, backup_file, machine_pool
+from tests.chaos.checked_environment import CheckedEnvironment
+from tests.chaos.cloud import POOL_REF, ObjectRef
+from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, Fleet, Shape
+from tests.chaos.profile import chaos_profile
+from tests.chaos.test_host_maintenance import REFRESH_SECONDS, rename, restore_under_another_name
+from tests.chaos.test_workflows import (
+    BACKOFF_SECONDS,
+    Event,
+    check,
+    crash,
+    delete_cluster,
+    delete_server,
+    fail_next_job,
+    play,
+    reboot_host,
+    rotate_key,
+    scale_down,
+    scale_up,
+)
+
+#: The time after which a Job that cannot pull its digest has been replaced with one that runs the tag.
+FALLBACK_SECONDS = 190
+
+
+def power_off(fleet: Fleet, ref: ObjectRef) -> None:
+    """Shut the server down. Its kubelet reports that at once."""
+    actions.set_power(fleet.env, ref, False)
+    actions.update_node(fleet.env, ref)
+
+
+def power_on(fleet: Fleet, ref: ObjectRef) -> None:
+    actions.set_power(fleet.env, ref, True)
+
+
+def move_while_off(fleet: Fleet, ref: ObjectRef) -> None:
+    """Start the server on another host after a check has missed it. It moves back after ten minutes."""
+    power_off(fleet, ref)
+    actions.respond_not_found(fleet.env, ref, 600, "server")
+    check(fleet, ref)
+    power_on(fleet, ref)
+    fleet.run(NODE_SECONDS)
+
+
+def restore_management_cluster(fleet: Fleet, ref: ObjectRef) -> None:
+    """Restore a current backup. One that was taken during an apply needs a person: see `test_outdated_backups.py`."""
+    env = fleet.env
+    if fleet.run(
+        JOB_SECONDS, until=lambda: all(env.run_of(job).op != "apply" for job in env.unfinished_jobs())
+    ):
+        file = backup_file.take(env)
+        assert file is not None
+        backup_file.restore(env, file)
+
+
+def push_tag_again(fleet: Fleet, ref: ObjectRef) -> None:
+    fleet.env.cloud.outdated_modules.update(fleet.refs)
+
+
+def interrupt_registry(fleet: Fleet, ref: ObjectRef) -> None:
+    """Let every pull fail from just before a check."""
+    fleet.registry_down = True
+    check(fleet, ref)
+    fleet.run(FALLBACK_SECONDS)
+    fleet.registry_down = False
+
+
+def delete_digest(fleet: Fleet, ref: ObjectRef) -> None:
+    fleet.without_digest.add(ref.workload)
+
+
+def resize_pool(fleet: Fleet, ref: ObjectRef) -> None:
+    machine_pool.scale(fleet.env, 3 if machine_pool.replicas(fleet.env) == 2 else 2)
+
+
+def end_faults(fleet: Fleet) -> None:
+    """Give the faults the time to cause a replacement, and then start every server and repair the registry."""
+    fleet.run(REFRESH_SECONDS + CONFIRM_SECONDS)
+    fleet.env.cloud.stopped.clear()
+    fleet.env.cloud.denied.clear()
+    fleet.without_digest.clear()
+    fleet.run(NODE_SECONDS)
+
+
+#: An event occurs several times if it is harmless unless it meets two others.
+FAULTS: list[Event] = [
+    *[rename, power_off, restore_management_cluster] * 3,
+    *[push_tag_again, move_while_off] * 2,
+    check,
+    crash,
+    delete_digest,
+    delete_server,
+    fail_next_job,
+    interrupt_registry,
+    power_on,
+    reboot_host,
+    restore_under_another_name,
+    rotate_key,
+    scale_down,
+]
+
+
+@pytest.mark.parametrize("seed", range(chaos_profile(2).max_examples))
+def test_random_faults_cost_no_machine(module_env: CheckedEnvironment, shape: Shape, seed: int) -> None:
+    fleet = Fleet(module_env, shape, size=1)
+    play(fleet, [*FAULTS, scale_up], seed)
+    end_faults(fleet)
+    delete_cluster(fleet, within=3 * BACKOFF_SECONDS)
+
+
+@pytest.mark.parametrize("seed", range(chaos_profile(2).max_examples))
+def test_random_faults_cost_no_pool_member(module_env: CheckedEnvironment, shape: Shape, seed: int) -> None:
+    fleet = Fleet(module_env, shape, size=0, members=2)
+    play(fleet, [*FAULTS, *[resize_pool] * 3], seed)
+    end_faults(fleet)
+    fleet.wait_until_pool_is_complete(within=3 * BACKOFF_SECONDS)
+    actions.delete(module_env, POOL_REF)
+    delete_cluster(fleet, within=3 * BACKOFF_SECONDS)
