@@ -184,11 +184,11 @@ def test_cleanup_waits_for_a_live_run_lease(case: Case) -> None:
         case,
         do.add_lock_and_plan_key,
         do.write_empty_state,
-        reconcile.requeues(delays.SHORT),
-        do.wait(delays.SHORT),
-        reconcile.requeues(delays.SHORT),
-        do.wait(delays.SHORT),
-        reconcile.requeues(delays.SHORT),
+        reconcile.requeues(delays.LAG),
+        do.wait(delays.LAG),
+        reconcile.requeues(delays.LAG),
+        do.wait(delays.LAG),
+        reconcile.requeues(delays.LAG),
         check.message_contains("Deleting", "{job}"),
     )
     assert set(deleted_by_manager(case.harness)) <= {names.per_run_secret(name_of(job))}

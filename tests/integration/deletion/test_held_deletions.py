@@ -573,11 +573,11 @@ def test_release_waits_for_a_live_run_lease(case: Case, scenario: Scenario, end:
     run_steps(
         case,
         do.delete,
-        reconcile.requeues(delays.SHORT),
-        do.wait(delays.SHORT),
-        reconcile.requeues(delays.SHORT),
-        do.wait(delays.SHORT),
-        reconcile.requeues(delays.SHORT),
+        reconcile.requeues(delays.LAG),
+        do.wait(delays.LAG),
+        reconcile.requeues(delays.LAG),
+        do.wait(delays.LAG),
+        reconcile.requeues(delays.LAG),
         check.message_contains("Deleting", do.OTHER_JOB),
     )
     assert case.harness.client.list(SECRET, TEAM).items == before

@@ -348,7 +348,7 @@ def test_deletion_of_a_cluster_that_the_watch_reports_a_moment_later_is_not_held
     run_steps(case, given.provisioned, do.settle, stall_cluster_watch, do.delete_owners)
     run_steps(
         case,
-        reconcile.requeues(delays.SHORT),
+        reconcile.requeues(delays.LAG),
         resume_watches,
         do.wait(seconds=5),
         reconcile.starts("destroy"),
@@ -357,7 +357,7 @@ def test_deletion_of_a_cluster_that_the_watch_reports_a_moment_later_is_not_held
 
 def test_no_job_starts_while_only_the_cache_has_the_cluster(member_case: Case) -> None:
     run_steps(member_case, given.provisioned, do.settle, stall_cluster_watch, do.delete_cluster, do.delete)
-    run_steps(member_case, reconcile.requeues(delays.SHORT), resume_watches, reconcile.starts("destroy"))
+    run_steps(member_case, reconcile.requeues(delays.LAG), resume_watches, reconcile.starts("destroy"))
 
 
 def test_pause_is_remembered_between_owner_deletion_and_garbage_collection(cluster_case: Case) -> None:

@@ -94,7 +94,7 @@ def test_retained_infrastructure_is_adopted_without_a_job(case: Case) -> None:
 @pytest.mark.parametrize(
     ("own", "end"),
     [
-        (None, Scenario(reconcile.requeues(delays.SHORT), reconcile.retains)),
+        (None, Scenario(reconcile.requeues(delays.LAG), reconcile.retains)),
         ("Destroy", reconcile.starts("destroy")),
     ],
 )
@@ -411,7 +411,7 @@ def test_retain_ignores_a_secret_that_is_deleted_concurrently(case: Case) -> Non
 )
 def test_adoption_removes_the_retained_label_and_then_sets_the_owner(case: Case, scenario: Scenario) -> None:
     earlier = retain(case, given.provisioned)
-    run_steps(case, do.recreate, scenario, reconcile.requeues(delays.SHORT))
+    run_steps(case, do.recreate, scenario, reconcile.requeues(delays.LAG))
     run_steps(
         case,
         check.message_contains("RetainedStateAdopted", earlier),
@@ -440,7 +440,7 @@ def test_interrupted_adoption_is_completed_by_the_next_reconcile(case: Case) -> 
             reconcile.raises(),
             check.no_event("RetainedStateAdopted"),
             inject.clear_api_faults,
-            reconcile.requeues(delays.SHORT),
+            reconcile.requeues(delays.LAG),
         )
         assert retained_uids(case) == {""}
         run_steps(
@@ -618,7 +618,7 @@ def test_adopted_backups_are_deleted_with_an_abandoned_object(case: Case) -> Non
         do.adopt_retained_state,
         do.delete_without_extra_finalizer,
         do.abandon,
-        reconcile.requeues(delays.SHORT),
+        reconcile.requeues(delays.LAG),
         reconcile.abandons,
         do.collect_garbage,
     )

@@ -256,7 +256,7 @@ def test_abandon_annotation_in_a_stale_cache_has_no_effect(case: Case, change: S
         do.abandon,
         inject.stale_cached_object,
         change,
-        reconcile.requeues(delays.SHORT),
+        reconcile.requeues(delays.LAG),
     )
     assert len(protected_secrets(case)) == 4
     run_steps(case, inject.refresh_cache, end)
@@ -365,7 +365,7 @@ def test_orphaning_deletion_leaves_no_credentials_behind(case: Case) -> None:
 @pytest.mark.acceptance("CG13")
 @scenarios(
     Scenario(do.collect_garbage, reconcile.starts("destroy")),
-    Scenario(reconcile.starts("destroy"), do.collect_garbage, reconcile.requeues(delays.SHORT)),
+    Scenario(reconcile.starts("destroy"), do.collect_garbage, reconcile.requeues(delays.LAG)),
 )
 def test_orphaning_deletion_leaves_no_backups_behind(case: Case, scenario: Scenario) -> None:
     """Leftover backups would make a new object with the same name appear to have lost its state."""

@@ -6,7 +6,7 @@ The values are not imported from the controller, so that an accidental change th
 #: The reconcile continues almost at once, for example after a conflict.
 IMMEDIATE = 1
 #: The reconcile waits for something that ends soon, such as a lagging cache or the release of a run lease.
-SHORT = 5
+LAG = 5
 #: The object waits for a Job slot. The controller adds jitter.
 JOB_SLOT = 15
 #: The object waits for credentials, a lease, its owner or its dependents.
