@@ -151,4 +151,4 @@ def _held(facts: Facts, hold: Hold) -> Step:
     held = waits.for_hold(facts, hold)
     if facts.restore.start is None:
         return held
-    return Start("restore", held.conditions[:1], waits.deletion_context(facts))
+    return Start("restore", held.conditions[:1], waits.deletion_context(facts, abandonable=True))

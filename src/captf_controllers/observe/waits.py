@@ -74,7 +74,7 @@ class Wait:
     detail: str
 
 
-def deletion_context(facts: Facts, *, abandonable: bool = True) -> Context:
+def deletion_context(facts: Facts, *, abandonable: bool) -> Context:
     """Return the values that decide how a deletion can finish without a destroy."""
     return {
         "deleting": True,
@@ -208,7 +208,8 @@ def for_hold(facts: Facts, hold: Hold) -> Wait:
         ignored = f"The value {messages.quoted(facts.abandon)} of {keys.ABANDON_INFRASTRUCTURE} is ignored."
     advice = f"No destroy runs until {_SHRUNK}. {ignored}".strip() if hold.too_large else ignored
     condition = _state_condition(hold, f"Deletion is held: {hold.detail}")
-    held = wait(facts.subject, "DeletionHeld", delays.STATE, condition, deletion_context(facts), advice)
+    context = deletion_context(facts, abandonable=True)
+    held = wait(facts.subject, "DeletionHeld", delays.STATE, condition, context, advice)
     if problem := facts.restore.not_found:
         type_ = types.RESTORE_JOB_SUCCEEDED
         missing = Observation(type_, types.FALSE, reasons.RESTORE_BACKUP_NOT_FOUND, problem)
@@ -238,7 +239,7 @@ def for_backoff(facts: Facts) -> Wait:
     failed = facts.failed_destroy or _UNKNOWN_FAILURE
     cause = causes.RESOURCES_MISSING if facts.resources_missing else failed.cause
     condition = _failure(failed.reason, failed.error, failed.name, cause)
-    context = {**deletion_context(facts), "in_backoff": True}
+    context = {**deletion_context(facts, abandonable=True), "in_backoff": True}
     retry = next_attempt(facts.next_attempt)
     return wait(facts.subject, "DeletingBackoff", facts.destroy_backoff, condition, context, retry)
 
