@@ -53,7 +53,7 @@ def run_as_cron(command: str, root: Path) -> str:
     command = re.sub(r"(?=/home/me/|/mnt/|/usr/local/)", shlex.quote(str(root)), command)
     home = root / "empty"
     # Without a stamp file to update, make installs nothing into the virtual environment of this test.
-    variables = {"HOME": str(home), "PATH": f"{root}/bin:/usr/bin:/bin", "MAKEFLAGS": "STAMP="}
+    variables = {"HOME": str(home), "PATH": f"{root}/bin:/usr/bin:/bin", "MAKEFLAGS": "RUN_STAMP="}
     return subprocess.check_output(["/bin/sh", "-c", command], cwd=home, env=variables, text=True)
 
 
