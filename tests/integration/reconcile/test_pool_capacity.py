@@ -105,8 +105,10 @@ def test_dead_member_that_cannot_be_created_again(harness: Harness, node: str, l
     pool.full_zones = {"a"}
     pool.run(4, seconds=190)  # Two refreshes find that the instance is gone.
     pool.stale_nodes = {dead}
-    pool.set_conditions(dead, NodeReady=node)
     harness.patch(POOL, NAME, {"spec": {"variables": {"size": "large"}}})
+    pool.settle()
+    assert harness.running_job(NAME, op="apply")  # A Node that is Ready earlier would stop this Job.
+    pool.set_conditions(dead, NodeReady=node)
     pool.run(6)
     assert pool.failing() == ([dead] if left_out else [])
     assert pool.condition("InputsApplied")[0] == (
