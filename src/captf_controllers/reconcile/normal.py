@@ -130,7 +130,7 @@ def _report_next_check(scope: Scope, snapshot: Snapshot) -> None:
 def _node_failed_after_blocked_refresh(evidence: Evidence, schedule: Schedule) -> bool:
     """Return whether the last refresh missed resources before the Node failed, so that a retry need not wait."""
     last = evidence.jobs.newest_not_replaced("refresh")
-    since = schedule.node_unhealthy_since
+    since = schedule.node_refresh_trigger
     return bool(last and last.resources_missing and since and last.job.created < since <= evidence.now)
 
 
@@ -229,7 +229,7 @@ def _schedule(
         health_pending=pending,
         pending_refreshes=evidence.status.pending_refreshes or 0,
         awaits_address=health != reasons.INSTANCE_TERMINATED and adapter.awaits_address(evidence),
-        node_unhealthy_since=adapter.node_unhealthy_since(evidence, health),
+        node_refresh_trigger=adapter.node_refresh_trigger(evidence, health),
         membership_interval=config.membership_refresh_interval,
         health_interval=config.health_check_interval if evidence.provisioned else 0.0,
         drift_interval=config.drift_interval,

@@ -336,7 +336,7 @@ def test_failed_check_starts_at_the_reported_time(fleet_size: int) -> None:
     [
         {"fleet_size": 300},
         {"requested": "drift"},
-        {"node_unhealthy_since": CREATED},
+        {"node_refresh_trigger": CREATED},
         {"drift_interval": 300, "last_drift_check": NOW - timedelta(seconds=330)},
     ],
 )
