@@ -104,6 +104,20 @@ def test_miss_from_before_the_backup_does_not_count_as_the_first_of_two_checks(f
     assert_recovers(fleet, ref)
 
 
+def test_check_time_in_a_restored_state_does_not_count_as_a_second_check(fleet: Fleet) -> None:
+    ref, _ = fleet.machines
+    env = fleet.env
+    fleet.stop_remediation(ref)
+    lose_contact(fleet, ref, 600)
+    fleet.run(JOB_SECONDS + 10)
+    env.advance(300)  # Only a late check stores its time.
+    fleet.wait_for("the loss", lambda: health(fleet, ref) == "False/InstanceTerminated", within=60)
+    assert env.state_of(ref).document["outputs"]["captf_missing"]["value"]["checked"]
+    backup_file.restore(env, take(fleet))
+    env.cloud.api_down = True
+    assert not fleet.run(300, until=lambda: health(fleet, ref) == "False/InstanceTerminated")
+
+
 def test_vm_that_was_deleted_since_the_backup_is_replaced_without_a_person(fleet: Fleet) -> None:
     ref, _ = fleet.machines
     file = take(fleet)

@@ -65,6 +65,8 @@ class CloudPool(MemberPool):
         self.stale_nodes: set[str] = set()
         #: The names of the instances that were restored under another name, by member.
         self.new_names: dict[str, str] = {}
+        #: The members whose instance was deleted, and whose ID belongs to another VM now.
+        self.reused_ids: set[str] = set()
         self._in_state: set[str] = set()
         self._outputs: Object = {}
         self._verification: Object | None = None
@@ -125,6 +127,7 @@ class CloudPool(MemberPool):
         visible = (
             set() if key == WRONG_KEY else self._in_state & {*self.servers, *self._tainted} - self.hidden
         )
+        visible |= self._in_state & self.reused_ids
         outputs = pool_outputs(
             name for name in self.inputs()["captf_members"] if name in visible - self._tainted
         )
@@ -134,7 +137,12 @@ class CloudPool(MemberPool):
         self._verification = check.report(observation) | {"providers": [PROVIDER]}
         self._check_time = check.check_time
         step = check.next_step(observation, is_check=operation != "apply")
-        assert step != Step.REMOVE_RENAMED, "a Job removed a running instance from the state"
+        if step == Step.REMOVE_RENAMED:
+            reused = set(map(address, self.reused_ids))
+            assert observation.renamed <= reused, "a Job removed a running instance from the state"
+        if operation == "apply" and (stop := check.stop_despite_approval(observation)):
+            self._finish(job, "blocked", steps=("init", "plan"), tail=stop.message)
+            return None
         if not isinstance(step, Stop):
             assert key != WRONG_KEY, "a Job acted in another account"
             assert operation != "apply" or not self.hidden, "an apply lost a running instance"

@@ -97,6 +97,51 @@ def test_destroy_without_a_refresh_waits_for_a_vm_that_has_moved(image: VmImage)
     assert image.state_file.read_bytes() == state
 
 
+def extend_request(image: VmImage, **fields: object) -> None:
+    path = image.config / REQUEST_FILE
+    path.write_text(json.dumps(json.loads(path.read_text()) | fields))
+
+
+def plan_key(image: VmImage) -> str:
+    (key := image.directory / "plan.key").write_bytes(b"k" * 32)
+    return f"--plan-key-file={key}"
+
+
+def assert_stops_for_the_name(image: VmImage, op: str) -> None:
+    state = image.state_file.read_bytes()
+    held = image.run(op, image.existing_state(), plan_key(image))
+    assert '"web" is now "other"' in held.error["tail"]
+    assert held.error["resources"] == [f"{WEB}: has another name"]
+    assert "plan" not in held.result
+    assert (image.state_file.read_bytes(), image.hypervisor.vms()) == (state, {100: "other"})
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("op", ["refresh", "drift", "plan", "apply", "destroy"])
+def test_another_name_stops_each_job_if_the_node_was_back(image: VmImage, op: str) -> None:
+    pass_history(image, "nodeWasBack")
+    assert_stops_for_the_name(image, op)
+
+
+@pytest.mark.long
+def test_destroy_without_a_refresh_waits_for_allow_missing_if_the_node_was_back(image: VmImage) -> None:
+    (image.module / "ip.tf").write_text('output "ip" { value = hv_vm.this["web"].ips[0] }')
+    image.hypervisor.edit(100, ips=[])
+    pass_history(image, "nodeWasBack")
+    assert_stops_for_the_name(image, "destroy")
+    extend_request(image, allowMissing=True)
+    assert (image.run("destroy", image.existing_state()).exit, image.hypervisor.vms()) == (0, {100: "other"})
+
+
+def test_no_approval_covers_the_other_vm(image: VmImage) -> None:
+    pass_history(image, ready=True)
+    for approval in ((), (f"--expect-plan=p2:{'0' * 64}",)):
+        held = image.run("apply", image.existing_state(), plan_key(image), *approval)
+        assert "plan" not in held.result
+        assert f"no plan can be approved while {WEB} has another name" in held.error["tail"]
+    assert image.hypervisor.vms() == {100: "other"}
+
+
 def test_destroy_spares_the_other_vm(image: VmImage) -> None:
     destroyed = image.run("destroy", image.existing_state())
     assert (destroyed.exit, image.hypervisor.vms()) == (0, {100: "other"})

@@ -45,6 +45,8 @@ STEP_REJECTED: Final = "StepRefused"
 # Only `captf why` observes these, so they are never stored
 #: No Job finds the instance, although its Node has stayed Ready.
 MOVED: Final = "Moved"
+#: A resource has another name, and nothing shows whether it is still the object's own.
+RENAMED: Final = "Renamed"
 #: The machine belongs to a control plane that cannot replace it.
 IRREPLACEABLE: Final = "Irreplaceable"
 

@@ -193,15 +193,18 @@ def classify(job: JobView, pods: Sequence[PodFacts], *, earlier_interruptions: i
     kind = _error_kind(result)
     stopped = _was_stopped_from_outside(job, pod, result, earlier_interruptions)
     at_deadline = job.deadline_exceeded or job.overran
+    resources_missing = kind == "blocked" and read.verification is not None and read.verification.blocked
+    # No approval can end this wait, so the apply is retried like one that has failed.
+    offers_no_plan = resources_missing and result is not None and result.plan is None
     return replace(
         read,
         interrupted=stopped and not at_deadline,
         stopped_late=stopped and job.overran,
-        blocked=kind == "blocked" and job.op == "apply",
+        blocked=kind == "blocked" and job.op == "apply" and not offers_no_plan,
         plan_changed=kind == "plan-changed" and job.op == "apply",
         pull_failed=pod is not None and pod.pull_failure is not None,
         image_invalid=kind == "image-layout",
-        resources_missing=kind == "blocked" and read.verification is not None and read.verification.blocked,
+        resources_missing=resources_missing,
     )
 
 

@@ -43,6 +43,8 @@ _TRY_AGAIN: Final = (*do.LOGS, do.USE_CURRENT, do.RETRY, do.USE_CURRENT_EXPORTS,
 _UNREADABLE: Final = Advice(*do.RESTORE, do.DELETE_HELD, *_NO_DESTROY)
 #: The infrastructure is probably in use, so the work to finish is the recovery and not the destroy.
 _IN_USE: Final = (*do.RETAIN, do.DESTROY_ANYWAY, do.ABANDON_ANYWAY)
+_NAME_SETTLED: Final = f"the resource has its stored name again, its Node is Ready, or {_USER_ACTS}"
+_RENAMED: Final = Advice(do.KEEP_RENAMED, *do.DISOWN_RENAMED, do.REMOVE_RENAMED, ends=_NAME_SETTLED)
 _WAITS: Final = {
     reasons.WAITING_FOR_RUN_LEASE: (do.SHOW_LEASE,),
     reasons.WAITING_FOR_CLUSTER_OPERATION: (do.WHY_CLUSTER,),
@@ -81,6 +83,7 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
         ends="Cluster API updates that condition, or after at most one minute",
     ),
     (reasons.APPLY_FAILED, ""): Advice(do.REPLACE_PROVIDER, *_TRY_AGAIN),
+    (reasons.APPLY_FAILED, causes.RENAMED): _RENAMED,
     (reasons.JOB_DEADLINE_EXCEEDED, ""): Advice(*_TRY_AGAIN, *_GIVE_UP),
     (reasons.IMAGE_PULL_FAILED, ""): Advice(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
     (reasons.IMAGE_INVALID, ""): Advice(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
@@ -105,6 +108,9 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     ),
     (reasons.DESTROY_FAILED, causes.MOVED): Advice(
         do.LIST_RESOURCES, *do.DESTROY_MOVED, do.USE_CURRENT_EXPORTS, do.USE_APPLIED_EXPORTS, *_NO_DESTROY
+    ),
+    (reasons.DESTROY_FAILED, causes.RENAMED): Advice(
+        do.KEEP_RENAMED, do.SPARE_RENAMED, *do.DISOWN_RENAMED, *_NO_DESTROY, ends=_NAME_SETTLED
     ),
     (reasons.DESTROY_FAILED, NO_INPUTS): Advice(
         *_NO_DESTROY,
@@ -139,6 +145,7 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
         do.USE_APPLIED_EXPORTS,
         do.REMOVE_MOVED,
     ),
+    (reasons.DRIFT_JOB_FAILED, causes.RENAMED): _RENAMED,
     (reasons.DRIFT_JOB_DEADLINE_EXCEEDED, ""): Advice(*_TRY_AGAIN),
     (reasons.DRIFT_REPORTED, ""): Advice(*do.LOGS, do.CHECK_DRIFT, do.REMEDIATE),
     (reasons.HEALTH_UNKNOWN, causes.AWAITING_SECOND_CHECK): Advice(

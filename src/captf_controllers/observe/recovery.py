@@ -40,7 +40,7 @@ PLACEHOLDERS: Final = frozenset(
         "delete_unowned", "destroy_follows",
         # The state
         "serial", "backups", "no_backup", "request", "override", "can_edit", "lock_holder", "unlock", "retained_by",
-        "has_resources", "can_preview", "moved_providers",
+        "has_resources", "can_preview", "moved_providers", "can_disown",
         # Credentials and variables
         "identity", "no_identity", "local_secret", "source_secret", "account", "fix_sources", "use_exports",
         "drop_exports", "ignored_fields", "use_current",
@@ -416,6 +416,42 @@ DESTROY_MOVED = (
         "(otherwise the VM keeps running untracked, and can lose disks that it still uses)",
         _annotate(_ALLOW_MISSING),
     ),
+)
+
+# A resource that has another name
+
+_NAME_IS_BACK = "after you have renamed it back or its Node is Ready"
+_DISOWN = "remove the resource from the state and leave it running, if it is someone else's"
+_AFTER_DISOWNING = "its Machine may then be replaced, which destroys its disks"
+KEEP_RENAMED = Option(
+    f"keep the resource and retry, {_NAME_IS_BACK}",
+    f"captf retry {_TARGET}",
+    destroying=f"destroy the resource and {_EVERYTHING}, {_NAME_IS_BACK}",
+    when="in_backoff",
+)
+DISOWN_RENAMED = (
+    Option(
+        f"{_DISOWN} ({_AFTER_DISOWNING})",
+        f"{_REMOVE} $failed_addresses",
+        destroying=f"{_DISOWN}, and {_DESTROY_REMAINING}",
+        when="can_disown",
+    ),
+    Option(
+        f"{_DISOWN} ({_REMOVE} ADDRESS; {_AFTER_DISOWNING})",
+        destroying=f"{_DISOWN} ({_REMOVE} ADDRESS), and {_DESTROY_REMAINING}",
+        when="can_disown",
+        unless="failed_addresses",
+    ),
+)
+REMOVE_RENAMED = Option(
+    "remove the machine instead, delete its Machine. Its destroy stops too, and captf why then prints a command with "
+    "allow-missing, which spares that resource and destroys the machine's disks. Start with",
+    _DELETE_OWNER,
+    when="can_replace",
+    unless="deleting",
+)
+SPARE_RENAMED = Option(
+    f"leave each resource with another name running, and {_DESTROY_REMAINING}", _annotate(_ALLOW_MISSING)
 )
 
 # Finish a deletion without a destroy

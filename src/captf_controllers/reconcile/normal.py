@@ -204,6 +204,11 @@ def _live(plan: PlanView) -> LivePlan:
     return LivePlan(plan.name, plan.reason, plan.plan_hash, plan.inputs_hash, plan.approved, missing_since)
 
 
+def _was_plan_withheld(evidence: Evidence) -> bool:
+    last = evidence.jobs.newest_not_replaced("apply", "plan", *BACKGROUND)
+    return last is not None and last.op not in BACKGROUND and last.resources_missing and not last.blocked
+
+
 def _schedule(
     evidence: Evidence, config: EffectiveConfig, adapter: Adapter, health: str, slots: JobSlots
 ) -> Schedule:
@@ -223,6 +228,7 @@ def _schedule(
         requested=run_requests.requested_check(evidence),
         refresh_after_apply=due and adapter.refresh_after_apply,
         resources_missing=last_check is not None and last_check.resources_missing,
+        plan_withheld=_was_plan_withheld(evidence),
         second_check=evidence.second_check_time if adapter.needs_second_check(health) else None,
         loss_confirmed=evidence.ledger.missing.loss_confirmed,
         converging=adapter.is_converging(evidence),

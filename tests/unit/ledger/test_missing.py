@@ -98,3 +98,28 @@ def test_largest_record_can_be_read() -> None:
 )
 def test_unusable_annotation_has_no_losses(text: str) -> None:
     assert MissingRecord.parse(text, "suffix") == NONE
+
+
+@pytest.mark.parametrize(("checked", "was_back"), [(None, True), (4, True), (5, True), (6, False)])
+def test_return_of_a_node_ends_only_with_a_later_check(checked: int | None, was_back: bool) -> None:
+    stored = after((0, "miss"), (1, "down")).with_returns({"vm": minute(5)}, minute(0)).encode()
+    losses = MissingRecord.parse(stored, "suffix").with_returns({}, minute(checked) if checked else None)
+    record = decode_history(encode_history(losses.history(None)))["vm"]
+    assert (record.node_was_back, record.accepts_new_name) == (was_back, False)
+    assert not losses.node_was_back("disk")
+
+
+def test_returns_of_a_large_pool_fit_into_the_annotation() -> None:
+    returned = {f"{number:08x}": minute(5) for number in range(5000)}
+    stored = after((0, "miss")).with_returns(returned, None).encode()
+    assert all(map(MissingRecord.parse(stored, "suffix").node_was_back, returned))
+
+
+@pytest.mark.parametrize("second_check", [None, minute(4)], ids=["pending", "has agreed"])
+def test_second_check_of_a_disk_does_not_confirm_a_later_miss_of_the_vm(
+    second_check: datetime | None,
+) -> None:
+    losses = NONE.with_state(["disk"], minute(0), minute(0)).with_state(["disk"], second_check, minute(4))
+    for now in (minute(10), minute(11)):
+        losses = losses.with_state(["disk", "vm"], minute(9), now)
+        assert losses.second_check_time(has_checked=True) == minute(13)

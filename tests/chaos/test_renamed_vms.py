@@ -1,0 +1,145 @@
+"""A VM with another name may be the machine's own or someone else's. While nothing shows which, no Job guesses."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from tests.chaos import actions
+from tests.chaos.checked_environment import CheckedEnvironment
+from tests.chaos.cloud import ObjectRef
+from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet, Shape
+from tests.chaos.test_host_maintenance import REFRESH_SECONDS, rename, restore_under_another_name, servers
+from tests.chaos.test_workflows import BACKOFF_SECONDS, health
+from tests.support.command_line import CommandLine
+
+from captf_controllers.api import ledger_keys
+from captf_runtime.objects import annotations_of
+
+M1 = ObjectRef("TerraformMachine", "m1")
+#: Enough time for two checks and a replacement.
+REPLACEMENT_SECONDS = NODE_SECONDS + REFRESH_SECONDS + CONFIRM_SECONDS + 60
+
+
+@pytest.fixture
+def fleet(module_env: CheckedEnvironment) -> Fleet:
+    return Fleet(module_env, PLAIN_VMS, size=1)
+
+
+@pytest.fixture
+def captf(fleet: Fleet, tmp_path: Path) -> CommandLine:
+    return CommandLine(fleet.env, fleet.env.server.kubeconfig(tmp_path / "config"))
+
+
+def shut_down_before_a_check_succeeds(fleet: Fleet) -> None:
+    cloud = fleet.env.cloud
+    assert fleet.env.node_status(M1) == "True"
+    cloud.api_down = True
+    fleet.run(JOB_SECONDS + 5)
+    cloud.stopped.update(servers(fleet, M1))
+    actions.update_node(fleet.env, M1)
+    fleet.run(JOB_SECONDS + 5)
+    cloud.api_down = False
+
+
+def node_was_back(fleet: Fleet) -> None:
+    restore_under_another_name(fleet, M1)
+    shut_down_before_a_check_succeeds(fleet)
+
+
+Situation = Callable[[Fleet], None]
+situations = pytest.mark.parametrize("situation", [node_was_back])
+
+
+def wait_until_a_check_stops(fleet: Fleet) -> None:
+    def has_stopped() -> bool:
+        return "stored name" in fleet.env.condition(*M1, "DriftJobSucceeded").get("message", "")
+
+    fleet.wait_for("a check stops", has_stopped, BACKOFF_SECONDS)
+
+
+@situations
+@pytest.mark.parametrize("end", ["Node is Ready", "name is back"])
+def test_stopped_vm_with_another_name_is_kept(fleet: Fleet, situation: Situation, end: str) -> None:
+    env = fleet.env
+    situation(fleet)
+    state = env.state_of(M1).document
+    env.restart_manager()
+    fleet.run(REPLACEMENT_SECONDS)
+    assert (fleet.replaced, env.state_of(M1).document) == ({}, state)
+
+    (env.cloud.stopped if end == "Node is Ready" else env.cloud.new_names).clear()
+    fleet.wait_for(
+        "a check finds the VM",
+        lambda: ledger_keys.MISSING_RESOURCES not in annotations_of(env.get(*M1)),
+        NODE_SECONDS + REFRESH_SECONDS if end == "Node is Ready" else BACKOFF_SECONDS,
+    )
+    assert fleet.replaced == {}
+    fleet.delete_machine(M1)
+    fleet.wait_until_destroyed(M1, within=JOB_SECONDS + 5)
+
+
+@situations
+@pytest.mark.parametrize("decision", ["allow-missing", "state rm"])
+def test_commands_of_why_spare_the_vm_that_got_the_id(
+    fleet: Fleet, captf: CommandLine, situation: Situation, decision: str
+) -> None:
+    cloud = fleet.env.cloud
+    situation(fleet)
+    cloud.reused_ids.update(servers(fleet, M1))  # An invariant protects this VM.
+    actions.delete_by_hand(fleet.env, M1, "server")
+    wait_until_a_check_stops(fleet)
+    if decision == "allow-missing":
+        fleet.delete_machine(M1)
+        fleet.run(JOB_SECONDS + 5)
+    assert cloud.tracked(M1, "disk")
+
+    text = captf.run("why", *M1).text
+    assert '"m1" is now "another-customer"' in text
+    (command,) = re.findall(r"^ *captf (state rm .*)$", text, re.MULTILINE)
+    if decision == "allow-missing":
+        assert re.search(r"with another name running, .* including any disks.*\n.*/allow-missing ", text)
+        actions.confirm_destroy(fleet.env, M1, allow_missing=True)
+    else:
+        assert "left running untracked" in captf.run(*shlex.split(command), "--yes").text
+        fleet.run(JOB_SECONDS + 5)
+        fleet.delete_machine(M1)
+    fleet.wait_until_destroyed(M1, within=3 * JOB_SECONDS)
+
+
+def test_checks_from_before_the_return_of_a_node_replace_no_machine(
+    module_env: CheckedEnvironment, shape: Shape
+) -> None:
+    fleet = Fleet(module_env, shape, size=1)
+    cloud = fleet.env.cloud
+    fleet.stop_remediation(M1)
+    cloud.offline.update(servers(fleet, M1))
+    fleet.run(REPLACEMENT_SECONDS)
+    assert health(fleet, M1) == "False/InstanceTerminated"
+    cloud.offline.clear()
+    rename(fleet, M1)
+    actions.update_node(fleet.env, M1)
+    shut_down_before_a_check_succeeds(fleet)
+    cloud.health_checks[M1] = "stateful"
+    fleet.run(REPLACEMENT_SECONDS)
+    assert fleet.replaced == {}
+
+
+@pytest.mark.parametrize("earlier", [None, *situations.args[1]])
+def test_missed_vm_whose_node_never_returns_is_replaced_although_its_id_is_reused(
+    fleet: Fleet, earlier: Situation | None
+) -> None:
+    cloud = fleet.env.cloud
+    if earlier:
+        earlier(fleet)
+        wait_until_a_check_stops(fleet)
+    deleted = servers(fleet, M1)
+    actions.delete_by_hand(fleet.env, M1, "server")
+    cloud.misses.pop(M1, None)
+    fleet.wait_for("a check misses the VM", lambda: M1 in cloud.misses, BACKOFF_SECONDS)
+    cloud.reused_ids.update(deleted)
+    fleet.wait_until_destroyed(M1, within=REPLACEMENT_SECONDS)
+    assert M1 in fleet.replaced
