@@ -39,6 +39,9 @@ def test_repeated_deletion_spares_the_vm_that_got_the_id(fleet: Fleet) -> None:
     fleet.wait_until_destroyed(ref)
     backup_file.restore(fleet.env, file)
     assert backup_file.reuse_ids(fleet.env, ref)
+    fleet.run(180)
+    assert "under its stored name" in fleet.env.condition(*ref, "ApplyJobSucceeded")["message"]
+    actions.confirm_destroy(fleet.env, ref, allow_missing=True)
     fleet.wait_until_destroyed(ref)
 
 
@@ -47,20 +50,6 @@ def test_repeated_deletion_destroys_a_vm_that_has_its_name(fleet: Fleet) -> None
     file = take_during_destroy(fleet, ref)
     fleet.env.cloud.stopped.update(fleet.env.cloud.tracked(ref, "server"))
     backup_file.restore(fleet.env, file)
-    fleet.wait_until_destroyed(ref)
-
-
-def test_machine_is_not_healthy_on_the_vm_that_got_its_id(fleet: Fleet) -> None:
-    ref, _ = fleet.machines
-    file = take(fleet)
-    fleet.delete_machine(ref)
-    fleet.wait_until_destroyed(ref)
-    backup_file.restore(fleet.env, file)
-    assert backup_file.reuse_ids(fleet.env, ref)
-    actions.request_run(fleet.env, ref, "refresh", "1")
-    fleet.wait_for("a check has run", lambda: not is_marked(fleet, ref), within=120)
-    assert not fleet.is_ready(ref)
-    fleet.delete_machine(ref)
     fleet.wait_until_destroyed(ref)
 
 
@@ -123,6 +112,7 @@ def test_vm_that_was_deleted_since_the_backup_is_replaced_without_a_person(fleet
     file = take(fleet)
     actions.delete_by_hand(fleet.env, ref, "server")
     backup_file.restore(fleet.env, file)
+    fleet.wait_for("a check misses the VM", lambda: not is_marked(fleet, ref), within=120)
     assert backup_file.reuse_ids(fleet.env, ref)
     fleet.wait_for("the replacement", lambda: ref in fleet.replaced, within=400)
     fleet.wait_until_destroyed(ref)

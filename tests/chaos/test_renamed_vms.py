@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.chaos import actions
+from tests.chaos import actions, backup_file
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ObjectRef
 from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet, Shape
@@ -50,8 +50,26 @@ def node_was_back(fleet: Fleet) -> None:
     shut_down_before_a_check_succeeds(fleet)
 
 
+def rename_and_restore(fleet: Fleet) -> None:
+    file = backup_file.take(fleet.env)
+    assert file is not None
+    rename(fleet, M1)
+    backup_file.restore(fleet.env, file)
+
+
+def restored(fleet: Fleet) -> None:
+    fleet.env.cloud.stopped.update(servers(fleet, M1))
+    rename_and_restore(fleet)
+
+
+def restored_and_later_stopped(fleet: Fleet) -> None:
+    rename_and_restore(fleet)
+    fleet.run(300)
+    shut_down_before_a_check_succeeds(fleet)
+
+
 Situation = Callable[[Fleet], None]
-situations = pytest.mark.parametrize("situation", [node_was_back])
+situations = pytest.mark.parametrize("situation", [node_was_back, restored, restored_and_later_stopped])
 
 
 def wait_until_a_check_stops(fleet: Fleet) -> None:

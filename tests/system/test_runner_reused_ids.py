@@ -187,9 +187,19 @@ def test_destroy_of_a_restored_state_without_a_refresh_deletes_only_its_own_vm(
     (image.config / REQUEST_FILE).write_text(json.dumps(request | {"losses": {"restored": [ALL_RESOURCES]}}))
     (image.module / "ip.tf").write_text('output "ip" { value = hv_vm.this["web"].ips[0] }')
     image.hypervisor.edit(100, name=name, ips=[])
+    if left:
+        assert_stops_for_the_name(image, "destroy")
+        extend_request(image, allowMissing=True)
     destroyed = image.run("destroy", image.existing_state())
     assert destroyed.steps[1] == ("plan", 1)
     assert (destroyed.exit, image.hypervisor.vms()) == (0, left)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("op", ["refresh", "apply", "destroy"])
+def test_another_name_of_a_restored_member_stops_each_job(image: VmImage, op: str) -> None:
+    extend_request(image, losses={"restored": [resource_id("web")]}, ready=["db"])
+    assert_stops_for_the_name(image, op)
 
 
 def test_apply_creates_a_new_vm_and_changes_nothing_else(image: VmImage) -> None:

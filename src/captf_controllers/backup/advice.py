@@ -315,7 +315,7 @@ def _steps_before_destroy(states: Sequence[SavedState]) -> Iterator[Step]:
     """Yield the steps that show what the destroy of an outdated state deletes, and that keep it away from other VMs."""
     for state in states:
         yield Step(
-            "Its destroy deletes these resources, apart from one whose ID now has another name:",
+            "Its destroy deletes these resources, but stops if one of their IDs now has another name:",
             details=_resource_lines([state]),
         )
         retain = """--type merge -p '{"spec":{"deletionPolicy":"Retain"}}'"""

@@ -8,7 +8,7 @@ from captf_controllers.reconcile.scope import Scope
 
 
 def record_comparison(scope: Scope) -> None:
-    """Remove the mark after a successful check or apply. Its state lists each resource with another name as missing."""
+    """Remove the mark after a successful check or apply, which a name in doubt would have stopped."""
     if not scope.ledger.is_restored:
         return
     if any(job.is_new and job.succeeded and job.op in (*BACKGROUND, "apply") for job in scope.jobs.finished):

@@ -1,10 +1,8 @@
 """Chooses the resources whose name a Job must compare, because their state comes from a backup.
 
 A platform may have given the ID of a resource to someone else since the backup, and no Job has missed the resource in
-between. A resource with another name is therefore not the object's own, unless a Ready Node shows that it still exists.
-
-This is not a miss, and it is not in `ledger.missing`. A resource that has its old name is treated as if there had been
-no restore. One with another name is missing from then on, and the usual rules apply.
+between. The resource may also have been renamed. Unless a Ready Node shows that it still exists, another name therefore
+stops the Job. A resource that has its old name is treated as if there had been no restore.
 """
 
 from __future__ import annotations
@@ -24,8 +22,7 @@ def restored_history(client: Verbs, facts: JobFacts) -> History:
     """Return the entries of a Job's history that demand the saved names. Only a restored pool needs a request.
 
     A cluster's resources, and those of a pool that belong to no member, are compared only by a destroy. An apply since
-    the backup may have renamed one, and no Node can show that. Another apply would then create a second resource, but a
-    destroy only leaves the first one in place.
+    the backup may have renamed one, and no Node can show that. Every check and apply would then wait for a user.
     """
     evidence = facts.evidence
     if not evidence.ledger.is_restored:

@@ -42,7 +42,12 @@ def node_was_back(pool: CloudPool, member: str) -> None:
     pool.set_conditions(member, NodeReady=DOWN)
 
 
-@pytest.mark.parametrize("situation", [node_was_back])
+def restored(pool: CloudPool, member: str) -> None:
+    pool.set_conditions(member, NodeReady=DOWN)
+    pool.harness.patch(POOL, NAME, {"metadata": {"annotations": {"captf.io/restored": "true"}}})
+
+
+@pytest.mark.parametrize("situation", [node_was_back, restored])
 def test_pool_waits_until_the_node_of_a_renamed_member_is_ready(
     pool: CloudPool, situation: Callable[[CloudPool, str], None]
 ) -> None:
