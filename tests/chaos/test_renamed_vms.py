@@ -122,7 +122,8 @@ def test_commands_of_why_spare_the_vm_that_got_the_id(
         assert re.search(r"with another name running, .* including any disks.*\n.*/allow-missing ", text)
         actions.confirm_destroy(fleet.env, M1, allow_missing=True)
     else:
-        assert "left running untracked" in captf.run(*shlex.split(command), "--yes").text
+        cloud.requested_restores.add(M1)
+        assert "left running untracked" in captf.run(*shlex.split(command), "--yes", "--no-wait").text
         fleet.run(JOB_SECONDS + 5)
         fleet.delete_machine(M1)
     fleet.wait_until_destroyed(M1, within=3 * JOB_SECONDS)
