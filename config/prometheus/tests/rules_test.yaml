@@ -123,13 +123,15 @@ tests:
         dashboard_path: /d/captf?viewPanel=5
   - alertname: CAPTFForceUnlocks
     eval_time: 80m
-- name: a controller fails more than once in ten seconds, another less often, one is not ours
+- name: a controller fails often, one only briefly, one every minute, and one is not ours
   interval: 1m
   input_series:
   - series: controller_runtime_reconcile_errors_total{controller="terraformmachine"}
     values: 0+12x60
   - series: controller_runtime_reconcile_errors_total{controller="terraformcluster"}
-    values: 0+3x60
+    values: 0x18 20x5 21x35
+  - series: controller_runtime_reconcile_errors_total{controller="terraformclusteridentity"}
+    values: 0+1x60
   - series: controller_runtime_reconcile_errors_total{controller="kubeadmcontrolplane"}
     values: 0+60x60
   alert_rule_test:
@@ -141,7 +143,13 @@ tests:
     - exp_labels: {severity: warning, controller: terraformmachine}
       exp_annotations:
         summary: A controller keeps failing
-        description: The controller terraformmachine fails 0.2 reconciles per second.
+        description: The controller terraformmachine fails 0.20 reconciles per second.
+        runbook_url: https://captf.invalid/docs/monitoring.md#captfreconcileerrors
+        dashboard_path: /d/captf?viewPanel=6
+    - exp_labels: {severity: warning, controller: terraformclusteridentity}
+      exp_annotations:
+        summary: A controller keeps failing
+        description: The controller terraformclusteridentity fails 0.02 reconciles per second.
         runbook_url: https://captf.invalid/docs/monitoring.md#captfreconcileerrors
         dashboard_path: /d/captf?viewPanel=6
 - name: Jobs take an hour, and wait eight minutes for their pods

@@ -18,11 +18,11 @@ from captf_controllers.status.events import Events
 from captf_controllers.verification.accepted import accept_access
 from captf_controllers.verification.protocol import VerificationRequest, read_request
 from captf_controllers.verification.results import access_rejected, newly_accepted, values_witnessed
-from captf_runtime.client.errors import BadRequest, Forbidden, Invalid, RequestTooLarge
+from captf_runtime.client.errors import BadRequest, Forbidden, Invalid, NamespaceTerminating, RequestTooLarge
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import Logger
 
-#: API errors that a retry of the same write cannot fix.
+#: API errors that last until a user acts, so the reconcile continues without the write.
 PERMANENT_ERRORS = (Invalid, Forbidden, BadRequest, RequestTooLarge)
 
 
@@ -34,6 +34,7 @@ class OutcomeRecorder:
         ledger: the ledger as it is stored now.
         store: stores a transition of `ledger`, and returns the stored ledger.
         cluster: the TerraformCluster that stores the accepted access, if it exists.
+        rejected: the successful apply Jobs whose records the API server has rejected.
     """
 
     client: Verbs
@@ -42,6 +43,7 @@ class OutcomeRecorder:
     events: Events
     logger: Logger
     cluster: Owner | None
+    rejected: set[str] = field(default_factory=set)
     _requests: dict[str, VerificationRequest | None] = field(default_factory=dict)
 
     def record_outcomes(self, jobs: History, spec_image: str) -> None:
@@ -84,6 +86,7 @@ class OutcomeRecorder:
             )
         except PERMANENT_ERRORS as error:
             self.logger.warning("failed to mark the durable inputs as applied", job=apply.name, err=error)
+            self.rejected.add(apply.name)
 
     def _record_applied_inputs(self, apply: FinishedJob, spec_image: str) -> None:
         warn = partial(self.events.emit, "Warning", job=apply.job.reference)
@@ -100,6 +103,8 @@ class OutcomeRecorder:
             self._store(transitions.inputs_applied(self.ledger, apply.name, inputs, digest))
         except PERMANENT_ERRORS as error:
             warn(unknown, f"{lost}: the API server rejected the write: {error.reason}")
+            if not isinstance(error, NamespaceTerminating):
+                self.rejected.add(apply.name)
             return
         if not self.ledger.pinned_digest:
             note = (

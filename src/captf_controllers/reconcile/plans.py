@@ -56,9 +56,14 @@ def _update_plans(scope: Scope) -> None:
         _apply_transitions(scope, changes.superseded_by(scope.plans.items, new_plan))
         known = any(plan.name == new_plan.name for plan in scope.plans.items)
         diff = read_plan_diff(scope.client, scope.owner, new_plan.job, new_plan.plan_hash)
-        view = store.create_plan(
-            scope.client, scope.owner, scope.cluster_name, new_plan.with_diff(diff), scope.now
-        )
+        try:
+            view = store.create_plan(
+                scope.client, scope.owner, scope.cluster_name, new_plan.with_diff(diff), scope.now
+            )
+        except PERMANENT_ERRORS as error:
+            scope.ctx.logger.warning("failed to create the TerraformPlan", job=new_plan.job, err=error)
+            scope.finished.rejected.add(new_plan.job)
+            continue
         if view is None or known:
             continue
         scope.plans.items = [view, *scope.plans.items]

@@ -92,17 +92,19 @@ class TestGuard:
         assert harness.get(KIND, NAME)["status"]["pendingPlanRef"] == {"name": name_of(plan)}
 
     @pytest.mark.parametrize("code", [500, 403])
-    def test_plan_creation_is_retried_unless_it_is_rejected(self, harness: Harness, code: int) -> None:
+    def test_plan_creation_is_retried_until_it_is_accepted(self, harness: Harness, code: int) -> None:
         harness.finish_job(change(harness), "blocked", plan=PLAN, steps=("init", "validate", "plan"))
         harness.server.faults.add(Match(verb="create", resource="terraformplans"), error(code, ""))
-        with pytest.raises(ApiError):
-            harness.reconcile(KIND, NAME)
         if code == 500:
-            harness.server.faults.clear()
+            with pytest.raises(ApiError):
+                harness.reconcile(KIND, NAME)
+        else:
+            harness.settle(KIND, NAME)
+            assert "could not be created" in apply_condition(harness)["message"]
+        assert harness.status_and_reason(KIND, NAME, "RequestRejected") == "True/RequestRejected"
+        harness.server.faults.clear()
         harness.settle(KIND, NAME)
-        assert ("captf plan approve" if code == 500 else "could not be created") in apply_condition(harness)[
-            "message"
-        ]
+        assert "captf plan approve" in apply_condition(harness)["message"]
         assert len(harness.events.of("DestructivePlanBlocked", NAME)) == 1
 
     def test_retry_of_a_failed_first_apply_needs_no_approval(self, harness: Harness) -> None:
