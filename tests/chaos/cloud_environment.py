@@ -178,6 +178,9 @@ class CloudEnvironment(Harness):
             and self._owner_condition(ref, "Deleting").get("reason") != "WaitingForInfrastructureDeletion"
         )
 
+    def is_drained(self, ref: ObjectRef) -> bool:
+        return is_deleting(self.peek(MACHINE, ref.name) or {}) and not self.is_draining(ref)
+
     def node_condition(self, ref: ObjectRef) -> Object:
         """Return the owner's condition `NodeReady`, or an empty mapping."""
         return self._owner_condition(ref, "NodeReady")

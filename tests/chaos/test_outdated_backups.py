@@ -137,6 +137,12 @@ class RestoredManagementCluster(ManagementCluster):
     def choose_ending(self, kept: set[ObjectRef]) -> None:
         self.deleted_at_the_end = set(ALL_REFS) - kept
 
+    @rule(is_renamed=st.booleans(), is_on=st.booleans())
+    def change_server(self, is_renamed: bool, is_on: bool) -> None:
+        if is_renamed:
+            actions.rename_server(self.env, MACHINE_REF)
+        actions.set_power(self.env, MACHINE_REF, is_on)
+
     @rule()
     def take_file(self) -> None:
         self.file = backup_file.take(self.env) or self.file
@@ -184,6 +190,7 @@ class RestoredManagementCluster(ManagementCluster):
         starting_points.all_ready_with_parts,
         starting_points.machine_and_pool_applying,
         starting_points.all_deleting,
+        starting_points.stateful_machine_cut_off,
     ],
 )
 def test_invariants_hold_after_the_restore_of_a_random_moment(

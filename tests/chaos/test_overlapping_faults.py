@@ -10,7 +10,15 @@ import pytest
 from tests.chaos import actions, backup_file, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import POOL_REF, ObjectRef
-from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, Fleet, Shape
+from tests.chaos.fleet import (
+    CONFIRM_SECONDS,
+    JOB_SECONDS,
+    NODE_SECONDS,
+    PLAIN_VMS,
+    WITH_NETWORK,
+    Fleet,
+    Shape,
+)
 from tests.chaos.profile import chaos_profile
 from tests.chaos.test_host_maintenance import REFRESH_SECONDS, rename, restore_under_another_name
 from tests.chaos.test_workflows import (
@@ -27,6 +35,9 @@ from tests.chaos.test_workflows import (
     scale_down,
     scale_up,
 )
+
+from captf_controllers.api import ledger_keys
+from captf_runtime.objects import annotations_of
 
 #: The time after which a Job that cannot pull its digest has been replaced with one that runs the tag.
 FALLBACK_SECONDS = 190
@@ -88,6 +99,10 @@ def end_faults(fleet: Fleet) -> None:
     fleet.env.cloud.stopped.clear()
     fleet.env.cloud.denied.clear()
     fleet.without_digest.clear()
+    for ref in fleet.refs:
+        # After a restore, a reused ID stops the Jobs until a user decides, or the other VM is deleted.
+        if ledger_keys.RESTORED in annotations_of(fleet.env.get(*ref)):
+            fleet.env.cloud.reused_ids.difference_update(fleet.env.state_of(ref).ids or ())
     fleet.run(NODE_SECONDS)
 
 
@@ -109,7 +124,7 @@ FAULTS: list[Event] = [
 ]
 
 
-@pytest.mark.parametrize("seed", range(chaos_profile(2).max_examples))
+@pytest.mark.parametrize("seed", range(chaos_profile(4).max_examples))
 def test_random_faults_cost_no_machine(module_env: CheckedEnvironment, shape: Shape, seed: int) -> None:
     fleet = Fleet(module_env, shape, size=1)
     play(fleet, [*FAULTS, scale_up], seed)
@@ -117,7 +132,7 @@ def test_random_faults_cost_no_machine(module_env: CheckedEnvironment, shape: Sh
     delete_cluster(fleet, within=3 * BACKOFF_SECONDS)
 
 
-@pytest.mark.parametrize("seed", range(chaos_profile(2).max_examples))
+@pytest.mark.parametrize("seed", range(chaos_profile(4).max_examples))
 def test_random_faults_cost_no_pool_member(module_env: CheckedEnvironment, shape: Shape, seed: int) -> None:
     fleet = Fleet(module_env, shape, size=0, members=2)
     play(fleet, [*FAULTS, *[resize_pool] * 3], seed)
@@ -125,3 +140,53 @@ def test_random_faults_cost_no_pool_member(module_env: CheckedEnvironment, shape
     fleet.wait_until_pool_is_complete(within=3 * BACKOFF_SECONDS)
     actions.delete(module_env, POOL_REF)
     delete_cluster(fleet, within=3 * BACKOFF_SECONDS)
+
+
+# Reduced sequences that the search has found
+
+
+def check_with_another_module(fleet: Fleet, ref: ObjectRef) -> None:
+    push_tag_again(fleet, ref)
+    interrupt_registry(fleet, ref)
+    fleet.run(JOB_SECONDS + 5)
+    assert any(run.has_other_module for run in fleet.env.cloud.runs.values())
+
+
+def test_deleted_pool_keeps_its_nodes_for_the_drain_after_a_fallback(module_env: CheckedEnvironment) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=0, members=2)
+    check_with_another_module(fleet, POOL_REF)
+    actions.delete(module_env, POOL_REF)
+    fleet.wait_until_destroyed(POOL_REF)
+
+
+def test_deleted_machine_is_not_reported_as_terminated_after_a_fallback(
+    module_env: CheckedEnvironment,
+) -> None:
+    fleet = Fleet(module_env, WITH_NETWORK, size=1)
+    (ref,) = fleet.machines
+    check_with_another_module(fleet, ref)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref)
+
+
+def test_miss_after_the_return_of_the_node_needs_a_second_check(module_env: CheckedEnvironment) -> None:
+    fleet = Fleet(module_env, WITH_NETWORK, size=1)
+    (ref,) = fleet.machines
+    restore_under_another_name(fleet, ref)
+    fleet.run(10)
+    power_off(fleet, ref)
+    fleet.run(CONFIRM_SECONDS + 10)
+    move_while_off(fleet, ref)
+    assert not fleet.replaced
+
+
+def test_member_that_was_missed_before_a_restore_is_replaced(module_env: CheckedEnvironment) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=0, members=2)
+    ref = fleet.members[0]
+    delete_digest(
+        fleet, ref
+    )  # The provider ID then stays in the pool's list, so that its Node is not deleted.
+    actions.delete_by_hand(module_env, ref, "server")
+    fleet.wait_for("a check misses the server", lambda: ref in module_env.cloud.misses, 600)
+    restore_management_cluster(fleet, ref)
+    fleet.wait_until_pool_is_complete(within=900)
