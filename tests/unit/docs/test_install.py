@@ -1,6 +1,6 @@
-"""The commands of docs/install.md configure clusterctl only with files that the release's checksums cover.
+"""The commands of docs/install.md accept the files of `make publish-files`, unless they were altered.
 
-Shell functions stand in for `gh` and `cosign`, so no signature is checked here.
+Shell functions stand in for `gh` and `cosign`. A signature is a copy of the signed file.
 """
 
 from __future__ import annotations
@@ -10,25 +10,39 @@ from pathlib import Path
 
 import pytest
 import yaml
+from hack.compat.releases import check_out
 from tests.support.paths import REPOSITORY
 from tests.support.runbooks import runbooks_of
 
+from captf_runtime.testing.programs import require
+
 IMAGE = "ghcr.io/owner/captf-manager:v1.2.3"
 PUBLISH = f"""
-mkdir published && cd published
-echo '        image: {IMAGE}' >infrastructure-components.yaml
-touch metadata.yaml clusterclass-terraform-vms.yaml captf-1.2.3-py3-none-any.whl restore-control-plane
-sha256sum -- * >checksums.txt
-touch checksums.txt.sigstore.json
-cd ..
 repository=Owner/captf version=v1.2.3
+(
+  mkdir -p checkout/hack checkout/dist/infrastructure-terraform/$version && cd checkout
+  touch hack/restore-control-plane dist/captf-1.2.3-py3-none-any.whl
+  touch dist/infrastructure-terraform/$version/{{metadata,clusterclass-terraform-vms}}.yaml
+  echo '        image: {IMAGE}' >dist/infrastructure-terraform/$version/infrastructure-components.yaml
+  cosign() {{ cp "$5" "$4"; }}
+  gh() {{ cp -r dist/publish ../published; }}
+  while read -r line; do (eval "$line"); done <../recipe
+)
 gh() {{ mkdir -p "$release" && cp published/* "$release"; }}
-cosign() {{ echo "$@" >>cosign.log; [ "$1" != "$rejected" ]; }}
+cosign() {{
+  echo "$@" >>cosign.log
+  [ "$1" != "$rejected" ] && {{ [ "$1" = verify ] || cmp -s "${{@: -2}}"; }}
+}}
 """
 
 
-def download(folder: Path, fault: str = "") -> str:
-    commands = runbooks_of(REPOSITORY / "docs/install.md")["download"]
+def download(
+    folder: Path, fault: str = "", *, manual: Path = REPOSITORY, publisher: Path = REPOSITORY
+) -> str:
+    """Publish with the Makefile of one checkout, and download with the manual of another."""
+    make = [require("make"), "--dry-run", "--old-file=release", "--old-file=wheel", "VERSION=v1.2.3"]
+    (folder / "recipe").write_bytes(subprocess.check_output([*make, "publish-files"], cwd=publisher))
+    commands = runbooks_of(manual / "docs/install.md")["download"]
     script = f"{PUBLISH}{fault}\n{commands}"
     return subprocess.run(
         ["bash", "-c", script], cwd=folder, capture_output=True, text=True, check=False
@@ -42,19 +56,20 @@ def test_intact_release_is_configured(tmp_path: Path) -> None:
     (provider,) = yaml.safe_load((folder / "dist/clusterctl.yaml").read_text())["providers"]
     assert provider["url"] == f"{folder}/dist/infrastructure-terraform/v1.2.3/infrastructure-components.yaml"
     assert (folder / "dist/clusterclass-terraform-vms.yaml").exists()
-    files, image = (folder / "cosign.log").read_text().splitlines()
+    files, script, image = (folder / "cosign.log").read_text().splitlines()
     assert image.endswith(f" {IMAGE}")
     workflow = ".github/workflows/release.yaml"
     assert (REPOSITORY / workflow).exists()
-    for arguments in (files, image):
+    for arguments in (files, script, image):
         assert (
             f"--certificate-identity https://github.com/Owner/captf/{workflow}@refs/tags/v1.2.3 " in arguments
         )
 
 
-def test_release_without_the_recovery_script_is_configured(tmp_path: Path) -> None:
-    earlier = "(cd published && rm restore-control-plane && sha256sum -- *.yaml *.whl >checksums.txt)"
-    assert download(tmp_path, earlier) == "Verified v1.2.3\n"
+@pytest.mark.parametrize("role", ["manual", "publisher"])
+def test_download_is_compatible_with_v0_9_0(role: str, tmp_path: Path) -> None:
+    release = check_out("v0.9.0", tmp_path / "release", "docs/install.md", "Makefile", "hack/settings.mk")
+    assert download(tmp_path, **{role: release}) == "Verified v1.2.3\n"
 
 
 @pytest.mark.parametrize(
@@ -64,6 +79,7 @@ def test_release_without_the_recovery_script_is_configured(tmp_path: Path) -> No
         "rejected=verify",
         "echo changed >published/metadata.yaml",
         "echo changed >published/restore-control-plane",
+        "rm published/restore-control-plane.sigstore.json",
         "rm published/metadata.yaml",
         "touch published/cluster-template-added.yaml",
     ],
