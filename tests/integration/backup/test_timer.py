@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from click.testing import CliRunner
 from tests.support.backup_site import Site
-from tests.support.environment import TEAM
+from tests.support.environment import OPERATOR, TEAM
 
 from captf_controllers.api.kinds import CLUSTER
 from captf_controllers.backup import folder
@@ -32,7 +32,8 @@ def test_half_restored_namespace_keeps_its_last_backup_while_the_folder_is_thinn
     assert (result.exit_code, f"lacks the namespaces {TEAM}" in result.stderr) == (1, True), result.output
     assert folder.backups_in(site.folder)[:-60] == [good]
     checked = CliRunner().invoke(main, ["check-backup", str(site.folder)])
-    assert (checked.exit_code, f"  {good}: {TEAM}/prod\n" in checked.stdout) == (1, True), checked.output
+    assert checked.exit_code == 1
+    assert f"  {good}: namespace {OPERATOR}, {TEAM}/prod\n" in checked.stdout
     assert f"Backup: {good}" in site.restore("-n", TEAM)
     assert not site.is_paused
 

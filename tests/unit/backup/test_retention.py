@@ -25,13 +25,13 @@ class Timer:
         self.history: list[tuple[Path, datetime, set[str]]] = []
         self.files: dict[Path, Header] = {}
 
-    def run(self, after: timedelta, uids: set[str], times: int = 1) -> Path:
+    def run(self, after: timedelta, uids: set[str], times: int = 1, namespace: str = "team") -> Path:
         for _ in range(times):
             self.now += after
             file = Path(str(len(self.history)))
             self.history.append((file, self.now, uids))
             self.files[file] = Header(
-                taken_at=format_time(self.now), live={"team": dict.fromkeys(uids, "prod")}
+                taken_at=format_time(self.now), live={namespace: dict.fromkeys(uids, "prod")}
             )
             expired = self.files.keys() - retention.kept_files(self.files)
             assert len(expired) <= 4, "A run displaces at most one file for each rule."
@@ -76,6 +76,30 @@ def test_only_the_last_100_files_of_ended_clusters_stay() -> None:
     timer.run(timedelta(), {"lasting"}, times=60)
     assert retention.ended_clusters(timer.files) == {file: ["team/prod"] * 2 for file in files[10:]}
     assert len(timer.files) == 160
+
+
+def test_namespace_that_deletes_many_clusters_displaces_only_its_own_files() -> None:
+    timer = Timer()
+    quiet = [timer.run(timedelta(), {uid}, namespace="quiet") for uid in "abc"]
+    busy = [timer.run(timedelta(), {str(number)}) for number in range(150)]
+    timer.run(timedelta(), set())
+    assert list(retention.ended_clusters(timer.files)) == quiet + busy[-97:]
+
+
+def test_many_ended_namespaces_leave_room_for_recent_deletions() -> None:
+    timer = Timer()
+    old = [timer.run(timedelta(), {str(number)}, namespace=f"test-{number}") for number in range(110)]
+    recent = [timer.run(timedelta(), {uid}) for uid in "abc"]
+    timer.run(timedelta(), set())
+    assert list(retention.ended_clusters(timer.files)) == old[-97:] + recent
+
+
+def test_lost_namespace_keeps_its_last_file_with_retained_states() -> None:
+    timer = Timer()
+    live = timer.run(timedelta(), {"a"})
+    retained = timer.run(timedelta(), set(), times=3)
+    timer.run(timedelta(), {"b"}, times=70, namespace="other")
+    assert retention.ended_clusters(timer.files) == {live: ["team/prod"], retained: ["namespace team"]}
 
 
 def test_files_without_a_list_of_clusters_stay_while_a_namespace_is_skipped() -> None:
