@@ -43,7 +43,8 @@ class ApiFault:
     verb: str | None = None
     resource: str | None = None
     after: int = 0
-    times: int = 1
+    times: int | None = 1
+    subresource: str | None = None
 
 
 @dataclass(frozen=True)
@@ -162,7 +163,12 @@ class CheckedEnvironment(CloudEnvironment):
         retained = self._retained_by_another_object(ref, uid_of(before)) if before else []
         event_count, stale = len(self.events.events), self.cache.behind
         if fault:
-            match = Match(verb=fault.verb, resource=fault.resource, user=self.manager_user)
+            match = Match(
+                verb=fault.verb,
+                resource=fault.resource,
+                subresource=fault.subresource,
+                user=self.manager_user,
+            )
             injected = self.server.faults.add(match, fault.action, times=fault.times, after=fault.after)
         requeue, error = 0.0, None
         self.log.seek(0)

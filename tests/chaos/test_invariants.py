@@ -27,7 +27,7 @@ from hypothesis.stateful import (
 from tests.chaos import actions, starting_points
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, ObjectRef
-from tests.chaos.invariants import assert_no_secret, conditions_of
+from tests.chaos.invariants import REJECTING_WEBHOOK, assert_no_secret, conditions_of
 from tests.chaos.profile import chaos_profile, lags
 from tests.chaos.simulated_runner import Effect
 from tests.chaos.starting_points import StartingPoint
@@ -90,6 +90,21 @@ api_faults = st.one_of(
         after=st.integers(0, 3),
         times=st.sampled_from([1, 6]),
     ),
+)
+rejections = st.builds(
+    ApiFault,
+    action=st.sampled_from(
+        [
+            faults.forbidden(f'admission webhook "{REJECTING_WEBHOOK}" denied the request'),
+            faults.error(500, "InternalError", f'failed calling webhook "{REJECTING_WEBHOOK}"'),
+        ]
+    ),
+    verb=st.sampled_from(["create,update,patch,delete", "create", "update,patch", "delete", "get,list"]),
+    resource=st.sampled_from(
+        [None, "secrets", "jobs", "leases", "terraformplans", *(f"{ref.kind.lower()}s" for ref in ALL_REFS)]
+    ),
+    subresource=st.just(""),
+    times=st.none(),
 )
 job_events = st.one_of(
     calls(actions.finish_job, st.just("failed"), effects),
@@ -238,6 +253,24 @@ class ManagementCluster(RuleBasedStateMachine):
         if finish_jobs:
             self._finish_jobs(ref)
         self.env.checked_reconcile(ref, fault=fault)
+
+    @rule(
+        ref=refs,
+        rejection=rejections,
+        events=st.lists(common_actions | value_changes | job_events, min_size=1, max_size=3),
+        seconds=st.sampled_from([61, 601, 2000]),
+    )
+    def lasting_rejection(
+        self, ref: ObjectRef, rejection: ApiFault, events: list[Action], seconds: int
+    ) -> None:
+        """Reject one kind of the manager's requests for minutes or hours, while users act and Jobs finish."""
+        ref = self._existing(ref)
+        for action in events:
+            action(self.env, ref)
+            for _ in range(2):
+                self.env.checked_reconcile(ref, fault=rejection)
+                self._finish_jobs(ref)
+                actions.advance_time(self.env, ref, seconds)
 
     @rule(ref=refs, all_objects=st.booleans(), seconds=st.sampled_from([31, 61, 601]))
     def run_normally(self, ref: ObjectRef, all_objects: bool, seconds: int) -> None:
