@@ -277,6 +277,7 @@ class CloudEnvironment(Harness):
             run.inputs_lost = not durable and self.peek(SECRET, names.applied_inputs_secret(*ref)) is None
             if (obj := self.object_of(ref)) and (values := self.runner.values_of(job)):
                 run.fingerprint = uid_of(obj), obj["spec"], values, self.runner.members_of(job)
+            run.down_since_miss = frozenset(self.cloud.down_since_miss)
             self.cloud.runs[uid_of(job)] = run
             new.append(run)
         return new
