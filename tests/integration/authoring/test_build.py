@@ -252,6 +252,18 @@ def test_remote_modules_are_vendored_and_keep_their_addresses(runtime: Runtime) 
     assert apply_image(runtime) == ["instance", *leaves]
 
 
+def test_each_call_of_a_package_gets_its_hidden_files() -> None:
+    for package in ("one", "two"):
+        files = {"a/main.tf": "", "b/main.tf": "", f".{package}": ""}
+        source = git_source(write_files(package, files))
+        calls = [f'module "{package}_{name}" {{ source = "{source}//{name}" }}' for name in "ab"]
+        write_files("module", {f"{package}.tf": "\n".join(calls)})
+    build()
+    vendored = {name.partition("captf-vendor/")[2] for name in image_files()}
+    hidden = {name for name in vendored if "/." in name}
+    assert hidden == {"one_a/.one", "one_b/.one", "two_a/.two", "two_b/.two"}
+
+
 def test_vendoring_does_not_rewrite_files_outside_the_module() -> None:
     call = f'module "net" {{ source = "{git_source(write_files("remote", {"main.tf": ""}))}" }}'
     outside = write_files("outside", {"main.tf": call}).absolute()

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -40,6 +41,12 @@ class InstalledModule(NamedTuple):
     source: str
     version: str
     directory: Path
+
+    @property
+    def package_address(self) -> tuple[str, str]:
+        """The source without its `//subdirectory`, and the version. Calls with the same address share a download."""
+        location, separator, query = self.source.partition("?")
+        return re.sub(r"(?<![:/])//.*", "", location) + separator + query, self.version
 
 
 def installed_modules(root: Path, data: Path) -> list[InstalledModule]:
@@ -78,7 +85,9 @@ def vendor_modules(
         root.run("get")
         locations = {"role": directory}
         packages: dict[tuple[str, str], Path] = {}
-        for module in installed_modules(root.directory, root.data)[1:]:
+        modules = installed_modules(root.directory, root.data)[1:]
+        originals = _original_packages(modules, root.data)
+        for module in modules:
             caller_key, _, name = module.key.rpartition(".")
             path = module.key.removeprefix("role.")
             caller = locations[caller_key]
@@ -93,7 +102,7 @@ def vendor_modules(
                 continue
             if (module.source, module.version) not in packages:
                 package, target = root.data / "modules" / module.key, directory / VENDOR_DIRECTORY / path
-                _copy_package(package, target, include)
+                _copy_package(originals.get(module.package_address, package), target, include)
                 subdirectory = os.path.relpath(module.directory.resolve(), package.resolve())
                 packages[module.source, module.version] = called_directory(target, subdirectory)
             locations[module.key] = packages[module.source, module.version]
@@ -106,6 +115,20 @@ def _may_call_remote_modules(directory: Path, *, tofu: bool) -> bool:
     modules = module_tree(read_module(directory, tofu=tofu), tofu=tofu)
     sources = (source for module in modules for source in module.files.find("module", "*", "source"))
     return any(module.unparsed for module in modules) or not all(is_local(each.text) for each in sources)
+
+
+def _original_packages(modules: Sequence[InstalledModule], data: Path) -> dict[tuple[str, str], Path]:
+    """Return the original directory for each package address whose copies would differ from it.
+
+    The runtime downloads or links a package for one of its calls, which need not be the first. The other calls get
+    a copy without the hidden files.
+    """
+    originals = {}
+    for module in modules:
+        package = data / "modules" / module.key
+        if not is_local(module.source) and (package.is_symlink() or any(package.rglob(".*"))):
+            originals[module.package_address] = package
+    return originals
 
 
 def _copy_package(package: Path, target: Path, include: Sequence[str]) -> None:
