@@ -108,6 +108,8 @@ def rejections(harness: Harness) -> list[tuple[Match, Action]]:
     return [
         (Match(verb, resource, subresource=subresource, user=MANAGER), response)
         for verb, resource, subresource in sent
+        # A manager that may not read CRDs uses discovery, which the fake API server does not serve.
+        if resource != "customresourcedefinitions"
         for response in ([DENIED_READ] if verb in ("get", "list") else next(for_writes))
     ]
 
@@ -136,6 +138,12 @@ def reject_each_request(work: Work) -> None:
         except AssertionError as failure:
             failure.add_note(f"after the response {response.code} to {match}")
             raise
+
+
+def update_snapshot(case: Case) -> dict[str, Any]:
+    """Return `snapshot_with_plans` without superseded plans. A Job whose plan cannot be stored is repeated."""
+    result = snapshot_with_plans(case)
+    return result | {"plans": [plan for plan in result["plans"] if plan[0] != "Superseded"]}
 
 
 def deletion_snapshot(case: Case) -> dict[str, Any]:
@@ -168,6 +176,4 @@ def test_update_reports_and_survives_each_rejection(
     case = Case(harness, kind)
     run_steps(case, *scenario)
     [(type_, wanted)] = final.items()
-    reject_each_request(
-        Work(case, lambda: case.status_and_reason(type_) == wanted, snapshot_with_plans, module)
-    )
+    reject_each_request(Work(case, lambda: case.status_and_reason(type_) == wanted, update_snapshot, module))
