@@ -157,6 +157,15 @@ def test_capacity_of_a_pool_only_grows(harness: Harness, reported: int, expected
     assert case.status["desiredReplicas"] == expected
 
 
+def test_pool_reports_the_provider_ids_that_it_keeps_and_does_not_poll(harness: Harness) -> None:
+    case = Case(harness, POOL)
+    case.provision(membershipRefreshIntervalSeconds=300)
+    fall_back(case)
+    finish_check(case, {"provider_id_list": ["noop:///x", "noop:///y"], "replicas": 2})
+    assert case.reconcile() >= 290
+    assert "status.source.imageDigest" in case.message("Reconciling")
+
+
 def test_pool_remediates_only_the_drift_that_the_digest_finds(harness: Harness) -> None:
     case = Case(harness, POOL)
     case.provision(drift={"action": "Remediate"})
