@@ -230,7 +230,7 @@ def _schedule(
         resources_missing=last_check is not None and last_check.resources_missing,
         plan_withheld=_was_plan_withheld(evidence),
         second_check=evidence.second_check_time if adapter.needs_second_check(health) else None,
-        loss_confirmed=evidence.ledger.missing.loss_confirmed,
+        last_second_check=evidence.ledger.missing.last_second_check_time,
         converging=adapter.is_converging(evidence),
         health_pending=pending,
         pending_refreshes=evidence.status.pending_refreshes or 0,

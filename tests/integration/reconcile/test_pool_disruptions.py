@@ -213,16 +213,40 @@ def test_new_miss_neither_restarts_nor_shares_the_wait_of_an_earlier_one(pool: C
     assert pool.applies == applies
 
 
-def test_pool_that_keeps_losing_instances_creates_new_ones(pool: CloudPool) -> None:
+def test_pool_that_keeps_losing_instances_creates_none_again_after_a_single_miss(pool: CloudPool) -> None:
     pool.change(replicas=6)
     pool.run_until_ready(seconds=1)
     clock = pool.harness.clock
-    for member in sorted(pool.servers):
-        del pool.servers[member]
+    applies = pool.applies
+    *lost, survivor = sorted(pool.servers)
+    for member in (*lost, survivor):
+        if member == survivor:  # `CloudPool` fails if an apply runs while an instance is hidden.
+            pool.set_conditions(member, NodeReady="Unknown/NodeReadyUnknown")
+            pool.hidden = {member}
+        else:
+            del pool.servers[member]
         next_loss = clock.monotonic() + 130
         while clock.monotonic() < next_loss:
             pool.tick(68)
-    assert len(pool.servers) >= 3
+    assert pool.applies == applies
+    assert pool.published().isdisjoint(lost[:3])
+
+    pool.hidden = set()
+    pool.set_conditions(survivor, NodeReady="True/NodeReady")
+    pool.run_until_ready()
+    assert (len(pool.servers), survivor in pool.servers) == (6, True)
+
+
+def test_overdue_second_check_does_not_end_the_wait_of_a_newer_miss(pool: CloudPool) -> None:
+    miss_once(pool)
+    second = min(pool.servers)
+    pool.set_conditions(second, NodeReady="Unknown/NodeReadyUnknown")
+    pool.hidden.add(second)
+    pool.harness.advance(600)
+    pool.tick()
+    change_variables(pool)
+    pool.run(2)
+    assert "second check" in pool.condition("InputsApplied")[1]
 
 
 def test_apply_does_not_wait_for_a_second_check_that_fails(pool: CloudPool) -> None:
