@@ -278,6 +278,12 @@ class CloudEnvironment(Harness):
             if (obj := self.object_of(ref)) and (values := self.runner.values_of(job)):
                 run.fingerprint = uid_of(obj), obj["spec"], values, self.runner.members_of(job)
             run.down_since_miss = frozenset(self.cloud.down_since_miss)
+            run.not_ready = frozenset(
+                infrastructure_of(machine)
+                for machine in self.stored(MACHINE)
+                if "nodeRef" not in machine.get("status", {})
+                or self.node_status(infrastructure_of(machine)) == "Unknown"
+            )
             self.cloud.runs[uid_of(job)] = run
             new.append(run)
         return new
