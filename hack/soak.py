@@ -29,6 +29,8 @@ SEQUENCES = ("-m", "sequence", "tests/chaos")
 OTHER_TESTS = ("-m", "randomized")
 #: The selections of the rounds, which repeat in this order.
 ROUNDS = (SEQUENCES, OTHER_TESTS, *[SEQUENCES] * 48)
+#: These variables decide which tests exist and how long they run, so a replay needs them too.
+_SIZE_VARIABLES = ("CI", "CAPTF_CHAOS_EXAMPLES", "CAPTF_CHAOS_STEPS", "CAPTF_INTERLEAVINGS")
 #: A line of `pytest --verbose`.
 _OUTCOME = re.compile(r"^(\S+\.py::.+) (PASSED|FAILED|ERROR)$", re.MULTILINE)
 _COMPLETED = (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.NO_TESTS_COLLECTED)
@@ -54,6 +56,7 @@ def run_round(selection: tuple[str, ...], options: Sequence[str], seconds: float
     seed = fresh_seed()
     # The order of a set must be the same in the replay.
     variables = {SEED_VARIABLE: str(seed), "PYTHONHASHSEED": str(seed)}
+    variables |= {name: os.environ[name] for name in _SIZE_VARIABLES if name in os.environ}
     command = [os.path.relpath(sys.executable), "-m", "pytest"]
     output_format = ["--verbose", "--color=no", "--override-ini=console_output_style=classic"]
     log = LOGS / f"{seed}.log"

@@ -14,6 +14,7 @@ def pytest_configure(config):
     config.pluginmanager.register(Seeds(config))
 """
 TESTS = """
+import os
 import pytest
 from hypothesis import given, strategies
 
@@ -21,7 +22,7 @@ def record(value):
     with open("values", "a") as file:
         print(value, file=file)
 
-@pytest.mark.parametrize("seed", [0])
+@pytest.mark.parametrize("seed", [int(os.environ.get("CAPTF_CHAOS_EXAMPLES", 0))])
 @pytest.mark.parametrize("name", ["it's wrong", "right"])
 def test_sequence(name, seed):
     if name != "right":
@@ -58,15 +59,18 @@ def take_values():
 
 @pytest.mark.long
 @pytest.mark.parametrize(("selection", "tests"), [(soak.SEQUENCES, 2), (soak.OTHER_TESTS, 1)])
-def test_each_round_has_new_values_which_its_command_replays(selection, tests):
+def test_each_round_has_new_values_which_its_command_replays(selection, tests, monkeypatch):
+    monkeypatch.setenv("CAPTF_CHAOS_EXAMPLES", "40")
     result = soak.run_round(selection, [], seconds=600)
     values = take_values()
     assert result.tests == tests
 
+    monkeypatch.delenv("CAPTF_CHAOS_EXAMPLES")
     (replay,) = result.replays
     assert subprocess.run(["sh", "-c", replay], check=False).returncode == 1
     assert take_values() == values
 
+    monkeypatch.setenv("CAPTF_CHAOS_EXAMPLES", "40")
     soak.run_round(selection, [], seconds=600)
     assert take_values() != values
 

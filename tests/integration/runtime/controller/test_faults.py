@@ -20,7 +20,6 @@ from captf_runtime.testing.fake import FakeApiServer
 from captf_runtime.testing.running_manager import RunningManager
 from captf_runtime.testing.waiting import eventually
 
-SEED = 20260815
 OBJECTS = 150
 WORKERS = 10
 SECONDS = 4.0
@@ -129,8 +128,9 @@ def fault_seconds() -> float:
 
 @pytest.mark.slow
 @pytest.mark.long
-def test_all_objects_converge_after_the_faults_stop() -> None:
-    with FakeApiServer(seed=SEED) as server:
+@pytest.mark.parametrize("seed", [20260815])
+def test_all_objects_converge_after_the_faults_stop(seed: int) -> None:
+    with FakeApiServer(seed=seed) as server:
         user = Client.from_config(kubeconfig=server.kubeconfig())
         client = Client.from_config(kubeconfig=server.kubeconfig(user="controller"))
         for number in range(OBJECTS):
@@ -145,19 +145,20 @@ def test_all_objects_converge_after_the_faults_stop() -> None:
         manager.start()
         eventually(lambda: settled(user, manager.cache, mirror), timeout=180)
         with FaultInjection(server):
-            change_for(user, WARM_UP)  # Allocate connections and buffers before the first measurement.
+            change_for(user, seed, WARM_UP)  # Allocate connections and buffers before the first measurement.
         eventually(lambda: settled(user, manager.cache, mirror), timeout=180)
         threads_running = own_threads()
         memory_before = resident_mib(server)
 
         with FaultInjection(server) as injection:
-            change_for(user, fault_seconds())
+            change_for(user, seed, fault_seconds())
             # Continue until every kind of fault has occurred, however slow the machine is.
             eventually(
-                lambda: change_for(user, 0.2) or all(fault.hits for fault in injection.faults), timeout=180
+                lambda: change_for(user, seed, 0.2) or all(fault.hits for fault in injection.faults),
+                timeout=180,
             )
             relists = "captf_runtime_informer_relists_total"
-            eventually(lambda: change_for(user, 0.2) or value(manager, relists) > 0, timeout=180)
+            eventually(lambda: change_for(user, seed, 0.2) or value(manager, relists) > 0, timeout=180)
         eventually(lambda: settled(user, manager.cache, mirror), timeout=SETTLED_WITHIN)
 
         assert mirror.violations == []
@@ -178,9 +179,9 @@ def config_map(number: int) -> Object:
     return {"metadata": {"name": f"item-{number}"}, "data": {"value": "0"}}
 
 
-def change_for(user: Client, seconds: float) -> None:
+def change_for(user: Client, seed: int, seconds: float) -> None:
     """Modify random objects at a steady rate for the given number of seconds."""
-    draw = random.Random(SEED)
+    draw = random.Random(seed)
     pause = threading.Event()
     start = time.monotonic()
     changes = 0
