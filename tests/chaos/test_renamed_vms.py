@@ -129,6 +129,17 @@ def test_commands_of_why_spare_the_vm_that_got_the_id(
     fleet.wait_until_destroyed(M1, within=3 * JOB_SECONDS)
 
 
+@pytest.mark.parametrize("situation", [node_was_back, restored])
+def test_destroy_without_a_refresh_stops_for_another_name(fleet: Fleet, situation: Situation) -> None:
+    cloud = fleet.env.cloud
+    situation(fleet)
+    cloud.failing_lookups.add(M1)
+    fleet.delete_machine(M1)
+    fleet.run(3 * JOB_SECONDS + 60)
+    assert "stored name" in fleet.env.condition(*M1, "ApplyJobSucceeded")["message"]
+    assert cloud.tracked(M1, "disk")
+
+
 def test_checks_from_before_the_return_of_a_node_replace_no_machine(
     module_env: CheckedEnvironment, shape: Shape
 ) -> None:
