@@ -277,14 +277,18 @@ def collect_finished(client: Verbs, views: Iterable[JobView]) -> list[FinishedJo
     return newest_finished(finished)
 
 
+def allow_drain(client: Verbs, finished: FinishedJob) -> None:
+    """Remove the drain label from the Job's pod, if the pod has it."""
+    if finished.pod is not None and finished.pod.has_drain_label:
+        remove_drain_label(client, finished.job.namespace, finished.pod.name)
+
+
 def annotate_outcome(client: Verbs, finished: FinishedJob) -> Object | None:
     """Record a Job's outcome in its annotations. Call this only after the object's status was written successfully.
 
     Return the stored Job, or None if it was deleted or replaced by another Job with the same name.
     """
-    if finished.pod is not None and finished.pod.has_drain_label:
-        # This comes first, because the pods of a recorded Job are not read again.
-        remove_drain_label(client, finished.job.namespace, finished.pod.name)
+    allow_drain(client, finished)  # This comes first, because the pods of a recorded Job are not read again.
     flags = {
         storage_keys.BOOKKEPT: True,
         storage_keys.INTERRUPTED: finished.interrupted,

@@ -18,7 +18,7 @@ from captf_controllers.api.definitions import to_object
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.storage_keys import HANDLED_REQUESTS
 from captf_controllers.cache.reads import CacheReader
-from captf_controllers.jobs.outcomes import FinishedJob, annotate_outcome
+from captf_controllers.jobs.outcomes import FinishedJob, allow_drain, annotate_outcome
 from captf_controllers.ledger.encoding import Annotations, needed_before_job
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.status_copies import status_copied
@@ -92,6 +92,9 @@ def finish_reconcile(scope: Scope, outcome: Outcome) -> Outcome:
         scope.write.stored = patch_object(scope.client, scope.kind, scope.before, after)
         emission.changes(scope, desired, scope.events, scope.emitter, scope.env.metrics, scope.ctx.logger)
         _mark_jobs(scope.client, scope.env.cache, scope.ctx.logger, scope.jobs_to_mark)
+        for job in scope.finished.to_mark:
+            if job.name in scope.finished.rejected:  # It stays unrecorded until a user acts.
+                allow_drain(scope.client, job)
     return outcome
 
 
