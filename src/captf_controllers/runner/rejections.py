@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-#: In the response of an admission webhook or policy, this phrase follows its name and precedes its own text.
-_DENIED = re.compile(r"\bdenied (?:the )?request\b")
+#: These phrases follow the name of an admission webhook or policy, and precede its denial or its error page.
+_BEFORE_OWN_TEXT = re.compile(r"\bdenied (?:the )?request\b|failed to call webhook: an error on the server")
 
 
 def without_secret_data(message: str, fields: Iterable[str], *, invalid: bool) -> str:
@@ -14,8 +14,8 @@ def without_secret_data(message: str, fields: Iterable[str], *, invalid: bool) -
 
     Other messages, such as those of a quota or of RBAC, are returned unchanged.
     """
-    if denied := _DENIED.search(message):
-        return message[: denied.end()]
+    if phrase := _BEFORE_OWN_TEXT.search(message):
+        return message[: phrase.end()]
     if not invalid:
         return message
     paths = ", ".join(dict.fromkeys(filter(None, fields)))

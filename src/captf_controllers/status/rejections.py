@@ -31,8 +31,10 @@ _NEXT_STEPS: Final = f"The controller retries. To fix this, {REJECTION_ADVICE}"
 _REJECTIONS: Final = (BadRequest, Forbidden, InternalError, Invalid, RequestTooLarge)
 #: A webhook or a policy can choose any status code for its denial.
 _DENIAL: Final = re.compile(r"denied (?:the )?request")
-#: The text after this is that of a webhook, of a policy, or of the connection to a webhook.
-_FOREIGN_TEXT: Final = re.compile(rf"{_DENIAL.pattern}|failed to call webhook")
+#: The text after this is that of a webhook, of a policy, or of another service that the API server calls.
+_FOREIGN_TEXT: Final = re.compile(rf"{_DENIAL.pattern}|failed to call webhook|Internal error occurred")
+#: A structure in a field's error, as JSON or in Go's syntax. A pod template is so long that it hides the cause.
+_QUOTED_STRUCTURE: Final = re.compile(r"(?<=^Invalid value: )[\w.&\[\]]*\{.*\}\]?: ")
 _OWN_WEBHOOK_FAILED: Final = re.compile(
     rf'failed calling webhook "validation\.terraform\w+\.{re.escape(GROUP)}"'
 )
@@ -91,6 +93,9 @@ def safe_message(error: ApiError, limit: int = MAX_NOTE_BYTES) -> str:
         limit: The maximum size of the result in UTF-8 bytes.
     """
     text = error.message
+    for cause in error.causes:
+        if structure := _QUOTED_STRUCTURE.search(cause.message):
+            text = text.replace(structure.group(), "")
     if isinstance(error, NamespaceTerminating):
         text = error.plain_message
     elif "/secrets" in error.path:

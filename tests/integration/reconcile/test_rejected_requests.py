@@ -9,7 +9,9 @@ from tests.support.steps import check, do, given, inject, reconcile, run_steps
 from captf_controllers.controllers.setup import RETRY_LIMITS
 from captf_controllers.jobs.views import view_job
 from captf_controllers.observe.classification import classify
+from captf_controllers.status.rejections import safe_message
 from captf_runtime.client import ApiError
+from captf_runtime.objects import JOB, name_of, namespace_of
 from captf_runtime.queue.ratelimit import RateLimiter
 from captf_runtime.testing.faults import Match, error, unavailable
 
@@ -83,6 +85,33 @@ def test_changing_port_in_the_error_causes_no_write(case: Case, deleting: bool) 
     run_steps(case, reconcile.raises(), check.message_contains("RequestRejected", DENIED))
 
 
+@pytest.mark.parametrize(
+    "cause",
+    [
+        'failed calling webhook "rules.example.com": received invalid webhook response: expected response.uid=',
+        "failed to encrypt: the KMS key is disabled, request ",
+    ],
+)
+def test_changing_id_in_an_internal_error_causes_no_write(machine_case: Case, cause: str) -> None:
+    finish_first_apply(machine_case)
+    versions = set()
+    for request_id in ("7f3a", "91bc"):
+        reject(machine_case, own_patch(machine_case), f"Internal error occurred: {cause}{request_id}", 500)
+        run_steps(machine_case, reconcile.raises(), is_reported)
+        versions.add(machine_case.object["metadata"]["resourceVersion"])
+    assert len(versions) == 1
+
+
+@pytest.mark.real_apiserver
+def test_message_about_a_mutated_job_has_the_cause_instead_of_the_pod_template(machine_case: Case) -> None:
+    run_steps(machine_case, given.new_object, reconcile.starts("apply"))
+    job = machine_case.job()
+    mutation = {"spec": {"template": {"spec": {"hostname": "mutated"}}}}
+    with pytest.raises(ApiError) as raised:
+        machine_case.harness.client.patch(JOB, name_of(job), mutation, namespace_of(job))
+    assert safe_message(raised.value).endswith("is invalid: spec.template: Invalid value: field is immutable")
+
+
 def test_job_that_cannot_be_marked_is_reported_without_affecting_readiness(case: Case) -> None:
     finish_first_apply(case)
     reject(case, Match("patch", "jobs"), "spec.template: field is immutable", 422)
@@ -122,9 +151,22 @@ def test_backoff_exceeds_a_minute_only_if_many_objects_fail(failing: int, longes
     assert limiter.when(failing, 0) == RETRY_LIMITS.base
 
 
-def test_error_that_the_controller_logs_does_not_quote_a_secret(machine_case: Case) -> None:
+@pytest.mark.parametrize(
+    ("code", "message"),
+    [
+        (400, f"{DENIED}: it holds hunter2"),
+        (
+            500,
+            'failed calling webhook "rules.example.com": failed to call webhook: '
+            'an error on the server ("cannot parse hunter2") has prevented the request from succeeding',
+        ),
+    ],
+)
+def test_error_that_the_controller_logs_does_not_quote_a_secret(
+    machine_case: Case, code: int, message: str
+) -> None:
     given.new_object(machine_case)
-    reject(machine_case, Match("create", "secrets"), f"{DENIED}: it holds hunter2")
-    with pytest.raises(ApiError, match=DENIED) as raised:
+    reject(machine_case, Match("create", "secrets"), message, code)
+    with pytest.raises(ApiError, match=r"rules\.example\.com") as raised:
         machine_case.reconcile()
     assert "hunter2" not in f"{raised.value} {raised.value!r} {machine_case.object}"
