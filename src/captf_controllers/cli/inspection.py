@@ -104,8 +104,8 @@ class Inspection(Evidence):
         self.dependents = observer.find_dependents(self.client, self)
         if not self.retained_by:
             hold = observer.find_hold(self.client, self, reading)
-            self.hold = None if self.confirms(hold) else hold
-        if self.hold is not None or self.state_edit:
+            self.state_hold = None if self.confirms(hold) else hold
+        if self.state_hold is not None or self.state_edit:
             self.restore = observer.find_restore(self.client, self, self.config.deletion_policy)
         return gather_facts(self, self.config.deletion_policy, self.config.jobs.failed_limit)
 

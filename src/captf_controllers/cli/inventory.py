@@ -63,7 +63,7 @@ def of_state(client: Client, inspection: Inspection) -> Inventory:
     if (
         reading.no_state
         and not inspection.backups
-        and (inspection.facts is None or inspection.facts.hold is None)
+        and (inspection.facts is None or inspection.facts.state_hold is None)
     ):
         return Inventory("there is no state, and nothing was ever applied")
     return of_newest_backup(client, inspection.namespace, inspection.backups or ())

@@ -24,7 +24,7 @@ from captf_controllers.api import reasons
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.observe import waits
 from captf_controllers.observe.evidence import DRAIN_BLOCKED, NO_CREDENTIALS, NO_INPUTS, TERMINATING, Facts
-from captf_controllers.observe.holds import Hold
+from captf_controllers.observe.holds import StateHold
 from captf_controllers.observe.recovery import Context
 from captf_controllers.observe.waits import Wait
 from captf_controllers.status.observation import Observation
@@ -96,8 +96,8 @@ def decide(facts: Facts) -> Step:
     why = _why_abandonable(facts)
     if facts.abandon_requested and why:
         return Cleanup("abandoned", why)
-    if facts.hold is not None:
-        return _held(facts, facts.hold)
+    if facts.state_hold is not None:
+        return _held(facts, facts.state_hold)
     if not facts.has_state:
         return Cleanup("no-state")
     if facts.side_effect is not None:
@@ -136,8 +136,8 @@ def decide_blocked(
 
 def _why_abandonable(facts: Facts) -> str | None:
     """Return why the infrastructure may be abandoned without first trying to start a destroy Job, or None."""
-    if facts.hold is not None:
-        return f"StateReadable {facts.hold.reason}"
+    if facts.state_hold is not None:
+        return f"StateReadable {facts.state_hold.reason}"
     if facts.side_effect is not None and facts.has_state:
         if facts.side_effect.reason == reasons.LEFT_BEHIND:
             return "clusterctl move may have left this object behind"
@@ -147,7 +147,7 @@ def _why_abandonable(facts: Facts) -> str | None:
     return None
 
 
-def _held(facts: Facts, hold: Hold) -> Step:
+def _held(facts: Facts, hold: StateHold) -> Step:
     held = waits.for_hold(facts, hold)
     if facts.restore.start is None:
         return held

@@ -29,7 +29,7 @@ from captf_controllers.jobs.stuck import StopSignals
 from captf_controllers.ledger import storage
 from captf_controllers.ledger.encoding import annotations_to_remove
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.observe.holds import Hold, may_list_resources
+from captf_controllers.observe.holds import StateHold, may_list_resources
 from captf_controllers.observe.node_health import is_machine_draining, node_became_ready, waiting_for_drain
 from captf_controllers.observe.owners import Owners
 from captf_controllers.observe.previous import FailedJob, read_previous
@@ -129,7 +129,7 @@ class Facts:
     retained_by: str = ""
     #: A state exists that may list resources to destroy.
     has_state: bool = False
-    hold: Hold | None = None
+    state_hold: StateHold | None = None
     abandon: str | None = None
     restore: RestoreEvaluation = field(default_factory=RestoreEvaluation)
     #: Set if a move, a restore or an uninstall may have caused the deletion.
@@ -173,7 +173,7 @@ class Evidence:
     state: State | None = None
     #: The UID of an earlier object with the same name, if the Secrets were retained by that object.
     retained_by: str = ""
-    hold: Hold | None = None
+    state_hold: StateHold | None = None
     restore: RestoreEvaluation = field(default_factory=RestoreEvaluation)
     side_effect: SideEffect | None = None
     namespace_terminating: bool = False
@@ -267,7 +267,7 @@ class Evidence:
     @property
     def state_edit(self) -> StateEdit | None:
         """The edit of the state that a user requests. A restore takes precedence, unless the deletion ignores it."""
-        if self.annotation(keys.RESTORE_STATE) and (self.hold is not None or not self.deleting):
+        if self.annotation(keys.RESTORE_STATE) and (self.state_hold is not None or not self.deleting):
             return None
         return parse_edit(self.annotation(keys.STATE_EDIT))
 
@@ -332,14 +332,14 @@ class Evidence:
         """Whether a user has also allowed the destroy to treat the resources that it cannot find as deleted."""
         return self.annotation(keys.DESTROY_INFRASTRUCTURE) == self.uid + keys.ALLOW_MISSING
 
-    def confirms(self, hold: Hold | None) -> bool:
+    def confirms(self, hold: StateHold | None) -> bool:
         """Return True if a user has confirmed that an apply Job of unknown outcome left no untracked resources.
 
         `hold` names that Job.
         """
         return hold is not None and bool(hold.job) and self.annotation(keys.CONFIRM_NO_RESOURCES) == hold.job
 
-    def override_command(self, hold: Hold) -> str:
+    def override_command(self, hold: StateHold) -> str:
         """Return the kubectl command that unblocks the object by removing the annotation `hold.annotation`.
 
         That annotation is the only evidence of an earlier apply. If it is `captf.io/applied-as`, the command also
@@ -356,7 +356,7 @@ def gather_facts(evidence: Evidence, policy: DeletionPolicy, failed_limit: int) 
     due = evidence.jobs.retry_at("destroy", failed_limit)
     # A state that a user pushed and that was never applied here is not destroyed. The user still has the file.
     pushed = evidence.push_pending or (evidence.state is not None and evidence.state.pushed)
-    worth_keeping = not pushed and (has_state or (evidence.hold is not None and bool(evidence.secrets)))
+    worth_keeping = not pushed and (has_state or (evidence.state_hold is not None and bool(evidence.secrets)))
     return Facts(
         subject=evidence.owner,
         destroy_succeeded=evidence.destroy_succeeded,
@@ -367,7 +367,7 @@ def gather_facts(evidence: Evidence, policy: DeletionPolicy, failed_limit: int) 
         adopt_retained=bool(evidence.spec.adopt_retained_state),
         retained_by=evidence.retained_by,
         has_state=has_state,
-        hold=evidence.hold,
+        state_hold=evidence.state_hold,
         abandon=evidence.annotation(keys.ABANDON_INFRASTRUCTURE),
         restore=evidence.restore,
         side_effect=evidence.side_effect,

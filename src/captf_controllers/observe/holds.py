@@ -26,7 +26,7 @@ _MAX_ITEM_BYTES: Final = 512
 
 
 @dataclass(frozen=True, slots=True)
-class Hold:
+class StateHold:
     """Why no apply or destroy may run.
 
     Attributes:
@@ -44,7 +44,7 @@ class Hold:
     too_large: bool = False
 
 
-def missing_state(ledger: Ledger, base_secret: str, *, has_backups: bool) -> Hold | None:
+def missing_state(ledger: Ledger, base_secret: str, *, has_backups: bool) -> StateHold | None:
     """Return why no Job may run if the Terraform state is missing, or None without evidence of an apply."""
     if ledger.ever_applied or has_backups:
         detail = f"the state Secret {base_secret} is missing although the object applied before"
@@ -65,7 +65,7 @@ def present_state(
     backups: Callable[[], Iterable[StateVersion]] = tuple,
     *,
     apply_succeeded: bool = False,
-) -> Hold | None:
+) -> StateHold | None:
     """Return why no Job may run on a readable Terraform state, or None if it lists all that the object created.
 
     A state with no resources and no inputs hash is treated like a missing one. A backend writes such a state during
@@ -150,17 +150,17 @@ def _has_result_of_restored_job(ledger: Ledger, state: State, version: StateVers
     return ledger.observed_state is None or ledger.observed_state.is_older_than(version)
 
 
-def _state_lost(detail: str, *, annotation_only: bool) -> Hold:
+def _state_lost(detail: str, *, annotation_only: bool) -> StateHold:
     if not annotation_only:
-        return Hold(reasons.STATE_LOST, detail)
+        return StateHold(reasons.STATE_LOST, detail)
     detail += (
         f". The only evidence of that apply is the annotation {START_FRESH}, which you can remove if none of "
         "the infrastructure exists"
     )
-    return Hold(reasons.STATE_LOST, detail, annotation=START_FRESH)
+    return StateHold(reasons.STATE_LOST, detail, annotation=START_FRESH)
 
 
-def _outdated(version: StateVersion, observed: StateVersion | None, base_secret: str) -> Hold | None:
+def _outdated(version: StateVersion, observed: StateVersion | None, base_secret: str) -> StateHold | None:
     """Return why no Job may run if the state is older than the one after the last apply, or unrelated to it."""
     if observed is None:
         return None
@@ -177,15 +177,15 @@ def _outdated(version: StateVersion, observed: StateVersion | None, base_secret:
         f"the state Secret {base_secret} {found}, so it may not list all resources. If it does list them, remove "
         f"the annotation {ACCEPT_STATE}"
     )
-    return Hold(reasons.STATE_LOST, detail, annotation=ACCEPT_STATE)
+    return StateHold(reasons.STATE_LOST, detail, annotation=ACCEPT_STATE)
 
 
-def _restored_during_apply(job: str) -> Hold:
+def _restored_during_apply(job: str) -> StateHold:
     detail = (
         f"the object was restored from a backup that was taken while apply Job {job} was running. That Job may have "
         "created resources that are not in the restored state"
     )
-    return Hold(reasons.APPLY_OUTCOME_UNKNOWN, detail, job=job)
+    return StateHold(reasons.APPLY_OUTCOME_UNKNOWN, detail, job=job)
 
 
 def may_list_resources(state: State | None, lock: Lock | None) -> bool:
@@ -211,7 +211,7 @@ def _is_from_last_apply(lineage: str, known: Collection[str], apply_succeeded: b
     return lineage in known or (apply_succeeded and not known)
 
 
-def _unknown_outcome(unfinished: Unfinished, *, has_state: bool) -> Hold | None:
+def _unknown_outcome(unfinished: Unfinished, *, has_state: bool) -> StateHold | None:
     """Return why no Job may run if the state is missing or empty and the outcome of an apply Job is unknown."""
     job, progress = unfinished.unknown_job, unfinished.progress
     if progress is not None and progress.interrupted:
@@ -221,14 +221,14 @@ def _unknown_outcome(unfinished: Unfinished, *, has_state: bool) -> Hold | None:
         return None  # Terraform exited normally, so this empty state is the complete result of the apply.
     if not job:
         return None
-    return Hold(
+    return StateHold(
         reasons.APPLY_OUTCOME_UNKNOWN,
         f"the outcome of apply Job {job} is unknown, and it may have created resources that are not in the state",
         job=job,
     )
 
 
-def _untracked(progress: Progress, listed: Collection[str]) -> Hold | None:
+def _untracked(progress: Progress, listed: Collection[str]) -> StateHold | None:
     """Return why no Job may run if an unfinished apply may have created resources outside the state, or None.
 
     Args:
@@ -240,7 +240,7 @@ def _untracked(progress: Progress, listed: Collection[str]) -> Hold | None:
         if not progress.uncertain:
             return None
         detail = f"{what_happened}. Its changes may be missing from the state"
-        return Hold(reasons.APPLY_OUTCOME_UNKNOWN, detail, job=progress.job)
+        return StateHold(reasons.APPLY_OUTCOME_UNKNOWN, detail, job=progress.job)
     oldest_first = sorted(found.items(), key=lambda item: (item[1], item[0]))
     shown = [
         legible(f"{address} ({_type_of(address)}, since {since})", _MAX_ITEM_BYTES)
@@ -248,7 +248,7 @@ def _untracked(progress: Progress, listed: Collection[str]) -> Hold | None:
     ]
     rest = len(found) - len(shown) + progress.more
     text = ", ".join([*shown, f"{rest} more"] if rest else shown)
-    return Hold(
+    return StateHold(
         reasons.APPLY_OUTCOME_UNKNOWN,
         f"{what_happened}, and the resources that it was creating are not in the state: {text}",
         job=progress.job,

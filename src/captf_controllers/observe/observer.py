@@ -27,7 +27,7 @@ from captf_controllers.ledger.marks import StateVersion
 from captf_controllers.ledger.status_copies import restore_has_run
 from captf_controllers.observe.deletion_cause import find_left_behind, find_side_effect
 from captf_controllers.observe.evidence import Dependent, Evidence, retained_by
-from captf_controllers.observe.holds import Hold, missing_state, present_state
+from captf_controllers.observe.holds import StateHold, missing_state, present_state
 from captf_controllers.observe.owners import owner_reference
 from captf_controllers.state.backups import backup_chunks, list_backups
 from captf_controllers.state.parsing import State, StateReading, classify
@@ -97,10 +97,10 @@ def is_namespace_terminating(client: Verbs, namespace: str) -> bool:
         return True
 
 
-def find_hold(client: Verbs, evidence: Evidence, reading: StateReading) -> Hold | None:
+def find_hold(client: Verbs, evidence: Evidence, reading: StateReading) -> StateHold | None:
     """Return why no Job may run on the state, or None. Backups and addresses are read only if they matter."""
     if reading.problem is not None:
-        return Hold(reading.problem.reason, reading.message, too_large=reading.too_large)
+        return StateHold(reading.problem.reason, reading.message, too_large=reading.too_large)
     ledger, suffix = evidence.ledger, evidence.owner.suffix
     secret = names.state_secret(suffix)
     if reading.state is None:
@@ -132,12 +132,12 @@ def find_hold(client: Verbs, evidence: Evidence, reading: StateReading) -> Hold 
 
 
 def find_restore(client: Verbs, evidence: Evidence, policy: DeletionPolicy) -> RestoreEvaluation:
-    """Evaluate a restore request or an edit of the state. Call this after `evidence.hold` has been set."""
+    """Evaluate a restore request or an edit of the state. Call this after `evidence.state_hold` has been set."""
     request = RestoreFacts(
         annotation=evidence.requested_backup,
         last_restored_serial=evidence.status.last_restored_serial or 0,
         deleting=evidence.deleting,
-        held=evidence.hold is not None,
+        held=evidence.state_hold is not None,
         retain=policy == "Retain",
         edit=evidence.state_edit,
     )

@@ -35,7 +35,7 @@ from captf_controllers.observe.evidence import (
     credentials_blocker,
     missing_inputs_blocker,
 )
-from captf_controllers.observe.holds import Hold
+from captf_controllers.observe.holds import StateHold
 from captf_controllers.observe.previous import FailedJob
 from captf_controllers.observe.recovery import Context, context_of
 from captf_controllers.observe.side_effects import SideEffect
@@ -106,7 +106,7 @@ def wait(
     return Wait(reason, requeue_after, (reported,), context, f"{cause}.")
 
 
-def _state_condition(hold: Hold, message: str) -> Observation:
+def _state_condition(hold: StateHold, message: str) -> Observation:
     """Return `StateReadable` for a hold, with the cause and the Job that its advice depends on."""
     cause = {ACCEPT_STATE: causes.OUTDATED, START_FRESH: causes.ANNOTATION_ONLY}.get(hold.annotation, "")
     if hold.reason == reasons.STATE_CORRUPT:
@@ -117,7 +117,7 @@ def _state_condition(hold: Hold, message: str) -> Observation:
 # Objects that are not being deleted
 
 
-def for_state(subject: Subject, hold: Hold) -> Wait:
+def for_state(subject: Subject, hold: StateHold) -> Wait:
     """Return the wait of an object whose state is lost, unreadable or incomplete."""
     until = "the state is restored, from a backup or with the management cluster"
     if hold.job or hold.too_large:
@@ -198,7 +198,7 @@ def for_rescue(subject: Subject, *, can_abandon: bool = True) -> Wait:
     return wait(subject, condition.cause, delays.STATE, condition, context)
 
 
-def for_hold(facts: Facts, hold: Hold) -> Wait:
+def for_hold(facts: Facts, hold: StateHold) -> Wait:
     """Return the wait of a deletion whose state is lost, unreadable or incomplete.
 
     It also reports an abandon annotation whose value is not the UID, which is otherwise silently ignored.

@@ -97,7 +97,7 @@ def _choose_job(scope: Scope) -> Decision:
     """Supersede obsolete TerraformPlans, and return the decision of `next_job.decide`."""
     state.evaluate_restore_request(scope)
     if (
-        scope.normal.inputs_lost or scope.push_pending or scope.hold is not None
+        scope.normal.inputs_lost or scope.push_pending or scope.state_hold is not None
     ) and scope.restore.start is None:
         return STATE_HELD
     remaining = partial(job_inputs.backoff, scope.client, scope.env, scope, scope.config)
@@ -146,7 +146,7 @@ def _snapshot(results: Results, backoff: Mapping[Operation, float], schedule: Sc
         uid=results.uid,
         created=results.created,
         mutable=results.mutable,
-        held=results.hold is not None,
+        held=results.state_hold is not None,
         has_state=results.state is not None,
         state_hash=results.state_hash,
         current_hash=result.hash if result is not None else None,

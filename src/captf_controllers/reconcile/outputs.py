@@ -66,7 +66,12 @@ def reconcile_outputs(scope: Scope) -> None:
     and the published values are kept until the object is deleted.
     """
     state = scope.state
-    if state is None or not scope.state_check.done or scope.hold or (scope.deleting and not state.outputs):
+    if (
+        state is None
+        or not scope.state_check.done
+        or scope.state_hold
+        or (scope.deleting and not state.outputs)
+    ):
         return
     if scope.state_check.new_serial and state.size_warning:
         scope.emit_after_patch("Warning", reasons.EVENT_STATE_NEAR_SIZE_LIMIT, state.size_warning)

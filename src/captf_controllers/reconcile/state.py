@@ -29,7 +29,7 @@ from captf_controllers.ledger.marks import generated_spec_fields
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.observe import observer
 from captf_controllers.observe.evidence import Evidence, retained_by
-from captf_controllers.observe.holds import Hold
+from captf_controllers.observe.holds import StateHold
 from captf_controllers.observe.observer import find_hold, find_restore
 from captf_controllers.reconcile import writes
 from captf_controllers.reconcile.environment import Environment
@@ -81,7 +81,7 @@ def reconcile_state(scope: Scope) -> None:
         scope, keys.CONFIRM_NO_RESOURCES, ledger=confirmed
     ):
         hold = check_hold()
-    scope.hold = hold
+    scope.state_hold = hold
     if hold:
         scope.record(transitions.state_held(scope.ledger, hold.job))
     if hold and not scope.status.state_backups and (scope.backup_secrets or scope.state):
@@ -132,7 +132,7 @@ def adopt_retained(client: Verbs, events: Events, evidence: Evidence) -> Outcome
     return Outcome(delays.LAG)
 
 
-def _confirmed_ledger(evidence: Evidence, hold: Hold, logger: Logger) -> Ledger | None:
+def _confirmed_ledger(evidence: Evidence, hold: StateHold, logger: Logger) -> Ledger | None:
     """Return the ledger after a user's confirmation that an apply of unknown outcome left no untracked resources.
 
     Return None if there is no such confirmation for the Job of `hold`.

@@ -107,7 +107,7 @@ def _only_reports_check(scope: Scope) -> bool:
     return (
         scope.records_routine_check
         and bool(scope.finished.released_lease)
-        and scope.hold is None
+        and scope.state_hold is None
         and changed <= {(BLOCK_MOVE, "")}
         and scope.obj.get("spec") == scope.before.get("spec")
     )

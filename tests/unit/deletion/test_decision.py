@@ -20,7 +20,7 @@ from captf_controllers.observe.evidence import (
     credentials_blocker,
     missing_inputs_blocker,
 )
-from captf_controllers.observe.holds import Hold
+from captf_controllers.observe.holds import StateHold
 from captf_controllers.observe.previous import FailedJob
 from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.observe.waits import Wait
@@ -47,8 +47,8 @@ STATES: dict[str, dict[str, object]] = {
     "failed": {"has_state": True, "failed_destroy": FAILED, "destroy_backoff": 60.0},
     "failed, due again": {"has_state": True, "failed_destroy": FAILED},
     "no inputs": {"has_state": True},
-    "unknown": {"hold": Hold("ApplyOutcomeUnknown", "Job j ended without a result", job="j")},
-    **{reason: {"hold": Hold(reason, f"cause of {reason}")} for reason in HELD_REASONS},  # type: ignore[arg-type]
+    "unknown": {"state_hold": StateHold("ApplyOutcomeUnknown", "Job j ended without a result", job="j")},
+    **{reason: {"state_hold": StateHold(reason, f"cause of {reason}")} for reason in HELD_REASONS},  # type: ignore[arg-type]
 }
 ANNOTATIONS: dict[str, dict[str, object]] = {
     "none": {},
@@ -198,7 +198,9 @@ class TestMessages:
     """Every wait reports its cause and names its recovery options."""
 
     def held(self, **changes: object) -> str:
-        step = decision.decide(facts(hold=Hold("StateLost", "the state Secret x is missing"), **changes))
+        step = decision.decide(
+            facts(state_hold=StateHold("StateLost", "the state Secret x is missing"), **changes)
+        )
         assert isinstance(step, Wait)
         return step.conditions[0].message
 

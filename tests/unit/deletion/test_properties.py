@@ -35,7 +35,7 @@ from captf_controllers.observe.evidence import (
     Subject,
     credentials_blocker,
 )
-from captf_controllers.observe.holds import Hold, may_list_resources, present_state
+from captf_controllers.observe.holds import StateHold, may_list_resources, present_state
 from captf_controllers.observe.recovery import context_of
 from captf_controllers.observe.side_effects import MoveEvidence, SideEffect, is_left_behind
 from captf_controllers.observe.waits import Wait
@@ -72,14 +72,14 @@ dependents = builds_all(
     owned=st.booleans(),
 )
 unreadable = builds_all(
-    Hold,
+    StateHold,
     reason=st.sampled_from(("StateLost", "StateCorrupt", "StateEncrypted", "StateInconsistent")),
     detail=texts,
     job=st.just(""),
     annotation=st.sampled_from(("", "", ACCEPT_STATE, START_FRESH)),
     too_large=st.booleans(),
 )
-unknown_outcome = st.builds(Hold, st.just("ApplyOutcomeUnknown"), texts, names)  # type: ignore[arg-type]
+unknown_outcome = st.builds(StateHold, st.just("ApplyOutcomeUnknown"), texts, names)  # type: ignore[arg-type]
 abandons = st.one_of(st.none(), st.just(UID), st.sampled_from((UID.upper(), f" {UID}", "")), texts)
 restores = st.sampled_from(
     (
@@ -121,7 +121,7 @@ def make_consistent(facts: Facts) -> Facts:
     """Remove the combinations that no reconcile can observe."""
     return dataclasses.replace(
         facts,
-        has_state=facts.has_state and facts.hold is None,
+        has_state=facts.has_state and facts.state_hold is None,
         retain_loses_state=facts.retain_loses_state and facts.namespace_terminating,
         destroy_backoff=facts.destroy_backoff if facts.failed_destroy else 0.0,
     )
@@ -140,7 +140,7 @@ def all_facts() -> st.SearchStrategy[Facts]:
         adopt_retained=st.booleans(),
         retained_by=st.sampled_from(("", "", "", "another-uid")),
         has_state=st.sampled_from((True, True, False)),
-        hold=sometimes(unreadable | unknown_outcome),
+        state_hold=sometimes(unreadable | unknown_outcome),
         abandon=abandons,
         restore=restores,
         side_effect=sometimes(side_effects),
@@ -169,7 +169,7 @@ def retains(facts: Facts, step: Step) -> bool:
 
 def describes_resources(facts: Facts) -> bool:
     """Return True if live resources may exist, because the state is readable, unreadable or lost."""
-    return facts.has_state or facts.hold is not None
+    return facts.has_state or facts.state_hold is not None
 
 
 def all_steps(facts: Facts, blocker: Blocker | None) -> list[Step]:
@@ -219,13 +219,13 @@ class TestSafety:
         step = decision.decide(facts)
         if isinstance(step, Start) and step.operation == "destroy":
             assert facts.has_state
-            assert facts.hold is None
+            assert facts.state_hold is None
             assert facts.side_effect is None
             assert not facts.drain
             assert not facts.retained_by
             assert facts.policy == "Destroy"
         if isinstance(step, Start) and step.operation == "restore":
-            assert facts.hold is not None
+            assert facts.state_hold is not None
             assert facts.restore.start is not None
 
     @given(all_facts(), st.one_of(st.none(), blockers))
@@ -342,8 +342,8 @@ class TestRecoveryOptions:
                 assert kind in text
             return
         assert RETAIN in text
-        if facts.hold is not None and step.reason == "DeletionHeld":
-            annotation = "captf.io/confirm-no-resources" if facts.hold.job else "captf.io/restore-state"
+        if facts.state_hold is not None and step.reason == "DeletionHeld":
+            annotation = "captf.io/confirm-no-resources" if facts.state_hold.job else "captf.io/restore-state"
             assert annotation in text
         assert (f"captf.io/destroy-infrastructure={UID}" in text) == (step.reason == "LeftBehind")
         assert ("captf.io/destroy-infrastructure=" in commands_of(facts, step)) == (
@@ -379,13 +379,13 @@ class TestRecoveryOptions:
 
     @given(all_facts(), unreadable)
     def test_a_restore_leads_a_held_object_to_its_destroy(self, facts, hold):
-        facts = dataclasses.replace(facts, hold=hold, has_state=False, policy="Destroy", abandon=None)
+        facts = dataclasses.replace(facts, state_hold=hold, has_state=False, policy="Destroy", abandon=None)
         path = walk(facts, None, "restore")
         assert path[-1] in (Cleanup("destroyed"), Cleanup("released", retaining_uid="another-uid")), path
 
     @given(all_facts(), unknown_outcome)
     def test_a_confirmation_ends_an_unknown_outcome(self, facts, hold):
-        facts = dataclasses.replace(facts, hold=hold, has_state=False, policy="Destroy", abandon=None)
+        facts = dataclasses.replace(facts, state_hold=hold, has_state=False, policy="Destroy", abandon=None)
         path = walk(facts, None, "confirm")
         assert isinstance(path[-1], Cleanup), path
         assert path[-1].mode in {"no-state", "destroyed", "released"}
@@ -490,7 +490,9 @@ def walk(facts: Facts, blocker: Blocker | None, action: Action) -> list[Step]:
             case Wait("DeletingBackoff"):
                 facts = dataclasses.replace(facts, destroy_backoff=0.0)
             case Start("restore"):
-                facts = dataclasses.replace(facts, hold=None, has_state=True, restore=RestoreEvaluation())
+                facts = dataclasses.replace(
+                    facts, state_hold=None, has_state=True, restore=RestoreEvaluation()
+                )
             case Start("destroy") if action == "abandon":
                 facts = dataclasses.replace(facts, failed_destroy=FAILED, destroy_backoff=60.0)
             case Start("destroy"):
@@ -509,7 +511,7 @@ def _apply_action(facts: Facts, action: Action) -> Facts:
         case "restore":
             return dataclasses.replace(facts, restore=STARTABLE)
         case "confirm":
-            return dataclasses.replace(facts, hold=None)
+            return dataclasses.replace(facts, state_hold=None)
 
 
 hashes = st.sampled_from(("h2:a", "h2:b", "h2:c"))

@@ -35,7 +35,7 @@ def _advice(inspection: Inspection, failed: Sequence[str]) -> str:
 
 def _resources_to_keep(inspection: Inspection, failed: Sequence[str]) -> str | None:
     """Return the sentences that name the resources in use, or None if they are unknown."""
-    if inspection.facts is None or inspection.hold:
+    if inspection.facts is None or inspection.state_hold:
         return None
     with suppress(StateUnreadable):
         found = inventory.of_state(inspection.client, inspection)

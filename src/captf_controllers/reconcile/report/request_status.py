@@ -146,7 +146,7 @@ def _why_not_started(
     if not results.finished.recorded:
         return None
     decision = results.normal.decision
-    if results.hold is not None or results.retained_by or decision is STATE_HELD:
+    if results.state_hold is not None or results.retained_by or decision is STATE_HELD:
         if results.status.active_job is None:
             cause = types.RESTORE_JOB_SUCCEEDED if results.push_pending else types.STATE_READABLE
             return "Blocked", _quote("No Job runs while the object is held", conditions.get(cause))
