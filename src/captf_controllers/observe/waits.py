@@ -237,7 +237,9 @@ def for_stale_edit(facts: Facts, *, abandonable: bool) -> Wait:
 def for_backoff(facts: Facts) -> Wait:
     """Return the wait of a deletion between a failed destroy and the next attempt."""
     failed = facts.failed_destroy or _UNKNOWN_FAILURE
-    cause = causes.RESOURCES_MISSING if facts.resources_missing else failed.cause
+    # A Job that misses resources can also reach its deadline. That reason has its own recovery options.
+    misses_resources = facts.resources_missing and failed.reason == reasons.DESTROY_FAILED
+    cause = causes.RESOURCES_MISSING if misses_resources else failed.cause
     condition = _failure(failed.reason, failed.error, failed.name, cause)
     context = {**deletion_context(facts, abandonable=True), "in_backoff": True}
     retry = next_attempt(facts.next_attempt)

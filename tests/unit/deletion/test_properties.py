@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import copy
 import dataclasses
+import re
 import string
 from datetime import UTC, datetime, timedelta
 from typing import Literal
 
-from hypothesis import assume, given, settings
+from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 from tests.support.examples import examples
 from tests.support.strategies import builds_all
@@ -47,6 +48,7 @@ from captf_controllers.status.observation import Observation
 UID = "5f1d3c2a-0000-4000-8000-00000000000a"
 RETAIN = "spec.deletionPolicy: Retain"
 ABANDON = f"captf.io/abandon-infrastructure={UID}"
+CONFIRM_DESTROY = re.compile(f"captf.io/destroy-infrastructure={UID}(?!/allow-missing)")
 CAUSES = (NO_CREDENTIALS, TERMINATING, NO_INPUTS)
 #: Each step occurs at most once: dependents, adoption, restore, side effect, drain, destroy, backoff, cleanup.
 MAX_STEPS = 8
@@ -78,6 +80,12 @@ unreadable = builds_all(
     job=st.just(""),
     annotation=st.sampled_from(("", "", ACCEPT_STATE, START_FRESH)),
     too_large=st.booleans(),
+).map(
+    lambda hold: dataclasses.replace(
+        hold,
+        annotation=hold.annotation if hold.reason == "StateLost" else "",
+        too_large=hold.too_large and hold.reason == "StateCorrupt",
+    )
 )
 unknown_outcome = st.builds(StateHold, st.just("ApplyOutcomeUnknown"), texts, names)  # type: ignore[arg-type]
 abandons = st.one_of(st.none(), st.just(UID), st.sampled_from((UID.upper(), f" {UID}", "")), texts)
@@ -167,6 +175,12 @@ def retains(facts: Facts, step: Step) -> bool:
     return step == Cleanup("retained")
 
 
+def blocking_dependents(facts: Facts) -> list[Dependent]:
+    """Retain after a side effect must not require the deletion of a running cluster's machines."""
+    keeps_cluster = facts.side_effect is not None and facts.policy == "Retain"
+    return [dependent for dependent in facts.dependents if dependent.deleting or not keeps_cluster]
+
+
 def describes_resources(facts: Facts) -> bool:
     """Return True if live resources may exist, because the state is readable, unreadable or lost."""
     return facts.has_state or facts.state_hold is not None
@@ -240,10 +254,7 @@ class TestSafety:
 
     @given(all_facts(), st.one_of(st.none(), blockers))
     def test_cluster_always_waits_for_its_machines(self, facts, blocker):
-        assume(facts.dependents and not facts.destroy_succeeded)
-        # Retain after a side effect must not require the deletion of a running cluster's machines.
-        keeps_cluster = facts.side_effect is not None and facts.policy == "Retain"
-        assume(not keeps_cluster or any(dependent.deleting for dependent in facts.dependents))
+        assume(blocking_dependents(facts) and not facts.destroy_succeeded)
         step = final_step(facts, blocker)
         assert isinstance(step, Wait)
         assert step.requeue_after == 30
@@ -331,6 +342,7 @@ def commands_of(facts, wait):
 
 
 class TestRecoveryOptions:
+    @settings(max_examples=examples(600))
     @given(all_facts(), st.one_of(st.none(), blockers))
     def test_every_wait_lists_its_recovery_options(self, facts, blocker):
         step = final_step(facts, blocker)
@@ -338,20 +350,31 @@ class TestRecoveryOptions:
             return
         text = message(facts, blocker)
         if step.reason == "DependentsExist":
-            for kind in {dependent.kind for dependent in facts.dependents}:
+            for kind in {dependent.kind for dependent in blocking_dependents(facts)}:
                 assert kind in text
             return
         assert RETAIN in text
         if facts.state_hold is not None and step.reason == "DeletionHeld":
             annotation = "captf.io/confirm-no-resources" if facts.state_hold.job else "captf.io/restore-state"
-            assert annotation in text
-        assert (f"captf.io/destroy-infrastructure={UID}" in text) == (step.reason == "LeftBehind")
-        assert ("captf.io/destroy-infrastructure=" in commands_of(facts, step)) == (
-            step.reason in SIDE_EFFECTS
-        )
+            # A backup must not replace a state that is only too large.
+            assert (annotation in text) != facts.state_hold.too_large
+        commands = commands_of(facts, step)
+        assert bool(CONFIRM_DESTROY.search(text)) == (step.reason == "LeftBehind")
+        assert bool(CONFIRM_DESTROY.search(commands)) == (step.reason in SIDE_EFFECTS)
+        assert facts.resources_missing or "/allow-missing" not in text + commands
 
     @settings(max_examples=examples(600))
     @given(all_facts(), st.one_of(st.none(), blockers))
+    @example(
+        Facts(
+            subject=Subject("TerraformMachine", "team-a", "m1", UID),
+            has_state=True,
+            failed_destroy=FAILED._replace(reason="JobDeadlineExceeded"),
+            resources_missing=True,
+            destroy_backoff=60,
+        ),
+        None,
+    )
     def test_recovery_option_is_offered_if_and_only_if_it_works(self, facts, blocker):
         step = final_step(facts, blocker)
         if not isinstance(step, Wait) or step.reason == "DependentsExist":
