@@ -7,7 +7,6 @@ a plan that changed since its approval have events of their own.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import takewhile
 
 from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.workspace import WorkspaceStatus
@@ -34,9 +33,11 @@ def job_events(
     reported = stored.last_run.job if stored.last_run else ""
     if stored.active_job is not None and stored.active_job.name == reported:
         reported = ""
-    newer = list(takewhile(lambda job: job.name != reported, jobs.finished))
-    for job in reversed(newer):
-        if not job.is_new:
+    reported_until = next((job.finished_at for job in jobs.finished if job.name == reported), None)
+    for job in reversed(jobs.finished):
+        if not job.is_new or job.name == reported:
+            continue
+        if reported_until is not None and job.finished_at < reported_until:
             continue
         if job.name == ineffective_destroy:
             yield _failed(job, summaries.ineffective_destroy_observation(job.name), "")
