@@ -269,12 +269,10 @@ def blocked_message(job: FinishedJob | None, plan: PlanView | None, namespace: s
         effect = (
             f"{effect} and forgets others" if deletes else "forgets resources, which keep running untracked"
         )
-    if plan.summary.missing and plan.summary.changed_settings:
+    if plan.summary.missing:
         effect = "cannot find resources, which may be in another cloud account or region"
-    elif plan.summary.missing:
-        effect = (
-            "cannot find resources although a Node is Ready, so an approval may leave a running VM untracked"
-        )
+        if not plan.summary.changed_settings:
+            effect += ". If a Node is Ready, an approval may leave its running VM untracked"
     if plan.summary.changed_settings:
         effect += f" (changed: {plan.summary.changed_settings})"
     text = (

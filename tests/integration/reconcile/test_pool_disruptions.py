@@ -185,7 +185,7 @@ def test_missed_member_whose_node_returns_is_not_created_again(pool: CloudPool, 
     pool.change(replicas=3)
     pool.run(6, seconds=61)
     assert pool.applies == applies
-    assert "although a Node is Ready" in pool.condition("ApplyJobSucceeded")[1]
+    assert "If a Node is Ready, an approval may leave" in pool.condition("ApplyJobSucceeded")[1]
     pool.run(4, seconds=61)
     assert "the instance of a Ready Node" in pool.condition("ApplyJobSucceeded")[1]
 
