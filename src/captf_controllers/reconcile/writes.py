@@ -8,15 +8,20 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import partial
 
+import msgspec
 from cachetools import LRUCache
 
 from captf_controllers import delays
+from captf_controllers.api import conditions as types
+from captf_controllers.api import reasons
 from captf_controllers.api.annotations import BLOCK_MOVE
 from captf_controllers.api.definitions import to_object
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.storage_keys import HANDLED_REQUESTS
+from captf_controllers.api.workspace import Condition
 from captf_controllers.cache.reads import CacheReader
 from captf_controllers.jobs.outcomes import FinishedJob, allow_drain, annotate_outcome
 from captf_controllers.ledger.encoding import Annotations, needed_before_job
@@ -26,9 +31,10 @@ from captf_controllers.rbac.sweep import sweep_namespace
 from captf_controllers.reconcile.report import conditions, emission, kstatus, request_status
 from captf_controllers.reconcile.results import Write
 from captf_controllers.reconcile.scope import Outcome, Scope
-from captf_controllers.status.conditions import prepare_for_write
+from captf_controllers.status.conditions import Conditions, in_stored_order, prepare_for_write
 from captf_controllers.status.events import DELETE
 from captf_controllers.status.observation import Observations, facts_to_store
+from captf_controllers.status.rejections import is_same_rejection
 from captf_controllers.status.transitions import EventSpec
 from captf_runtime.client.errors import ApiError, Conflict, NotFound
 from captf_runtime.client.patches import patch_object, remove_finalizer
@@ -96,6 +102,42 @@ def finish_reconcile(scope: Scope, outcome: Outcome) -> Outcome:
             if job.name in scope.finished.rejected:  # It stays unrecorded until a user acts.
                 allow_drain(scope.client, job)
     return outcome
+
+
+def store_rejection(scope: Scope, message: str | None) -> None:
+    """Set only `RequestRejected`, or remove it if `message` is None, in memory and in the stored status."""
+    recorded = scope.recorded_conditions.get(types.REQUEST_REJECTED)
+    if is_same_rejection(recorded.message if recorded else "", message or ""):
+        return
+
+    def updated(items: tuple[Condition, ...] | None) -> tuple[Condition, ...]:
+        conditions = Conditions.of(items)
+        if message is None:
+            return conditions.without(types.REQUEST_REJECTED).items
+        conditions = conditions.set(
+            types.REQUEST_REJECTED,
+            types.TRUE,
+            reasons.REQUEST_REJECTED,
+            message,
+            now=scope.now,
+            generation=generation_of(latest),
+        )
+        return in_stored_order(conditions)
+
+    latest = scope.write.stored or scope.before
+    stored = scope.stored_status.conditions
+    if scope.write.stored is not None:
+        stored = msgspec.convert((latest.get("status") or {}).get("conditions") or (), tuple[Condition, ...])
+    scope.update_status(conditions=updated(scope.status.conditions))
+    patch = {
+        "metadata": {"resourceVersion": resource_version_of(latest)},
+        "status": {"conditions": msgspec.to_builtins(updated(stored)) or None},
+    }
+    # After a conflict, the change of the object has already enqueued the next reconcile.
+    with suppress(Conflict, NotFound), scope.client.bookkeeping(when=True):
+        scope.write.stored = scope.client.patch(
+            scope.kind, scope.name, patch, scope.namespace, subresource="status"
+        )
 
 
 def _only_reports_check(scope: Scope) -> bool:
