@@ -247,3 +247,14 @@ def test_unread_first_apply_with_a_wrong_key_keeps_its_resources_tracked(
         env.settle(*ref)
         actions.finish_job(env, ref, "succeeded")
     assert env.state_of(ref).ids == created
+
+
+def test_job_is_reported_once_while_its_secrets_cannot_be_written_or_deleted(env: CheckedEnvironment) -> None:
+    start_first_apply(env, CLUSTER_REF)
+    (job,) = env.unfinished_jobs(CLUSTER_REF)
+    env.runner.finish(job)
+    fault = ApiFault(faults.forbidden("denied"), "create,update,patch,delete", "secrets", times=None)
+    for _ in range(2):
+        env.checked_reconcile(CLUSTER_REF, fault=fault)
+    env.checked_reconcile(CLUSTER_REF)
+    assert len(env.events.of("JobSucceeded")) == 1
