@@ -85,6 +85,7 @@ def advance_time(env: CheckedEnvironment, ref: ObjectRef, seconds: float) -> Non
     """Advance the clock. The Job controller ends the Jobs that exceed their deadline."""
     env.advance(seconds)
     env.cloud.denied = {name: end for name, end in env.cloud.denied.items() if end > env.clock.now()}
+    env.runner.kill_overdue_pods()
     for job in env.overdue_jobs():
         env.runner.finish(job, "deadline")
 

@@ -258,3 +258,16 @@ def test_job_is_reported_once_while_its_secrets_cannot_be_written_or_deleted(env
         env.checked_reconcile(CLUSTER_REF, fault=fault)
     env.checked_reconcile(CLUSTER_REF)
     assert len(env.events.of("JobSucceeded")) == 1
+
+
+def test_pod_of_a_deleted_job_delays_the_next_job_for_its_grace_period(env: CheckedEnvironment) -> None:
+    env.ensure_cluster()
+    env.advance(2000)
+    env.checked_reconcile(CLUSTER_REF)
+    actions.start_job(env, CLUSTER_REF)
+    actions.delete_running_job(env, CLUSTER_REF, "unchanged", pod_stays=True)
+    for seconds, jobs in (590, 0), (20, 1):
+        actions.advance_time(env, CLUSTER_REF, seconds)
+        for _ in range(3):
+            env.checked_reconcile(CLUSTER_REF)
+        assert len(env.unfinished_jobs(CLUSTER_REF)) == jobs
