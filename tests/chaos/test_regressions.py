@@ -271,3 +271,15 @@ def test_pod_of_a_deleted_job_delays_the_next_job_for_its_grace_period(env: Chec
         for _ in range(3):
             env.checked_reconcile(CLUSTER_REF)
         assert len(env.unfinished_jobs(CLUSTER_REF)) == jobs
+
+
+def test_unmarked_jobs_of_the_same_second_are_each_reported_once(env: CheckedEnvironment) -> None:
+    env.ensure_cluster()
+    env.advance(2000)
+    fault = ApiFault(faults.internal_error(), "update,patch", "jobs", times=None)
+    env.checked_reconcile(CLUSTER_REF)
+    for _ in range(2):
+        actions.finish_job(env, CLUSTER_REF, "interrupted")
+        for _ in range(2):
+            env.checked_reconcile(CLUSTER_REF, fault=fault)
+    assert len(env.events.of("JobInterrupted")) == 2

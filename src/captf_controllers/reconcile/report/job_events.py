@@ -31,13 +31,15 @@ def job_events(
     # If marking a Job as recorded failed, only the stored status shows that it was reported. A Job that the status
     # names as active has reused the name of a deleted one.
     reported = stored.last_run.job if stored.last_run else ""
-    if stored.active_job is not None and stored.active_job.name == reported:
+    active = stored.active_job.name if stored.active_job else ""
+    if active == reported:
         reported = ""
     reported_until = next((job.finished_at for job in jobs.finished if job.name == reported), None)
     for job in reversed(jobs.finished):
         if not job.is_new or job.name == reported:
             continue
-        if reported_until is not None and job.finished_at < reported_until:
+        # Times are whole seconds, so the active Job may have the same time as the reported one.
+        if reported_until is not None and job.finished_at <= reported_until and job.name != active:
             continue
         if job.name == ineffective_destroy:
             yield _failed(job, summaries.ineffective_destroy_observation(job.name), "")
