@@ -7,6 +7,7 @@ from tests.chaos import actions, starting_points
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, MACHINE_REF, ObjectRef
 from tests.chaos.cloud_environment import is_finished
+from tests.chaos.invariants import conditions_of
 from tests.chaos.simulated_runner import pod_name
 from tests.support.environment import TEAM
 
@@ -283,3 +284,25 @@ def test_unmarked_jobs_of_the_same_second_are_each_reported_once(env: CheckedEnv
         for _ in range(2):
             env.checked_reconcile(CLUSTER_REF, fault=fault)
     assert len(env.events.of("JobInterrupted")) == 2
+
+
+def test_restored_state_does_not_show_a_password_from_before_its_rotation(env: CheckedEnvironment) -> None:
+    def run_next_job() -> None:
+        env.advance(61)
+        env.checked_reconcile(CLUSTER_REF)
+        (job,) = env.unfinished_jobs(CLUSTER_REF)
+        env.runner.finish(job)
+        env.checked_reconcile(CLUSTER_REF)
+
+    def health_message() -> str:
+        return conditions_of(env.object_of(CLUSTER_REF))["InfrastructureHealthy"]["message"]
+
+    env.ensure_cluster()
+    for number in 1, 2:
+        actions.rotate_password(env, CLUSTER_REF, number)
+        run_next_job()
+    actions.request_state_restore(env, CLUSTER_REF, "oldest")
+    run_next_job()
+    assert "is hidden" in health_message()
+    run_next_job()
+    assert health_message() == "logged in with (sensitive)"

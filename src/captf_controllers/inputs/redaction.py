@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from captf_controllers.json_paths import json_object
 from captf_controllers.ledger.model import Ledger
+from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.runner.redaction import Redactor, add_credential, add_variables
 
 
@@ -15,10 +16,22 @@ def build_redactor(ledger: Ledger, credentials: Mapping[str, bytes]) -> Redactor
     It follows the same rules as the runner does for the pod's log.
     """
     redactor = Redactor()
-    for inputs in (ledger.applied, ledger.durable, ledger.durable and ledger.durable.earlier):
-        if inputs:
-            files = inputs.files
-            add_variables(redactor, json_object(files.main) or {}, json_object(files.tfvars) or {})
+    for inputs in _stored_inputs(ledger):
+        files = inputs.files
+        add_variables(redactor, json_object(files.main) or {}, json_object(files.tfvars) or {})
     for name, value in credentials.items():
         add_credential(redactor, name, value.decode(errors="replace"))
     return redactor
+
+
+def can_redact(ledger: Ledger, state_hash: str) -> bool:
+    """Return whether the inputs that produced the state are still stored.
+
+    They are not after their loss, or after the restore of an older state, which may quote a secret that was rotated.
+    """
+    return any(state_hash in ("", inputs.inputs_hash) for inputs in _stored_inputs(ledger))
+
+
+def _stored_inputs(ledger: Ledger) -> list[RunInputs]:
+    earlier = ledger.durable.earlier if ledger.durable else None
+    return [inputs for inputs in (ledger.applied, ledger.durable, earlier) if inputs]

@@ -18,7 +18,7 @@ from captf_controllers.api.workspace import IdentityRef, Initialization
 from captf_controllers.cache.revalidation import RevalidatingClient
 from captf_controllers.identity.mirror import secret_bytes
 from captf_controllers.inputs.published import MAX_PUBLISHED_BYTES, published_data
-from captf_controllers.inputs.redaction import build_redactor
+from captf_controllers.inputs.redaction import build_redactor, can_redact
 from captf_controllers.ipam.sharing import INDEXES, shared_addresses
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.ledger.model import Ledger
@@ -53,7 +53,7 @@ _CONCLUSIVE_HEALTH = frozenset(
 )
 
 _MESSAGE_WITHHELD = (
-    "The module's message is hidden: it may contain secrets, and the applied inputs are missing"
+    "The module's message is hidden: it may contain secrets, and the state's inputs are missing"
 )
 
 
@@ -79,7 +79,10 @@ def reconcile_outputs(scope: Scope) -> None:
         return
     mapped = map_outputs(scope.kind.kind, state.outputs, scope.adapter.output_facts(scope))
     outputs = _redacted(
-        mapped, scope.ledger, lambda: _credentials(scope.client, scope.namespace, scope.identity)
+        mapped,
+        scope.ledger,
+        scope.state_hash,
+        lambda: _credentials(scope.client, scope.namespace, scope.identity),
     )
     scope.outputs.mapped = outputs
     changes = scope.adapter.publication(scope, outputs, new_serial=scope.state_check.new_serial)
@@ -139,7 +142,7 @@ def _with_shared_instance(
 
 
 def _redacted(
-    outputs: OutputsResult, ledger: Ledger, read_credentials: Callable[[], dict[str, bytes]]
+    outputs: OutputsResult, ledger: Ledger, state_hash: str, read_credentials: Callable[[], dict[str, bytes]]
 ) -> OutputsResult:
     """Remove secrets from the text that the module controls and that conditions and events quote."""
     health, condition = outputs.health, outputs.condition
@@ -149,7 +152,7 @@ def _redacted(
         return outputs
     redact = build_redactor(ledger, read_credentials()).redact
     if health is not None and has_text:
-        if ledger.has_inputs:
+        if can_redact(ledger, state_hash):
             health = replace(
                 health, message=redact(health.message), reasons=tuple(map(redact, health.reasons))
             )
