@@ -484,6 +484,8 @@ def delete_secrets(env: CheckedEnvironment, ref: ObjectRef, group: SecretGroup) 
         "plan key": [names.plan_key_secret(*ref)],
     }
     env.force_delete_secrets(groups[group])
+    if group == "inputs":
+        env.cloud.deleted_inputs.add(ref)
     env.waive_resources_without_evidence()
 
 

@@ -272,8 +272,9 @@ class CloudEnvironment(Harness):
                 continue
             ref, lineage = ref_of(job), annotations_of(job).get(storage_keys.STATE_LINEAGE, "")
             run = Run(name_of(job), labels_of(job)[OP], ref, self.state_of(ref), lineage, restored)
-            # An apply has just written its own durable record, so only the applied one can show a loss.
-            durable = run.op != "apply" and self.peek(SECRET, names.durable_inputs_secret(*ref))
+            # Each apply writes a durable record. Until it changes resources, only the applied one can show a loss.
+            is_unapplied = run.op == "apply" or ref in self.cloud.deleted_inputs
+            durable = not is_unapplied and self.peek(SECRET, names.durable_inputs_secret(*ref))
             run.inputs_lost = not durable and self.peek(SECRET, names.applied_inputs_secret(*ref)) is None
             if (obj := self.object_of(ref)) and (values := self.runner.values_of(job)):
                 run.fingerprint = uid_of(obj), obj["spec"], values, self.runner.members_of(job)
