@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 from captf_runtime.objects.accessors import (
@@ -19,14 +19,15 @@ from captf_runtime.objects.accessors import (
 from captf_runtime.objects.kinds import group_of
 
 
-@dataclass(frozen=True, slots=True)
-class OwnerReference:
-    """One entry of `metadata.ownerReferences`.
+class _NamespaceSlot:
+    """Stores the owner's namespace outside the dataclass fields, which `asdict` and encoders would output."""
 
-    Attributes:
-        namespace: The owner's namespace, or "" if it is unknown or the owner is cluster-scoped. It is no part of the
-            entry, so comparisons and `to_dict` ignore it.
-    """
+    __slots__ = ("_namespace",)
+
+
+@dataclass(frozen=True, slots=True, init=False)
+class OwnerReference(_NamespaceSlot):
+    """One entry of `metadata.ownerReferences`."""
 
     api_version: str
     kind: str
@@ -34,7 +35,33 @@ class OwnerReference:
     uid: str
     controller: bool = False
     block_owner_deletion: bool = False
-    namespace: str = field(default="", compare=False, repr=False, kw_only=True)
+
+    def __init__(
+        self,
+        api_version: str,
+        kind: str,
+        name: str,
+        uid: str,
+        controller: bool = False,
+        block_owner_deletion: bool = False,
+        *,
+        namespace: str = "",
+    ) -> None:
+        object.__setattr__(self, "api_version", api_version)
+        object.__setattr__(self, "kind", kind)
+        object.__setattr__(self, "name", name)
+        object.__setattr__(self, "uid", uid)
+        object.__setattr__(self, "controller", controller)
+        object.__setattr__(self, "block_owner_deletion", block_owner_deletion)
+        object.__setattr__(self, "_namespace", namespace)
+
+    @property
+    def namespace(self) -> str:
+        """The owner's namespace, or "" if it is unknown or the owner is cluster-scoped.
+
+        It is no part of the entry, so comparisons, copies and `to_dict` ignore it.
+        """
+        return getattr(self, "_namespace", "")
 
     @property
     def group(self) -> str:

@@ -1,5 +1,7 @@
 """An owner reference cannot cross namespaces."""
 
+from dataclasses import asdict
+
 import pytest
 
 from captf_runtime.objects import OwnerReference, owner_reference_to
@@ -25,3 +27,7 @@ def test_owner_is_accepted_if_a_namespace_is_equal_or_absent(owner: str, child: 
 
 def test_reference_equals_its_stored_entry() -> None:
     assert owner_in("a") in {OwnerReference.from_dict(ENTRY)}
+
+
+def test_namespace_is_not_serialized() -> None:
+    assert "namespace" not in asdict(owner_in("a"))
