@@ -18,7 +18,6 @@ from captf_runtime.objects import Object, name_of
 
 pytestmark = pytest.mark.slow
 
-SEED = 20260925
 KILLS = 6
 MACHINES = int(os.environ.get("CAPTF_MACHINES", "3"))
 FEWER_WORKERS = f"--terraformmachine-concurrency={MACHINES - 1}"
@@ -115,9 +114,10 @@ def check(history: History) -> None:
 
 
 @pytest.mark.long
-def test_killed_manager_repeats_no_job_and_leaves_nothing_behind(tenant: Tenant) -> None:
+@pytest.mark.parametrize("seed", [20260925])
+def test_killed_manager_repeats_no_job_and_leaves_nothing_behind(tenant: Tenant, seed: int) -> None:
     """The manager gets SIGKILL repeatedly, after a random number of events."""
-    rng = random.Random(SEED)
+    rng = random.Random(seed)
     kill_points = sorted(rng.sample(range(4, 70), KILLS))
 
     def kill() -> None:

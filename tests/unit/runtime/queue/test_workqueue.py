@@ -271,12 +271,13 @@ def test_stats_report_depth_counts_and_durations(queue: WorkQueue[str], clock: V
     assert queue.stats().depth_by_priority == {0: 2, LOW: 1, 3: 0, 9: 1}
 
 
-def test_under_stress_no_key_is_processed_concurrently_and_no_add_is_lost() -> None:
+@pytest.mark.parametrize("seed", [1])
+def test_under_stress_no_key_is_processed_concurrently_and_no_add_is_lost(seed: int) -> None:
     queue: WorkQueue[int] = WorkQueue()
     # `versions` is incremented before each add. `seen` holds the last version that a worker read.
     versions, seen = [0] * 40, [0] * 40
     held = [threading.Lock() for _ in versions]
-    draw = random.Random(1)
+    draw = random.Random(seed)
 
     def produce() -> None:
         for key in draw.choices(range(40), k=3000):
