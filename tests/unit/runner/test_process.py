@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from tests.support.fake_runtime import WITHOUT_SIGNALS, FakeImage
+from tests.support.processes import is_alive
 
 from captf_controllers.runner.terraform.process import Interruption, run_child
 from captf_runtime.testing.waiting import eventually
@@ -59,7 +60,7 @@ def test_child_dies_with_the_runner(tmp_path: Path) -> None:
     image = FakeImage(tmp_path)
     image.script("init", "echo $$ ready; exec sleep 600")
     child = int(image.run("apply", until="ready", signals=[signal.SIGKILL]).stdout.split()[0])
-    eventually(lambda: not _is_running(child))
+    eventually(lambda: not is_alive(child))
 
 
 @pytest.mark.parametrize(
@@ -74,11 +75,3 @@ def test_run_ends_with_a_result_if_signals_are_denied(
     image.script("init", f"echo ready; {script}")
     ran = image.run("apply", f"--stop-timeout={stop_timeout}", until="ready")
     assert (ran.error["kind"], ran.steps[0]) == ("interrupted", ("init", status))
-
-
-def _is_running(pid: int) -> bool:
-    try:
-        status = Path(f"/proc/{pid}/stat").read_text()
-    except OSError:
-        return False
-    return status.rpartition(")")[2].split()[0] != "Z"
