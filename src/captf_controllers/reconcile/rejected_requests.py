@@ -37,7 +37,7 @@ def report_rejection(scope: Scope, error: Exception | None) -> bool:
 
 
 def _find_rejection(scope: Scope, error: Exception | None) -> ApiError | None:
-    """Return the rejection that ended the reconcile, or else that of a write without which the reconcile continued."""
+    """Return the rejection that ended the reconcile, or else a rejected write after which the reconcile continued."""
     if scope.write.finalizer_removed:
         return None
     ended = error.exceptions if isinstance(error, ExceptionGroup) else (error,)

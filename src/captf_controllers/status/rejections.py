@@ -31,7 +31,7 @@ _NEXT_STEPS: Final = f"The controller retries. To fix this, {REJECTION_ADVICE}"
 _REJECTIONS: Final = (BadRequest, Forbidden, InternalError, Invalid, RequestTooLarge)
 #: A webhook or a policy can choose any status code for its denial.
 _DENIAL: Final = re.compile(r"denied (?:the )?request")
-#: The text after this is that of a webhook, of a policy, or of another service that the API server calls.
+#: The text after this comes from a webhook, a policy, or another service that the API server calls.
 _FOREIGN_TEXT: Final = re.compile(rf"{_DENIAL.pattern}|failed to call webhook|Internal error occurred")
 #: A structure in a field's error, as JSON or in Go's syntax. A pod template is so long that it hides the cause.
 _QUOTED_STRUCTURE: Final = re.compile(r"(?<=^Invalid value: )[\w.&\[\]]*\{.*\}\]?: ")
