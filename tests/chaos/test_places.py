@@ -362,10 +362,9 @@ def assert_no_person_is_needed(env: CheckedEnvironment, events: list[tuple[Event
 
 # The two changes are not mixed: no object can verify a new key of an identity that its cluster has stopped using.
 @pytest.mark.parametrize("change", [change_key, switch_identity])
-def test_ordinary_work_never_needs_a_person(module_env: CheckedEnvironment, change: Event) -> None:
-    @chaos_profile(6)
-    @given(sequences([change, *ORDINARY, change]))
-    def check(events: list[tuple[Event, ObjectRef, bool]]) -> None:
-        assert_no_person_is_needed(module_env, events)
-
-    check()
+@chaos_profile(6)
+@given(data=st.data())
+def test_ordinary_work_never_needs_a_person(
+    module_env: CheckedEnvironment, change: Event, data: st.DataObject
+) -> None:
+    assert_no_person_is_needed(module_env, data.draw(sequences([change, *ORDINARY, change])))
