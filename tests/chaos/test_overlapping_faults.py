@@ -62,12 +62,14 @@ def move_while_off(fleet: Fleet, ref: ObjectRef) -> None:
     fleet.run(NODE_SECONDS)
 
 
+def is_applying(fleet: Fleet) -> bool:
+    return any(fleet.env.run_of(job).op == "apply" for job in fleet.env.unfinished_jobs())
+
+
 def restore_management_cluster(fleet: Fleet, ref: ObjectRef) -> None:
     """Restore a current backup. One that was taken during an apply needs a person: see `test_outdated_backups.py`."""
     env = fleet.env
-    if fleet.run(
-        JOB_SECONDS, until=lambda: all(env.run_of(job).op != "apply" for job in env.unfinished_jobs())
-    ):
+    if fleet.run(JOB_SECONDS, until=lambda: not is_applying(fleet)):
         file = backup_file.take(env)
         assert file is not None
         backup_file.restore(env, file)
@@ -190,3 +192,34 @@ def test_member_that_was_missed_before_a_restore_is_replaced(module_env: Checked
     fleet.wait_for("a check misses the server", lambda: ref in module_env.cloud.misses, 600)
     restore_management_cluster(fleet, ref)
     fleet.wait_until_pool_is_complete(within=900)
+
+
+def hide_running_member(fleet: Fleet, ref: ObjectRef) -> None:
+    """Let a check miss all resources of a member, whose Node then returns. They are found after ten minutes."""
+    power_off(fleet, ref)
+    actions.respond_not_found(fleet.env, ref, 600)
+    check(fleet, ref)
+    power_on(fleet, ref)
+    fleet.run(NODE_SECONDS + 5)
+
+
+def test_failed_apply_releases_no_missed_member_with_a_ready_node(module_env: CheckedEnvironment) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=0, members=2)
+    ref = fleet.members[0]
+    hide_running_member(fleet, ref)
+    fleet.delete_machine(ref)
+    fleet.wait_for("an apply starts", lambda: is_applying(fleet), 300)
+    actions.finish_job(module_env, POOL_REF, "failed")
+    fleet.wait_until_destroyed(ref, within=2 * BACKOFF_SECONDS)
+    assert not module_env.cloud.denied
+    assert not module_env.cloud.tracked(ref)
+
+
+def test_scale_in_does_not_prefer_a_missed_member_with_a_ready_node(module_env: CheckedEnvironment) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=0, members=2)
+    working, stopped = fleet.members
+    hide_running_member(fleet, working)
+    power_off(fleet, stopped)
+    machine_pool.scale(module_env, 1)
+    fleet.run(5)
+    assert fleet.members == [working]
