@@ -306,3 +306,20 @@ def test_restored_state_does_not_show_a_password_from_before_its_rotation(env: C
     assert "is hidden" in health_message()
     run_next_job()
     assert health_message() == "logged in with (sensitive)"
+
+
+def test_unmarked_job_is_reported_once_although_a_restore_is_recorded_twice(env: CheckedEnvironment) -> None:
+    env.ensure_cluster()
+    rejection = ApiFault(faults.internal_error(), "update,patch", "jobs", times=None)
+    actions.change_size(env, CLUSTER_REF, 2)
+    env.advance(61)
+    env.checked_reconcile(CLUSTER_REF)
+    actions.finish_job(env, CLUSTER_REF, "succeeded")
+    actions.request_state_restore(env, CLUSTER_REF, "newest")
+    env.advance(61)
+    env.checked_reconcile(CLUSTER_REF, fault=rejection)
+    env.runner.finish(env.running_job(CLUSTER_REF.name, op="restore"))
+    reported = env.events.of("JobSucceeded")
+    env.checked_reconcile(CLUSTER_REF, fault=ApiFault(faults.conflict(), "patch", "terraformclusters"))
+    env.checked_reconcile(CLUSTER_REF)
+    assert env.events.of("JobSucceeded") == reported

@@ -28,17 +28,14 @@ def job_events(
     Args:
         ineffective_destroy: the name of a destroy Job that succeeded without destroying the object's resources.
     """
-    # If marking a Job as recorded failed, only the stored status shows that it was reported. A Job that the status
-    # names as active has reused the name of a deleted one.
+    # If marking a Job as recorded failed, only the stored status shows that it was reported.
     reported = stored.last_run.job if stored.last_run else ""
     active = stored.active_job.name if stored.active_job else ""
-    if active == reported:
-        reported = ""
     reported_until = next((job.finished_at for job in jobs.finished if job.name == reported), None)
     for job in reversed(jobs.finished):
-        if not job.is_new or job.name == reported:
+        if not job.is_new:
             continue
-        # Times are whole seconds, so the active Job may have the same time as the reported one.
+        # The active Job may end in the same second as the reported one, or reuse the name of that Job.
         if reported_until is not None and job.finished_at <= reported_until and job.name != active:
             continue
         if job.name == ineffective_destroy:
