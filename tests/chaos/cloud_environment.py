@@ -285,6 +285,7 @@ class CloudEnvironment(Harness):
                 if "nodeRef" not in machine.get("status", {})
                 or self.node_status(infrastructure_of(machine)) == "Unknown"
             )
+            run.is_key_rejected = self.cloud.rejects_key({CLUSTER_REF, *self.ready_machines()} - {ref})
             self.cloud.runs[uid_of(job)] = run
             new.append(run)
         return new
