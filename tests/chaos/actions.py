@@ -585,6 +585,8 @@ def hand_over(env: CheckedEnvironment, ref: ObjectRef, complete: bool = True) ->
     Like `clusterctl move`, pause the Cluster and remove its objects without their finalizers. A move that is not
     `complete` removes only the owner of `ref`, and a user then unpauses the Cluster.
     """
+    if env.peek(CLUSTER, CLUSTER_REF.name) is None:
+        return
     pause_cluster(env, CLUSTER_REF, True)
     if env.server.webhooks_respond:  # The manager sees the pause while the objects are copied.
         advance_time(env, ref, 10)
