@@ -223,3 +223,22 @@ def test_scale_in_does_not_prefer_a_missed_member_with_a_ready_node(module_env: 
     machine_pool.scale(module_env, 1)
     fleet.run(5)
     assert fleet.members == [working]
+
+
+@pytest.mark.parametrize("is_on", [True, False])
+def test_failed_apply_that_finds_a_missed_member_keeps_its_node(
+    module_env: CheckedEnvironment, is_on: bool
+) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=0, members=2)
+    ref = fleet.members[0]
+    hide_running_member(fleet, ref)
+    machine_pool.scale(module_env, 3)
+    fleet.wait_for("an apply starts", lambda: is_applying(fleet), 300)
+    module_env.cloud.denied.clear()
+    if not is_on:
+        power_off(fleet, ref)
+    actions.finish_job(module_env, POOL_REF, "failed", "recorded")
+    fleet.run(30)
+    power_on(fleet, ref)
+    fleet.wait_until_pool_is_complete()
+    assert ref in fleet.members

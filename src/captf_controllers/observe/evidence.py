@@ -235,6 +235,18 @@ class Evidence:
         )
 
     @property
+    def outputs_may_be_outdated(self) -> bool:
+        """True from an incomplete apply until a check succeeds.
+
+        Such an apply drops the list of missing resources from the state, but can keep the outputs that omit them.
+        """
+        run = self.status.last_run
+        was_checked = (
+            run is not None and run.operation in BACKGROUND and bool(run.steps) and run.error is None
+        )
+        return not was_checked and (self.apply_stays_due or self.jobs.failures("apply").n > 0)
+
+    @property
     def secrets(self) -> list[Object]:
         """The inputs, state and backup Secrets that have been read."""
         return [*self.ledger.secrets, *self.state_secrets, *self.backup_secrets]

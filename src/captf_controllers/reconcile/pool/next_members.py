@@ -157,7 +157,7 @@ def _removal_order(active: Sequence[Member], count: int) -> list[Member]:
     """Return `count` members: marked ones, then those that work least, then outdated ones, from full domains."""
 
     def priority(one: Member) -> tuple[bool, ...]:
-        may_exist = one.has_instance or one.in_doubt
+        may_exist = one.has_instance or one.ready or one.in_doubt
         problems = one.failures > 0, not may_exist, not one.ready, one.in_doubt, one.warming_up
         return one.marked, *problems, bool(one.outdated)
 
