@@ -242,3 +242,18 @@ def test_failed_apply_that_finds_a_missed_member_keeps_its_node(
     power_on(fleet, ref)
     fleet.wait_until_pool_is_complete()
     assert ref in fleet.members
+
+
+@pytest.mark.parametrize("running_seconds", [100, 300])
+def test_missed_member_whose_node_has_returned_survives_a_reboot(
+    module_env: CheckedEnvironment, running_seconds: int
+) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=0, members=2)
+    members = fleet.members
+    hide_running_member(fleet, members[0])
+    fleet.run(running_seconds)
+    power_off(fleet, members[0])
+    fleet.run(120)
+    power_on(fleet, members[0])
+    fleet.wait_until_pool_is_complete()
+    assert fleet.members == members
