@@ -95,6 +95,15 @@ def resize_pool(fleet: Fleet, ref: ObjectRef) -> None:
     machine_pool.scale(fleet.env, 3 if machine_pool.replicas(fleet.env) == 2 else 2)
 
 
+def end_doubts_about_names(fleet: Fleet, ref: ObjectRef) -> None:
+    """After a restore, another name waits for a user if no Node can show that the VM is the object's own."""
+    cloud = fleet.env.cloud
+    cloud.reused_ids.difference_update(fleet.env.state_of(ref).ids or ())
+    for server in cloud.tracked(ref, "server"):
+        if cloud.existing[server].machine not in cloud.nodes:  # A failed apply has reported no provider ID.
+            cloud.new_names.pop(server, None)
+
+
 def end_faults(fleet: Fleet) -> None:
     """Give the faults the time to cause a replacement, and then start every server and repair the registry."""
     fleet.run(REFRESH_SECONDS + CONFIRM_SECONDS)
@@ -102,9 +111,8 @@ def end_faults(fleet: Fleet) -> None:
     fleet.env.cloud.denied.clear()
     fleet.without_digest.clear()
     for ref in fleet.refs:
-        # After a restore, a reused ID stops the Jobs until a user decides, or the other VM is deleted.
         if ledger_keys.RESTORED in annotations_of(fleet.env.get(*ref)):
-            fleet.env.cloud.reused_ids.difference_update(fleet.env.state_of(ref).ids or ())
+            end_doubts_about_names(fleet, ref)
     fleet.run(NODE_SECONDS)
 
 
