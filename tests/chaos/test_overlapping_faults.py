@@ -265,3 +265,17 @@ def test_missed_member_whose_node_has_returned_survives_a_reboot(
     power_on(fleet, members[0])
     fleet.wait_until_pool_is_complete()
     assert fleet.members == members
+
+
+def test_first_check_after_a_restore_keeps_the_return_of_a_node(module_env: CheckedEnvironment) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=0, members=2)
+    members = fleet.members
+    hide_running_member(fleet, members[0])
+    restore_management_cluster(fleet, POOL_REF)
+    fleet.run(NODE_SECONDS + 10)
+    check(fleet, POOL_REF)
+    power_off(fleet, members[0])
+    rename(fleet, members[0])
+    module_env.cloud.denied.clear()
+    fleet.run(2 * CONFIRM_SECONDS)
+    assert fleet.members == members

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from datetime import datetime
 from typing import Any, Final
 
 from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES, Files
@@ -175,12 +176,12 @@ def missing_changed(ledger: Ledger, missing: MissingRecord) -> Ledger:
     return with_marks(ledger, missing=missing.encode())
 
 
-def restored_state_compared(ledger: Ledger) -> Ledger:
+def restored_state_compared(ledger: Ledger, now: datetime) -> Ledger:
     """Record that a Job has read the resources of a state from a backup.
 
     A miss from before the backup no longer counts as the first of two, because the resource may have been found since.
     """
-    return with_marks(ledger, restored=None, missing=ledger.missing.without_first_miss().encode())
+    return with_marks(ledger, restored=None, missing=ledger.missing.with_first_miss_at(now).encode())
 
 
 def state_unsaved(ledger: Ledger, job: str, cause: str) -> Ledger:

@@ -12,4 +12,4 @@ def record_comparison(scope: Scope) -> None:
     if not scope.ledger.is_restored:
         return
     if any(job.is_new and job.succeeded and job.op in (*BACKGROUND, "apply") for job in scope.jobs.finished):
-        scope.record(transitions.restored_state_compared(scope.ledger))
+        scope.record(transitions.restored_state_compared(scope.ledger, scope.now))
