@@ -236,10 +236,12 @@ class Evidence:
 
     @property
     def outputs_may_be_outdated(self) -> bool:
-        """True from an incomplete apply until a check succeeds.
+        """True after an incomplete apply, unless a successful check is known to be newer.
 
         Such an apply drops the list of missing resources from the state, but can keep the outputs that omit them.
         """
+        if self.ledger.durable is not None and self.ledger.durable.unconfirmed_apply:
+            return True  # Its Job was deleted unread, so the last run may be a check from before it.
         run = self.status.last_run
         was_checked = (
             run is not None and run.operation in BACKGROUND and bool(run.steps) and run.error is None

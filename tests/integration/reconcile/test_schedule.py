@@ -414,3 +414,15 @@ def test_drift_checks_replace_an_existing_instance_only_if_the_policy_selects_it
     harness.settle("TerraformMachine", "m1")
     annotations = annotations_of(harness.client.get(MACHINE, "m1", TEAM))
     assert ("cluster.x-k8s.io/remediate-machine" in annotations) is replaced
+
+
+def test_failed_apply_does_not_shrink_a_group_that_a_check_has_missed(harness: Harness) -> None:
+    pool = "TerraformMachinePool", "p1"
+    enable_autoscaling(harness, desired_replicas=4)
+    harness.settle(*pool)
+    # The apply has dropped `captf_missing`, and has kept the other outputs of the check.
+    empty = {"provider_id_list": [], "instances": [], "replicas": 0, "desired_replicas": 0}
+    harness.write_state(*pool, outputs=OUTPUTS[pool[0]] | empty)
+    harness.finish_job(harness.running_job("p1", op="apply"), "failed")
+    harness.settle(*pool)
+    assert harness.client.get(MACHINE_POOL, "p1", TEAM)["spec"]["replicas"] == 4

@@ -1,0 +1,99 @@
+"""A pool member that runs although a check has missed it keeps its VM and its Node."""
+
+from __future__ import annotations
+
+import pytest
+from tests.chaos import actions, machine_pool
+from tests.chaos.checked_environment import CheckedEnvironment
+from tests.chaos.cloud import POOL_REF, ObjectRef
+from tests.chaos.fleet import CONFIRM_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
+from tests.chaos.test_host_maintenance import rename
+from tests.chaos.test_overlapping_faults import is_applying, power_off, power_on, restore_management_cluster
+from tests.chaos.test_workflows import BACKOFF_SECONDS, check
+
+
+@pytest.fixture
+def fleet(module_env: CheckedEnvironment) -> Fleet:
+    return Fleet(module_env, PLAIN_VMS, size=0, members=2)
+
+
+def hide_running_member(fleet: Fleet, ref: ObjectRef) -> None:
+    """Let a check miss all resources of a member, whose Node then returns. They are found after ten minutes."""
+    power_off(fleet, ref)
+    actions.respond_not_found(fleet.env, ref, 600)
+    check(fleet, ref)
+    power_on(fleet, ref)
+    fleet.run(NODE_SECONDS + 5)
+
+
+def test_failed_apply_releases_no_missed_member_with_a_ready_node(fleet: Fleet) -> None:
+    ref = fleet.members[0]
+    hide_running_member(fleet, ref)
+    fleet.delete_machine(ref)
+    fleet.wait_for("an apply starts", lambda: is_applying(fleet), 300)
+    actions.finish_job(fleet.env, POOL_REF, "failed")
+    fleet.wait_until_destroyed(ref, within=2 * BACKOFF_SECONDS)
+    assert not fleet.env.cloud.denied
+    assert not fleet.env.cloud.tracked(ref)
+
+
+def test_scale_in_does_not_prefer_a_missed_member_with_a_ready_node(fleet: Fleet) -> None:
+    working, stopped = fleet.members
+    hide_running_member(fleet, working)
+    power_off(fleet, stopped)
+    machine_pool.scale(fleet.env, 1)
+    fleet.run(5)
+    assert fleet.members == [working]
+
+
+@pytest.mark.parametrize("is_on", [True, False])
+def test_failed_apply_that_finds_a_missed_member_keeps_its_node(fleet: Fleet, is_on: bool) -> None:
+    ref = fleet.members[0]
+    hide_running_member(fleet, ref)
+    machine_pool.scale(fleet.env, 3)
+    fleet.wait_for("an apply starts", lambda: is_applying(fleet), 300)
+    fleet.env.cloud.denied.clear()
+    if not is_on:
+        power_off(fleet, ref)
+    actions.finish_job(fleet.env, POOL_REF, "failed", "recorded")
+    fleet.run(30)
+    power_on(fleet, ref)
+    fleet.wait_until_pool_is_complete()
+    assert ref in fleet.members
+
+
+@pytest.mark.parametrize("running_seconds", [100, 300])
+def test_missed_member_whose_node_has_returned_survives_a_reboot(fleet: Fleet, running_seconds: int) -> None:
+    members = fleet.members
+    hide_running_member(fleet, members[0])
+    fleet.run(running_seconds)
+    power_off(fleet, members[0])
+    fleet.run(120)
+    power_on(fleet, members[0])
+    fleet.wait_until_pool_is_complete()
+    assert fleet.members == members
+
+
+def test_first_check_after_a_restore_keeps_the_return_of_a_node(fleet: Fleet) -> None:
+    members = fleet.members
+    hide_running_member(fleet, members[0])
+    restore_management_cluster(fleet, POOL_REF)
+    fleet.run(NODE_SECONDS + 10)
+    check(fleet, POOL_REF)
+    power_off(fleet, members[0])
+    rename(fleet, members[0])
+    fleet.env.cloud.denied.clear()
+    fleet.run(2 * CONFIRM_SECONDS)
+    assert fleet.members == members
+
+
+def test_failed_apply_that_is_deleted_unread_keeps_a_missed_member(fleet: Fleet) -> None:
+    ref = fleet.members[0]
+    hide_running_member(fleet, ref)
+    machine_pool.scale(fleet.env, 3)
+    fleet.wait_for("an apply starts", lambda: is_applying(fleet), 300)
+    fleet.env.cloud.denied.clear()
+    actions.finish_job(fleet.env, POOL_REF, "failed", "recorded")
+    fleet.env.delete_finished_jobs(POOL_REF)
+    fleet.wait_until_pool_is_complete()
+    assert ref in fleet.members
