@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 
 
 def create_pool(tenant: Tenant) -> Workload:
-    """Create a pool with one member in each of the failure domains 1 and 2."""
+    """Create a pool with one member in each of the failure domains 1 and 2, and wait until it is Ready."""
     namespace = tenant.namespace
     tenant.ready_cluster(image=manifests.CLUSTER_IMAGE)
     tenant.ensure(SECRET, manifests.secret("workers-bootstrap", namespace, {"value": "#cloud-config\n{}\n"}))
@@ -35,7 +35,11 @@ def create_pool(tenant: Tenant) -> Workload:
         variables={"cloud": str(tenant.cloud.folder)},
     )
     tenant.ensure(TERRAFORM_MACHINE_POOL, obj)
-    return Workload(tenant, TERRAFORM_MACHINE_POOL, "workers")
+    pool = Workload(tenant, TERRAFORM_MACHINE_POOL, "workers")
+    # If the first request for a member fails, the pool applies without members and is Ready before it has any.
+    pool.wait(lambda stored: stored["spec"].get("providerIDList"), "has an instance")
+    pool.wait_ready()
+    return pool
 
 
 def members(tenant: Tenant) -> dict[str, Object]:
@@ -62,7 +66,6 @@ def drain(tenant: Tenant, name: str) -> None:
 def test_pool_becomes_ready_with_the_members_that_can_be_created(tenant: Tenant) -> None:
     tenant.cloud.reject("create", 2, "the zone has no capacity")
     pool = create_pool(tenant)
-    pool.wait_ready()
 
     listed = tenant.client.list(MEMBER, tenant.namespace)
     working, failed = sorted(listed, key=lambda member: member["spec"]["failureDomain"])
@@ -77,7 +80,6 @@ def test_pool_becomes_ready_with_the_members_that_can_be_created(tenant: Tenant)
 def test_member_that_cannot_be_destroyed_stops_no_other_and_is_never_created_again(tenant: Tenant) -> None:
     cloud = tenant.cloud
     pool = create_pool(tenant)
-    pool.wait_ready()
     protected, other = members(tenant)
     cloud.reject("destroy", 1, "the server is protected")
     pool.annotate("cluster.x-k8s.io/paused", "")  # The next apply has all changes.
