@@ -181,6 +181,8 @@ def restored_state_compared(ledger: Ledger, now: datetime) -> Ledger:
 
     A miss from before the backup no longer counts as the first of two, because the resource may have been found since.
     """
+    if not ledger.is_restored:
+        return ledger
     return with_marks(ledger, restored=None, missing=ledger.missing.with_first_miss_at(now).encode())
 
 
