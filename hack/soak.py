@@ -33,6 +33,8 @@ ROUNDS = (SEQUENCES, OTHER_TESTS, *[SEQUENCES] * 48)
 _SIZE_VARIABLES = ("CI", "CAPTF_CHAOS_EXAMPLES", "CAPTF_CHAOS_STEPS", "CAPTF_INTERLEAVINGS")
 #: A line of `pytest --verbose`.
 _OUTCOME = re.compile(r"^(\S+\.py::.+) (PASSED|FAILED|ERROR)$", re.MULTILINE)
+#: The last line of pytest. A process that `os._exit(1)` has ended lacks it, and reports no failed test.
+_TOTALS = re.compile(r"^=+ .+ in \d.* =+$", re.MULTILINE)
 _COMPLETED = (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.NO_TESTS_COLLECTED)
 
 
@@ -70,9 +72,10 @@ def run_round(selection: tuple[str, ...], options: Sequence[str], seconds: float
             stderr=subprocess.STDOUT,
             check=False,
         )
-    outcomes = dict(_OUTCOME.findall(log.read_text(encoding="utf-8", errors="replace")))
+    text = log.read_text(encoding="utf-8", errors="replace")
+    outcomes = dict(_OUTCOME.findall(text))
     failures = [[test] for test, outcome in outcomes.items() if outcome != "PASSED"]
-    if process.returncode not in _COMPLETED:
+    if process.returncode not in _COMPLETED or not _TOTALS.search(text):
         failures.append([*selection, *options])
     if failures:
         print(f"A round failed. Its output is in {log}.", flush=True)
