@@ -53,6 +53,18 @@ def test_repeated_deletion_destroys_a_vm_that_has_its_name(fleet: Fleet) -> None
     fleet.wait_until_destroyed(ref)
 
 
+def test_machine_keeps_its_health_and_reports_the_vm_that_got_its_id(fleet: Fleet) -> None:
+    ref, _ = fleet.machines
+    file = take(fleet)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref)
+    backup_file.restore(fleet.env, file)
+    assert backup_file.reuse_ids(fleet.env, ref)
+    fleet.run(720)
+    assert health(fleet, ref) == "True/Healthy"
+    assert "under its stored name" in fleet.env.condition(*ref, "DriftJobSucceeded")["message"]
+
+
 def test_ready_node_vouches_for_a_vm_that_was_renamed_since_the_backup(fleet: Fleet) -> None:
     ref, _ = fleet.machines
     file, cloud = take(fleet), fleet.env.cloud
