@@ -346,6 +346,22 @@ def test_output_replicas_never_lowers_the_size(
         assert harness.client.get(MACHINE_POOL, "p1", TEAM)["spec"]["replicas"] == 4
 
 
+@pytest.mark.parametrize(
+    ("before", "after"), [("abcd", "cdef"), ("abcde", "abc")], ids=["replaced", "missed"]
+)
+def test_retry_of_an_apply_keeps_the_size_of_a_group(harness: Harness, before: str, after: str) -> None:
+    pool = "TerraformMachinePool", "p1"
+    enable_autoscaling(harness)
+    for members in (before, after):
+        job = until_job(harness, *pool, "apply")
+        reported = {"provider_id_list": [f"noop:///{one}" for one in members], "replicas": len(members)}
+        harness.write_state(*pool, outputs=OUTPUTS[pool[0]] | reported)
+        harness.finish_job(job, "failed")
+    retry = until_job(harness, *pool, "apply")
+    files = harness.client.get(SECRET, names.per_run_secret(name_of(retry)), TEAM)["data"]
+    assert json.loads(base64.b64decode(files["terraform.tfvars.json"]))["replicas"] == len(before)
+
+
 def test_other_size_of_an_autoscaled_pool_starts_no_apply(harness: Harness) -> None:
     enable_autoscaling(harness)
     harness.settle("TerraformMachinePool", "p1")
@@ -426,3 +442,18 @@ def test_failed_apply_does_not_shrink_a_group_that_a_check_has_missed(harness: H
     harness.finish_job(harness.running_job("p1", op="apply"), "failed")
     harness.settle(*pool)
     assert harness.client.get(MACHINE_POOL, "p1", TEAM)["spec"]["replicas"] == 4
+
+
+def test_failed_remediation_does_not_remove_the_provider_ids_of_a_pool(harness: Harness) -> None:
+    pool = "TerraformMachinePool", "p1"
+    harness.provisioned(*pool, drift={"action": "Remediate"}, membershipRefreshIntervalSeconds=86400)
+    ids = harness.get(*pool)["spec"]["providerIDList"]
+    harness.finish_job(until_job(harness, *pool, "drift"), drift=DRIFT)
+    remediation = until_job(harness, *pool, "apply")
+    harness.advance(1)
+    # Unlike other failed applies, a remediation does not stay due. Its outputs may still be outdated.
+    empty = {"provider_id_list": [], "instances": [], "replicas": 0}
+    harness.write_state(*pool, outputs=OUTPUTS[pool[0]] | empty)
+    harness.finish_job(remediation, "failed")
+    harness.settle(*pool)
+    assert harness.get(*pool)["spec"]["providerIDList"] == ids
