@@ -11,6 +11,8 @@ from tests.chaos.test_host_maintenance import rename
 from tests.chaos.test_overlapping_faults import is_applying, power_off, power_on, restore_management_cluster
 from tests.chaos.test_workflows import BACKOFF_SECONDS, check
 
+from captf_controllers.api.kinds import MACHINE
+
 
 @pytest.fixture
 def fleet(module_env: CheckedEnvironment) -> Fleet:
@@ -97,3 +99,24 @@ def test_failed_apply_that_is_deleted_unread_keeps_a_missed_member(fleet: Fleet)
     fleet.env.delete_finished_jobs(POOL_REF)
     fleet.wait_until_pool_is_complete()
     assert ref in fleet.members
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_member_from_a_failed_apply_stays_until_its_vm_is_destroyed(fleet: Fleet, is_restored: bool) -> None:
+    members = fleet.members
+    machine_pool.scale(fleet.env, 3)
+    fleet.wait_for("an apply starts", lambda: is_applying(fleet), 300)
+    (added,) = {*fleet.members} - {*members}
+    machine_pool.scale(fleet.env, 2)
+    actions.finish_job(fleet.env, POOL_REF, "failed", "recorded")
+    fleet.wait_for("an apply without the member starts", lambda: is_applying(fleet), 300)
+    actions.respond_not_found(fleet.env, members[0], 120)
+    fleet.run(60)
+    assert fleet.env.cloud.tracked(added)
+    assert fleet.env.peek(MACHINE, added.name)
+
+    if is_restored:
+        restore_management_cluster(fleet, POOL_REF)
+    fleet.wait_until_destroyed(added, within=2 * BACKOFF_SECONDS)
+    assert not fleet.env.cloud.tracked(added)
+    assert fleet.members == members
