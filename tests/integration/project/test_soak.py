@@ -79,3 +79,9 @@ def test_search_fails_at_once_if_the_tests_cannot_be_collected():
     Path("tests/chaos/test_random.py").write_text("import missing_module")
     rounds = soak.search(minutes=10, workers=1, options=[])
     assert soak.summarize(rounds) == "Sequences: 0. Other randomized tests: 0. Failures: 1."
+
+
+def test_round_fails_if_its_process_exits_during_a_test():
+    Path("tests/chaos/test_random.py").write_text(TESTS.replace("record(seed)", "os._exit(1)"))
+    result = soak.run_round(soak.SEQUENCES, [], seconds=600)
+    assert len(result.replays) == 1
