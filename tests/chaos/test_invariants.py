@@ -382,6 +382,8 @@ class ManagementCluster(RuleBasedStateMachine):
                 actions.end_drain(env, ref)
                 # The UID is seeded, so this picks one of the two options reproducibly.
                 self._complete_deletion(ref, try_abandon=uid_of(obj) >= "8")
+                if env.object_of(ref) is not None:
+                    env.server.step()  # Only the garbage collector removes the finalizer `foregroundDeletion`.
         assert_no_secret(env.scrape(), "the metrics")
 
     def _existing(self, ref: ObjectRef) -> ObjectRef:
