@@ -65,7 +65,10 @@ subjects = st.sampled_from(
     ]
 )
 texts = st.text(max_size=60)
-names = st.text(string.ascii_lowercase + string.digits + "-", min_size=1, max_size=20)
+#: A Kubernetes name cannot start with a hyphen. No command is offered for such a value, because it reads as a flag.
+names = st.text(string.ascii_lowercase + string.digits + "-", min_size=1, max_size=20).filter(
+    lambda name: not name.startswith("-")
+)
 dependents = builds_all(
     Dependent,
     kind=st.sampled_from(("TerraformMachine", "TerraformMachinePool")),
