@@ -101,7 +101,9 @@ def event_page() -> str:
     )
     return (
         "# Events\n\nThe manager emits an event once per occurrence, not on every reconcile. Drift checks and\n"
-        f"refreshes emit events only if they fail or detect a change.\n\n{_KINDS}\n\n"
+        "refreshes emit events only if they fail or detect a change.\n"
+        "The event of a Job's outcome can repeat if several API requests fail while the manager records it.\n\n"
+        f"{_KINDS}\n\n"
         + table(["Reason", "Type", "On", "Meaning"], rows)
         + "\n## Runner events\n\nThe runner emits these events, except in a refresh or drift check, or with\n"
         "`--runner-events=false`:\n\n"

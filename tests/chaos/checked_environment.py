@@ -120,7 +120,7 @@ class CheckedEnvironment(CloudEnvironment):
         for check in invariants.RECONCILE_RULES:
             check(self, reconcile)
         invariants.check_jobs_do_not_overlap(self)
-        invariants.check_events_are_not_repeated(self)
+        invariants.check_events_are_not_repeated(self, reconcile)
         if reconcile.released:
             self.cloud.waive(ref, "a user chose to leave it running")
         self._track_owned_state(ref)
