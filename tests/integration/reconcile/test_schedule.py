@@ -32,6 +32,15 @@ def until_job(harness: Harness, kind: str, name: str, wanted: str) -> dict[str, 
     raise AssertionError(f"no {wanted} Job after {requeue} s more")
 
 
+def input_file(harness: Harness, job: dict[str, Any], name: str) -> bytes:
+    files = harness.client.get(SECRET, names.per_run_secret(name_of(job)), TEAM)["data"]
+    return base64.b64decode(files[name])
+
+
+def requested_replicas(harness: Harness, job: dict[str, Any]) -> int:
+    return json.loads(input_file(harness, job, "terraform.tfvars.json"))["replicas"]
+
+
 @pytest.mark.parametrize(
     ("kind", "check"),
     [("TerraformCluster", "drift"), ("TerraformMachine", "drift"), ("TerraformMachinePool", "refresh")],
@@ -247,9 +256,9 @@ def enable_autoscaling(harness: Harness, **outputs: int) -> None:
 def test_autoscaling_pool_keeps_its_size_while_its_members_start(harness: Harness) -> None:
     enable_autoscaling(harness)
     harness.settle("TerraformMachinePool", "p1")
-    files = harness.client.get(SECRET, names.per_run_secret(name_of(harness.running_job("p1"))), TEAM)["data"]
-    assert json.loads(base64.b64decode(files["terraform.tfvars.json"]))["replicas"] == 4
-    assert b"try(module.role.desired_replicas, null)" in base64.b64decode(files["main.tf.json"])
+    job = harness.running_job("p1")
+    assert requested_replicas(harness, job) == 4
+    assert b"try(module.role.desired_replicas, null)" in input_file(harness, job, "main.tf.json")
     assert harness.client.get(MACHINE_POOL, "p1", TEAM)["spec"]["replicas"] == 4
 
 
@@ -341,8 +350,7 @@ def test_output_replicas_never_lowers_the_size(
         token = {"stringData": {"value": f"#cloud-config\n# {harness.clock.now()}"}}
         harness.client.patch(SECRET, "p1-bootstrap", token, TEAM)
         harness.settle(*pool)
-        files = harness.client.get(SECRET, names.per_run_secret(name_of(harness.running_job("p1"))), TEAM)
-        assert json.loads(base64.b64decode(files["data"]["terraform.tfvars.json"]))["replicas"] == size
+        assert requested_replicas(harness, harness.running_job("p1")) == size
         assert harness.client.get(MACHINE_POOL, "p1", TEAM)["spec"]["replicas"] == 4
 
 
@@ -358,8 +366,7 @@ def test_retry_of_an_apply_keeps_the_size_of_a_group(harness: Harness, before: s
         harness.write_state(*pool, outputs=OUTPUTS[pool[0]] | reported)
         harness.finish_job(job, "failed")
     retry = until_job(harness, *pool, "apply")
-    files = harness.client.get(SECRET, names.per_run_secret(name_of(retry)), TEAM)["data"]
-    assert json.loads(base64.b64decode(files["terraform.tfvars.json"]))["replicas"] == len(before)
+    assert requested_replicas(harness, retry) == len(before)
 
 
 def test_other_size_of_an_autoscaled_pool_starts_no_apply(harness: Harness) -> None:
