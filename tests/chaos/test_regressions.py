@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from tests.chaos import actions, starting_points
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment
-from tests.chaos.cloud import CLUSTER_REF, MACHINE_REF, ObjectRef
+from tests.chaos.cloud import CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
 from tests.chaos.cloud_environment import is_finished
 from tests.chaos.invariants import conditions_of
 from tests.chaos.simulated_runner import pod_name
@@ -323,3 +323,39 @@ def test_unmarked_job_is_reported_once_although_a_restore_is_recorded_twice(env:
     env.checked_reconcile(CLUSTER_REF, fault=ApiFault(faults.conflict(), "patch", "terraformclusters"))
     env.checked_reconcile(CLUSTER_REF)
     assert env.events.of("JobSucceeded") == reported
+
+
+@pytest.mark.parametrize(("failing", "reports"), [("get", 1), ("patch", 1), ("get,patch", 2)])
+def test_job_is_reported_again_only_after_several_failed_requests(
+    env: CheckedEnvironment, failing: str, reports: int
+) -> None:
+    """This is the limit in docs/reference/events.md. The invariant must allow no other repetition."""
+    start_first_apply(env, POOL_REF)
+    (job,) = env.unfinished_jobs(POOL_REF)
+    env.runner.finish(job)
+    env.advance(5000)
+    # The reconcile takes the lease for a check, but neither creates that Job nor writes the status.
+    lost_status = faults.Match(resource="terraformmachinepools", subresource="status")
+    env.server.faults.add(lost_status, faults.internal_error(), times=1)
+    env.checked_reconcile(POOL_REF, fault=ApiFault(faults.internal_error(), "create", "jobs"))
+    # The next one looks for the holder of the lease, and marks the apply.
+    env.checked_reconcile(POOL_REF, fault=ApiFault(faults.internal_error(), failing, "jobs", times=None))
+    for _ in range(3):
+        env.checked_reconcile(POOL_REF)
+    assert [event["related"] for event in env.events.of("JobSucceeded")].count(name_of(job)) == reports
+    assert len(env.cloud.repeatable_events) == reports - 1
+
+
+def test_simulated_apply_does_not_create_a_server_that_was_lost_after_its_plan(
+    env: CheckedEnvironment,
+) -> None:
+    env.ensure_cluster()
+    actions.change_size(env, CLUSTER_REF, 2)
+    env.advance(61)
+    env.checked_reconcile(CLUSTER_REF)
+    job = env.running_job(CLUSTER_REF.name, op="apply")
+    env.runner.start(job)
+    actions.delete_by_hand(env, CLUSTER_REF, "server")
+    remaining = set(env.cloud.existing)
+    env.runner.finish(job)
+    assert set(env.cloud.existing) == remaining
