@@ -188,6 +188,8 @@ def restored_state_compared(ledger: Ledger, now: datetime) -> Ledger:
 
 def state_unsaved(ledger: Ledger, job: str, cause: str) -> Ledger:
     """Record that the runner of an apply Job could not upload its state, and could not report that in its progress."""
+    if ledger.durable is None:
+        return outcome_unknown(ledger, job)
     if (progress := ledger.progress_of(job)) is None:
         return ledger
     unsaved = replace(progress, ended=False, uncertain=f"could not save its state: {cause}")

@@ -78,7 +78,7 @@ def present_state(
     2. The state is empty, although an earlier apply may have created resources.
     3. The state is older than the state after the last apply, or has another lineage.
     4. The object was restored from a backup that was taken during an apply.
-    5. Nothing was ever written to the state, and the outcome of an apply is unknown.
+    5. The outcome of an apply is unknown, and nothing was ever written to the state or the apply's progress is lost.
     6. An interrupted apply was creating resources that the state does not list.
 
     Args:
@@ -107,7 +107,9 @@ def present_state(
     if unfinished.restored_job and not _has_result_of_restored_job(ledger, state, version):
         return _restored_during_apply(unfinished.restored_job)
 
-    if state.untouched and (hold := _unknown_outcome(unfinished, has_state=True)):
+    # The durable inputs contain the progress. Without them, nothing shows that the state lists all that was created.
+    is_progress_lost = ledger.durable is None
+    if (state.untouched or is_progress_lost) and (hold := _unknown_outcome(unfinished, has_state=True)):
         return hold
 
     progress = unfinished.progress
