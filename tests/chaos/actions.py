@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import gzip
+import json
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import timedelta
@@ -483,10 +484,30 @@ def delete_secrets(env: CheckedEnvironment, ref: ObjectRef, group: SecretGroup) 
         "inputs": [names.durable_inputs_secret(*ref), names.applied_inputs_secret(*ref)],
         "plan key": [names.plan_key_secret(*ref)],
     }
-    env.force_delete_secrets(groups[group])
+    deleted = list(groups[group])
+    _waive_unread_apply(env, ref, deleted)
+    env.force_delete_secrets(deleted)
     if group == "inputs":
         env.cloud.deleted_inputs.add(ref)
     env.waive_resources_without_evidence()
+
+
+def _waive_unread_apply(env: CheckedEnvironment, ref: ObjectRef, deleted: list[str]) -> None:
+    """Exclude the documented limit: a failed apply's only record is deleted before the manager has read the state."""
+    obj, durable = env.object_of(ref), env.peek(SECRET, names.durable_inputs_secret(*ref))
+    if obj is None or durable is None:
+        return
+    state, marks, records = env.state_of(ref), annotations_of(obj), annotations_of(durable)
+    reason = "the record of a failed apply was deleted before the manager read the state"
+    if name_of(durable) in deleted and ledger_keys.UNCONFIRMED_APPLY in records.keys() - marks.keys():
+        env.cloud.waive(ref, reason, except_for=state.ids or ())
+    if state.ids and set(state.secrets) <= set(deleted) and ledger_keys.APPLIED_AS not in marks:
+        has_ended = json.loads(records.get(ledger_keys.APPLY_PROGRESS, "{}")).get("ended")
+        has_succeeded = any(
+            run.succeeded for run in env.cloud.runs.values() if run.ref == ref and run.changing
+        )
+        if has_ended and not has_succeeded:
+            env.cloud.waive(ref, reason)
 
 
 def corrupt_state(env: CheckedEnvironment, ref: ObjectRef, corruption: Corruption) -> None:

@@ -1,11 +1,11 @@
-"""An apply leaves a server outside the state, and a user deletes the Secret that records its progress by force."""
+"""An apply does not succeed, and a user deletes a Secret with its progress or its state by force."""
 
 from __future__ import annotations
 
 import pytest
 from tests.chaos import actions, starting_points
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import POOL_REF
+from tests.chaos.cloud import POOL_REF, Outcome
 
 from captf_controllers.api import names
 
@@ -54,3 +54,22 @@ def test_lost_inputs_alone_cause_no_hold(env: CheckedEnvironment) -> None:
     starting_points.all_ready(env)
     actions.delete_secrets(env, POOL_REF, "inputs")
     assert settled_state_condition(env) == "True/StateRead"
+
+
+@pytest.mark.parametrize(
+    ("outcome", "group"), [("no-result", "inputs"), ("failed", "state"), ("interrupted", "state")]
+)
+@pytest.mark.parametrize("paused", [True, False])
+def test_limit_applies_only_until_the_manager_reads_the_state(
+    env: CheckedEnvironment, outcome: Outcome, group: actions.SecretGroup, paused: bool
+) -> None:
+    """See "Protected Secrets" in docs/deletion.md. A paused object does not read its state."""
+    starting_points.machine_and_pool_applying(env)
+    actions.pause_cluster(env, POOL_REF, paused)
+    env.runner.finish(env.running_job(POOL_REF.name), outcome, "unrecorded")
+    settled_state_condition(env)
+    actions.delete_secrets(env, POOL_REF, group)
+    actions.pause_cluster(env, POOL_REF, False)
+    assert bool(env.cloud.waived) == paused
+    actions.finish_job(env, POOL_REF, "succeeded")  # The state is not read while a retry runs.
+    assert settled_state_condition(env).startswith("False/") != paused
