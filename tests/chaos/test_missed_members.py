@@ -8,7 +8,13 @@ from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import POOL_REF, ObjectRef
 from tests.chaos.fleet import CONFIRM_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
 from tests.chaos.test_host_maintenance import rename
-from tests.chaos.test_overlapping_faults import is_applying, power_off, power_on, restore_management_cluster
+from tests.chaos.test_overlapping_faults import (
+    delete_digest,
+    is_applying,
+    power_off,
+    power_on,
+    restore_management_cluster,
+)
 from tests.chaos.test_workflows import BACKOFF_SECONDS, check
 
 from captf_controllers.api.kinds import MACHINE
@@ -65,8 +71,15 @@ def test_failed_apply_that_finds_a_missed_member_keeps_its_node(fleet: Fleet, is
 
 
 @pytest.mark.parametrize("running_seconds", [100, 300])
-def test_missed_member_whose_node_has_returned_survives_a_reboot(fleet: Fleet, running_seconds: int) -> None:
+@pytest.mark.parametrize("runs_tag", [False, True])
+def test_missed_member_whose_node_has_returned_survives_a_reboot(
+    fleet: Fleet, running_seconds: int, runs_tag: bool
+) -> None:
     members = fleet.members
+    if runs_tag:
+        delete_digest(fleet, POOL_REF)
+        check(fleet, POOL_REF)
+        fleet.run(60)
     hide_running_member(fleet, members[0])
     fleet.run(running_seconds)
     power_off(fleet, members[0])
