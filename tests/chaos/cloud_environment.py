@@ -284,6 +284,7 @@ class CloudEnvironment(Harness):
                 for machine in self.stored(MACHINE)
                 if "nodeRef" not in machine.get("status", {})
                 or self.node_status(infrastructure_of(machine)) == "Unknown"
+                or self.peek(CLUSTER, CLUSTER_REF.name) is None
             )
             run.is_key_rejected = self.cloud.rejects_key({CLUSTER_REF, *self.ready_machines()} - {ref})
             self.cloud.runs[uid_of(job)] = run

@@ -28,7 +28,7 @@ from captf_controllers.reconcile.reconciler import WorkloadReconciler
 from captf_controllers.state.protection import is_held, release_if_orphaned
 from captf_controllers.state.reader import StateCache
 from captf_runtime import log
-from captf_runtime.client import Reader
+from captf_runtime.client import Conflict, NotFound, Reader
 from captf_runtime.controller import Context, Request, Result
 from captf_runtime.election import Fence
 from captf_runtime.objects import NAMESPACE, SECRET, Object
@@ -261,8 +261,15 @@ class Harness(JobActions, LeaseActions):
         """Run the garbage collector and the namespace controller, and release orphaned Secrets, until all are idle."""
         self.server.step()
         held = filter(is_held, self.cache.list(SECRET))
-        if [item for item in held if not release_if_orphaned(self.client, self.cache, item, self.clock)]:
+        if [item for item in held if self._release(item)]:
             self.server.step()
+
+    def _release(self, secret: Object) -> bool:
+        """Return whether the Secret was released. Like its controller, ignore one that the cache shows too late."""
+        try:
+            return not release_if_orphaned(self.client, self.cache, secret, self.clock)
+        except (NotFound, Conflict):
+            return False
 
     def advance(self, seconds: float) -> None:
         self.clock.advance(seconds)
