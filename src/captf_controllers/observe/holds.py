@@ -214,7 +214,7 @@ def _is_from_last_apply(lineage: str, known: Collection[str], apply_succeeded: b
 
 
 def _unknown_outcome(unfinished: Unfinished, *, has_state: bool) -> StateHold | None:
-    """Return why no Job may run if the state is missing or empty and the outcome of an apply Job is unknown."""
+    """Return why no Job may run if the outcome of an apply Job is unknown, and the state cannot show it."""
     job, progress = unfinished.unknown_job, unfinished.progress
     if progress is not None and progress.interrupted:
         if hold := _untracked(progress, ()):
