@@ -11,7 +11,9 @@ A new group starts, for example, if no witness responds in time for a first appl
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable, Iterable, Sequence
+from datetime import datetime
 
 from captf_controllers.ledger.stored_inputs import AccountGroup, TestedAccess
 
@@ -19,6 +21,14 @@ from captf_controllers.ledger.stored_inputs import AccountGroup, TestedAccess
 def providers_in(group: AccountGroup, entries: Iterable[TestedAccess]) -> set[str]:
     """Return the providers that the entries of one group name."""
     return {name for entry in entries if entry.group == group for name in entry.providers}
+
+
+def new_group(began: datetime, suffix: str) -> AccountGroup:
+    """Return the ID of a group that the object with this state suffix starts.
+
+    The times of Jobs are whole seconds. The fraction keeps apart the objects whose Jobs end in the same second.
+    """
+    return began.replace(microsecond=zlib.crc32(suffix.encode()) % 1_000_000)
 
 
 def oldest_group(groups: Iterable[AccountGroup]) -> AccountGroup:

@@ -11,7 +11,7 @@ from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import AccountGroup, TestedAccess, WitnessedValues
 from captf_controllers.ledger.transitions import with_durable
 from captf_controllers.verification import older_reports
-from captf_controllers.verification.account_groups import oldest_group, providers_in
+from captf_controllers.verification.account_groups import new_group, oldest_group, providers_in
 from captf_controllers.verification.protocol import VerificationRequest
 
 
@@ -37,8 +37,9 @@ def values_witnessed(
         return ledger
 
     group = request.group
-    if apply_job and _may_have_changed_account(before, request, report):
-        group = now  # The object starts a new group. A group's ID is the time at which it began.
+    may_have_moved = bool(apply_job) and _may_have_changed_account(before, request, report)
+    if may_have_moved or _may_have_begun_elsewhere(ledger, request, report):
+        group = new_group(now, ledger.owner.suffix)
     has_found_every_provider = set(report.providers or ()) == set(report.witnessed)
     if apply_job or has_found_every_provider:
         # The resources are where these credentials point, so the object joins the oldest group that accepted them.
@@ -75,6 +76,20 @@ def _may_have_changed_account(
     untested = first_used | set(report.unaccepted)
     accepted_by_group = providers_in(request.group, _matching(request, report))
     return bool(untested - accepted_by_group)
+
+
+def _may_have_begun_elsewhere(
+    ledger: Ledger, request: VerificationRequest, report: VerificationReport
+) -> bool:
+    """Return whether a Job has found the resources of an apply without a result, using access that is not accepted.
+
+    That apply may have created them with the same access, so they do not show that it selects the group's account.
+    """
+    if request.credentials or ledger.owner.role == "cluster":
+        return False
+    used_by_group = providers_in(request.group, request.accepted)
+    untested = used_by_group - providers_in(request.group, _matching(request, report))
+    return not untested.isdisjoint(report.witnessed)
 
 
 def _groups_that_accepted(request: VerificationRequest, report: VerificationReport) -> list[AccountGroup]:

@@ -91,7 +91,8 @@ def test_object_that_was_moved_to_another_account_is_no_witness_for_those_that_s
     request = request_verification(ledger, inputs(), "salt")
     report = VerificationReport("other", providers=("aws",), unaccepted=("aws",), blocked=True)
     ledger = values_witnessed(ledger, request, report, NOW, apply_job="second")
-    assert (request.group, newly_accepted(ledger, request, report, "second").group) == (None, NOW)
+    group = newly_accepted(ledger, request, report, "second").group
+    assert (request.group, group.replace(microsecond=0)) == (None, NOW)
 
 
 def test_record_and_result_of_v0_4_0_are_read_but_accept_nothing() -> None:
