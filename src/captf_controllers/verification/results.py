@@ -84,8 +84,9 @@ def _may_have_begun_elsewhere(
     """Return whether a Job has found the resources of an apply without a result, using access that is not accepted.
 
     That apply may have created them with the same access, so they do not show that it selects the group's account.
+    A Ready Node does show that.
     """
-    if request.credentials or ledger.owner.role == "cluster":
+    if request.credentials or request.ready or ledger.owner.role == "cluster":
         return False
     used_by_group = providers_in(request.group, request.accepted)
     untested = used_by_group - providers_in(request.group, _matching(request, report))

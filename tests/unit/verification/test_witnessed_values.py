@@ -13,7 +13,7 @@ import pytest
 from captf_controllers.api.owner import Owner
 from captf_controllers.inputs.rendering import Files
 from captf_controllers.jobs.verification_report import VerificationReport
-from captf_controllers.ledger import transitions
+from captf_controllers.ledger import stored_inputs, transitions
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import RunInputs, WitnessedValues
 from captf_controllers.verification.fingerprints import request_verification
@@ -93,6 +93,22 @@ def test_object_that_was_moved_to_another_account_is_no_witness_for_those_that_s
     ledger = values_witnessed(ledger, request, report, NOW, apply_job="second")
     group = newly_accepted(ledger, request, report, "second").group
     assert (request.group, group.replace(microsecond=0)) == (None, NOW)
+
+
+@pytest.mark.parametrize(
+    ("kind", "ready", "is_witness"),
+    [("TerraformMachine", (), False), ("TerraformMachine", ("one",), True), ("TerraformCluster", (), True)],
+)
+def test_witness_for_a_new_key_after_an_apply_without_a_result(
+    kind: str, ready: tuple[str, ...], is_witness: bool
+) -> None:
+    ledger = applied(inputs(), kind=kind)
+    request = request_verification(ledger, inputs(), "salt")
+    old_key = stored_inputs.TestedAccess(request.source, "salt", "old", ("aws",))
+    request = msgspec.structs.replace(request, accepted=(old_key,), ready=ready)
+    report = VerificationReport("new", providers=("aws",), witnessed=("aws",))
+    ledger = values_witnessed(ledger, request, report, NOW)
+    assert (newly_accepted(ledger, request, report, "check").group == old_key.group) == is_witness
 
 
 def test_record_and_result_of_v0_4_0_are_read_but_accept_nothing() -> None:
