@@ -144,7 +144,7 @@ def steady_state(fleet: Fleet, flags: Sequence[str], seconds: int, rate: float) 
             time.sleep(min(left, SCRAPE_SECONDS))
             samples.append(sample())
     checks = samples[-1].checks - samples[0].checks
-    # If the servers and the manager share two cores, the backlog from the manager's start remains.
+    # If the servers and the manager share two cores, the backlog from the manager's start can remain.
     meter.check("reconciles pending at the end", meter.backlog(), len(fleet.present) // 25)
     meter.check("MiB at the peak", meter.peak, 400)
     expected = rate * seconds
