@@ -7,11 +7,11 @@ from tests.chaos import actions, starting_points
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
 from tests.chaos.cloud_environment import is_finished
-from tests.chaos.invariants import conditions_of
+from tests.chaos.invariants import REJECTING_WEBHOOK, conditions_of
 from tests.chaos.simulated_runner import pod_name
 from tests.support.environment import TEAM
 
-from captf_controllers.api import ledger_keys
+from captf_controllers.api import ledger_keys, names
 from captf_controllers.api.kinds import MACHINE
 from captf_runtime.objects import JOB, NAMESPACE, POD, Object, annotations_of, name_of
 from captf_runtime.testing import faults
@@ -359,3 +359,18 @@ def test_simulated_apply_does_not_create_a_server_that_was_lost_after_its_plan(
     remaining = set(env.cloud.existing)
     env.runner.finish(job)
     assert set(env.cloud.existing) == remaining
+
+
+def test_rejected_deletion_of_a_stuck_job_is_reported_by_the_next_reconcile(env: CheckedEnvironment) -> None:
+    env.ensure_cluster()
+    env.advance(2000)
+    env.settle(*CLUSTER_REF)
+    (job,) = env.unfinished_jobs(CLUSTER_REF)
+    env.force_delete_secrets([names.per_run_secret(name_of(job))])
+    env.advance(2000)
+    denial = faults.forbidden(f'admission webhook "{REJECTING_WEBHOOK}" denied the request')
+    fault = ApiFault(denial, "delete", "jobs", times=None)
+    env.checked_reconcile(CLUSTER_REF, fault=fault)
+    for _ in range(3):
+        env.checked_reconcile(CLUSTER_REF, fault=fault)
+        assert REJECTING_WEBHOOK in env.condition(*CLUSTER_REF, "RequestRejected")["message"]
