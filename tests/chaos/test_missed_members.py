@@ -18,6 +18,7 @@ from tests.chaos.test_overlapping_faults import (
 from tests.chaos.test_workflows import BACKOFF_SECONDS, check
 
 from captf_controllers.api.kinds import MACHINE
+from captf_controllers.jobs.views import view_job
 
 
 @pytest.fixture
@@ -86,6 +87,30 @@ def test_missed_member_whose_node_has_returned_survives_a_reboot(
     fleet.run(120)
     power_on(fleet, members[0])
     fleet.wait_until_pool_is_complete()
+    assert fleet.members == members
+
+
+def test_lost_disk_during_a_fallback_is_no_first_miss_of_the_vm(fleet: Fleet) -> None:
+    env = fleet.env
+    members = fleet.members
+    delete_digest(fleet, POOL_REF)
+    check(fleet, POOL_REF)
+    fleet.run(60)
+    actions.delete_by_hand(env, members[0], "disk")
+    power_off(fleet, members[0])
+    check(fleet, POOL_REF)
+    fleet.run(400)
+    fleet.wait_for("no Job runs", lambda: not env.unfinished_jobs(POOL_REF), 100)
+
+    def runs_digest() -> bool:
+        return any("@" in view_job(job).image for job in env.unfinished_jobs(POOL_REF))
+
+    fleet.without_digest.clear()
+    fleet.wait_for("a check runs the digest", runs_digest, 4000)
+    actions.respond_not_found(env, members[0], 60, "server")
+    fleet.run(125)
+    power_on(fleet, members[0])
+    fleet.run(300)
     assert fleet.members == members
 
 
