@@ -1,4 +1,4 @@
-"""A pool that was created with the key of another account does not make its cluster accept that key."""
+"""An object whose credentials are unknown tests a new key, unless it may have been created with that key."""
 
 from __future__ import annotations
 
@@ -6,9 +6,14 @@ import pytest
 from tests.chaos import actions, starting_points
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
-from tests.chaos.simulated_runner import pod_name
+from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
+from tests.chaos.simulated_runner import Outcome, pod_name
+from tests.chaos.test_overlapping_faults import is_applying
+from tests.chaos.test_workflows import accounts, use_wrong_key
+from tests.support.environment import TEAM
 
-from captf_runtime.objects import POD
+from captf_controllers.api import ledger_keys, names
+from captf_runtime.objects import POD, SECRET
 
 
 def run_jobs(env: CheckedEnvironment, ref: ObjectRef) -> None:
@@ -20,12 +25,14 @@ def run_jobs(env: CheckedEnvironment, ref: ObjectRef) -> None:
         env.checked_reconcile(ref)
 
 
-def apply_with_key(env: CheckedEnvironment, ref: ObjectRef, account: str) -> str:
+def apply_with_key(
+    env: CheckedEnvironment, ref: ObjectRef, account: str, outcome: Outcome = "succeeded"
+) -> str:
     """Replace the key before the pod of the first apply starts. Return the name of that pod."""
     actions.replace_key(env, ref, account)
     env.settle(*ref)
     job = env.running_job(ref.name)
-    env.runner.finish(job)
+    env.runner.finish(job, outcome, "recorded")
     return pod_name(job)
 
 
@@ -46,12 +53,13 @@ def test_applies_of_the_same_second_start_separate_groups(env: CheckedEnvironmen
 
 
 @pytest.mark.parametrize("deleted", ["pod", "Job"])
+@pytest.mark.parametrize("outcome", ["succeeded", "failed"])
 def test_object_from_an_unread_apply_is_no_witness_for_a_new_key(
-    env: CheckedEnvironment, deleted: str
+    env: CheckedEnvironment, deleted: str, outcome: Outcome
 ) -> None:
     starting_points.reset(env, starting_points.machine_and_pool_applying)
     actions.finish_job(env, MACHINE_REF, "succeeded")
-    env.remove(POD, apply_with_key(env, POOL_REF, actions.OTHER_ACCOUNT))
+    env.remove(POD, apply_with_key(env, POOL_REF, actions.OTHER_ACCOUNT, outcome))
     if deleted == "Job":
         env.delete_finished_jobs(POOL_REF)
     run_jobs(env, POOL_REF)
@@ -61,3 +69,65 @@ def test_object_from_an_unread_apply_is_no_witness_for_a_new_key(
 
     actions.recreate_identity(env, POOL_REF)
     assert_destroy_stops(env, POOL_REF)
+
+
+def add_pool(fleet: Fleet) -> None:
+    """Add a pool without Machines, which therefore has no Ready Node."""
+    fleet.env.cloud.modules[POOL_REF] = PLAIN_VMS.machine
+    fleet.env.add(*POOL_REF, membershipRefreshIntervalSeconds=300)
+    fleet.wait_until_ready(POOL_REF)
+    fleet.run(60)
+
+
+def update_unread(fleet: Fleet, ref: ObjectRef) -> None:
+    """Let a TTL delete the Job of the pool's second apply."""
+    actions.change_size(fleet.env, ref, 7)
+    fleet.short_ttl.add(ref)
+    fleet.wait_for("an apply starts", lambda: is_applying(fleet), 200)
+    fleet.run(JOB_SECONDS)
+    fleet.short_ttl.discard(ref)
+
+
+def remove_witnessed_values(fleet: Fleet, ref: ObjectRef) -> None:
+    """Leave the records that v0.3.0 wrote."""
+    patch = {"metadata": {"annotations": {ledger_keys.WITNESSED_VALUES: None}}}
+    fleet.env.client.patch(SECRET, names.durable_inputs_secret(*ref), patch, TEAM)
+
+
+@pytest.mark.parametrize("lose_credentials", [update_unread, remove_witnessed_values])
+def test_older_pool_still_rejects_a_wrong_key(module_env: CheckedEnvironment, lose_credentials) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=0)
+    add_pool(fleet)
+    fleet.rotate_key()
+    lose_credentials(fleet, POOL_REF)
+    fleet.run(700)
+    use_wrong_key(fleet)
+    fleet.add_machine(joins=False)
+    fleet.run(300)
+    assert accounts(fleet) == {actions.HOME_ACCOUNT}
+
+
+def test_dead_machine_is_replaced_after_a_rotation_and_an_unread_update(
+    module_env: CheckedEnvironment,
+) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=1)
+    (machine,) = fleet.machines
+    add_pool(fleet)
+    fleet.rotate_key()
+    update_unread(fleet, POOL_REF)
+    fleet.run(400)
+    actions.delete_by_hand(fleet.env, machine)
+    fleet.wait_for("the machine is replaced", lambda: machine in fleet.replaced, 3600)
+    fleet.wait_until_destroyed(machine, within=1800)
+
+
+def test_machine_of_an_old_release_is_a_witness_without_a_ready_node(module_env: CheckedEnvironment) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=2)
+    alive, dead = fleet.machines
+    remove_witnessed_values(fleet, alive)
+    fleet.rotate_key()
+    fleet.env.cloud.connection_down = True
+    actions.delete_by_hand(fleet.env, dead)
+    fleet.run(NODE_SECONDS + 1)
+    fleet.delete_machine(dead)
+    fleet.wait_until_destroyed(dead, within=3600)

@@ -17,7 +17,12 @@ from captf_controllers.ledger.per_run import inputs_of_apply
 from captf_controllers.status.events import Events
 from captf_controllers.verification.accepted import accept_access
 from captf_controllers.verification.protocol import VerificationRequest, read_request
-from captf_controllers.verification.results import access_rejected, newly_accepted, values_witnessed
+from captf_controllers.verification.results import (
+    access_rejected,
+    first_apply_unread,
+    newly_accepted,
+    values_witnessed,
+)
 from captf_runtime.client.errors import BadRequest, Forbidden, Invalid, NamespaceTerminating, RequestTooLarge
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import Logger
@@ -129,8 +134,12 @@ class OutcomeRecorder:
 
     def _with_values_of(self, job: FinishedJob) -> Ledger:
         """Return the ledger with the values of a Job that has acted on the resources as the witnessed values."""
-        if job.verification is None or (request := self._request_of(job)) is None:
+        if (request := self._request_of(job)) is None:
             return self.ledger
+        if job.verification is None:
+            # An apply allows missing resources only if its state is empty.
+            is_first_apply = job.op == "apply" and request.allow_missing
+            return first_apply_unread(self.ledger, request, job.name) if is_first_apply else self.ledger
         apply_job = job.name if job.op == "apply" else ""
         return values_witnessed(self.ledger, request, job.verification, job.finished_at, apply_job=apply_job)
 

@@ -35,9 +35,10 @@ def request_verification(ledger: Ledger, inputs: RunInputs, new_salt: str) -> Ve
     key of another account, so even the cluster's accepted access does not show that a missing resource is deleted.
     """
     role, witnessed, source = ledger.owner.role, ledger.witnessed, source_of(inputs)
-    if witnessed is None:
+    is_unconfirmed = ledger.never_worked and ledger.unfinished.unconfirmed_job
+    if witnessed is None or (is_unconfirmed and not witnessed.credentials):
         applied = last_run_inputs(ledger)
-        if applied is None or (ledger.never_worked and ledger.unfinished.unconfirmed_job):
+        if applied is None or is_unconfirmed:
             settings = _fingerprints(role, inputs, new_salt)
             return VerificationRequest(new_salt, settings, changed=(UNKNOWN,), source=source)
         settings = _fingerprints(role, with_environment(applied, inputs), new_salt)

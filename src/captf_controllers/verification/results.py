@@ -10,6 +10,7 @@ from captf_controllers.jobs.verification_report import VerificationReport
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import AccountGroup, TestedAccess, WitnessedValues
 from captf_controllers.ledger.transitions import with_durable
+from captf_controllers.runner.plan.verification import UNKNOWN
 from captf_controllers.verification import older_reports
 from captf_controllers.verification.account_groups import new_group, oldest_group, providers_in
 from captf_controllers.verification.protocol import VerificationRequest
@@ -60,6 +61,13 @@ def values_witnessed(
     return with_durable(ledger, witnessed=witnessed)
 
 
+def first_apply_unread(ledger: Ledger, request: VerificationRequest, job: str) -> Ledger:
+    """Record that an apply without a result has created the object's resources, with unknown credentials."""
+    if ledger.witnessed and ledger.witnessed.apply_job == job:
+        return ledger
+    return with_durable(ledger, witnessed=WitnessedValues(request.salt, request.settings, apply_job=job))
+
+
 def _may_have_changed_account(
     before: WitnessedValues, request: VerificationRequest, report: VerificationReport
 ) -> bool:
@@ -81,12 +89,16 @@ def _may_have_changed_account(
 def _may_have_begun_elsewhere(
     ledger: Ledger, request: VerificationRequest, report: VerificationReport
 ) -> bool:
-    """Return whether a Job has found the resources of an apply without a result, using access that is not accepted.
+    """Return whether a Job has found the resources of an unread first apply, using access that is not accepted.
 
     That apply may have created them with the same access, so they do not show that it selects the group's account.
-    A Ready Node does show that.
+    A Ready Node does show that. So do the resources that existed before an unread apply or before an upgrade.
     """
     if request.credentials or request.ready or ledger.owner.role == "cluster":
+        return False
+    # Only `first_apply_unread` records an apply without its credentials. A deleted Job leaves no record.
+    has_recorded_apply = ledger.witnessed is not None and ledger.witnessed.apply_job
+    if not has_recorded_apply and UNKNOWN not in request.changed:
         return False
     used_by_group = providers_in(request.group, request.accepted)
     untested = used_by_group - providers_in(request.group, _matching(request, report))

@@ -17,7 +17,12 @@ from captf_controllers.ledger import stored_inputs, transitions
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import RunInputs, WitnessedValues
 from captf_controllers.verification.fingerprints import request_verification
-from captf_controllers.verification.results import access_rejected, newly_accepted, values_witnessed
+from captf_controllers.verification.results import (
+    access_rejected,
+    first_apply_unread,
+    newly_accepted,
+    values_witnessed,
+)
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -104,6 +109,7 @@ def test_witness_for_a_new_key_after_an_apply_without_a_result(
 ) -> None:
     ledger = applied(inputs(), kind=kind)
     request = request_verification(ledger, inputs(), "salt")
+    ledger = first_apply_unread(ledger, request, "first")
     old_key = stored_inputs.TestedAccess(request.source, "salt", "old", ("aws",))
     request = msgspec.structs.replace(request, accepted=(old_key,), ready=ready)
     report = VerificationReport("new", providers=("aws",), witnessed=("aws",))
