@@ -151,6 +151,20 @@ def test_destroy_is_verified_after_the_stored_inputs_are_lost(env: CheckedEnviro
     assert (env.has_finalizer(CLUSTER_REF), env.cloud.existing) == (False, {})
 
 
+def test_witness_with_only_global_resources_left_accepts_any_region(env: CheckedEnvironment) -> None:
+    """This is a limit in docs/rotation.md."""
+    starting_points.reset(env, starting_points.all_ready_with_parts)
+    check_with_false_response(env, CLUSTER_REF)
+    run_normally(env, 1, seconds=1)
+    actions.pause_object(env, MACHINE_REF, True)
+    actions.replace_key(env, CLUSTER_REF, HOME_ACCOUNT, region="south")
+    request_refresh(env, CLUSTER_REF)
+    run_normally(env, 2, seconds=1)
+    request_refresh(env, POOL_REF)
+    run_normally(env, 2, seconds=1)
+    assert env.status_and_reason(*POOL_REF, "InfrastructureHealthy").startswith("False/")
+
+
 # Ordinary work
 
 
