@@ -374,3 +374,21 @@ def test_rejected_deletion_of_a_stuck_job_is_reported_by_the_next_reconcile(env:
     for _ in range(3):
         env.checked_reconcile(CLUSTER_REF, fault=fault)
         assert REJECTING_WEBHOOK in env.condition(*CLUSTER_REF, "RequestRejected")["message"]
+
+
+def test_rejection_after_the_deletion_of_a_stuck_job_is_reported_by_the_next_reconcile(
+    env: CheckedEnvironment,
+) -> None:
+    env.ensure_cluster()
+    actions.request_run(env, CLUSTER_REF, "refresh", "1")
+    env.settle(*CLUSTER_REF)
+    job = env.running_job(CLUSTER_REF.name, op="refresh")
+    env.force_delete_secrets([names.per_run_secret(name_of(job))])
+    env.advance(2000)
+    denial = faults.forbidden(f'admission webhook "{REJECTING_WEBHOOK}" denied the request')
+    fault = ApiFault(denial, "create,patch", times=None, subresource="")
+    assert env.checked_reconcile(CLUSTER_REF, fault=fault).error
+    assert env.events.of("StuckJobDeleted")
+    for _ in range(3):
+        env.checked_reconcile(CLUSTER_REF, fault=fault)
+        assert REJECTING_WEBHOOK in env.condition(*CLUSTER_REF, "RequestRejected")["message"]
