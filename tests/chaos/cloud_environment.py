@@ -264,6 +264,12 @@ class CloudEnvironment(Harness):
 
     # Runs
 
+    def _has_cached_older_key(self, mirror: str) -> bool:
+        """Return whether the manager's cache lacks the newest key, whose arrival will therefore end one backoff."""
+        cached = (one for one in self.cache.list(SECRET, TEAM) if name_of(one) == mirror)
+        current = annotations_of(self.peek(SECRET, mirror) or {}).get(storage_keys.SOURCE_HASH)
+        return any(annotations_of(one).get(storage_keys.SOURCE_HASH) != current for one in cached)
+
     def record_new_jobs(self, *, restored: bool = False) -> list[Run]:
         """Create a `Run` for each Job that has none yet, and return these runs."""
         new = []
@@ -278,6 +284,8 @@ class CloudEnvironment(Harness):
             run.inputs_lost = not durable and self.peek(SECRET, names.applied_inputs_secret(*ref)) is None
             if (obj := self.object_of(ref)) and (values := self.runner.values_of(job)):
                 run.fingerprint = uid_of(obj), obj["spec"], values, self.runner.members_of(job)
+                if self._has_cached_older_key(values.identity):
+                    self.cloud.retry_requests.setdefault((ref, "new key", values.key), False)
             run.down_since_miss = frozenset(self.cloud.down_since_miss)
             run.not_ready = frozenset(
                 infrastructure_of(machine)

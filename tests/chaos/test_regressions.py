@@ -392,3 +392,17 @@ def test_rejection_after_the_deletion_of_a_stuck_job_is_reported_by_the_next_rec
     for _ in range(3):
         env.checked_reconcile(CLUSTER_REF, fault=fault)
         assert REJECTING_WEBHOOK in env.condition(*CLUSTER_REF, "RequestRejected")["message"]
+
+
+def test_new_key_that_the_cache_shows_late_ends_only_one_backoff(env: CheckedEnvironment) -> None:
+    env.ensure_cluster()
+    env.advance(61)
+    actions.replace_key(env, CLUSTER_REF, actions.HOME_ACCOUNT)
+    actions.change_size(env, CLUSTER_REF, 2)
+    env.cache.lag({"Secret": 8})
+    before = len(env.cloud.runs)
+    for _ in range(15):
+        env.checked_reconcile(CLUSTER_REF)
+        actions.finish_job(env, CLUSTER_REF, "failed")
+        env.advance(3)
+    assert len(env.cloud.runs) - before == 2
