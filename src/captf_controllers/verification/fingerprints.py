@@ -35,14 +35,14 @@ def request_verification(ledger: Ledger, inputs: RunInputs, new_salt: str) -> Ve
     key of another account, so even the cluster's accepted access does not show that a missing resource is deleted.
     """
     role, witnessed, source = ledger.owner.role, ledger.witnessed, source_of(inputs)
-    is_unconfirmed = ledger.never_worked and ledger.unfinished.unconfirmed_job
-    if witnessed is None or (is_unconfirmed and not witnessed.credentials):
+    # The record of an unread first apply has no credentials, and witnesses nothing.
+    if witnessed is None or (witnessed.apply_job and not witnessed.credentials):
         applied = last_run_inputs(ledger)
-        if applied is None or is_unconfirmed:
+        if applied is None or (ledger.never_worked and ledger.unfinished.unconfirmed_job):
             settings = _fingerprints(role, inputs, new_salt)
             return VerificationRequest(new_salt, settings, changed=(UNKNOWN,), source=source)
         settings = _fingerprints(role, with_environment(applied, inputs), new_salt)
-        witnessed = WitnessedValues(new_salt, settings)
+        witnessed = witnessed or WitnessedValues(new_salt, settings)
     settings = _fingerprints(role, inputs, witnessed.salt)
     changed = tuple(sorted({path for path, _ in settings.items() ^ witnessed.settings.items()}))
     return VerificationRequest(
