@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from tests.chaos import actions, starting_points
-from tests.chaos.checked_environment import CheckedEnvironment
+from tests.chaos.checked_environment import ApiFault, CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
 from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
 from tests.chaos.simulated_runner import Outcome, pod_name
@@ -14,6 +14,7 @@ from tests.support.environment import TEAM
 
 from captf_controllers.api import ledger_keys, names
 from captf_runtime.objects import POD, SECRET
+from captf_runtime.testing import faults
 
 
 def run_jobs(env: CheckedEnvironment, ref: ObjectRef) -> None:
@@ -131,3 +132,21 @@ def test_machine_of_an_old_release_is_a_witness_without_a_ready_node(module_env:
     fleet.run(NODE_SECONDS + 1)
     fleet.delete_machine(dead)
     fleet.wait_until_destroyed(dead, within=3600)
+
+
+@pytest.mark.parametrize("is_read", [True, False])
+def test_rejected_record_of_a_first_apply_is_stored_later(env: CheckedEnvironment, is_read: bool) -> None:
+    starting_points.reset(env, starting_points.cluster_ready)
+    env.add(*MACHINE_REF)
+    env.settle(*MACHINE_REF)
+    pod = apply_with_key(env, MACHINE_REF, actions.OTHER_ACCOUNT)
+    if not is_read:
+        env.remove(POD, pod)
+    rejection = ApiFault(faults.forbidden("denied"), "patch", "secrets", times=None)
+    env.checked_reconcile(MACHINE_REF, fault=rejection)
+
+    run_jobs(env, MACHINE_REF)
+    actions.request_run(env, CLUSTER_REF, "refresh", "1")
+    for ref in (CLUSTER_REF, MACHINE_REF, CLUSTER_REF):
+        run_jobs(env, ref)
+    assert env.status_and_reason(*CLUSTER_REF, "DriftJobSucceeded") == "False/DriftJobFailed"

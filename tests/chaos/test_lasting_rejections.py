@@ -34,7 +34,6 @@ from tests.support.environment import Harness
 from tests.support.fake_server import MANAGER
 from tests.support.steps import Step, do, given, run_steps, scenario_id
 
-from captf_controllers.api import ledger_keys
 from captf_controllers.observe.classification import classify
 from captf_controllers.rbac.sweep import sweep_all
 from captf_runtime.client import ApiError
@@ -144,10 +143,6 @@ def reject_each_request(work: Work) -> None:
 def update_snapshot(case: Case) -> dict[str, Any]:
     """Return `snapshot_with_plans` without superseded plans. A Job whose plan cannot be stored is repeated."""
     result = snapshot_with_plans(case)
-    for secret in result["secrets"].values():
-        # The limit in docs/verification-rules.md: a rejection can lose the record of a first apply without a report.
-        if "credentials" not in secret["annotations"].get(ledger_keys.WITNESSED_VALUES, {}):
-            secret["annotations"].pop(ledger_keys.WITNESSED_VALUES, None)
     return result | {"plans": [plan for plan in result["plans"] if plan[0] != "Superseded"]}
 
 

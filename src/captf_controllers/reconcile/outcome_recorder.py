@@ -40,6 +40,8 @@ class OutcomeRecorder:
         store: stores a transition of `ledger`, and returns the stored ledger.
         cluster: the TerraformCluster that stores the accepted access, if it exists.
         rejected: the successful apply Jobs whose records the API server has rejected.
+        needs_run_secret: such a Job if the rejected record had its witnessed values, or "". The next attempt can
+            read them only from the Job's per-run Secret.
     """
 
     client: Verbs
@@ -49,6 +51,7 @@ class OutcomeRecorder:
     logger: Logger
     cluster: Owner | None
     rejected: set[str] = field(default_factory=set)
+    needs_run_secret: str = ""
     _requests: dict[str, VerificationRequest | None] = field(default_factory=dict)
 
     def record_outcomes(self, jobs: History, spec_image: str) -> None:
@@ -92,6 +95,7 @@ class OutcomeRecorder:
         except PERMANENT_ERRORS as error:
             self.logger.warning("failed to mark the durable inputs as applied", job=apply.name, err=error)
             self.rejected.add(apply.name)
+            self.needs_run_secret = apply.name
 
     def _record_applied_inputs(self, apply: FinishedJob, spec_image: str) -> None:
         warn = partial(self.events.emit, "Warning", job=apply.job.reference)
