@@ -58,6 +58,8 @@ class OutcomeRecorder:
         """Record the Jobs that no earlier reconcile has recorded. Their per-run Secrets must still exist."""
         if (apply := jobs.newest_success("apply")) and apply.is_new:
             self._record_successful_apply(apply, spec_image)
+            if apply != jobs.newest("apply", "plan"):
+                self.needs_run_secret = ""  # A newer apply or plan ends the attempts.
         apply = jobs.newest("apply")
         if apply and apply.is_new and not (apply.succeeded or apply.waits_for_approval):
             self._record_failed_apply(apply)

@@ -6,6 +6,7 @@ import pytest
 from tests.support.deletion_case import Case
 from tests.support.steps import check, do, given, inject, reconcile, run_steps
 
+from captf_controllers.api import names
 from captf_controllers.controllers.setup import RETRY_LIMITS
 from captf_controllers.jobs.views import view_job
 from captf_controllers.observe.classification import classify
@@ -142,6 +143,20 @@ def test_applied_inputs_and_backup_are_stored_after_the_rejection_ends(machine_c
     run_steps(case, inject.clear_api_faults, do.settle, is_not_reported)
     assert all(map(case.has_secret, case.inputs_secrets))
     assert case.backups()
+
+
+def test_per_run_secret_of_a_rejected_apply_stays_until_a_plan_replaces_it(cluster_case: Case) -> None:
+    case = cluster_case
+    run_steps(case, given.provisioned, do.change_variables, reconcile.starts("apply"))
+    run_secret = names.per_run_secret(name_of(case.unfinished_jobs()[0]))
+    do.succeed_job(case)
+    reject(case, Match("patch", "secrets", name=names.durable_inputs_secret(case.kind, case.name)))
+    run_steps(case, do.reconcile_once, is_reported)
+    assert case.has_secret(run_secret)
+
+    run_steps(case, do.require_manual_approval, do.revert_variables, reconcile.starts("plan"))
+    run_steps(case, do.succeed_job, do.reconcile_once)
+    assert not case.has_secret(run_secret)
 
 
 @pytest.mark.parametrize(("failing", "longest"), [(1, 60), (600, 60), (1200, 120)])
