@@ -284,7 +284,7 @@ class CloudEnvironment(Harness):
             run.inputs_lost = not durable and self.peek(SECRET, names.applied_inputs_secret(*ref)) is None
             if (obj := self.object_of(ref)) and (values := self.runner.values_of(job)):
                 run.fingerprint = uid_of(obj), obj["spec"], values, self.runner.members_of(job)
-                if self._has_cached_older_key(values.identity):
+                if run.op == "apply" and self._has_cached_older_key(values.identity):
                     self.cloud.retry_requests.setdefault((ref, "new key", values.key), False)
             run.down_since_miss = frozenset(self.cloud.down_since_miss)
             run.not_ready = frozenset(

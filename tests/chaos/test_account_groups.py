@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.chaos import actions, starting_points
+from tests.chaos import actions, machine_pool, starting_points
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
 from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
@@ -150,3 +150,25 @@ def test_rejected_record_of_a_first_apply_is_stored_later(env: CheckedEnvironmen
     for ref in (CLUSTER_REF, MACHINE_REF, CLUSTER_REF):
         run_jobs(env, ref)
     assert env.status_and_reason(*CLUSTER_REF, "DriftJobSucceeded") == "False/DriftJobFailed"
+
+
+def test_pool_from_an_unread_first_apply_joins_its_cluster_with_a_ready_node(
+    module_env: CheckedEnvironment,
+) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=1)
+    (machine,) = fleet.machines
+    fleet.node_seconds = 200
+    fleet.env.cloud.modules[POOL_REF] = PLAIN_VMS.machine
+    fleet.env.add(*POOL_REF, machinePoolMachines=True, membershipRefreshIntervalSeconds=150)
+    machine_pool.scale(fleet.env, 1)
+    fleet.short_ttl.add(POOL_REF)
+    fleet.wait_for("the first apply starts", lambda: is_applying(fleet), 200)
+    fleet.rotate_key()
+    fleet.run(JOB_SECONDS)
+    fleet.short_ttl.discard(POOL_REF)
+    fleet.wait_until_pool_is_complete(900)
+    fleet.run(400)
+
+    fleet.rotate_key()
+    actions.delete_by_hand(fleet.env, machine)
+    fleet.wait_until_destroyed(machine, within=2400)

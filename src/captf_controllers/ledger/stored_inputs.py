@@ -114,6 +114,8 @@ class WitnessedValues(msgspec.Struct, frozen=True, omit_defaults=True, rename="c
         rejected: the latest new credentials with which a check missed resources. It names the providers of which
             the check found no resource at all.
         seen: the providers for which the runner of v0.4.0 confirms these credentials. Only that runner relies on them.
+        awaits_node: whether the object has its own group only because its first apply was unread. A Ready Node then
+            lets even a pool join the cluster's group.
     """
 
     salt: str
@@ -124,6 +126,7 @@ class WitnessedValues(msgspec.Struct, frozen=True, omit_defaults=True, rename="c
     group: AccountGroup = msgspec.field(default=None, name="relocated")
     rejected: TestedAccess | None = None
     seen: tuple[str, ...] = ()
+    awaits_node: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -4,6 +4,7 @@ Accepted access counts only within its group. Normally all objects are in the gr
 resources with access that its group has not accepted starts a new group, whose ID is the time of that apply. An object
 joins an older group when it finds its resources with access that this group has accepted. A machine with a Ready Node
 joins the group of its cluster, unless the cluster has moved to a newer group, or an object in use finds nothing.
+So does a pool that has its own group only because its first apply was unread.
 
 A new group starts, for example, if no witness responds in time for a first apply. Its ID is stored under the keys
 `place` and `relocated`.

@@ -38,9 +38,11 @@ def values_witnessed(
         return ledger
 
     group = request.group
+    awaits_node = before.awaits_node and group == before.group
     may_have_moved = bool(apply_job) and _may_have_changed_account(before, request, report)
     if may_have_moved or _may_have_begun_elsewhere(ledger, request, report):
         group = new_group(now, ledger.owner.suffix)
+        awaits_node = not may_have_moved
     has_found_every_provider = set(report.providers or ()) == set(report.witnessed)
     if apply_job or has_found_every_provider:
         # The resources are where these credentials point, so the object joins the oldest group that accepted them.
@@ -57,6 +59,7 @@ def values_witnessed(
         group=group,
         rejected=None if is_withdrawn else before.rejected,
         seen=older_reports.seen_after(before, report, ledger.owner.role),
+        awaits_node=awaits_node,
     )
     return with_durable(ledger, witnessed=witnessed)
 

@@ -16,6 +16,7 @@ from captf_controllers.jobs.verification_report import VerificationReport
 from captf_controllers.ledger import stored_inputs, transitions
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import RunInputs, WitnessedValues
+from captf_controllers.runner.plan.verification import UNKNOWN
 from captf_controllers.verification.fingerprints import request_verification
 from captf_controllers.verification.results import (
     access_rejected,
@@ -115,6 +116,13 @@ def test_witness_for_a_new_key_after_an_apply_without_a_result(
     report = VerificationReport("new", providers=("aws",), witnessed=("aws",))
     ledger = values_witnessed(ledger, request, report, NOW)
     assert (newly_accepted(ledger, request, report, "check").group == old_key.group) == is_witness
+
+
+def test_settings_are_unknown_if_an_unread_first_apply_loses_its_inputs() -> None:
+    ledger = transitions.apply_started(Ledger(Owner("TerraformMachine", "team", "one", "uid")), inputs())
+    ledger = first_apply_unread(ledger, request_verification(ledger, inputs(), "salt"), "first")
+    ledger = transitions.apply_succeeded(ledger, "first")
+    assert request_verification(ledger, inputs(), "salt").changed == (UNKNOWN,)
 
 
 def test_record_and_result_of_v0_4_0_are_read_but_accept_nothing() -> None:
