@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 from tests.chaos import actions, machine_pool, starting_points
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment
-from tests.chaos.cloud import CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
+from tests.chaos.cloud import CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef, Run
 from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
+from tests.chaos.invariants import SHORTEST_BACKOFF
 from tests.chaos.simulated_runner import Outcome, pod_name
-from tests.chaos.test_overlapping_faults import is_applying
+from tests.chaos.test_overlapping_faults import is_applying, power_off
 from tests.chaos.test_workflows import accounts, use_wrong_key
 from tests.support.environment import TEAM
 
@@ -172,3 +173,23 @@ def test_pool_from_an_unread_first_apply_joins_its_cluster_with_a_ready_node(
     fleet.rotate_key()
     actions.delete_by_hand(fleet.env, machine)
     fleet.wait_until_destroyed(machine, within=2400)
+
+
+def applies_of(fleet: Fleet, ref: ObjectRef) -> list[Run]:
+    return [run for run in fleet.env.cloud.runs.values() if (run.ref, run.op) == (ref, "apply")]
+
+
+def test_apply_that_used_a_rejected_key_ends_one_backoff(module_env: CheckedEnvironment) -> None:
+    """The only witness is down when the first machine retries, so that machine is created with the key."""
+    fleet = Fleet(module_env, PLAIN_VMS, size=1)
+    (witness,) = fleet.machines
+    use_wrong_key(fleet)
+    first = fleet.add_machine(joins=False)
+    fleet.wait_for("the key is rejected", lambda: any(run.failed_at for run in applies_of(fleet, first)), 200)
+    fleet.run(35)
+    second = fleet.add_machine(joins=False)
+    fleet.run(1)
+    power_off(fleet, witness)
+    fleet.wait_for("the second machine retries", lambda: len(applies_of(fleet, second)) == 2, 200)
+    assert applies_of(fleet, first)[-1].succeeded
+    assert fleet.env.clock.now() - applies_of(fleet, second)[0].failed_at < SHORTEST_BACKOFF
