@@ -61,16 +61,6 @@ class TakenBackup:
 class CheckedEnvironment(CloudEnvironment):
     """Checks every reconcile. All secret values are markers, so that a leak can be detected."""
 
-    def __enter__(self) -> CheckedEnvironment:
-        self.log = io.StringIO()
-        log.configure("debug", "json", self.log)
-        super().__enter__()
-        return self
-
-    def __exit__(self, *details: object) -> None:
-        super().__exit__(*details)
-        log.configure("warning", "text")
-
     def start_from(self, name: str, build: Callable[[], object]) -> None:
         #: The newest backup of the namespace, and the Secrets that a restore has not delivered yet.
         self.backup: TakenBackup | None = None
@@ -171,8 +161,9 @@ class CheckedEnvironment(CloudEnvironment):
             )
             injected = self.server.faults.add(match, fault.action, times=fault.times, after=fault.after)
         requeue, error = 0.0, None
-        self.log.seek(0)
-        self.log.truncate()
+        # Tests share this environment, and the fixture `default_log_level` resets the log after each of them.
+        written = io.StringIO()
+        log.configure("debug", "json", written)
         self.write_watch.watch(crash)
         try:
             requeue = self.reconcile(*ref)
@@ -189,7 +180,7 @@ class CheckedEnvironment(CloudEnvironment):
             retained=retained,
             new_runs=[run for run in self.record_new_jobs() if run.ref == ref],
             events=self.events.events[event_count:],
-            log=self.log.getvalue(),
+            log=written.getvalue(),
             requeue=requeue,
             error=error,
             idle=before is after and jobs == self.stored(JOB),

@@ -14,10 +14,12 @@ from tests.chaos import actions, starting_points
 from tests.chaos.actions import run_normally
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
+from tests.chaos.invariants import VARIABLE_MARKER
 from tests.support.cluster_backup import RestoreOptions, Tool
 from tests.support.environment import KINDS
 
 from captf_controllers.api import names
+from captf_runtime import log
 from captf_runtime.objects import SECRET, is_deleting, name_of, owner_references
 
 
@@ -257,3 +259,16 @@ def test_secret_variable_in_health_message_is_not_published(env: CheckedEnvironm
     starting_points.reset(env, starting_points.all_ready)
     env.checked_reconcile(ref)
     assert env.status_and_reason(*ref, "InfrastructureHealthy") == "True/Healthy"
+
+
+def test_secret_in_the_log_is_detected_after_another_test_has_reset_the_log(
+    env: CheckedEnvironment, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def reconcile_and_leak(kind: str, name: str) -> float:
+        log.get_logger("test").debug("read the variables", text=VARIABLE_MARKER)
+        return 0
+
+    monkeypatch.setattr(env, "reconcile", reconcile_and_leak)
+    log.configure("warning", "text")
+    with pytest.raises(AssertionError, match="appears in the log"):
+        env.checked_reconcile(MACHINE_REF)
