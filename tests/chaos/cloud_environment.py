@@ -270,6 +270,13 @@ class CloudEnvironment(Harness):
         current = annotations_of(self.peek(SECRET, mirror) or {}).get(storage_keys.SOURCE_HASH)
         return any(annotations_of(one).get(storage_keys.SOURCE_HASH) != current for one in cached)
 
+    def cached_accepted_keys(self) -> frozenset[str]:
+        """Return the fingerprints in the cluster's accepted access, as the manager's cache shows them."""
+        name = names.accepted_access_secret(CLUSTER_REF.name)
+        secret = next((one for one in self.cache.list(SECRET, TEAM) if name_of(one) == name), {})
+        entries = json.loads(annotations_of(secret).get(ledger_keys.ACCEPTED_ACCESS, "[]"))
+        return frozenset(entry["credentials"] for entry in entries)
+
     def record_new_jobs(self, *, restored: bool = False) -> list[Run]:
         """Create a `Run` for each Job that has none yet, and return these runs."""
         new = []
@@ -286,6 +293,8 @@ class CloudEnvironment(Harness):
                 run.fingerprint = uid_of(obj), obj["spec"], values, self.runner.members_of(job)
                 if run.op == "apply" and self._has_cached_older_key(values.identity):
                     self.cloud.retry_requests.setdefault((ref, "new key", values.key), False)
+            if run.op == "apply":
+                run.accepted_keys = self.cached_accepted_keys()
             run.down_since_miss = frozenset(self.cloud.down_since_miss)
             run.not_ready = frozenset(
                 infrastructure_of(machine)

@@ -7,7 +7,7 @@ from tests.chaos import actions, machine_pool, starting_points
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef, Run
 from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
-from tests.chaos.invariants import SHORTEST_BACKOFF
+from tests.chaos.invariants import SHORTEST_BACKOFF, has_witness
 from tests.chaos.simulated_runner import Outcome, pod_name
 from tests.chaos.test_overlapping_faults import is_applying, power_off
 from tests.chaos.test_workflows import accounts, use_wrong_key
@@ -199,17 +199,34 @@ def applies_of(fleet: Fleet, ref: ObjectRef) -> list[Run]:
     return [run for run in fleet.env.cloud.runs.values() if (run.ref, run.op) == (ref, "apply")]
 
 
-def test_apply_that_used_a_rejected_key_ends_one_backoff(module_env: CheckedEnvironment) -> None:
+@pytest.mark.parametrize("fails", [False, True])
+def test_apply_that_used_a_rejected_key_ends_one_backoff(module_env: CheckedEnvironment, fails: bool) -> None:
     """The only witness is down when the first machine retries, so that machine is created with the key."""
     fleet = Fleet(module_env, PLAIN_VMS, size=1)
     (witness,) = fleet.machines
     use_wrong_key(fleet)
     first = fleet.add_machine(joins=False)
     fleet.wait_for("the key is rejected", lambda: any(run.failed_at for run in applies_of(fleet, first)), 200)
+    if fails:
+        fleet.failing.add(first)
     fleet.run(35)
     second = fleet.add_machine(joins=False)
     fleet.run(1)
     power_off(fleet, witness)
     fleet.wait_for("the second machine retries", lambda: len(applies_of(fleet, second)) == 2, 200)
-    assert applies_of(fleet, first)[-1].succeeded
+    assert applies_of(fleet, first)[-1].succeeded != fails
     assert fleet.env.clock.now() - applies_of(fleet, second)[0].failed_at < SHORTEST_BACKOFF
+
+
+def test_apply_whose_key_was_already_stored_ends_no_backoff(module_env: CheckedEnvironment) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=1)
+    first = fleet.add_machine(joins=False)
+    fleet.env.settle(*first)
+    apply_with_key(fleet.env, first, actions.OTHER_ACCOUNT)
+    fleet.run(1)
+    second = fleet.add_machine(joins=False)
+    fleet.wait_for("the second machine retries", lambda: len(applies_of(fleet, second)) == 2, 200)
+    rejected = applies_of(fleet, second)[0]
+    assert rejected.verification.rejected
+    assert fleet.env.clock.now() - rejected.failed_at >= SHORTEST_BACKOFF
+    assert not has_witness(fleet.env, rejected)
