@@ -153,8 +153,11 @@ def test_rejected_record_of_a_first_apply_is_stored_later(env: CheckedEnvironmen
     assert env.status_and_reason(*CLUSTER_REF, "DriftJobSucceeded") == "False/DriftJobFailed"
 
 
-def add_pool_with_an_unread_first_apply(fleet: Fleet) -> None:
-    """Rotate the key during that apply. Return when the pool's Node is Ready, which is after its first check."""
+def test_pool_from_an_unread_first_apply_joins_its_cluster_with_a_ready_node(
+    module_env: CheckedEnvironment,
+) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=1)
+    (machine,) = fleet.machines
     fleet.node_seconds = 200
     fleet.env.cloud.modules[POOL_REF] = PLAIN_VMS.machine
     fleet.env.add(*POOL_REF, machinePoolMachines=True, membershipRefreshIntervalSeconds=150)
@@ -165,29 +168,6 @@ def add_pool_with_an_unread_first_apply(fleet: Fleet) -> None:
     fleet.run(JOB_SECONDS)
     fleet.short_ttl.discard(POOL_REF)
     fleet.wait_until_pool_is_complete(900)
-
-
-def test_pool_from_an_unread_first_apply_rejects_a_wrong_key_as_soon_as_its_node_is_ready(
-    module_env: CheckedEnvironment,
-) -> None:
-    fleet = Fleet(module_env, PLAIN_VMS, size=1)
-    (machine,) = fleet.machines
-    add_pool_with_an_unread_first_apply(fleet)
-    actions.pause_object(fleet.env, machine, True)  # The pool is now the only possible witness.
-
-    use_wrong_key(fleet)
-    new = fleet.add_machine(joins=False)
-    fleet.run(300)
-    assert accounts(fleet) == {actions.HOME_ACCOUNT}
-    assert applies_of(fleet, new)[0].verification.rejected
-
-
-def test_pool_from_an_unread_first_apply_joins_its_cluster_with_a_ready_node(
-    module_env: CheckedEnvironment,
-) -> None:
-    fleet = Fleet(module_env, PLAIN_VMS, size=1)
-    (machine,) = fleet.machines
-    add_pool_with_an_unread_first_apply(fleet)
     fleet.run(400)
 
     fleet.rotate_key()

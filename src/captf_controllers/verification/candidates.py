@@ -12,14 +12,12 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names
 from captf_controllers.api.kinds import (
     MACHINE,
-    MACHINE_POOL,
     TERRAFORM_CLUSTER,
     TERRAFORM_MACHINE,
     TERRAFORM_MACHINE_POOL,
     workload_kind,
 )
 from captf_controllers.api.owner import Owner
-from captf_controllers.api.references import pool_member_of
 from captf_controllers.cache.reads import CacheReader
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.json_paths import at
@@ -27,22 +25,13 @@ from captf_controllers.ledger.storage import applied_settings, witnessed_values
 from captf_controllers.ledger.stored_inputs import AccountGroup, RunInputs, WitnessedValues
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.observe.node_health import is_node_down, is_node_ready
-from captf_controllers.observe.owners import owner_reference
 from captf_controllers.observe.run_requests import refresh_is_awaited
 from captf_controllers.verification.account_groups import oldest_group
 from captf_controllers.verification.fingerprints import source_of, with_environment
 from captf_controllers.verification.witnesses import Candidate, Request
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.objects import (
-    Object,
-    annotations_of,
-    is_deleting,
-    name_of,
-    namespace_of,
-    owner_references,
-    uid_of,
-)
+from captf_runtime.objects import Object, annotations_of, is_deleting, namespace_of, owner_references, uid_of
 
 #: A `Request` as the value of the annotation: its Unix time and its key.
 _REQUEST: Final = re.compile(r"access-([0-9]{1,10})-([0-9a-f]*)")
@@ -61,15 +50,6 @@ def cluster_group(cache: CacheReader, evidence: Evidence) -> AccountGroup:
     return witnessed.group if witnessed else None
 
 
-def member_machines(cache: CacheReader, pool: Object, machine_pool_name: str) -> dict[str, Object]:
-    """Return the Machines of a TerraformMachinePool by the name of their member."""
-    if not pool["spec"].get("machinePoolMachines"):
-        return {}
-    selector = f"{labels.POOL_NAME}={names.pool_label_value(machine_pool_name)}"
-    listed = cache.list(MACHINE, namespace_of(pool), label_selector=selector)
-    return {name: one for one in listed if names.is_member_name(name_of(pool), name := pool_member_of(one))}
-
-
 def read_candidates(cache: CacheReader, evidence: Evidence, inputs: RunInputs) -> Iterator[Candidate]:
     """Yield the other objects that were applied with the identity and Job environment in `inputs`, oldest first.
 
@@ -85,15 +65,12 @@ def read_candidates(cache: CacheReader, evidence: Evidence, inputs: RunInputs) -
         machine = _machine_of(cache, obj)
         is_in_use = owner.role == "cluster" or is_node_ready(machine)
         group = witnessed.group
-        if group and (is_in_use or (witnessed.awaits_node and _has_ready_member(cache, obj))):
-            # The requested refresh lets the object join this group. See `account_groups`.
-            group = oldest_group([group, cluster_group(cache, evidence)])
         stopped = is_deleting(obj) or annotations_of(obj).keys() & {keys.PAUSED, keys.MANAGED_BY}
         last_run = at(obj, "status", "lastRun") or {}
         yield Candidate(
             owner,
             witnessed,
-            group=group,
+            group=oldest_group([group, cluster_group(cache, evidence)]) if group and is_in_use else group,
             can_check=not stopped and at(obj, "status", "initialization", "provisioned") is True,
             is_in_use=is_in_use,
             # For a terminating Machine, the cache shows only whether the Node is Ready.
@@ -125,14 +102,6 @@ def _machine_of(cache: CacheReader, obj: Object) -> Object:
     with suppress(NotFound):
         return next((cache.get(MACHINE, name, namespace_of(obj)) for name in machines), {})
     return {}
-
-
-def _has_ready_member(cache: CacheReader, obj: Object) -> bool:
-    """Return whether the object is a pool, and one of its Machines has a Ready Node."""
-    machine_pool = owner_reference(obj, MACHINE_POOL)
-    if machine_pool is None:
-        return False
-    return any(map(is_node_ready, member_machines(cache, obj, machine_pool.name).values()))
 
 
 def _other_objects(cache: CacheReader, evidence: Evidence) -> Iterator[Object]:
