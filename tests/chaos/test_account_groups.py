@@ -153,15 +153,43 @@ def test_rejected_record_of_a_first_apply_is_stored_later(env: CheckedEnvironmen
     assert env.status_and_reason(*CLUSTER_REF, "DriftJobSucceeded") == "False/DriftJobFailed"
 
 
+def add_pool_with_a_slow_member(fleet: Fleet) -> None:
+    """Add a pool whose only Node becomes Ready between two of its checks."""
+    fleet.node_seconds = 200
+    fleet.env.cloud.modules[POOL_REF] = PLAIN_VMS.machine
+    fleet.env.add(*POOL_REF, machinePoolMachines=True, membershipRefreshIntervalSeconds=150)
+    machine_pool.scale(fleet.env, 1)
+
+
+def test_pool_in_a_wrong_account_is_not_asked_together_with_older_witnesses(
+    module_env: CheckedEnvironment,
+) -> None:
+    """The pool would join the cluster's group before the older machine has contradicted its key."""
+    fleet = Fleet(module_env, PLAIN_VMS, size=2)
+    machine = fleet.machines[0]
+    add_pool_with_a_slow_member(fleet)
+    fleet.env.settle(*POOL_REF)
+    machine_pool.reconcile_machines(fleet.env, "stateful")
+    fleet.env.settle(*POOL_REF)
+    apply_with_key(fleet.env, POOL_REF, actions.OTHER_ACCOUNT)
+    fleet.env.delete_finished_jobs(POOL_REF)
+    fleet.wait_until_pool_is_complete(900)
+
+    power_off(fleet, machine)
+    fleet.delete_machine(machine)
+    fleet.run(900)
+    assert fleet.env.object_of(machine)
+
+    fleet.rotate_key()
+    fleet.wait_until_destroyed(machine)
+
+
 def test_pool_from_an_unread_first_apply_joins_its_cluster_with_a_ready_node(
     module_env: CheckedEnvironment,
 ) -> None:
     fleet = Fleet(module_env, PLAIN_VMS, size=1)
     (machine,) = fleet.machines
-    fleet.node_seconds = 200
-    fleet.env.cloud.modules[POOL_REF] = PLAIN_VMS.machine
-    fleet.env.add(*POOL_REF, machinePoolMachines=True, membershipRefreshIntervalSeconds=150)
-    machine_pool.scale(fleet.env, 1)
+    add_pool_with_a_slow_member(fleet)
     fleet.short_ttl.add(POOL_REF)
     fleet.wait_for("the first apply starts", lambda: is_applying(fleet), 200)
     fleet.rotate_key()
