@@ -290,7 +290,8 @@ class CloudEnvironment(Harness):
             durable = not is_unapplied and self.peek(SECRET, names.durable_inputs_secret(*ref))
             run.inputs_lost = not durable and self.peek(SECRET, names.applied_inputs_secret(*ref)) is None
             if (obj := self.object_of(ref)) and (values := self.runner.values_of(job)):
-                run.fingerprint = uid_of(obj), obj["spec"], values, self.runner.members_of(job)
+                exports = self.runner.input_of(job, "captf_cluster_outputs")
+                run.fingerprint = uid_of(obj), obj["spec"], values, exports, self.runner.members_of(job)
                 if run.op == "apply" and self._has_cached_older_key(values.identity):
                     self.cloud.retry_requests.setdefault((ref, "new key", values.key), False)
             if run.op == "apply":

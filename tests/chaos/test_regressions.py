@@ -406,3 +406,15 @@ def test_new_key_that_the_cache_shows_late_ends_only_one_backoff(env: CheckedEnv
         actions.finish_job(env, CLUSTER_REF, "failed")
         env.advance(3)
     assert len(env.cloud.runs) - before == 2
+
+
+def test_changed_exports_end_the_backoff_of_a_pool(env: CheckedEnvironment) -> None:
+    starting_points.reset(env, starting_points.all_ready)
+    actions.change_size(env, POOL_REF, 7)
+    env.checked_reconcile(POOL_REF)
+    actions.finish_job(env, POOL_REF, "failed")
+    for _ in range(2):
+        assert not env.checked_reconcile(POOL_REF).new_runs
+
+    actions.manage_externally(env, CLUSTER_REF, True)  # Such a cluster has no exports.
+    assert [run.op for run in env.checked_reconcile(POOL_REF).new_runs] == ["apply"]
