@@ -418,3 +418,28 @@ def test_changed_exports_end_the_backoff_of_a_pool(env: CheckedEnvironment) -> N
 
     actions.manage_externally(env, CLUSTER_REF, True)  # Such a cluster has no exports.
     assert [run.op for run in env.checked_reconcile(POOL_REF).new_runs] == ["apply"]
+
+
+@pytest.mark.parametrize("has_cluster", [True, False])
+def test_ready_node_protects_a_missed_and_renamed_vm_only_while_its_cluster_exists(
+    env: CheckedEnvironment, has_cluster: bool
+) -> None:
+    """The documented limit: without its Cluster, a Machine's conditions are not updated and show nothing."""
+    starting_points.reset(env, starting_points.all_ready_with_parts)
+    if not has_cluster:
+        actions.delete_owner(env, CLUSTER_REF)
+    actions.rename_server(env, MACHINE_REF)
+    actions.replace_key(env, MACHINE_REF, actions.OTHER_ACCOUNT)
+    actions.delete(env, MACHINE_REF)
+    env.settle(*MACHINE_REF)
+    actions.finish_job(env, MACHINE_REF, "succeeded")
+    env.settle(*MACHINE_REF)
+    assert env.state_of(MACHINE_REF).ids
+
+    actions.recreate_identity(env, MACHINE_REF)  # This restores the applied key.
+    actions.advance_time(env, MACHINE_REF, 120)
+    env.settle(*MACHINE_REF)
+    run = env.run_of(env.running_job(MACHINE_REF.name))
+    actions.finish_job(env, MACHINE_REF, "succeeded")
+    env.checked_reconcile(MACHINE_REF)
+    assert bool(run.blocked) == has_cluster
