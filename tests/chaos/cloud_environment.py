@@ -297,16 +297,12 @@ class CloudEnvironment(Harness):
             if run.op == "apply":
                 run.accepted_keys = self.cached_accepted_keys()
             run.down_since_miss = frozenset(self.cloud.down_since_miss)
-            # The documented limit: without a Cluster, no Node counts as Ready.
-            has_cluster = self.peek(CLUSTER, CLUSTER_REF.name) is not None
-            if not has_cluster:
-                run.down_since_miss |= frozenset(self.cloud.misses)
             run.not_ready = frozenset(
                 infrastructure_of(machine)
                 for machine in self.stored(MACHINE)
                 if "nodeRef" not in machine.get("status", {})
                 or self.node_status(infrastructure_of(machine)) == "Unknown"
-                or not has_cluster
+                or self.peek(CLUSTER, CLUSTER_REF.name) is None
             )
             run.is_key_rejected = self.cloud.rejects_key({CLUSTER_REF, *self.ready_machines()} - {ref})
             self.cloud.runs[uid_of(job)] = run
