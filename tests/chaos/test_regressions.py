@@ -361,23 +361,9 @@ def test_simulated_apply_does_not_create_a_server_that_was_lost_after_its_plan(
     assert set(env.cloud.existing) == remaining
 
 
-def test_rejected_deletion_of_a_stuck_job_is_reported_by_the_next_reconcile(env: CheckedEnvironment) -> None:
-    env.ensure_cluster()
-    env.advance(2000)
-    env.settle(*CLUSTER_REF)
-    (job,) = env.unfinished_jobs(CLUSTER_REF)
-    env.force_delete_secrets([names.per_run_secret(name_of(job))])
-    env.advance(2000)
-    denial = faults.forbidden(f'admission webhook "{REJECTING_WEBHOOK}" denied the request')
-    fault = ApiFault(denial, "delete", "jobs", times=None)
-    env.checked_reconcile(CLUSTER_REF, fault=fault)
-    for _ in range(3):
-        env.checked_reconcile(CLUSTER_REF, fault=fault)
-        assert REJECTING_WEBHOOK in env.condition(*CLUSTER_REF, "RequestRejected")["message"]
-
-
-def test_rejection_after_the_deletion_of_a_stuck_job_is_reported_by_the_next_reconcile(
-    env: CheckedEnvironment,
+@pytest.mark.parametrize("verbs", ["delete", "create,patch", "delete,patch"])
+def test_rejection_is_reported_by_the_reconcile_that_deletes_a_stuck_job(
+    env: CheckedEnvironment, verbs: str
 ) -> None:
     env.ensure_cluster()
     actions.request_run(env, CLUSTER_REF, "refresh", "1")
@@ -386,12 +372,11 @@ def test_rejection_after_the_deletion_of_a_stuck_job_is_reported_by_the_next_rec
     env.force_delete_secrets([names.per_run_secret(name_of(job))])
     env.advance(2000)
     denial = faults.forbidden(f'admission webhook "{REJECTING_WEBHOOK}" denied the request')
-    fault = ApiFault(denial, "create,patch", times=None, subresource="")
-    assert env.checked_reconcile(CLUSTER_REF, fault=fault).error
-    assert env.events.of("StuckJobDeleted")
+    fault = ApiFault(denial, verbs, times=None, subresource="")
     for _ in range(3):
         env.checked_reconcile(CLUSTER_REF, fault=fault)
         assert REJECTING_WEBHOOK in env.condition(*CLUSTER_REF, "RequestRejected")["message"]
+    assert bool(env.events.of("StuckJobDeleted")) == ("delete" not in verbs)
 
 
 def test_new_key_that_the_cache_shows_late_ends_only_one_backoff(env: CheckedEnvironment) -> None:

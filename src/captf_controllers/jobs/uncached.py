@@ -16,7 +16,7 @@ from captf_controllers.api.kinds import workload_kind
 from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.podspec import controller_reference
-from captf_controllers.jobs.views import JobView, delete_job, find_job
+from captf_controllers.jobs.views import JobView, find_job
 from captf_controllers.json_paths import mapping_at
 from captf_runtime.client.errors import Conflict, NotFound
 from captf_runtime.client.verbs import Verbs
@@ -79,7 +79,7 @@ def readopt_job(client: Verbs, owner: Owner, name: str) -> bool:
 def has_vanished(client: Verbs, owner: Owner, name: str) -> bool:
     """Return whether the Job in `status.activeJob` no longer exists, or has been replaced by another controller's Job.
 
-    The object is read from the API server. A stale copy could still name a Job that `delete_stuck` removed.
+    The object is read from the API server. A stale copy could still name a Job after `clear_active_job`.
     """
     found = find_job(client, owner.namespace, name)
     if found is None or found.owner_uid not in ("", owner.uid):
@@ -88,12 +88,16 @@ def has_vanished(client: Verbs, owner: Owner, name: str) -> bool:
     return False
 
 
-def delete_stuck(client: Verbs, owner: Owner, job: JobView) -> None:
-    """Delete a Job that never ran. `status.activeJob` is cleared first, so that the Job is not reported as vanished."""
-    if version := _version_if_active(client, owner, job.name):
-        patch: Object = {"metadata": {"resourceVersion": version}, "status": {"activeJob": None}}
-        client.patch(workload_kind(owner.kind), owner.name, patch, owner.namespace, subresource="status")
-    delete_job(client, job)
+def clear_active_job(client: Verbs, owner: Owner, job: str) -> Object | None:
+    """Clear `status.activeJob` before the Job is deleted, so that the Job is not reported as vanished.
+
+    Return the patched object, or None if its status does not name the Job.
+    """
+    version = _version_if_active(client, owner, job)
+    if not version:
+        return None
+    patch: Object = {"metadata": {"resourceVersion": version}, "status": {"activeJob": None}}
+    return client.patch(workload_kind(owner.kind), owner.name, patch, owner.namespace, subresource="status")
 
 
 def _version_if_active(client: Verbs, owner: Owner, job: str) -> str:

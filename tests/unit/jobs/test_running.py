@@ -12,8 +12,8 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.outcomes import classify, crashed, may_have_applied_now
 from captf_controllers.jobs.stuck import lacks_secret
 from captf_controllers.jobs.summaries import apply_observation
-from captf_controllers.jobs.uncached import delete_stuck, has_vanished, is_orphaned
-from captf_controllers.jobs.views import pod_facts
+from captf_controllers.jobs.uncached import clear_active_job, has_vanished, is_orphaned
+from captf_controllers.jobs.views import delete_job, pod_facts
 from captf_controllers.ledger.values import choose_image
 from captf_controllers.state.lock import lock_version
 from captf_runtime.client import InternalError
@@ -49,7 +49,8 @@ def test_deleting_a_stuck_job_clears_the_status_so_it_does_not_count_as_vanished
     assert has_vanished(api, OWNER, NAME) is named
     api.put(JOB, job_object())
     assert not has_vanished(api, OWNER, NAME)
-    delete_stuck(api, OWNER, job())
+    assert (clear_active_job(api, OWNER, NAME) is not None) is named
+    delete_job(api, job())
     assert [verb for verb, _, _ in api.writes] == ["patch"] * named + ["delete"]
     assert not has_vanished(api, OWNER, NAME)
 
