@@ -107,6 +107,47 @@ def test_paused_annotation_does_not_hide_a_hand_over(env: CheckedEnvironment, re
     assert env.status_and_reason(*ref, "Paused") == "True/LeftBehind"
 
 
+def hand_over_without_a_manager(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    with env.manager_down():
+        actions.hand_over(env, ref)
+        env.advance(60)
+
+
+def unfinished_hand_over(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    actions.hand_over(env, ref, complete=False)
+
+
+@pytest.mark.parametrize(
+    ("disaster", "reason"),
+    [
+        (actions.hand_over, "LeftBehind"),
+        (unfinished_hand_over, "LeftBehind"),
+        (hand_over_without_a_manager, "LeftBehind"),
+        (actions.delete_crd, "CRDDeleted"),
+    ],
+)
+def test_external_management_does_not_hide_the_cause_of_a_deletion(
+    env: CheckedEnvironment,
+    ref: ObjectRef,
+    disaster: Callable[[CheckedEnvironment, ObjectRef], None],
+    reason: str,
+) -> None:
+    starting_points.reset(env, starting_points.all_ready)
+    resources = set(env.cloud.existing)
+    actions.request_run(env, ref, "refresh", "1")
+    env.checked_reconcile(ref)
+    job = env.running_job(ref.name, op="refresh")
+    actions.manage_externally(env, ref, True)
+    disaster(env, ref)
+    env.collect_garbage()
+    env.checked_reconcile(ref)
+    assert name_of(job) in env.condition(*ref, "Deleting")["message"]
+    actions.manage_externally(env, ref, False)
+    run_normally(env, 3)
+    assert env.status_and_reason(*ref, "Paused") == f"True/{reason}"
+    assert set(env.cloud.existing) == resources
+
+
 @pytest.mark.parametrize("manager_runs", [True, False])
 @pytest.mark.parametrize("propagation", ["Background", "Foreground"])
 def test_second_deletion_does_not_overtake_the_drain(

@@ -1,6 +1,6 @@
 """The checks before the phases of a reconcile, and the configuration that the phases use.
 
-The order is: foreground deletion, external management, owner, finalizer, pause. Each check can end the reconcile.
+The order is: foreground deletion, owner, external management, finalizer, pause. Each check can end the reconcile.
 """
 
 from __future__ import annotations
@@ -50,10 +50,13 @@ _MAX_CLUSTER_LAG: Final = timedelta(seconds=10)
 
 
 def run_preflight_checks(scope: Scope) -> Outcome | None:
-    """Check external management, the owner, the finalizer and the pause before the main steps of a reconcile.
+    """Check the owner, external management, the finalizer and the pause before the main steps of a reconcile.
 
     Return None to continue, or an `Outcome` that ends the reconcile. A terminating object must still have CAPTF's
     finalizer.
+
+    The pause and the cause of a deletion are also observed for an externally managed object, because a user can
+    remove its annotation at any time.
     """
     if scope.deleting and has_finalizer(scope.obj, finalizers.FOREGROUND_DELETION):
         if not writes.drop_finalizer(scope, finalizers.FOREGROUND_DELETION):
@@ -63,8 +66,6 @@ def run_preflight_checks(scope: Scope) -> Outcome | None:
             "Jobs and the state before the destroy. The deletion continues in the background"
         )
         scope.emitter.emit("Normal", reasons.EVENT_FOREGROUND_DELETION_CONVERTED, note)
-    if scope.external:
-        return _release_externally_managed(scope) if scope.deleting else Outcome()
     # The watch on Clusters also sees a pause that is too short for a reconcile to record it.
     was_paused = scope.previous.cluster_paused_since is not None or scope.seen_unpaused.was_paused(
         scope.owner
@@ -75,10 +76,15 @@ def run_preflight_checks(scope: Scope) -> Outcome | None:
     if scope.deleting:
         if wait := _wait_for_cluster_watch(scope):
             return wait
+        if scope.external:
+            _observe_deletion_cause(scope)
+            return _release_externally_managed(scope)
         if not (owners.has_reference or scope.ledger.failed_creations) and _check_nothing_to_destroy(scope):
             release_claims(scope.client, scope.owner, needs_of(scope))
             why = ": the object has no owner and nothing to destroy"
             return _remove_finalizer(scope, reasons.EVENT_FINALIZER_REMOVED, why)
+    elif scope.external:
+        return Outcome()
     elif owners.gate is not None and not (owners.owner_gone and was_reconciled(scope)):
         scope.preflight.skip_reason = "owner-gate"
         return Outcome(owners.recheck)
@@ -168,13 +174,18 @@ def _add_finalizer(client: Verbs, evidence: Evidence) -> Outcome:
     return Outcome()
 
 
+def _observe_deletion_cause(scope: Scope) -> None:
+    """Set `side_effect`. This must precede the first write of `Deleting`, which marks the deletion as checked."""
+    observable = scope.owner in scope.seen_unpaused
+    observer.observe_deletion_cause(scope.client, scope.env.api, scope, pause_observable=observable)
+
+
 def _check_pause(scope: Scope) -> Outcome | None:
     """Detect a deletion that a move, a restore or an uninstall caused, and handle the end of a pause.
 
     A reconcile that finds the object unpaused again only updates the `Paused` condition.
     """
-    observable = scope.owner in scope.seen_unpaused
-    observer.observe_deletion_cause(scope.client, scope.env.api, scope, pause_observable=observable)
+    _observe_deletion_cause(scope)
     if scope.side_effect is not None:
         return None
     if not scope.deleting and scope.owners.owner_gone and scope.previous.cluster_paused_since is not None:

@@ -16,6 +16,7 @@ from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import OUTPUTS, TEAM, Harness
 from tests.support.situations import Situation
+from tests.support.steps import do
 
 from captf_controllers.api.annotations import MANAGED_BY, PAUSED
 from captf_controllers.api.kinds import GROUP, MACHINE
@@ -368,3 +369,12 @@ def test_worker_whose_node_is_down_for_an_hour_needs_a_person(
     report_node(harness, "True", "NodeReady", case.name)
     case.settle()
     assert attention_series(harness) == set()
+
+
+def test_node_of_an_externally_managed_machine_raises_no_alert(machine_case: Case) -> None:
+    machine_case.provision()
+    do.mark_externally_managed(machine_case)
+    report_node(machine_case.harness, "Unknown", "NodeReadyUnknown", machine_case.name)
+    machine_case.advance(3600)
+    machine_case.settle()
+    assert attention_series(machine_case.harness) == set()

@@ -316,6 +316,41 @@ def test_destroy_is_held_only_if_the_owners_were_deleted_while_paused(case: Case
     run_steps(case, scenario)
 
 
+EXTERNALLY_MANAGED_DURING_A_CHECK = Scenario(
+    given.provisioned, do.wait_for_drift_check, do.settle, do.mark_externally_managed
+)
+
+
+def test_externally_managed_object_that_a_move_left_behind_is_retained(case: Case) -> None:
+    run_steps(
+        case,
+        EXTERNALLY_MANAGED_DURING_A_CHECK,
+        do.pause_cluster,
+        do.reconcile_once,
+        do.delete_owners,
+        reconcile.requeues(delays.BLOCKED),
+        check.condition("Paused", "True", "LeftBehind"),
+        do.succeed_job,
+        reconcile.releases_external,
+    )
+
+
+@scenarios(Scenario(do.delete), Scenario(do.delete_owners))
+def test_requested_deletion_continues_after_external_management(case: Case, scenario: Scenario) -> None:
+    run_steps(
+        case,
+        EXTERNALLY_MANAGED_DURING_A_CHECK,
+        do.restart_manager,
+        do.reconcile_once,
+        scenario,
+        reconcile.requeues(delays.BLOCKED),
+        do.succeed_job,
+        do.unmark_externally_managed,
+        do.settle,
+    )
+    assert case.job("destroy")
+
+
 def stall_cluster_watch(case: Case) -> None:
     case.harness.cache.lag({"Cluster": 3600})
 
