@@ -345,6 +345,8 @@ class Rescue:
             return None
 
     def _describe_outcome(self, copy: Object) -> str:
+        if keys.MANAGED_BY in annotations_of(copy):
+            return _RETAINED
         if keys.PAUSED in annotations_of(copy):
             return f"stays paused until you remove the annotation {keys.PAUSED}"
         if self.retain or copy["spec"].get("deletionPolicy") == "Retain":

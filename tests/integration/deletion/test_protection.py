@@ -16,6 +16,7 @@ from tests.support.environment import IDENTITY, OPERATOR, OUTPUTS, TEAM, Crash, 
 from tests.support.examples import examples
 from tests.support.owned_objects import protected_secrets
 from tests.support.situations import DELETIONS
+from tests.support.steps import do
 
 from captf_controllers.api import names
 from captf_controllers.api.finalizers import STATE_PROTECTION
@@ -253,6 +254,16 @@ def test_rescue_destroys_the_infrastructure_and_unblocks_the_namespace(case: Cas
     harness.finish_job(job)
     harness.settle(case.kind, case.name, OTHER)
     assert "Destroyed" in case.reasons()
+
+
+def test_rescue_announces_that_an_externally_managed_object_is_retained(case: Case) -> None:
+    case.provision()
+    do.mark_externally_managed(case)
+    delete_namespace(case)
+    assert f"{case.kind} {case.name}: its infrastructure keeps running" in rescue(case.harness, "--yes").text
+    case.harness.settle(case.kind, case.name, OTHER)
+    assert "ExternallyManagedReleased" in case.reasons()
+    assert case.harness.jobs(op="destroy", namespace=OTHER) == []
 
 
 def test_rescue_copies_the_local_credentials(cluster_case: Case) -> None:
