@@ -1,6 +1,6 @@
 """The checks before the phases of a reconcile, and the configuration that the phases use.
 
-The order is: foreground deletion, owner, external management, finalizer, pause. Each check can end the reconcile.
+The order is: foreground deletion, external management, owner, finalizer, pause. Each check can end the reconcile.
 """
 
 from __future__ import annotations
@@ -18,8 +18,9 @@ from captf_controllers.cache.reads import CacheReader
 from captf_controllers.deletion.cleanup import clean_up
 from captf_controllers.ipam.claims import release_claims
 from captf_controllers.ipam.needs import needs_of
+from captf_controllers.jobs.leases import LiveLease
 from captf_controllers.jobs.policy import restrict
-from captf_controllers.jobs.views import active_job, list_jobs
+from captf_controllers.jobs.views import JobView, active_job, list_jobs
 from captf_controllers.observe import observer, waits
 from captf_controllers.observe.config import read_accepted, resolve_config
 from captf_controllers.observe.deletion_cause import was_reconciled
@@ -27,6 +28,7 @@ from captf_controllers.observe.evidence import Evidence, retained_by
 from captf_controllers.observe.kept import KeptSecrets, state_chunks
 from captf_controllers.observe.observer import find_dependents, find_hold
 from captf_controllers.observe.owners import Owners, find_owners
+from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile import running_job, writes
 from captf_controllers.reconcile.launch.staleness import is_decision_stale
 from captf_controllers.reconcile.scope import Outcome, Scope
@@ -50,13 +52,10 @@ _MAX_CLUSTER_LAG: Final = timedelta(seconds=10)
 
 
 def run_preflight_checks(scope: Scope) -> Outcome | None:
-    """Check the owner, external management, the finalizer and the pause before the main steps of a reconcile.
+    """Check external management, the owner, the finalizer and the pause before the main steps of a reconcile.
 
     Return None to continue, or an `Outcome` that ends the reconcile. A terminating object must still have CAPTF's
     finalizer.
-
-    The pause and the cause of a deletion are also observed for an externally managed object, because a user can
-    remove its annotation at any time.
     """
     if scope.deleting and has_finalizer(scope.obj, finalizers.FOREGROUND_DELETION):
         if not writes.drop_finalizer(scope, finalizers.FOREGROUND_DELETION):
@@ -66,31 +65,37 @@ def run_preflight_checks(scope: Scope) -> Outcome | None:
             "Jobs and the state before the destroy. The deletion continues in the background"
         )
         scope.emitter.emit("Normal", reasons.EVENT_FOREGROUND_DELETION_CONVERTED, note)
-    # The watch on Clusters also sees a pause that is too short for a reconcile to record it.
-    was_paused = scope.previous.cluster_paused_since is not None or scope.seen_unpaused.was_paused(
-        scope.owner
-    )
-    scope.owners = owners = _find_owners(scope.client, scope.env.cache, scope, was_paused=was_paused)
-    scope.preflight.paused = scope.paused
-    scope.seen_unpaused.observe(scope.owner, owners)
+    if scope.external and scope.deleting:
+        return _release_externally_managed(scope)
+    owners = _observe_owners(scope)
+    if scope.external:
+        # A user can remove the annotation at any time, so a pause must not go unnoticed until then.
+        return Outcome()
     if scope.deleting:
         if wait := _wait_for_cluster_watch(scope):
             return wait
-        if scope.external:
-            _observe_deletion_cause(scope)
-            return _release_externally_managed(scope)
         if not (owners.has_reference or scope.ledger.failed_creations) and _check_nothing_to_destroy(scope):
             release_claims(scope.client, scope.owner, needs_of(scope))
             why = ": the object has no owner and nothing to destroy"
             return _remove_finalizer(scope, reasons.EVENT_FINALIZER_REMOVED, why)
-    elif scope.external:
-        return Outcome()
     elif owners.gate is not None and not (owners.owner_gone and was_reconciled(scope)):
         scope.preflight.skip_reason = "owner-gate"
         return Outcome(owners.recheck)
     elif not has_finalizer(scope.obj, scope.owner.finalizer):
         return _add_finalizer(scope.client, scope)
     return _check_pause(scope)
+
+
+def _observe_owners(scope: Scope) -> Owners:
+    """Set and return `owners`, and remember whether their Cluster is paused."""
+    # The watch on Clusters also sees a pause that is too short for a reconcile to record it.
+    was_paused = scope.previous.cluster_paused_since is not None or scope.seen_unpaused.was_paused(
+        scope.owner
+    )
+    scope.owners = _find_owners(scope.client, scope.env.cache, scope, was_paused=was_paused)
+    scope.preflight.paused = scope.paused
+    scope.seen_unpaused.observe(scope.owner, scope.owners)
+    return scope.owners
 
 
 def _find_owners(client: Verbs, cache: CacheReader, evidence: Evidence, *, was_paused: bool) -> Owners:
@@ -253,15 +258,28 @@ def _release_externally_managed(scope: Scope) -> Outcome:
         and state_chunks(scope.client, scope.owner)
     ):
         wait = waits.for_rescue(scope.owner, can_abandon=False)
-        scope.preflight.skip_reason, scope.preflight.waiting_for = "externally-managed", wait
-        return Outcome(wait.requeue_after)
+        return _postpone_release(scope, wait, wait.requeue_after)
     result = job or clean_up(scope.leases, "retained", needs_of(scope))
     if not isinstance(result, KeptSecrets):
-        scope.preflight.skip_reason, scope.preflight.waiting_for = "externally-managed", result
-        return Outcome(delays.GATE)
+        return _postpone_release(scope, result, delays.GATE)
     kept = f"kept {result}, labelled {labels.RETAINED_FROM_UID}={scope.uid}"
     why = f" from an externally managed object without a destroy: {kept}"
     return _remove_finalizer(scope, reasons.EVENT_EXTERNALLY_MANAGED_RELEASED, why)
+
+
+def _postpone_release(scope: Scope, waiting_for: JobView | LiveLease | Wait, requeue_after: float) -> Outcome:
+    """Report why an externally managed object keeps its finalizer, and record the cause of its deletion.
+
+    The cause decides about a destroy if a user removes the annotation during the wait. The release itself does not
+    read the owners, so that it also works while Cluster API is unavailable.
+    """
+    _observe_owners(scope)
+    if wait := _wait_for_cluster_watch(scope):
+        return wait
+    _observe_deletion_cause(scope)
+    scope.preflight.skip_reason = "externally-managed"
+    scope.preflight.waiting_for = waiting_for
+    return Outcome(requeue_after)
 
 
 def _remove_finalizer(scope: Scope, reason: str, why: str) -> Outcome:

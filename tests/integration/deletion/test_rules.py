@@ -225,6 +225,13 @@ def test_externally_managed_object_waits_for_its_job(case: Case) -> None:
     run_steps(case, reconcile.releases_external)
 
 
+def test_external_release_does_not_depend_on_cluster_api(case: Case) -> None:
+    run_steps(case, given.provisioned, do.mark_externally_managed, do.reconcile_once, do.delete)
+    for resource in ("clusters", "machines", "machinepools"):
+        case.harness.server.faults.add(Match("get", resource), internal_error())
+    run_steps(case, reconcile.releases_external)
+
+
 def test_external_release_sweeps_the_namespace(cluster_case: Case) -> None:
     run_steps(
         cluster_case,
