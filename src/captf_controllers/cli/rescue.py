@@ -137,7 +137,7 @@ class Rescue:
     def _check_idle(self, originals: Sequence[Object]) -> None:
         """Check that no Job can still write a state, and that the controller has recorded all finished Jobs."""
         busy = [f"{_title(obj)} is not being deleted yet" for obj in originals if not is_deleting(obj)]
-        busy += [f"{_title(obj)} still has a Job" for obj in originals if _status(obj).get("activeJob")]
+        busy += [f"{_title(obj)} still has a Job" for obj in originals if _has_unrecorded_job(obj)]
         for pod in self.client.list(POD, self.source, label_selector=labels.OWNER_KIND):
             if _status(pod).get("phase") not in ("Succeeded", "Failed"):
                 busy.append(f"pod {name_of(pod)} is still running")
@@ -228,7 +228,7 @@ class Rescue:
             meta["labels"][labels.CLUSTER_NAME] = _cluster(obj)
         if status.get("initialization", {}).get("provisioned"):
             meta["annotations"][START_FRESH] = names.state_suffix(self.target, obj["kind"], name_of(obj))
-        if self.retain:
+        if self.retain or _is_externally_managed(obj):
             spec["deletionPolicy"] = "Retain"
         elif status.get("effectiveDeletionPolicy") == "Retain":
             spec.setdefault("deletionPolicy", "Retain")
@@ -345,7 +345,7 @@ class Rescue:
             return None
 
     def _describe_outcome(self, copy: Object) -> str:
-        if keys.MANAGED_BY in annotations_of(copy):
+        if _is_externally_managed(copy):
             return _RETAINED
         if keys.PAUSED in annotations_of(copy):
             return f"stays paused until you remove the annotation {keys.PAUSED}"
@@ -360,6 +360,15 @@ def _title(obj: Object) -> str:
 
 def _status(obj: Object) -> Object:
     return obj.get("status") or {}
+
+
+def _is_externally_managed(obj: Object) -> bool:
+    return keys.MANAGED_BY in annotations_of(obj)
+
+
+def _has_unrecorded_job(obj: Object) -> bool:
+    """Return whether the controller will still record a Job. It records none for an externally managed object."""
+    return bool(_status(obj).get("activeJob")) and not _is_externally_managed(obj)
 
 
 def _cluster(obj: Object) -> str:

@@ -16,9 +16,10 @@ from tests.support.environment import IDENTITY, OPERATOR, OUTPUTS, TEAM, Crash, 
 from tests.support.examples import examples
 from tests.support.owned_objects import protected_secrets
 from tests.support.situations import DELETIONS
-from tests.support.steps import do
+from tests.support.steps import do, run_steps
 
 from captf_controllers.api import names
+from captf_controllers.api.annotations import MANAGED_BY
 from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.api.labels import OWNER_KIND
@@ -258,12 +259,41 @@ def test_rescue_destroys_the_infrastructure_and_unblocks_the_namespace(case: Cas
 
 def test_rescue_announces_that_an_externally_managed_object_is_retained(case: Case) -> None:
     case.provision()
-    do.mark_externally_managed(case)
-    delete_namespace(case)
+    run_steps(case, do.pause, do.mark_externally_managed, delete_namespace)
     assert f"{case.kind} {case.name}: its infrastructure keeps running" in rescue(case.harness, "--yes").text
     case.harness.settle(case.kind, case.name, OTHER)
     assert "ExternallyManagedReleased" in case.reasons()
     assert case.harness.jobs(op="destroy", namespace=OTHER) == []
+
+
+def test_rescue_does_not_wait_for_the_finished_job_of_an_externally_managed_object(case: Case) -> None:
+    case.provision()
+    run_steps(case, do.wait_for_drift_check, do.settle)
+    run_steps(case, do.mark_externally_managed, do.succeed_job, delete_namespace)
+    assert case.status["activeJob"]
+    assert "The deletion continues" in rescue(case.harness, "--yes").text
+
+
+def test_rescue_waits_for_the_running_pod_of_an_externally_managed_object(cluster_case: Case) -> None:
+    case = cluster_case
+    case.provision()
+    run_steps(
+        case, do.wait_for_drift_check, do.settle, do.start_job_pod, do.mark_externally_managed, do.delete
+    )
+    case.harness.create(NAMESPACE, {"metadata": {"name": OTHER}})
+    case.harness.client.delete(NAMESPACE, TEAM, propagation_policy="Background")
+    assert "is still running: try again" in rescue(case.harness, "--yes").text
+
+
+def test_rescued_copy_is_retained_even_if_its_external_management_ends(case: Case) -> None:
+    harness = case.harness
+    case.provision()
+    run_steps(case, do.mark_externally_managed, delete_namespace)
+    rescue(harness, "--yes")
+    harness.patch(case.kind, case.name, {"metadata": {"annotations": {MANAGED_BY: None}}}, OTHER)
+    harness.settle(case.kind, case.name, OTHER)
+    assert harness.jobs(op="destroy", namespace=OTHER) == []
+    assert "InfrastructureRetained" in case.reasons()
 
 
 def test_rescue_copies_the_local_credentials(cluster_case: Case) -> None:
