@@ -23,6 +23,7 @@ from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.storage_keys import HANDLED_REQUESTS
 from captf_controllers.api.workspace import Condition
 from captf_controllers.cache.reads import CacheReader
+from captf_controllers.jobs import uncached
 from captf_controllers.jobs.outcomes import FinishedJob, allow_drain, annotate_outcome
 from captf_controllers.ledger.encoding import Annotations, needed_before_job
 from captf_controllers.ledger.model import Ledger
@@ -220,6 +221,12 @@ def drop_finalizer(scope: Scope, finalizer: str) -> bool:
     scope.obj["metadata"]["finalizers"] = scope.before["metadata"]["finalizers"] = finalizers_of(stored)
     _track_resource_version(scope.before, stored)
     return True
+
+
+def clear_active_job(scope: Scope, job: str) -> None:
+    """Clear `status.activeJob` immediately. `store_rejection` needs the resourceVersion of this write."""
+    scope.write.stored = uncached.clear_active_job(scope.client, scope.owner, job)
+    scope.update_status(active_job=None)
 
 
 def consume_annotations(scope: Scope, *used: str, ledger: Ledger | None = None) -> bool:
