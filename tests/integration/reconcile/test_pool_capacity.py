@@ -11,7 +11,8 @@ from tests.support.environment import Harness
 from tests.support.pool_cloud import NO_CAPACITY, CloudPool, Failure
 from tests.support.pool_machines import NAME, POOL
 
-from captf_runtime.objects import is_deleting
+from captf_controllers.api.annotations import REMEDIATE_MACHINE
+from captf_runtime.objects import Object, annotations_of, is_deleting
 
 FAILURES = get_args(Failure)
 
@@ -214,6 +215,12 @@ def disturb(pool: CloudPool, rng: random.Random, replicas: int, version: int) ->
     return replicas, version
 
 
+def is_remediated(machine: Object) -> bool:
+    """Return whether a replacement is requested. Cluster API's request outlasts CAPTF's annotation."""
+    conditions = {one["type"] for one in machine.get("status", {}).get("conditions", ())}
+    return REMEDIATE_MACHINE in annotations_of(machine) or "OwnerRemediated" in conditions
+
+
 @pytest.mark.parametrize("seed", range(chaos_profile(2 * len(FAILURES)).max_examples))
 def test_random_failures_destroy_no_working_instance_and_the_pool_converges(
     harness: Harness, seed: int
@@ -235,7 +242,7 @@ def test_random_failures_destroy_no_working_instance_and_the_pool_converges(
         removed = {
             name
             for name in set(pool.terminating()) - terminating
-            if name in pool.servers and "annotations" not in machines[name]["metadata"]
+            if name in pool.servers and not is_remediated(machines[name])
         }
         if removed:
             assert not staying & set(pool.failing()), "a failed member could have been removed instead"
