@@ -17,9 +17,16 @@ import click
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
 from captf_controllers.api import labels, names, reasons
+from captf_controllers.api.cluster import TerraformClusterSpec
 from captf_controllers.api.finalizers import STATE_PROTECTION, finalizer_of
 from captf_controllers.api.identity import TerraformClusterIdentitySpec
-from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER_IDENTITY, WORKLOAD_KINDS, workload_kind
+from captf_controllers.api.kinds import (
+    CLUSTER,
+    TERRAFORM_CLUSTER,
+    TERRAFORM_CLUSTER_IDENTITY,
+    WORKLOAD_KINDS,
+    workload_kind,
+)
 from captf_controllers.api.owner import Owner
 from captf_controllers.cli import inventory
 from captf_controllers.cli.connection import Connection, permission
@@ -29,7 +36,7 @@ from captf_controllers.cli.watching import ask
 from captf_controllers.identity.allowed import namespace_allowed
 from captf_controllers.identity.copies import copied_data, original_of
 from captf_controllers.ledger.marks import START_FRESH
-from captf_controllers.observe.config import job_access
+from captf_controllers.observe.config import inherited_policy, job_access
 from captf_controllers.observe.crds import read_crd
 from captf_controllers.observe.evidence import retained_by
 from captf_controllers.observe.kept import find_kept
@@ -228,8 +235,11 @@ class Rescue:
             meta["labels"][labels.CLUSTER_NAME] = _cluster(obj)
         if status.get("initialization", {}).get("provisioned"):
             meta["annotations"][START_FRESH] = names.state_suffix(self.target, obj["kind"], name_of(obj))
-        if self.retain or _is_externally_managed(obj):
+        if self.retain:
             spec["deletionPolicy"] = "Retain"
+        elif _is_externally_managed(obj):
+            # The announced result must hold even if a user removes the annotation.
+            spec |= _retain_only(obj)
         elif status.get("effectiveDeletionPolicy") == "Retain":
             spec.setdefault("deletionPolicy", "Retain")
         for condition in status.get("conditions", ()):
@@ -364,6 +374,15 @@ def _status(obj: Object) -> Object:
 
 def _is_externally_managed(obj: Object) -> bool:
     return keys.MANAGED_BY in annotations_of(obj)
+
+
+def _retain_only(obj: Object) -> Object:
+    """Return the spec fields that retain the object, and leave the policy that its machines and pools inherit."""
+    fields: Object = {"deletionPolicy": "Retain"}
+    if obj["kind"] == TERRAFORM_CLUSTER.kind:
+        inherited = inherited_policy(spec_of(obj, TerraformClusterSpec))
+        fields["defaults"] = {**obj["spec"].get("defaults", {}), "deletionPolicy": inherited}
+    return fields
 
 
 def _has_unrecorded_job(obj: Object) -> bool:

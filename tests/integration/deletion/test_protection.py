@@ -296,6 +296,43 @@ def test_rescued_copy_is_retained_even_if_its_external_management_ends(case: Cas
     assert "InfrastructureRetained" in case.reasons()
 
 
+@pytest.mark.parametrize(
+    ("cluster_spec", "destroyed"),
+    [
+        ({}, True),
+        ({"deletionPolicy": "Retain"}, False),
+        ({"defaults": {"deletionPolicy": "Retain"}}, False),
+        ({"deletionPolicy": "Retain", "defaults": {"deletionPolicy": "Destroy"}}, True),
+    ],
+)
+def test_rescued_member_of_an_externally_managed_cluster_keeps_its_policy(
+    member_case: Case, cluster_spec: Object, destroyed: bool
+) -> None:
+    case, harness = member_case, member_case.harness
+    case.provision()
+    external = {"metadata": {"annotations": {MANAGED_BY: ""}}, "spec": cluster_spec}
+    harness.patch("TerraformCluster", "prod", external)
+    case.settle()
+    delete_namespace(case)
+    announcement = f"{case.kind} {case.name}: its infrastructure will be destroyed"
+    assert (announcement in rescue(harness, "--yes").text) == destroyed
+    assert harness.find("TerraformCluster", "prod", OTHER) is not None
+    harness.settle(case.kind, case.name, OTHER)
+    assert bool(harness.jobs(op="destroy", namespace=OTHER)) == destroyed
+
+
+def test_rescue_waits_until_the_controller_has_recorded_a_finished_job(case: Case) -> None:
+    harness = case.harness
+    case.provision()
+    run_steps(case, do.wait_for_drift_check, do.settle, do.succeed_job, do.delete)
+    harness.create(NAMESPACE, {"metadata": {"name": OTHER}})
+    harness.client.delete(NAMESPACE, TEAM, propagation_policy="Background")
+    harness.step()
+    assert f"{case.kind} {case.name} still has a Job: try again" in rescue(harness, "--yes").text
+    case.settle()
+    assert "The deletion continues" in rescue(harness, "--yes").text
+
+
 def test_rescue_copies_the_local_credentials(cluster_case: Case) -> None:
     case, harness = cluster_case, cluster_case.harness
     harness.create(SECRET, {"metadata": {"name": "mine"}, "data": {"TOKEN": "dA=="}}, TEAM)
