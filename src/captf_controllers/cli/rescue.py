@@ -240,8 +240,8 @@ class Rescue:
         elif _is_externally_managed(obj):
             # The announced result must hold even if a user removes the annotation.
             spec |= _retain_only(obj)
-        elif status.get("effectiveDeletionPolicy") == "Retain":
-            spec.setdefault("deletionPolicy", "Retain")
+        elif "deletionPolicy" not in spec and self._inherits_retain(obj):
+            spec["deletionPolicy"] = "Retain"
         for condition in status.get("conditions", ()):
             # A deletion that is a side effect must not destroy a running cluster from the target either.
             harmless = (
@@ -321,6 +321,11 @@ class Rescue:
 
     def _inspect(self, obj: Object) -> Inspection:
         return Inspection(Connection(self.client, namespace_of(obj), SYSTEM_CLOCK, SYSTEM_CLOCK.sleep), obj)
+
+    def _inherits_retain(self, obj: Object) -> bool:
+        """Return whether the status or the TerraformCluster says Retain. The status can be older than the policy."""
+        recorded = _status(obj).get("effectiveDeletionPolicy")
+        return recorded == "Retain" or self._inspect(obj).config.deletion_policy == "Retain"
 
     def _objects(self, namespace: str) -> list[Object]:
         """List the objects that have CAPTF's finalizer, clusters first."""

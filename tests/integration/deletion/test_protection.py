@@ -321,6 +321,23 @@ def test_rescued_member_of_an_externally_managed_cluster_keeps_its_policy(
     assert bool(harness.jobs(op="destroy", namespace=OTHER)) == destroyed
 
 
+@pytest.mark.parametrize(
+    "cluster_spec", [{"deletionPolicy": "Retain"}, {"defaults": {"deletionPolicy": "Retain"}}]
+)
+def test_rescue_retains_a_member_whose_controller_has_not_seen_the_policy_of_its_cluster(
+    member_case: Case, cluster_spec: Object
+) -> None:
+    case, harness = member_case, member_case.harness
+    case.provision()
+    delete_namespace(case)
+    harness.patch("TerraformCluster", "prod", {"spec": cluster_spec})
+    assert case.status["effectiveDeletionPolicy"] == "Destroy"
+    assert f"{case.kind} {case.name}: its infrastructure keeps running" in rescue(harness, "--yes").text
+    harness.settle(case.kind, case.name, OTHER)
+    assert harness.jobs(op="destroy", namespace=OTHER) == []
+    assert "InfrastructureRetained" in case.reasons()
+
+
 def test_rescue_waits_until_the_controller_has_recorded_a_finished_job(case: Case) -> None:
     harness = case.harness
     case.provision()
