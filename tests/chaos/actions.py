@@ -366,6 +366,7 @@ def update_node(env: CheckedEnvironment, ref: ObjectRef) -> None:
         set_machine_condition(env, ref, "NodeReady", *change, nodeRef={"name": ref.name})
         if env.node_status(ref) == "True":
             env.cloud.down_since_miss.discard(ref)
+            env.cloud.down_since_any_miss.discard(ref)
 
 
 def check_health(env: CheckedEnvironment, ref: ObjectRef) -> bool:
