@@ -95,6 +95,7 @@ def _forget_newer_facts(env: CheckedEnvironment, file: BackupFile) -> None:
             cloud.waive(ref, "its object was not restored")
         elif ref in file.requested_deletions:
             cloud.requested_deletions.add(uid_of(obj))
+    cloud.down_since_any_miss.clear()  # A restored state does not excuse the loss of a renamed server.
     cloud.requested_restores = set(file.requested_restores)
     cloud.retry_requests = dict.fromkeys(cloud.retry_requests, False)
 

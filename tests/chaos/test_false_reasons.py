@@ -37,6 +37,16 @@ def lose_contact(fleet: Fleet, ref: ObjectRef, not_found_seconds: float) -> None
     actions.respond_not_found(fleet.env, ref, not_found_seconds, "server")
 
 
+def find_in_second_check(fleet: Fleet, ref: ObjectRef, *, succeeds: bool) -> None:
+    """Let the second check find the server. Unless it `succeeds`, it then fails before it stores the state."""
+    env = fleet.env
+    fleet.wait_for("the second check starts", lambda: env.unfinished_jobs(ref), CONFIRM_SECONDS)
+    (job,) = env.unfinished_jobs(ref)
+    env.runner.start(job)
+    assert not env.run_of(job).observation.missing
+    env.runner.finish(job, "succeeded" if succeeds else "failed")
+
+
 def assert_recovers(fleet: Fleet, ref: ObjectRef) -> None:
     actions.cut_off_node(fleet.env, ref, False)
     fleet.wait_until_ready(ref, within=NODE_SECONDS + REFRESH_SECONDS)
@@ -71,6 +81,26 @@ def test_host_that_is_wrong_for_longer_costs_the_machine(fleet: Fleet) -> None:
     )
     assert len(fleet.env.cloud.runs) == known + 1, "one more check is enough"
     fleet.wait_for("the replacement", lambda: ref in fleet.replaced, 5)
+
+
+@pytest.mark.parametrize(
+    ("check_succeeds", "expected"), [(True, "Unknown/HealthUnknown"), (False, "False/InstanceTerminated")]
+)
+def test_two_short_faults_of_a_host_add_up_only_if_the_check_between_them_fails(
+    plain_fleet: Fleet, check_succeeds: bool, expected: str
+) -> None:
+    """The documented limit: a check that stores no state does not restart the wait for a second check."""
+    env, ref = plain_fleet.env, plain_fleet.machines[0]
+    plain_fleet.stop_remediation(ref)
+    lose_contact(plain_fleet, ref, JOB_SECONDS + 5)
+    plain_fleet.run(JOB_SECONDS + 10)
+    find_in_second_check(plain_fleet, ref, succeeds=check_succeeds)
+    plain_fleet.run(1)
+    actions.request_run(env, ref, "refresh", "1")
+    plain_fleet.wait_for("the third check starts", lambda: env.unfinished_jobs(ref), CONFIRM_SECONDS)
+    actions.respond_not_found(env, ref, JOB_SECONDS + 5, "server")
+    plain_fleet.run(JOB_SECONDS + 10)
+    assert health(plain_fleet, ref) == expected
 
 
 def test_deleted_vm_is_replaced_although_the_jobs_of_its_second_check_are_deleted_unread(

@@ -12,7 +12,7 @@ from tests.chaos import actions, backup_file
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ObjectRef
 from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet, Shape
-from tests.chaos.test_false_reasons import lose_contact
+from tests.chaos.test_false_reasons import find_in_second_check, lose_contact
 from tests.chaos.test_host_maintenance import REFRESH_SECONDS, rename, restore_under_another_name, servers
 from tests.chaos.test_workflows import BACKOFF_SECONDS, health
 from tests.support.command_line import CommandLine
@@ -102,19 +102,15 @@ def test_stopped_vm_with_another_name_is_kept(fleet: Fleet, situation: Situation
 
 
 @pytest.mark.parametrize("check_succeeds", [True, False])
-def test_only_a_successful_check_lets_a_missed_vm_without_a_node_be_renamed(
+def test_missed_and_renamed_vm_is_destroyed_only_if_a_check_has_stored_its_return(
     fleet: Fleet, check_succeeds: bool
 ) -> None:
-    """The documented limit: a failed check stores no state, so the VM still counts as missed."""
+    """The documented limit: after a check that fails before it stores the state, the VM still counts as missed."""
     env = fleet.env
     fleet.stop_remediation(M1)
     lose_contact(fleet, M1, JOB_SECONDS + 5)
     fleet.run(JOB_SECONDS + 10)
-    fleet.wait_for("the second check", lambda: env.unfinished_jobs(M1), CONFIRM_SECONDS)
-    (job,) = env.unfinished_jobs(M1)
-    env.runner.start(job)
-    assert not env.run_of(job).observation.missing
-    env.runner.finish(job, "succeeded" if check_succeeds else "failed")
+    find_in_second_check(fleet, M1, succeeds=check_succeeds)
 
     (server,) = servers(fleet, M1)
     rename(fleet, M1)
