@@ -102,7 +102,8 @@ def event_page() -> str:
     return (
         "# Events\n\nThe manager emits an event once per occurrence, not on every reconcile. Drift checks and\n"
         "refreshes emit events only if they fail or detect a change.\n"
-        "The event of a Job's outcome can repeat if several API requests fail while the manager records it.\n\n"
+        "The event of a Job's outcome can repeat if several API requests fail while the manager records it.\n"
+        "It can also repeat if the Job is deleted before the manager's cache shows its outcome.\n\n"
         f"{_KINDS}\n\n"
         + table(["Reason", "Type", "On", "Meaning"], rows)
         + "\n## Runner events\n\nThe runner emits these events, except in a refresh or drift check, or with\n"

@@ -346,6 +346,30 @@ def test_job_is_reported_again_only_after_several_failed_requests(
     assert len(env.cloud.repeatable_events) == reports - 1
 
 
+def test_deleted_job_is_reported_again_if_the_cache_shows_it_late(env: CheckedEnvironment) -> None:
+    """This is a limit in docs/reference/events.md. It must not count against the next Job with that name."""
+    env.ensure_cluster()
+    actions.delete(env, CLUSTER_REF)
+    env.cache.lag({"Job": 8})
+    env.checked_reconcile(CLUSTER_REF)
+    (job,) = env.unfinished_jobs(CLUSTER_REF)
+    env.runner.start(job)
+    env.advance(4)
+    actions.delete_running_job(env, CLUSTER_REF, "unchanged", pod_stays=True)
+    for _ in range(3):  # The cache shows no Job, then the deleted Job, and then no Job again.
+        env.checked_reconcile(CLUSTER_REF)
+        env.advance(5)
+    assert [event["related"] for event in env.events.of("JobInterrupted")] == [name_of(job)] * 2
+
+    env.remove(POD, pod_name(job))
+    env.advance(300)
+    env.checked_reconcile(CLUSTER_REF)
+    env.runner.finish(env.running_job(CLUSTER_REF.name, op="destroy"), "interrupted")
+    env.advance(10)
+    env.checked_reconcile(CLUSTER_REF)
+    assert [event["related"] for event in env.events.of("JobInterrupted")] == [name_of(job)] * 3
+
+
 def test_simulated_apply_does_not_create_a_server_that_was_lost_after_its_plan(
     env: CheckedEnvironment,
 ) -> None:
