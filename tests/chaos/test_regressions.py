@@ -368,6 +368,7 @@ def test_deleted_job_is_reported_again_if_the_cache_shows_it_late(env: CheckedEn
     env.advance(10)
     env.checked_reconcile(CLUSTER_REF)
     assert [event["related"] for event in env.events.of("JobInterrupted")] == [name_of(job)] * 3
+    assert env.cloud.repeatable_events == [("JobInterrupted", name_of(job))]
 
 
 def test_simulated_apply_does_not_create_a_server_that_was_lost_after_its_plan(
