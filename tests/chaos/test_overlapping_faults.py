@@ -193,9 +193,8 @@ def test_miss_after_the_return_of_the_node_needs_a_second_check(module_env: Chec
 def test_member_that_was_missed_before_a_restore_is_replaced(module_env: CheckedEnvironment) -> None:
     fleet = Fleet(module_env, PLAIN_VMS, size=0, members=2)
     ref = fleet.members[0]
-    delete_digest(
-        fleet, ref
-    )  # The provider ID then stays in the pool's list, so that its Node is not deleted.
+    # The provider ID then stays in the pool's list, so that its Node is not deleted.
+    delete_digest(fleet, ref)
     actions.delete_by_hand(module_env, ref, "server")
     fleet.wait_for("a check misses the server", lambda: ref in module_env.cloud.misses, 600)
     restore_management_cluster(fleet, ref)

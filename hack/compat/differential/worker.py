@@ -80,9 +80,8 @@ class Execution:
             elif step.handler == "reconcile":
                 self._server.trigger(name, f"step {number}")
             obj = self._server.wait(name, number, "")
-            if (
-                obj and step.fault
-            ):  # A later write shows that the operator has stopped repeating the failed one.
+            # A later write shows that the operator has stopped repeating the failed one.
+            if obj and step.fault:
                 self._server.trigger(name, f"probe {number}")
                 obj = self._server.wait(name, number, f"probe {number}")
             if obj is None:

@@ -18,9 +18,8 @@ def exclusive(file: Path) -> Iterator[None]:
     Raises:
         BackupError: another process holds the lock.
     """
-    descriptor = os.open(
-        file, os.O_WRONLY | os.O_CREAT, 0o600
-    )  # NFS locks only a file that is open for writing.
+    # NFS locks only a file that is open for writing.
+    descriptor = os.open(file, os.O_WRONLY | os.O_CREAT, 0o600)
     try:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

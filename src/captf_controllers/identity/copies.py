@@ -74,9 +74,8 @@ def _keep_copy(client: Verbs, namespace: str, reference: Reference) -> bool:
     if copy is not None:
         if labels.REFERENCE_COPY not in labels_of(copy):
             return False
-        protect(
-            client, copy, labels.REFERENCE_COPY
-        )  # A restore from a backup may have removed the finalizer.
+        # A restore from a backup may have removed the finalizer.
+        protect(client, copy, labels.REFERENCE_COPY)
     with suppress(AlreadyExists, Conflict):  # Another reconcile has just written the copy.
         return _copy_original(client, namespace, reference, copy) or copy is not None
     return True

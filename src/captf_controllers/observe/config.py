@@ -249,9 +249,8 @@ def _as_accepted(cluster: TerraformClusterSpec, accepted: StoredInputs) -> Terra
     jobs = cluster.jobs
     if (environment := JobEnvironment.of(accepted)) is not None:
         jobs = jobs or JobPolicy()
-        reserved = (
-            item for item in jobs.env or () if is_reserved_env(str(item.get("name", "")))
-        )  # for the warning
+        # The reserved variables stay in the policy, so that the warning about them is still reported.
+        reserved = (item for item in jobs.env or () if is_reserved_env(str(item.get("name", ""))))
         jobs = structs.replace(
             jobs,
             service_account_name=environment.service_account_name,

@@ -108,9 +108,8 @@ def _handler_rules(registrations: Collection[Registration]) -> Iterator[tuple[bo
                 verbs[other].update(needed.split())
         if each.has_status:
             yield kind.namespaced, _rule(kind, "patch", resources=[f"{kind.plural}/status"])
-        if (
-            each.owns
-        ):  # The admission plugin OwnerReferencesPermissionEnforcement requires it for blockOwnerDeletion.
+        # The admission plugin OwnerReferencesPermissionEnforcement requires it for blockOwnerDeletion.
+        if each.owns:
             yield kind.namespaced, _rule(kind, "update", resources=[f"{kind.plural}/finalizers"])
     yield from ((kind.namespaced, _rule(kind, *granted)) for kind, granted in verbs.items())
     if registrations:  # The events of a cluster-scoped object are stored outside the watched namespaces.

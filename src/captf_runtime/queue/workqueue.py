@@ -146,9 +146,8 @@ class WorkQueue(Generic[K]):
         self._running: dict[K, tuple[float, int]] = {}  # The start time and the worker's thread ID.
         self._dirty: dict[K, int] = {}  # The priority of the next run.
         self._delayed: dict[K, tuple[float, int, int]] = {}  # The due time, priority and ticket.
-        self._due: list[
-            tuple[float, int, K]
-        ] = []  # A heap. An entry is stale if its ticket is not in `_delayed`.
+        # A heap. An entry is stale if its ticket is not in `_delayed`.
+        self._due: list[tuple[float, int, K]] = []
         self._ticket = itertools.count()
         self._sleepers: deque[threading.Condition] = deque()
         self._timer: threading.Condition | None = (

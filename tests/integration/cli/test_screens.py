@@ -104,9 +104,8 @@ def test_top_lists_objects_that_need_attention_first(captf: CommandLine) -> None
     clusters = [line.split()[0] for line in text.splitlines() if line.startswith(TEAM)]
     assert clusters == [f"{TEAM}/{name}" for name in ("edge", "staging", "prod", "dev")]
     assert "apply: Error: InsufficientInstanceCapacity" in text
-    (finding,) = captf.run("why", "tfc/prod", "-o", "json").json[
-        "findings"
-    ]  # The past approval is no finding.
+    # The past approval is no finding.
+    (finding,) = captf.run("why", "tfc/prod", "-o", "json").json["findings"]
     assert "12 of 40 resources" in finding["message"]
 
 

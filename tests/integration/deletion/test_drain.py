@@ -44,9 +44,8 @@ def test_destroy_waits_for_the_drain(
 ) -> None:
     delete_machine(case := machine_case, policy)
     case.abandon()
-    run_steps(
-        case, reconcile.requeues(delays.BLOCKED, "WaitingForDrain")
-    )  # Cluster API has not reported yet.
+    # Cluster API has not reported yet.
+    run_steps(case, reconcile.requeues(delays.BLOCKED, "WaitingForDrain"))
     report(case, "DrainingNode")
     run_steps(case, reconcile.requeues(delays.BLOCKED, "WaitingForDrain"), check.no_job("destroy"))
     assert "drain Machine m1 (a disruption budget)" in case.message("ApplyJobSucceeded")

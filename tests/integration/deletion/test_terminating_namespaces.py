@@ -277,9 +277,8 @@ def test_operation_of_another_object_proceeds_after_a_rejected_create(machine_ca
     Scenario(inject.lost_mirror, do.delete_namespace, reconcile.requeues(delays.BLOCKED)),
     Scenario(do.delete_namespace, reconcile.raises()),
     Scenario(do.after_block_move(do.delete_namespace), reconcile.raises()),
-    Scenario(
-        do.delete_namespace, inject.exceeded_lease_quota, reconcile.raises()
-    ),  # A quota can reject the request first, with an error that does not mention the namespace.
+    # A quota can reject the request first, with an error that does not mention the namespace.
+    Scenario(do.delete_namespace, inject.exceeded_lease_quota, reconcile.raises()),
 )
 def test_abandon_releases_a_deletion_that_waits_for_credentials_or_a_rejected_create(
     case: Case, scenario: Scenario, seen: bool

@@ -608,9 +608,8 @@ def test_failed_or_slow_lookup_returns_an_internal_error(
     admission: AdmissionEnvironment, arguments: Any
 ) -> None:
     assert validators.LOOKUP_SECONDS < TIMEOUT_SECONDS
-    forbidden = review(
-        *arguments, client=admission.users[ALICE]
-    )  # she cannot list Machines or create access reviews
+    # This user cannot list Machines or create access reviews.
+    forbidden = review(*arguments, client=admission.users[ALICE])
     with socket.create_server(("127.0.0.1", 0)) as silent, pytest.MonkeyPatch.context() as patch:
         patch.setattr(validators, "LOOKUP_SECONDS", 0.3)
         with Client(ClientConfig(f"http://127.0.0.1:{silent.getsockname()[1]}")) as client:

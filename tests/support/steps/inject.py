@@ -138,9 +138,8 @@ def incomplete_backup(case: Case) -> None:
 
 def no_usable_inputs(case: Case) -> None:
     case.remove_inputs()
-    if (
-        case.kind != "TerraformMachine"
-    ):  # The other kinds render their spec instead, unless it cannot be resolved.
+    # The other kinds render their spec instead, unless it cannot be resolved.
+    if case.kind != "TerraformMachine":
         case.spec(variablesFrom=[{"secretRef": {"name": "missing"}}])
 
 

@@ -108,9 +108,8 @@ class Layout:
             with output.open("wb") as file:
                 _write_archive(self.directory, file)
         else:
-            (output / "manifest.json").unlink(
-                missing_ok=True
-            )  # A multi-platform image would not overwrite it.
+            # A multi-platform image would not overwrite it.
+            (output / "manifest.json").unlink(missing_ok=True)
             shutil.copytree(self.directory, output, dirs_exist_ok=True)
 
     def _read(self, descriptor: Descriptor) -> Any:

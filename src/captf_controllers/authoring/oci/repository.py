@@ -85,9 +85,8 @@ class Repository:
         self._url = f"{'http' if plain_http else 'https'}://{server}/v2/{name}/"
         self._scope, self._reporter = f"repository:{name}:{actions}", reporter
         self._session = _CookielessSession()
-        self._session.auth = lambda request: (
-            request
-        )  # Otherwise ~/.netrc would replace the Authorization header.
+        # Otherwise ~/.netrc would replace the Authorization header.
+        self._session.auth = lambda request: request
         self._session.headers["User-Agent"] = USER_AGENT
         self._authorization = ""
         self._was_reached = False

@@ -57,9 +57,8 @@ class Interruption:
         signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
         for number in STOP_SIGNALS:
             signal.signal(number, lambda *_: self.begin())
-        signal.signal(
-            signal.SIGCHLD, lambda *_: None
-        )  # A handler is required for the signal to interrupt `select`.
+        # A handler is required for the signal to interrupt `select`.
+        signal.signal(signal.SIGCHLD, lambda *_: None)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {*STOP_SIGNALS, signal.SIGCHLD})
 
 

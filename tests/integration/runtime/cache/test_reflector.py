@@ -386,9 +386,8 @@ def test_idle_watch_is_reopened_from_the_last_version(
     monkeypatch.setattr(reflector_module, "SILENCE", 0.2)
     dead = [bookmark(9)] if bookmarks else SILENT
     with running([EMPTY], [bookmark(5, end=True)] if streaming else dead, dead, streaming=streaming) as run:
-        run.wait_for_requests(
-            watches=3
-        )  # The server never ends a watch, so only the idle timeout reopens it.
+        # The server never ends a watch, so only the idle timeout reopens it.
+        run.wait_for_requests(watches=3)
         eventually(lambda: run.watches[-1]["resourceVersion"] == ("9" if bookmarks else "5"))
         eventually(lambda: bool(run.count("watch_idle_total")) == bookmarks)
         assert len(run.lists) == (0 if streaming else 1)

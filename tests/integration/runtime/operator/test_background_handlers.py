@@ -131,9 +131,8 @@ def test_corrected_spec_clears_the_failures_of_a_timer_and_a_daemon(
     ):
         client.patch(NOTE, "a", {"spec": {"text": text}}, "default")
         wait_for_ready(client, "a", expected)
-        eventually(
-            lambda text=text: text == "good" or text in runs
-        )  # The daemon can fail before the timer runs.
+        # The daemon can fail before the timer runs.
+        eventually(lambda text=text: text == "good" or text in runs)
     assert runs == ["bad timer 1", "bad timer 2", "bad daemon"]  # A timer that succeeded keeps its interval.
 
 

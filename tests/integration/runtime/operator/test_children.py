@@ -34,10 +34,8 @@ def test_cache_can_be_restricted_to_the_children(
 
     api_server.apply_definition(NOTE.crd())
     old = create_note(client, "old")
-    for name in (
-        "old",
-        "old-obsolete",
-    ):  # An earlier version of the operator created them, without the label.
+    # An earlier version of the operator created them, without the label.
+    for name in ("old", "old-obsolete"):
         reference = owner_reference_to(old.object, controller=True, block_owner_deletion=True)
         metadata = {"name": name, "ownerReferences": [reference.to_dict()]}
         secret = {"metadata": metadata, "data": {"password": "b2xk"}}

@@ -41,10 +41,9 @@ def test_daemon_updates_neither_wait_for_a_reconcile_nor_make_it_conflict(
     operator = Operator("notes")
     reconciling, updated = asyncio.Event(), asyncio.Event()
 
+    # With one thread, one object shows what six show with the default pool.
     @operator.on_startup
-    async def use_one_thread() -> (
-        None
-    ):  # With one thread, one object shows what six show with the default pool.
+    async def use_one_thread() -> None:
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
 
     @operator.reconcile(NOTE, owns=[CONFIG_MAP])
