@@ -21,6 +21,7 @@ RELEASES = {
     "v0.7.0": "b877e66e1675c74bfce5680cb9a524d5c0c3f7b8",
     "v0.8.0": "eb4427b82ff0c6a6b4eca6eded0d7f7f5df16182",
     "v0.9.0": "c7b04d5cd6d9db8196fa84e2d0d589fd78dce0f1",
+    "v0.10.0": "5389f8fc531efcf88de0398c244062a788cddea6",
 }
 
 

@@ -23,7 +23,7 @@ from captf_runtime.objects import CLUSTER_ROLE, JOB, name_of
 pytestmark = pytest.mark.slow
 
 #: These releases have the same roles as their predecessors.
-UNCHANGED_ROLES = ("v0.6.0", "v0.7.0", "v0.8.0")
+UNCHANGED_ROLES = ("v0.6.0", "v0.7.0", "v0.8.0", "v0.10.0")
 
 
 @pytest.fixture(scope="module")
