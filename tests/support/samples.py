@@ -10,7 +10,8 @@ from pathlib import Path
 
 from captf_controllers.cli.screens.canvas import wrap
 
-_WIDTH = 100
+#: The columns of a code block that the site shows in a window of 1,280 pixels.
+WIDTH = 78
 
 
 def sample_names(page: Path) -> list[str]:
@@ -33,8 +34,8 @@ def assert_sample(page: Path, name: str, output: str) -> None:
 def _wrapped(output: str) -> Iterator[str]:
     for line in output.splitlines():
         content = line.lstrip()
-        if len(line) <= _WIDTH or content.startswith("kubectl "):
+        if len(line) <= WIDTH or content.startswith("kubectl "):
             yield line
         else:
             indent = line.removesuffix(content)
-            yield from (indent + part for part in wrap(content, _WIDTH - len(indent)))
+            yield from (indent + part for part in wrap(content, WIDTH - len(indent)))

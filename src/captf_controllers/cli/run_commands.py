@@ -14,8 +14,8 @@ from captf_controllers.api.workspace import RequestType, RunRequest
 from captf_controllers.cli.connection import Connection, one_line
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.target import Target
-from captf_controllers.cli.why.diagnosis import as_text
 from captf_controllers.cli.why.findings import diagnose
+from captf_controllers.cli.why.layout import as_text
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.observe.run_requests import ANNOTATIONS
 from captf_controllers.status.conditions import Conditions

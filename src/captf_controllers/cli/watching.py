@@ -9,8 +9,8 @@ from dataclasses import dataclass
 import click
 
 from captf_controllers.cli.inspection import Inspection
-from captf_controllers.cli.why.diagnosis import as_text
 from captf_controllers.cli.why.findings import diagnose
+from captf_controllers.cli.why.layout import as_text
 from captf_runtime.client.errors import NotFound
 from captf_runtime.objects import Object, format_time, uid_of
 

@@ -20,21 +20,35 @@ class Advice:
     """The options of a situation.
 
     `title` and `ends` override the default texts in `api.reasons`. `captf why` adds `procedure` to the message.
+    `held` is true if the situation holds a deletion.
     """
 
-    def __init__(self, *options: Option, title: str = "", ends: str = "", procedure: Option | None = None):
-        self.options, self.title, self.ends, self.procedure = options, title, ends, procedure
+    def __init__(
+        self,
+        *options: Option,
+        title: str = "",
+        ends: str = "",
+        procedure: Option | None = None,
+        held: bool = False,
+    ) -> None:
+        self.options = options
+        self.title = title
+        self.ends = ends
+        self.procedure = procedure
+        self.held = held
 
 
 def _held(why: str, *options: Option, procedure: Option | None = None) -> Advice:
-    return Advice(*options, title=f"the deletion is held: {why}", ends=_USER_ACTS, procedure=procedure)
+    return Advice(
+        *options, title=f"the deletion is held: {why}", ends=USER_ACTS, procedure=procedure, held=True
+    )
 
 
 def _finishing(why: str, how: str) -> Advice:
     return Advice(title=f"{why}; {how}", ends="the next reconcile removes the finalizer")
 
 
-_USER_ACTS: Final = "you take one of the steps below"
+USER_ACTS: Final = "you take one of the steps below"
 _REMOVED: Final = "the finalizer will be removed"
 #: These apply only to a terminating object.
 _NO_DESTROY: Final = (*do.RETAIN, do.ABANDON)
@@ -43,7 +57,7 @@ _TRY_AGAIN: Final = (*do.LOGS, do.USE_CURRENT, do.RETRY, do.USE_CURRENT_EXPORTS,
 _UNREADABLE: Final = Advice(*do.RESTORE, do.DELETE_HELD, *_NO_DESTROY)
 #: The infrastructure is probably in use, so the work to finish is the recovery and not the destroy.
 _IN_USE: Final = (*do.RETAIN, do.DESTROY_ANYWAY, do.ABANDON_ANYWAY)
-_NAME_SETTLED: Final = f"the resource has its stored name again, its Node is Ready, or {_USER_ACTS}"
+_NAME_SETTLED: Final = f"the resource has its stored name again, its Node is Ready, or {USER_ACTS}"
 _RENAMED: Final = Advice(do.KEEP_RENAMED, *do.DISOWN_RENAMED, do.REMOVE_RENAMED, ends=_NAME_SETTLED)
 _WAITS: Final = {
     reasons.WAITING_FOR_RUN_LEASE: (do.SHOW_LEASE,),
@@ -187,7 +201,7 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
         do.RESCUE,
         *_NO_DESTROY,
         title="the Job cannot be created: the namespace is being deleted",
-        ends=f"{_USER_ACTS}; Kubernetes rejects new objects in a terminating namespace",
+        ends=f"{USER_ACTS}; Kubernetes rejects new objects in a terminating namespace",
     ),
     (reasons.DELETING, causes.AWAITING_RESCUE): _held(
         "the terminating namespace would delete the retained state", *do.RETAIN, do.ABANDON_RETAINED
@@ -253,12 +267,14 @@ def advice_for(condition: Observation, *, deleting: bool = False) -> Advice:
     if (reason := reasons.REASONS.get(condition.reason)) and reason.ends:
         title, ends = reason.description, reason.ends
     title, ends = advice.title or title, advice.ends or ends
+    held = advice.held
     if deleting and condition.reason in reasons.STATE_HOLDS:
+        held = True
         title = f"the deletion is held: {title}"
-        ends = f"the state is readable again (checked every minute) and the destroy starts, or {_USER_ACTS}"
+        ends = f"the state is readable again (checked every minute) and the destroy starts, or {USER_ACTS}"
     elif deleting and condition.reason == reasons.PAUSED:
         title = f"the deletion is waiting: {title}"
-    return Advice(*advice.options, title=title, ends=ends, procedure=advice.procedure)
+    return Advice(*advice.options, title=title, ends=ends, procedure=advice.procedure, held=held)
 
 
 def options_for(condition: Observation, context: Context) -> tuple[RecoveryOption, ...]:

@@ -83,12 +83,15 @@ class RecoveryOption(msgspec.Struct, frozen=True):
         setting: the field or annotation that a condition names for this option, or "" if it names none.
         interactive: a `captf` command with the same effect that lists the resources and asks first, or "". A person
             gets it in place of `commands`, which stay usable without a terminal.
+        in_text: the form for the text of `captf why`, if `purpose` quotes a command that a person must complete.
+            That command gets its own line in the text, but is not in `commands`, because a script cannot run it.
     """
 
     purpose: str
     commands: tuple[str, ...] = ()
     setting: str = ""
     interactive: str = ""
+    in_text: RecoveryOption | None = None
 
 
 class Option:
@@ -97,6 +100,7 @@ class Option:
     Args:
         destroying: the purpose for a terminating object, if the action lets its destroy start. It says so.
         interactive: see `RecoveryOption`. It is omitted for a user who may not read the state.
+        in_text: see `RecoveryOption`.
         when: the names of other values that must be true, separated by spaces.
         unless: the name of a value that must be false or unknown.
         safe: the action cannot destroy a resource or lose track of one, whatever the cause of the problem is.
@@ -108,6 +112,7 @@ class Option:
         *commands: str,
         destroying: str = "",
         interactive: str = "",
+        in_text: Option | None = None,
         setting: str = "",
         when: str = "",
         unless: str = "",
@@ -117,6 +122,7 @@ class Option:
         self._texts = [Template(text) for text in texts]
         self._printed = [name for text in self._texts for name in text.get_identifiers()]
         self.needs = [*when.split(), *self._printed]
+        self.in_text = in_text
         self.unless = unless
         self.safe = safe
         _check_placeholders([*self.needs, *filter(None, [unless])])
@@ -141,6 +147,7 @@ class Option:
             tuple(commands.splitlines()),
             setting,
             interactive if value("can_preview") else "",
+            self.in_text.render(context) if self.in_text else None,
         )
 
 
@@ -168,10 +175,10 @@ def adoption(*after_retain: str, when: str = "") -> Option:
         "Create the object again from the manifest, without metadata.ownerReferences and with "
         "spec.adoptRetainedState: true",
     )
-    numbered = " ".join(f"{number}. {step}." for number, step in enumerate(steps, start=1))
+    numbered = "\n".join(f"{number}. {step}." for number, step in enumerate(steps, start=1))
     return Option(
-        "Kubernetes cannot undo a deletion, but a new object can adopt the infrastructure and its state: "
-        f"{numbered} Do not remove the finalizer by hand: that deletes the state.",
+        "Kubernetes cannot undo a deletion, but a new object can adopt the infrastructure and its state:\n"
+        f"{numbered}\nDo not remove the finalizer by hand: that deletes the state.",
         when=when,
     )
 
@@ -312,17 +319,29 @@ REMEDIATE = Option(
 # Finish a destroy
 
 _DESTROY_IMAGE = _annotate(f"{keys.DESTROY_IMAGE}=IMAGE")
-OTHER_IMAGE = Option(f"destroy with another module image ({_DESTROY_IMAGE})", when="deleting")
+_OTHER_IMAGE = "destroy with another module image"
+OTHER_IMAGE = Option(
+    f"{_OTHER_IMAGE} ({_DESTROY_IMAGE})",
+    in_text=Option(f"{_OTHER_IMAGE}. Replace IMAGE with its reference", _DESTROY_IMAGE),
+    when="deleting",
+)
+_UNGUARDED_IMAGE = "destroy everything with a module image that has no prevent_destroy"
 UNGUARDED_IMAGE = Option(
-    f"destroy everything with a module image that has no prevent_destroy ({_DESTROY_IMAGE})"
+    f"{_UNGUARDED_IMAGE} ({_DESTROY_IMAGE})",
+    in_text=Option(f"{_UNGUARDED_IMAGE}. Replace IMAGE with its reference", _DESTROY_IMAGE),
 )
 _GIVE_UP = "leave only the resources that cannot be destroyed running and untracked, and destroy the rest"
 _REMOVE = f"captf state rm {_TARGET}"
 _PULL = f"captf state pull {_TARGET} > $name.tfstate"
+_LIST_AND_REMOVE = (f"captf state list {_TARGET}", f"{_REMOVE} ADDRESS")
+_FIND_ADDRESS = "Replace ADDRESS with an address from the list"
 GIVE_UP_RESOURCES = (
     Option(_GIVE_UP, f"{_REMOVE} $failed_addresses", when="can_edit"),
     Option(
-        f"{_GIVE_UP} ({_REMOVE} ADDRESS; see captf state list)", when="can_edit", unless="failed_addresses"
+        f"{_GIVE_UP} ({_REMOVE} ADDRESS; see captf state list)",
+        in_text=Option(f"{_GIVE_UP}. {_FIND_ADDRESS}", *_LIST_AND_REMOVE),
+        when="can_edit",
+        unless="failed_addresses",
     ),
 )
 _SAME_PROVIDER = "if the image has the same provider under another address"
@@ -402,6 +421,13 @@ REMOVE_MOVED = Option(
     "delete the VM on its new host. 3. Run the command with allow-missing from that report, which destroys the "
     "machine's disks. Start with",
     _DELETE_OWNER,
+    in_text=Option(
+        "remove the machine instead, in three steps. First run the command below, which drains the Node. Then repeat "
+        'captf why until it reports "the last destroy failed". The drain has then ended, and nothing is destroyed. '
+        "Only then delete the VM on its new host. Finally, run the command with allow-missing from that report, "
+        "which destroys the machine's disks. Start with",
+        _DELETE_OWNER,
+    ),
     when="can_replace",
     unless="deleting",
 )
@@ -439,14 +465,23 @@ DISOWN_RENAMED = (
     Option(
         f"{_DISOWN} ({_REMOVE} ADDRESS; {_AFTER_DISOWNING})",
         destroying=f"{_DISOWN} ({_REMOVE} ADDRESS), and {_DESTROY_REMAINING}",
+        in_text=Option(
+            f"{_DISOWN} ({_AFTER_DISOWNING}). {_FIND_ADDRESS}",
+            *_LIST_AND_REMOVE,
+            destroying=f"{_DISOWN}, and {_DESTROY_REMAINING}. {_FIND_ADDRESS}",
+        ),
         when="can_disown",
         unless="failed_addresses",
     ),
 )
+_AFTER_REMOVING = (
+    "Its destroy stops too, and captf why then prints a command with allow-missing, which spares that resource and "
+    "destroys the machine's disks. Start with"
+)
 REMOVE_RENAMED = Option(
-    "remove the machine instead, delete its Machine. Its destroy stops too, and captf why then prints a command with "
-    "allow-missing, which spares that resource and destroys the machine's disks. Start with",
+    f"remove the machine instead, delete its Machine. {_AFTER_REMOVING}",
     _DELETE_OWNER,
+    in_text=Option(f"remove the machine instead, by deleting its Machine. {_AFTER_REMOVING}", _DELETE_OWNER),
     when="can_replace",
     unless="deleting",
 )
@@ -561,7 +596,20 @@ DELETE_HELD = Option(
 )
 _SHRINK = f"save the state ({_PULL}) and stop tracking its largest resources ({_REMOVE} ADDRESS)"
 _NO_BACKUP = "do not replace it with a backup, which may list fewer resources"
-SHRINK = Option(f"{_SHRINK}; {_NO_BACKUP}", destroying=f"{_SHRINK}, and then destroy the rest; {_NO_BACKUP}")
+_HOW_TO_SHRINK = (
+    "Do not replace the state with a backup, which may list fewer resources. Replace ADDRESS with the address of "
+    "a large resource"
+)
+SHRINK = Option(
+    f"{_SHRINK}; {_NO_BACKUP}",
+    destroying=f"{_SHRINK}, and then destroy the rest; {_NO_BACKUP}",
+    in_text=Option(
+        f"save the state and stop tracking its largest resources. {_HOW_TO_SHRINK}",
+        _PULL,
+        f"{_REMOVE} ADDRESS",
+        destroying=f"save the state, stop tracking its largest resources, and then destroy the rest. {_HOW_TO_SHRINK}",
+    ),
+)
 START_FRESH = Option(
     "start fresh with a first apply, only if none of the infrastructure exists",
     "$override",
@@ -616,11 +664,21 @@ SHOW_IDENTITY = (
         unless="no_identity",
     ),
 )
+_COPY = "copy the Secret if the object was moved here, because clusterctl move does not move it"
+_GET_SECRET = "get secret $source_secret -o yaml"
 _COPY_SECRET = (
-    "copy the Secret if the object was moved here, because clusterctl move does not move it (run kubectl get secret "
-    "$source_secret -o yaml on the source cluster, and kubectl create -f - on this one)"
+    f"{_COPY} (run kubectl {_GET_SECRET} on the source cluster, and kubectl create -f - on this one)"
 )
-COPY_SECRET = Option(_COPY_SECRET, destroying=f"{_COPY_SECRET}; the destroy then starts")
+_NAME_SOURCE = "Replace SOURCE with the kubeconfig file of the source cluster"
+COPY_SECRET = Option(
+    _COPY_SECRET,
+    destroying=f"{_COPY_SECRET}; the destroy then starts",
+    in_text=Option(
+        f"{_COPY}. {_NAME_SOURCE}",
+        f"kubectl --kubeconfig SOURCE {_GET_SECRET} | kubectl create -f -",
+        destroying=f"{_COPY}. The destroy then starts. {_NAME_SOURCE}",
+    ),
+)
 FIX_SOURCES = Option("find or label the sources that the modules of this namespace may read", "$fix_sources")
 OPT_IN_ACCOUNT = Option(
     "allow Jobs to run as ServiceAccount $account",

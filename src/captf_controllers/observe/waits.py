@@ -46,6 +46,8 @@ from captf_controllers.status.rejections import REJECTION_ADVICE
 #: The credential conditions that can block a Job.
 CREDENTIALS: Final = (types.IDENTITY_ALLOWED, types.CREDENTIALS_MIRRORED, types.RUNNER_RBAC_READY)
 
+#: Starts the message of a hold. `captf why` omits it, because its title says the same.
+HELD_PREFIX: Final = "Deletion is held: "
 _SHRUNK: Final = "you make the state smaller with captf state rm"
 _UNKNOWN_FAILURE: Final = FailedJob(
     "", reasons.DESTROY_FAILED, "the last destroy failed", causes.UNKNOWN_FAILURE
@@ -190,7 +192,7 @@ def _for_remaining(facts: Facts, remaining: Sequence[Dependent]) -> Wait:
 def for_rescue(subject: Subject, *, can_abandon: bool = True) -> Wait:
     """Return the wait for a user to move the object out of a terminating namespace, which would delete its state."""
     cause = (
-        f"Deletion is held: the state is to be retained, but namespace {subject.namespace} is terminating and would "
+        f"{HELD_PREFIX}the state is to be retained, but namespace {subject.namespace} is terminating and would "
         "delete it"
     )
     context = deletion_context(Facts(subject=subject, retain_loses_state=True), abandonable=can_abandon)
@@ -207,7 +209,7 @@ def for_hold(facts: Facts, hold: StateHold) -> Wait:
     if facts.abandon is not None and not facts.abandon_requested:
         ignored = f"The value {messages.quoted(facts.abandon)} of {keys.ABANDON_INFRASTRUCTURE} is ignored."
     advice = f"No destroy runs until {_SHRUNK}. {ignored}".strip() if hold.too_large else ignored
-    condition = _state_condition(hold, f"Deletion is held: {hold.detail}")
+    condition = _state_condition(hold, f"{HELD_PREFIX}{hold.detail}")
     context = deletion_context(facts, abandonable=True)
     held = wait(facts.subject, "DeletionHeld", delays.STATE, condition, context, advice)
     if problem := facts.restore.not_found:
@@ -219,7 +221,7 @@ def for_hold(facts: Facts, hold: StateHold) -> Wait:
 
 def for_side_effect(facts: Facts, side_effect: SideEffect) -> Wait:
     """Return the wait of a deletion that a move, a restore or an uninstall may have caused."""
-    condition = messages.deleting(f"Deletion is held: {side_effect.message}", side_effect.reason)
+    condition = messages.deleting(f"{HELD_PREFIX}{side_effect.message}", side_effect.reason)
     # An abandon does not skip the wait for a cluster's machines and pools.
     context = deletion_context(facts, abandonable=not facts.dependents)
     advice = "Save the manifest: after Retain, a new object with spec.adoptRetainedState: true takes over."

@@ -168,7 +168,7 @@ def test_person_gets_the_commands_that_ask_and_a_script_gets_those_that_do_not(
     captf: CommandLine, machine_case: Case
 ) -> None:
     def printed() -> list[str]:
-        return re.findall(r"(?m)^    (.+)", captf.on(case, "why").text)
+        return re.findall(r"(?m)^     (.+)", captf.on(case, "why").text)
 
     DELETIONS["state lost"](case := machine_case)
     restore, retain, abandon = printed()

@@ -17,6 +17,9 @@ from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import OUTPUTS, Harness
 from tests.support.paths import REPOSITORY
+from tests.support.samples import WIDTH
+
+from captf_controllers.cli.why import layout
 
 SAMPLE = re.compile(r"^\$ captf (.*)\n(?!\$ )((?:.*\n)*?)```", re.MULTILINE)
 
@@ -43,7 +46,9 @@ def captf(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[CommandLi
         yield CommandLine(harness, harness.server.kubeconfig(tmp_path / "config"))
 
 
-def test_sample_output_is_current(captf: CommandLine) -> None:
+def test_sample_output_is_current(captf: CommandLine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(layout, "on_terminal", lambda: True)
+    monkeypatch.setenv("COLUMNS", str(WIDTH))
     path = REPOSITORY / "docs" / "cli.md"
     page = path.read_text()
     (sample,) = (match for match in SAMPLE.finditer(page) if match[1].startswith("why "))

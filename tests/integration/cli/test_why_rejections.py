@@ -33,5 +33,5 @@ def test_rejected_destroy_offers_to_change_the_quota_before_retain(case: Case, c
     (finding,) = captf.why(case)["findings"]
     assert finding["code"] == "DestroyDue"
     for text in (captf.on(case, "why").text, case.message("Deleting")):
-        words = " ".join(text.split())
-        assert words.index("change the quota") < words.index("Retain")
+        words = " ".join(text.lower().split())
+        assert words.index("change the quota") < words.index("retain")

@@ -39,7 +39,7 @@ Scenario = Callable[[CommandLine, Case], Samples]
 def message(captf: CommandLine, case: Case) -> str:
     """Return the title and the message of the first finding of `captf why`."""
     _, finding, *_ = captf.on(case, "why").text.split("\n\n")
-    return re.split(r"\n  (?:Ends when|Next attempt|To |You can )", finding)[0]
+    return re.split(r"\n  (?:Ends when|Next attempt)", finding)[0]
 
 
 def note(captf: CommandLine, case: Case) -> str:

@@ -11,6 +11,7 @@ from captf_controllers.observe.advice import CATALOG
 from captf_controllers.observe.recovery import Option, RecoveryOption
 
 OPTIONS = {one for advice in CATALOG.values() for one in (*advice.options, advice.procedure) if one}
+OPTIONS |= {one.in_text for one in OPTIONS if one.in_text}
 #: The API server chooses the UID, and CAPTF builds the others, which are whole commands.
 TRUSTED = {"uid", "delete_unowned", "fix_sources", "override", "unlock"}
 PLAIN = "PLAIN"
@@ -42,7 +43,9 @@ def test_value_stays_one_printable_argument(text: str, shown: str, is_tuple: boo
         expected = [word.replace(PLAIN, shown) for word in words_of(render(option, PLAIN))]
         rendered = render(option, (text,) if is_tuple else text)
         assert words_of(rendered) == expected
-        assert f"{rendered.purpose}{rendered.setting}".isprintable()
+        lines = f"{rendered.purpose}{rendered.setting}".split("\n")
+        assert len(lines) == len(render(option, PLAIN).purpose.split("\n"))
+        assert all(map(str.isprintable, lines))
 
 
 def test_value_never_becomes_a_flag() -> None:

@@ -10,7 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from captf_controllers.cli.output_types import type_expression
-from captf_controllers.cli.why.diagnosis import Diagnosis, Finding, age, as_json, as_text
+from captf_controllers.cli.why.diagnosis import Diagnosis, Finding, age, as_json
+from captf_controllers.cli.why.layout import as_text
 from captf_controllers.observe.recovery import RecoveryOption
 
 NOW = datetime(2026, 9, 25, 12, 0, tzinfo=UTC)
@@ -91,14 +92,18 @@ def test_text_format_of_a_diagnosis() -> None:
     assert text == (
         "TerraformMachine team-a/m1, being deleted since 2026-09-25T11:54:00Z (6m)\n"
         "\n"
-        "the deletion is held, since 2026-09-25T11:55:00Z (5m)\n"
+        "the deletion is held (5m)\n"
         "  The Secret is missing.\n"
         "  Second line.\n"
         "  Ends when: the state reads\n"
         "  Next attempt: 2026-09-25T12:00:30Z (in 30s)\n"
-        "  To restore a backup:\n"
-        "    kubectl annotate a b\n"
-        "  You can ask the provider\n"
+        "\n"
+        "  Options:\n"
+        "\n"
+        "  1. Restore a backup:\n"
+        "     kubectl annotate a b\n"
+        "\n"
+        "  2. Ask the provider.\n"
         "\n"
         "This diagnosis relies on the object's conditions, because you lack these permissions:\n"
         "  list secrets\n"

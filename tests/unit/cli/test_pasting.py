@@ -8,7 +8,8 @@ import pytest
 
 from captf_controllers.cli import pasting
 from captf_controllers.cli.captf import main
-from captf_controllers.cli.why.diagnosis import Diagnosis, Finding, as_text
+from captf_controllers.cli.why.diagnosis import Diagnosis, Finding
+from captf_controllers.cli.why.layout import as_text
 from captf_controllers.observe.recovery import RecoveryOption
 
 
