@@ -247,6 +247,11 @@ def deleted(kind: Kind, *owners: Object, true: tuple[str, ...] = ("Deleting",), 
     return obj | {"status": {"conditions": [{"type": type_, "status": "True"} for type_ in true]}}
 
 
+def machine_of_a(**metadata: object) -> Object:
+    reference = {"apiGroup": TERRAFORM_MACHINE.group, "kind": TERRAFORM_MACHINE.kind, "name": "a"}
+    return make(MACHINE, "a", spec={"infrastructureRef": reference}, **metadata)
+
+
 OLD_CLUSTER = make(CLUSTER, "a", **TERMINATING)
 OLD_MACHINE = make(MACHINE, "a", **TERMINATING)
 DELETIONS = {
@@ -257,6 +262,17 @@ DELETIONS = {
         [make(MACHINE, "a"), deleted(TERRAFORM_MACHINE, OLD_MACHINE)],
         [],
         ["TerraformMachine"],
+    ),
+    "owner has another UID": (
+        [machine_of_a(uid="new", **TERMINATING), deleted(TERRAFORM_MACHINE, OLD_MACHINE)],
+        [],
+        ["Machine", "TerraformMachine"],
+    ),
+    "owner reference is lost": ([machine_of_a(), deleted(TERRAFORM_MACHINE)], [], ["TerraformMachine"]),
+    "Machine of another namespace": (
+        [machine_of_a(namespace="other"), deleted(TERRAFORM_MACHINE)],
+        ["TerraformMachine"],
+        [],
     ),
     "draining": ([OLD_MACHINE, make(TERRAFORM_MACHINE, "a", OLD_MACHINE)], [], ["Machine"]),
     "manager was down": ([OLD_MACHINE, deleted(TERRAFORM_MACHINE, OLD_MACHINE, true=())], [], ["Machine"]),
