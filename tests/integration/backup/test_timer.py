@@ -7,7 +7,7 @@ from click.testing import CliRunner
 from tests.support.backup_site import Site
 from tests.support.environment import OPERATOR, TEAM
 
-from captf_controllers.api.kinds import CLUSTER
+from captf_controllers.api.kinds import CLUSTER, TERRAFORM_MACHINE_TEMPLATE
 from captf_controllers.backup import folder
 from captf_controllers.cli.captf import main
 from captf_runtime.objects import NAMESPACE, SECRET, parse_time
@@ -55,3 +55,28 @@ def test_backup_of_a_terminating_namespace_is_passed_over(
 
     assert f"The newest is {partial}.\nBackup: {good}" in output
     assert site.harness.exists(SECRET, "m1-bootstrap", TEAM)
+
+
+@pytest.mark.parametrize("lost_again", [False, True])
+def test_recreated_namespace_without_a_cluster_is_not_restored_from_the_folder(
+    site: Site, lost_again: bool
+) -> None:
+    good = site.back_up()
+    site.lose()
+    site.harness.create(CLUSTER, {"metadata": {"name": "other"}, "spec": {"paused": True}}, "default")
+    template = {"template": {"spec": {"source": {"image": "example.com/modules/x:v1"}}}}
+    site.harness.create(TERRAFORM_MACHINE_TEMPLATE, {"metadata": {"name": "workers"}, "spec": template}, TEAM)
+    recreated = site.back_up()
+    site.harness.client.delete(TERRAFORM_MACHINE_TEMPLATE, "workers", TEAM, propagation_policy="Background")
+    if lost_again:
+        site.back_up()
+
+    output = site.restore("-n", TEAM, expect=1)
+
+    assert (
+        f"has no Cluster in {recreated}. The last backup with a Cluster in that namespace is {good}."
+        in output
+    )
+    assert not site.harness.exists(TERRAFORM_MACHINE_TEMPLATE, "workers", TEAM)
+    assert site.captf("restore", recreated, "-n", TEAM, "--yes").exit_code == 0
+    assert site.harness.exists(TERRAFORM_MACHINE_TEMPLATE, "workers", TEAM)
