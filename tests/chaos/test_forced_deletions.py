@@ -8,6 +8,8 @@ from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import POOL_REF, Outcome
 
 from captf_controllers.api import names
+from captf_controllers.api.annotations import CONFIRM_NO_RESOURCES
+from captf_runtime.objects import Object, name_of
 
 DURABLE = names.durable_inputs_secret(*POOL_REF)
 APPLIED = names.applied_inputs_secret(*POOL_REF)
@@ -73,3 +75,22 @@ def test_limit_applies_only_until_the_manager_reads_the_state(
     assert bool(env.cloud.waived) == paused
     actions.finish_job(env, POOL_REF, "succeeded")  # The state is not read while a retry runs.
     assert settled_state_condition(env).startswith("False/") != paused
+
+
+def test_confirmation_that_stays_in_git_does_not_cover_a_later_apply(env: CheckedEnvironment) -> None:
+    def crash(job: Object) -> None:
+        env.runner.start(job)
+        env.runner.kill(job, "unchanged")
+        assert settled_state_condition(env) == HELD
+
+    starting_points.machine_and_pool_applying(env)
+    first = env.running_job(POOL_REF.name, op="apply")
+    crash(first)
+    actions.annotate(env, POOL_REF, CONFIRM_NO_RESOURCES, name_of(first))
+    settled_state_condition(env)
+    crash(env.running_job(POOL_REF.name, op="apply"))
+
+    actions.annotate(env, POOL_REF, CONFIRM_NO_RESOURCES, name_of(first))
+
+    assert settled_state_condition(env) == HELD
+    assert not env.unfinished_jobs(POOL_REF)

@@ -183,6 +183,7 @@ def test_vanished_guarded_apply_is_recorded_as_partly_applied(harness: Harness) 
     harness.start_pod(job)
     harness.client.delete(JOB, name_of(job), TEAM, propagation_policy="Background")
     harness.step()
+    harness.advance(61)  # The run lease of a deleted Job lasts for a minute.
     harness.reconcile(KIND, NAME)
     assert json.loads(record(harness)["captf.io/partial-cluster-outputs"]) == {
         "exportsHash": annotations_of(job)["captf.io/cluster-outputs-hash"],

@@ -92,6 +92,17 @@ def test_job_name_is_stable() -> None:
     )
 
 
+@pytest.mark.parametrize("name", ["demo", "web-a7-abcdef", "x" * 100])
+@pytest.mark.parametrize("attempt", [1, 12, names.MAX_ATTEMPT])
+def test_attempt_is_read_from_a_job_name(name: str, attempt: int) -> None:
+    assert names.job_attempt(names.job_name("TerraformCluster", name, "apply", attempt, "h2:x")) == attempt
+
+
+@pytest.mark.parametrize("text", ["", "job", "captf-c-demo-apply-a0-37ab48", "captf-c-demo-apply-a1"])
+def test_other_text_has_no_attempt(text: str) -> None:
+    assert names.job_attempt(text) == 0
+
+
 def test_job_name_hashes_a_long_object_name() -> None:
     name = "a-very-long-name-of-a-machine-that-does-not-fit"
     job = names.job_name("TerraformMachine", name, "refresh", 12, "h2:x", "tick")
