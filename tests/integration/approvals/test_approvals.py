@@ -265,6 +265,28 @@ class TestManual:
         assert manual.reconcile(KIND, NAME) == 600.0
         assert manual.status_and_reason(KIND, NAME, "Ready") == "True/Ready"
 
+    def rejected(self, harness: Harness) -> None:
+        job = change(harness)
+        harness.server.faults.add(Match(verb="create", resource="terraformplans"), error(403, "Forbidden"))
+        harness.finish_job(job, plan=PLAN, steps=("init", "validate", "plan"))
+        harness.settle(KIND, NAME)
+
+    def test_rejected_plan_is_stored_later_without_another_job(self, manual: Harness) -> None:
+        self.rejected(manual)
+        for _ in range(15):
+            manual.advance(60)
+            assert 0 < manual.settle(KIND, NAME) <= 60
+        assert manual.status_and_reason(KIND, NAME, "RequestRejected") == "True/RequestRejected"
+        manual.server.faults.clear()
+        manual.settle(KIND, NAME)
+        assert only_plan(manual, "Pending")["spec"]["planHash"] == PLAN["hash"]
+        assert len(manual.jobs(op="plan")) == 1
+
+    def test_rejected_plan_does_not_delay_the_plan_of_the_next_change(self, manual: Harness) -> None:
+        self.rejected(manual)
+        change(manual, "example.com/modules/x:v3")
+        assert len(manual.jobs(op="plan")) == 2
+
     def test_a_deletion_needs_no_approval(self, manual: Harness) -> None:
         plan = self.planned(manual)
         manual.delete(KIND, NAME)
