@@ -9,15 +9,19 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from captf_controllers.api.conditions import REQUEST_REJECTED
+from captf_controllers.json_paths import list_at, text_at
 from captf_controllers.reconcile.scope import Scope
 from captf_controllers.reconcile.writes import store_rejection
 from captf_controllers.status.rejections import is_rejection, rejection_message
 from captf_runtime.client.errors import ApiError, NamespaceTerminating
+from captf_runtime.objects import Object
 
 
 def report_rejection(scope: Scope, error: Exception | None) -> bool:
-    """Set the condition after a rejection, or remove it after a reconcile that succeeded. Return whether it was set.
+    """Set the condition after a rejection, or remove it after a reconcile that succeeded.
 
+    Return whether the object needs a retry. While it has the condition, a change of its status enqueues no reconcile.
     `scope.status` gets the condition even if the patch fails, so that the alert still reports the object.
 
     Args:
@@ -30,10 +34,15 @@ def report_rejection(scope: Scope, error: Exception | None) -> bool:
     if rejection is None:
         if error is None:
             store_rejection(scope, None)
-        return False
+        return has_rejection(scope.write.stored or scope.before) and not scope.write.finalizer_removed
     with suppress(ApiError):  # The rejection already causes a retry.
         store_rejection(scope, rejection_message(rejection))
     return True
+
+
+def has_rejection(obj: Object) -> bool:
+    """Return whether a stored object has the condition."""
+    return any(text_at(one, "type") == REQUEST_REJECTED for one in list_at(obj, "status", "conditions"))
 
 
 def _find_rejection(scope: Scope, error: Exception | None) -> ApiError | None:

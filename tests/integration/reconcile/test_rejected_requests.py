@@ -185,3 +185,16 @@ def test_error_that_the_controller_logs_does_not_quote_a_secret(
     with pytest.raises(ApiError, match=r"rules\.example\.com") as raised:
         machine_case.reconcile()
     assert "hunter2" not in f"{raised.value} {raised.value!r} {machine_case.object}"
+
+
+def test_object_is_requeued_if_the_removal_of_the_condition_conflicts(machine_case: Case) -> None:
+    """The other write may have changed only the status, which enqueues nothing while the condition is set."""
+    case = machine_case
+    finish_first_apply(case)
+    reject(case, Match("patch", "jobs"))
+    run_steps(case, do.settle, is_reported, inject.clear_api_faults)
+    case.harness.server.faults.add(own_patch(case, "status"), error(409, "Conflict"))
+    assert 0 < case.reconcile() <= 60
+    run_steps(case, is_reported, inject.clear_api_faults)
+    assert case.reconcile() > 60
+    run_steps(case, is_not_reported)
