@@ -176,6 +176,17 @@ spec:
                     type: integer
                     format: int32
                     minimum: 0
+                  vms:
+                    description: The VMs that the plan deletes, replaces or forgets although they may be in use.
+                      The last entry may count those that are not listed.
+                    type: array
+                    items:
+                      description: A resource address, its planned actions and their cause.
+                      type: string
+                      maxLength: 256
+                      minLength: 1
+                    maxItems: 10
+                    x-kubernetes-list-type: atomic
               targetRef:
                 description: The object that the plan belongs to.
                 type: object

@@ -62,6 +62,15 @@ class PlanSummary(Wire, frozen=True):
     truncated: Annotated[bool | None, doc("True if resources lists only some of the changed resources.")] = (
         None
     )
+    vms: Annotated[
+        tuple[Annotated[str, text("A resource address, its planned actions and their cause.", 1, 256)], ...]
+        | None,
+        items(
+            "The VMs that the plan deletes, replaces or forgets although they may be in use. The last entry may count "
+            "those that are not listed.",
+            10,
+        ),
+    ] = None
     diff: Annotated[
         str | None,
         text(
