@@ -21,6 +21,15 @@ def code(text: str) -> str:
     return f"`{text}`" if text else ""
 
 
+def described(description: str, facts: Iterable[str]) -> str:
+    """Return a table cell with a description, and below it the facts that are not empty.
+
+    A column for each fact would push the description out of the page.
+    """
+    line = f"*{'; '.join(filter(None, facts))}*"
+    return f"{description}<br>{line}" if description else line
+
+
 def escape(text: str) -> str:
     """Escape the characters of plain text that Markdown would interpret. Inline code stays as it is."""
     return _SPECIAL.sub(lambda found: found[1] or ("&lt;" if found[0] == "<" else f"\\{found[0]}"), text)
