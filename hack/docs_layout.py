@@ -94,7 +94,9 @@ def main() -> None:
     if not (SITE / "index.html").is_file():
         sys.exit("The site is not built. Run: make docs")
     if findings := find_hidden_content(chromium, SITE):
-        advice = f"In a window of {WIDTH} pixels, these elements are cut off. Use fewer columns or shorter names."
+        advice = (
+            f"In a window of {WIDTH} pixels, these elements are cut off. Use fewer columns or shorter names."
+        )
         sys.exit("\n".join([advice, *findings]))
     print(f"All tables and code blocks of {len(pages_of(SITE))} pages fit a window of {WIDTH} pixels.")
 
