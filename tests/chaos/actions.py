@@ -19,6 +19,7 @@ from tests.chaos.checked_environment import ApiFault, CheckedEnvironment, TakenB
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, ObjectRef, Run
 from tests.chaos.cloud_environment import MACHINE_FINALIZER, kind_of, ref_of
 from tests.chaos.invariants import CREDENTIALS_MARKER, VARIABLE_MARKER, conditions_of
+from tests.chaos.known_issues import KnownIssue
 from tests.chaos.simulated_runner import Effect, pod_name
 from tests.support import cluster_backup
 from tests.support.cluster_backup import RestoreOptions
@@ -486,29 +487,29 @@ def delete_secrets(env: CheckedEnvironment, ref: ObjectRef, group: SecretGroup) 
         "plan key": [names.plan_key_secret(*ref)],
     }
     deleted = list(groups[group])
-    _waive_unread_apply(env, ref, deleted)
+    _excuse_unread_apply(env, ref, deleted)
     env.force_delete_secrets(deleted)
     if group == "inputs":
         env.cloud.deleted_inputs.add(ref)
     env.waive_resources_without_evidence()
 
 
-def _waive_unread_apply(env: CheckedEnvironment, ref: ObjectRef, deleted: list[str]) -> None:
-    """Exclude the documented limit: a failed apply's only record is deleted before the manager has read the state."""
+def _excuse_unread_apply(env: CheckedEnvironment, ref: ObjectRef, deleted: list[str]) -> None:
+    """Excuse the loss if a failed apply's only record is deleted before the manager has read the state."""
     obj, durable = env.object_of(ref), env.peek(SECRET, names.durable_inputs_secret(*ref))
     if obj is None or durable is None:
         return
     state, marks, records = env.state_of(ref), annotations_of(obj), annotations_of(durable)
-    reason = "the record of a failed apply was deleted before the manager read the state"
+    tracked = set(env.cloud.tracked(ref))
     if name_of(durable) in deleted and ledger_keys.UNCONFIRMED_APPLY in records.keys() - marks.keys():
-        env.cloud.waive(ref, reason, except_for=state.ids or ())
+        env.cloud.lose(tracked.difference(state.ids or ()), KnownIssue.RECORD_DELETED)
     if state.ids and set(state.secrets) <= set(deleted) and ledger_keys.APPLIED_AS not in marks:
         has_ended = json.loads(records.get(ledger_keys.APPLY_PROGRESS, "{}")).get("ended")
         has_succeeded = any(
             run.succeeded for run in env.cloud.runs.values() if run.ref == ref and run.changing
         )
         if has_ended and not has_succeeded:
-            env.cloud.waive(ref, reason)
+            env.cloud.lose(tracked, KnownIssue.RECORD_DELETED)
 
 
 def corrupt_state(env: CheckedEnvironment, ref: ObjectRef, corruption: Corruption) -> None:
@@ -650,14 +651,8 @@ def restore_backup(env: CheckedEnvironment, ref: ObjectRef, options: RestoreOpti
     # No controller can know about a run that is newer than the backup. An etcd snapshot keeps all UIDs, so it does
     # not even show that a pending Job may have run since.
     known = env.backup.changing if is_etcd else env.backup.runs
-    for name, resource in cloud.existing.items():
-        if not any(resource.created_by is run for run in known):
-            cloud.waived[name] = "it was created by a run that is newer than the backup"
-    for other in cloud.modules:
-        if env.object_of(other) is None:
-            cloud.waive(other, "its object was not restored")
+    cloud.record_restore(known, lost=[other for other in cloud.modules if env.object_of(other) is None])
     cloud.requested_restores = set(env.backup.requested_restores)
-    cloud.retry_requests = dict.fromkeys(cloud.retry_requests, False)  # The backup may predate their use.
     collect_garbage(env, ref)
 
 

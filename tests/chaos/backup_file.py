@@ -87,17 +87,12 @@ def reuse_ids(env: CheckedEnvironment, ref: ObjectRef) -> set[str]:
 
 def _forget_newer_facts(env: CheckedEnvironment, file: BackupFile) -> None:
     cloud = env.cloud
-    for name, resource in cloud.existing.items():
-        if not any(resource.created_by is run for run in file.runs):
-            cloud.waived[name] = "it was created by a run that is newer than the backup"
-    for ref in cloud.modules:
-        if (obj := env.object_of(ref)) is None:
-            cloud.waive(ref, "its object was not restored")
-        elif ref in file.requested_deletions:
+    cloud.record_restore(file.runs, lost=[ref for ref in cloud.modules if env.object_of(ref) is None])
+    for ref in file.requested_deletions:
+        if obj := env.object_of(ref):
             cloud.requested_deletions.add(uid_of(obj))
     cloud.down_since_any_miss.clear()  # A restored state does not excuse the loss of a renamed server.
     cloud.requested_restores = set(file.requested_restores)
-    cloud.retry_requests = dict.fromkeys(cloud.retry_requests, False)
 
 
 def _rebuild_statuses(env: CheckedEnvironment) -> None:

@@ -19,15 +19,24 @@ from tests.support.environment import KINDS, TEAM, Harness
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import ledger_keys, names, storage_keys
 from captf_controllers.api.finalizers import finalizer_of
-from captf_controllers.api.kinds import CLUSTER, MACHINE, OWNER_KINDS, TERRAFORM_MACHINE_POOL_MACHINE
+from captf_controllers.api.kinds import (
+    CLUSTER,
+    MACHINE,
+    OWNER_KINDS,
+    TERRAFORM_CLUSTER_IDENTITY,
+    TERRAFORM_MACHINE_POOL_MACHINE,
+)
 from captf_controllers.api.labels import CLUSTER_NAME, OP, OWNER_KIND, OWNER_NAME
 from captf_controllers.state.protection import discard
 from captf_runtime.client.errors import NotFound
 from captf_runtime.objects import (
     JOB,
+    LEASE,
     NAMESPACE,
     POD,
+    ROLE_BINDING,
     SECRET,
+    SERVICE_ACCOUNT,
     Kind,
     Object,
     annotations_of,
@@ -41,6 +50,10 @@ from captf_runtime.objects import (
 )
 
 MACHINE_FINALIZER = "machine.cluster.x-k8s.io"
+#: The kinds that a check can compare before and after a reconcile.
+OBSERVED_KINDS = SECRET, LEASE, SERVICE_ACCOUNT, ROLE_BINDING, CLUSTER, TERRAFORM_CLUSTER_IDENTITY
+#: The annotations with which a user ends a backoff.
+_REQUESTS = "captf.io/retry-requested-at", keys.DESTROY_IMAGE, keys.DESTROY_INFRASTRUCTURE, keys.USE_CURRENT
 
 
 def ref_of(job: Object) -> ObjectRef:
@@ -109,6 +122,10 @@ class CloudEnvironment(Harness):
 
     def peek(self, kind: Kind, name: str, namespace: str = TEAM) -> Object | None:
         return self.server.objects.get(kind, namespace, name)
+
+    def observed_objects(self) -> dict[Kind, list[Object]]:
+        """Return the objects of `OBSERVED_KINDS` in all namespaces."""
+        return {kind: self.stored(kind, "") for kind in OBSERVED_KINDS}
 
     def state_of(self, ref: ObjectRef) -> StoredState:
         """Read the state as Terraform would, without using CAPTF's own reader."""
@@ -289,7 +306,10 @@ class CloudEnvironment(Harness):
             is_unapplied = run.op == "apply" or ref in self.cloud.deleted_inputs
             durable = not is_unapplied and self.peek(SECRET, names.durable_inputs_secret(*ref))
             run.inputs_lost = not durable and self.peek(SECRET, names.applied_inputs_secret(*ref)) is None
-            if (obj := self.object_of(ref)) and (values := self.runner.values_of(job)):
+            obj = self.object_of(ref) or {}
+            run.owner_uid = uid_of(obj)
+            run.requests = [annotations_of(obj).get(key) for key in _REQUESTS]
+            if obj and (values := self.runner.values_of(job)):
                 exports = self.runner.input_of(job, "captf_cluster_outputs")
                 run.fingerprint = uid_of(obj), obj["spec"], values, exports, self.runner.members_of(job)
                 if run.op == "apply" and self._has_cached_older_key(values.identity):

@@ -8,6 +8,7 @@ from tests.chaos.checked_environment import ApiFault, CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
 from tests.chaos.cloud_environment import is_finished
 from tests.chaos.invariants import REJECTING_WEBHOOK, conditions_of
+from tests.chaos.known_issues import KnownIssue
 from tests.chaos.simulated_runner import pod_name
 from tests.support.environment import TEAM
 
@@ -368,7 +369,7 @@ def test_deleted_job_is_reported_again_if_the_cache_shows_it_late(env: CheckedEn
     env.advance(10)
     env.checked_reconcile(CLUSTER_REF)
     assert [event["related"] for event in env.events.of("JobInterrupted")] == [name_of(job)] * 3
-    assert env.cloud.repeatable_events == [("JobInterrupted", name_of(job))]
+    assert env.cloud.excused == {(KnownIssue.REPEATED_EVENT, name_of(job))}
 
 
 def test_simulated_apply_does_not_create_a_server_that_was_lost_after_its_plan(
