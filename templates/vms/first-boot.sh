@@ -211,24 +211,6 @@ add_repository() {
   fi
 }
 
-# Prints the major version of the image's containerd, or else of the package. It prints nothing if that is unknown.
-containerd_major_version() {
-  if has containerd; then
-    containerd --version | cut -d ' ' -f 3
-  else
-    retry apt-get update --quiet >&2 || true
-    LC_ALL=C apt-cache policy containerd | sed -n 's/^ *Candidate: //p'
-  fi | sed -En 's/^(v|[0-9]+:)?([0-9]+)[.].*/\2/p'
-}
-
-# check_containerd MINOR: from 1.38 on, the kubelet needs the CRI method RuntimeConfig, which containerd 2.0 added.
-check_containerd() {
-  if [ "$1" -ge 38 ] && ! has crio && ! has cri-docker && [ "$(containerd_major_version)" = 1 ]; then
-    fail "Kubernetes 1.$1 needs containerd 2, but the image or its APT sources have containerd 1." \
-      "Use an image that has containerd 2 or installs it, such as Ubuntu 24.04, or stay on Kubernetes 1.37."
-  fi
-}
-
 install_packages() {
   # An unreachable source matters only if the installation needs it.
   apt-get update --quiet || true
@@ -298,12 +280,8 @@ install_programs() {
     esac
   done
   if [ -n "$version" ]; then
-    minor=$(echo "$version" | cut -d . -f 2)
-    add_repository "$minor"
-    check_containerd "$minor"
+    add_repository "$(echo "$version" | cut -d . -f 2)"
     packages="$packages kubeadm=$version-* kubelet=$version-* kubectl=$version-*"
-  elif ! has containerd; then
-    check_containerd "$(kubeadm version --output short | cut -d . -f 2)"
   fi
   # shellcheck disable=SC2086
   retry install_packages $packages ||
