@@ -24,7 +24,7 @@ jobs:
         run: test "$GITHUB_REF_NAME" = "v$(PYTHONPATH=src python -c 'import captf_controllers as c; print(c.__version__)')"
       - uses: docker/setup-qemu-action@v3
       - uses: docker/setup-buildx-action@v3
-      - uses: sigstore/cosign-installer@v3
+      - uses: sigstore/cosign-installer@v4.1.2 # This action has no tag v4.
       - uses: docker/login-action@v3
         with:
           registry: ghcr.io
