@@ -156,6 +156,42 @@ def test_base_image_provides_a_shell_and_a_libc(registry: str) -> None:
     assert config["rootfs"]["diff_ids"] == list(map(digest_of, layers))
 
 
+ROOT = "root:x:0:0:root:/root:/bin/sh\n"
+JOB_USER = "nonroot:x:65532:65532::/captf/work:\n"
+
+
+@pytest.mark.parametrize(
+    ("layer", "users"),
+    [
+        ({"a": ""}, ROOT + JOB_USER),
+        ({"etc/passwd": "git:x:7:65532::/:"}, "git:x:7:65532::/:\n" + JOB_USER),
+        ({"etc/passwd": "app:x:65532:65532::/app:\n"}, "app:x:65532:65532::/app:\n"),
+        ({"etc/passwd": "->../users", "users": "git:x:7:7::/:\n"}, "git:x:7:7::/:\n" + JOB_USER),
+        ({"etc/.wh.passwd": ""}, JOB_USER),
+    ],
+    ids=["lower-layer", "no-line-break", "has-the-user", "link", "deleted"],
+)
+def test_user_of_jobs_is_added_to_the_users_of_the_base(
+    registry: str, layer: dict[str, str], users: str
+) -> None:
+    base = push_base(registry, {"etc/passwd": ROOT}, layer)
+    result = build(f"--base {base} --runtime ./amd64 --platform linux/amd64 --no-verify")
+    assert (result.exit_code, "65532" in result.stderr) == (0, False), result.stderr
+    assert image_files()["etc/passwd"] == (0o644, users.encode())
+
+
+@pytest.mark.parametrize(
+    "layer",
+    [{"etc/passwd": "#" * (1 << 21)}, {"etc": "->config", "config/passwd": ROOT}],
+    ids=["too-large", "linked-directory"],
+)
+def test_build_warns_if_it_cannot_add_the_user(registry: str, layer: dict[str, str]) -> None:
+    result = build(
+        f"--base {push_base(registry, layer)} --runtime ./amd64 --platform linux/amd64 --no-verify"
+    )
+    assert (result.exit_code, f"add the line {JOB_USER.strip()}" in result.stderr) == (0, True), result.stderr
+
+
 @pytest.mark.parametrize(
     ("layer", "platform", "message"),
     [

@@ -17,6 +17,7 @@ from captf_controllers.authoring.oci.repository import Repository
 
 _DOCKER_LAYER = "application/vnd.docker.image.rootfs.diff.tar"
 _MAX_LINKS = 40
+_MAX_FILE_BYTES = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +27,7 @@ class BaseImage:
     Attributes:
         config: The image configuration.
         layers: The descriptors of the layers.
+        archives: The downloaded layers.
         files: For each path, the target of the symbolic link, or "" for other files. None if a layer is compressed
             in a format that Python cannot read, such as zstd.
     """
@@ -33,11 +35,30 @@ class BaseImage:
     reference: str
     config: Mapping[str, Any]
     layers: Sequence[Mapping[str, Any]]
+    archives: Sequence[Path]
     files: Mapping[str, str] | None
 
     def may_contain(self, path: str) -> bool:
         """Return whether an absolute path exists after following symbolic links. True if the files are unknown."""
-        return self.files is None or _exists(self.files, path)
+        return self.files is None or _resolve(self.files, path) in self.files
+
+    def read(self, path: str) -> bytes | None:
+        """Return the content of a file, after following symbolic links. A file that does not exist is empty.
+
+        Return None if the files are unknown, or if the path is not a regular file of at most 1 MiB.
+        """
+        if self.files is None:
+            return None
+        resolved = _resolve(self.files, path)
+        if resolved not in self.files:
+            return b""
+        for archive in reversed(self.archives):
+            with tarfile.open(archive, "r:*") as layer:
+                if entry := next((each for each in layer if _path_of(each) == resolved), None):
+                    is_readable = entry.isfile() and entry.size <= _MAX_FILE_BYTES
+                    content = layer.extractfile(entry) if is_readable else None
+                    return content.read() if content else None
+        return None
 
 
 def pull_base(repository: Repository, reference: str, architecture: str, layout: Layout) -> BaseImage:
@@ -66,7 +87,7 @@ def pull_base(repository: Repository, reference: str, architecture: str, layout:
         raise AuthoringError(
             f"The base image {reference} is not an OCI or Docker v2 container image."
         ) from None
-    return BaseImage(reference, config, layers, _list_files(archives))
+    return BaseImage(reference, config, layers, archives, _list_files(archives))
 
 
 def _digest(descriptor: Mapping[str, Any]) -> str:
@@ -94,9 +115,7 @@ def _list_files(archives: Sequence[Path]) -> dict[str, str] | None:
     for archive in archives:
         try:
             with tarfile.open(archive, "r:*") as layer:
-                added = {
-                    posixpath.normpath(f"/{e.name}".replace("//", "/")): e.linkname * e.issym() for e in layer
-                }
+                added = {_path_of(entry): entry.linkname if entry.issym() else "" for entry in layer}
         except tarfile.ReadError:
             return None
         whiteouts = [posixpath.split(path) for path in added if posixpath.basename(path).startswith(".wh.")]
@@ -108,7 +127,12 @@ def _list_files(archives: Sequence[Path]) -> dict[str, str] | None:
     return files
 
 
-def _exists(files: Mapping[str, str], path: str) -> bool:
+def _path_of(entry: tarfile.TarInfo) -> str:
+    return posixpath.normpath(f"/{entry.name}".replace("//", "/"))
+
+
+def _resolve(files: Mapping[str, str], path: str) -> str | None:
+    """Follow the symbolic links in a path. Return None if they are circular."""
     resolved, pending, links = "/", path.split("/"), 0
     while pending and links <= _MAX_LINKS:
         candidate = posixpath.normpath(posixpath.join(resolved, pending.pop(0)))
@@ -117,4 +141,4 @@ def _exists(files: Mapping[str, str], path: str) -> bool:
             pending, links = target.split("/") + pending, links + 1
         else:
             resolved = candidate
-    return not pending and resolved in files
+    return None if pending else resolved
