@@ -111,6 +111,18 @@ def test_wrapped_and_scaffolded_modules_become_ready(tmp_path: Path, monkeypatch
 
 @pytest.mark.slow
 @pytest.mark.long
+def test_variable_with_a_hyphen_is_taken_from_the_environment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    module = shutil.copytree(MODULES / "cluster", tmp_path / "cluster")
+    write_files(module, {"z.tf": 'variable "api-password" { sensitive = true }'})
+    monkeypatch.setenv("TF_VAR_api-password", "hunter2")
+    done = captf_module(f"try {module} --env TF_VAR_api-password")
+    assert done.exit_code == 0, done.output
+
+
+@pytest.mark.slow
+@pytest.mark.long
 def test_mirror_of_terraforms_registry_serves_opentofu(tmp_path: Path) -> None:
     mirror = tmp_path / "mirror"
     write_mirror(mirror)

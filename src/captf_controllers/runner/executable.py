@@ -52,4 +52,6 @@ def copy_to(destination: str, environ: Mapping[str, str]) -> None:
 def _launcher() -> str:
     source = str(Path(__file__).absolute().parents[2])
     start = f"import sys; sys.path.append({source!r}); from {__package__}.cli import main; sys.exit(main(sys.argv[1:]))"
-    return f'#!/bin/sh\nexec {shlex.join([sys.executable, "-IS", "-c", start])} "$@"\n'
+    # dash would drop a variable such as TF_VAR_api-key.
+    shell = "/bin/bash -p" if os.path.exists("/bin/bash") else "/bin/sh"
+    return f'#!{shell}\nexec {shlex.join([sys.executable, "-IS", "-c", start])} "$@"\n'

@@ -20,6 +20,7 @@ from pathlib import Path, PurePosixPath
 
 from captf_runtime.objects import Object
 from captf_runtime.testing.kubelet.images import Image
+from captf_runtime.testing.kubelet.launcher import shebang
 
 # Matches the paths in `--config=/etc/app`, `/a:/b` and `["/a"]`, but not text that starts with two slashes.
 _PATH = re.compile(r"(?:(?<=[\s=:,;\"'(\[{])|^)/(?!/)[^\s=:,;\"'()\[\]{}]*")
@@ -148,7 +149,7 @@ def _mount(local: Path, mount: Mount, place: Path) -> None:
 
 def _write_launcher(local: Path, arguments: Iterable[str]) -> None:
     local.parent.mkdir(parents=True, exist_ok=True)
-    local.write_text(f'#!/bin/sh\nexec {shlex.join(arguments)} "$@"\n', encoding="utf-8")
+    local.write_text(f'{shebang()}exec {shlex.join(arguments)} "$@"\n', encoding="utf-8")
     local.chmod(0o755)
 
 

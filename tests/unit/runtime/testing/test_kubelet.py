@@ -71,6 +71,12 @@ def test_root_combines_image_and_mounts_without_modifying_the_image(root: Path, 
     assert not (tmp_path / "image/app/new").exists()
 
 
+def test_executable_gets_variables_whose_names_a_shell_cannot_set(tmp_path: Path) -> None:
+    build_root(tmp_path, Image(None, DIGEST, executables={"/start": ["printenv", "api-key"]}), [], {})
+    environment = {"PATH": os.environ["PATH"], "api-key": "a"}
+    assert subprocess.check_output([tmp_path / "start"], env=environment) == b"a\n"
+
+
 def test_only_container_paths_are_rewritten(root: Path) -> None:
     translate = ContainerPaths(root, frozenset({"/app/work", "/dev/termination-log"})).translate
     for text in (
