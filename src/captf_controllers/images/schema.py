@@ -14,6 +14,7 @@ from typing import Any
 
 from captf_controllers.inputs.variables import shown_name
 from captf_controllers.runner.redaction import VARIABLE_PREFIX
+from captf_controllers.runner.terraform.diagnostics import JSON_FORMAT_HINT
 
 _MAX_SHOWN = 5
 # The quantifiers are possessive, because backtracking over a long value would block the manager.
@@ -52,7 +53,14 @@ def variable_problems(
             if name not in variables and VARIABLE_PREFIX + name not in credential_keys():
                 problems.append(f"the required variable {shown_name(name)} is not set")
         for name in sorted(variables.keys() & declared.keys()):
-            problems += dict.fromkeys(_type_problems(declared[name], variables[name], name))
+            # Without format: JSON, only a whole variable is a string, and never one of its elements.
+            lacks_format = isinstance(variables[name], str) and declared[name].get("type") in (
+                "array",
+                "object",
+            )
+            hint = f" ({JSON_FORMAT_HINT})" if lacks_format else ""
+            found = _type_problems(declared[name], variables[name], name)
+            problems += dict.fromkeys(problem + hint for problem in found)
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         return None  # Anyone who can push the image can write any label.
     return problems

@@ -238,3 +238,24 @@ def test_failed_creation_is_not_reported_if_the_provider_cleans_up(
     for kind in ("apply_start", "apply_errored"):
         reader.read(json.dumps({"type": kind, "hook": {"resource": {"addr": address}, "action": "create"}}))
     assert reader.failed_creations == ([address] if may_exist else [])
+
+
+@pytest.mark.parametrize(
+    ("file", "cause", "has_hint"),
+    [
+        ("main.tf.json", "list of string required.", True),
+        ("main.tf.json", "object required, but have string.", True),
+        ("main.tf.json", "map of string required, but have number.", False),
+        ("main.tf.json", 'attribute "a": list of string required, but have string.', False),
+        ("main.tf.json", "a number is required.", False),
+        ("../../module/main.tf", "list of string required.", False),
+    ],
+)
+def test_string_in_place_of_a_collection_suggests_the_json_format(
+    file: str, cause: str, has_hint: bool
+) -> None:
+    detail = (
+        f"The given value is not suitable for module.role.var.a declared at ../../module/a.tf:1,1-13: {cause}"
+    )
+    found = Diagnostic("error", "Invalid value for input variable", detail, "", "", file)
+    assert ("format: JSON" in summarize_errors([found], "", "")) == has_hint
