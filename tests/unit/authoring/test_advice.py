@@ -55,7 +55,7 @@ def notes(files: dict[str, str], options: str = CONNECTED, role: str = "machine"
     outputs = [captf_module(f"init --role {role} --wrap old new {options}"), captf_module("check new")]
     assert [each.exit_code for each in outputs] == [0, 0], outputs[-1].output
     by_init, by_check = (
-        sorted(re.findall(r"(?m)\.tf:(\d+): note: (.*) \[(?!placeholder)(.*)\]$", each.stdout))
+        sorted(re.findall(r"(?m)\.tf:(\d+): note: (.*) \[(?!placeholder|unknown-vm)(.*)\]$", each.stdout))
         for each in outputs
     )
     assert by_init == by_check
@@ -107,6 +107,11 @@ def notes(files: dict[str, str], options: str = CONNECTED, role: str = "machine"
         (libvirt('"qemu+tls://kvm/system"'), []),
         (block("provider proxmox", "ssh { agent = true }"), ["2 local-access"]),
         (block("provider proxmox", "ssh { agent = false }"), []),
+        (block("provider incus", "generate_client_certificates = true"), ["2 local-access"]),
+        (block("provider incus", "generate_client_certificates = false"), []),
+        (block("provider incus", 'remote { address = "unix://" }'), ["2 local-access"]),
+        (block("provider incus", 'remote { address = "https://incus1:8443" }'), []),
+        (block("provider lxd", "generate_client_certificates = true"), ["2 local-access"]),
         (server('provisioner "file" {}', 'provisioner "remote-exec" {}'), ["2 local-access"]),
         (seed("~> 0.8.1"), ["1 metadata", "1 needs-program", "2 fixed-name"]),
         (seed("~> 0.8"), ["1 metadata"]),
@@ -235,6 +240,13 @@ def vsphere_vm(metadata: str, *lines: str) -> str:
     return block("resource vsphere_virtual_machine vm", extra, "name = var.name", *lines)
 
 
+def nutanix_vm(metadata: str = "") -> str:
+    lines = ["name = var.name", "guest_customization_cloud_init_user_data = var.data"]
+    if metadata:
+        lines.append(f"guest_customization_cloud_init_meta_data = {metadata}")
+    return block("resource nutanix_virtual_machine vm", *lines)
+
+
 GENERATED = "local.cloud_init_metadata"
 VERSION = "var.kubernetes_version"
 BOTH = ["var.machine_name", VERSION]
@@ -257,6 +269,9 @@ BOTH = ["var.machine_name", VERSION]
         ),
         (proxmox_vm(), "null", BOTH, "Set it to a snippet"),
         (proxmox_vm("meta_data_file_id = proxmox_virtual_environment_file.extra.id"), GENERATED, [], ""),
+        (nutanix_vm(), "null", BOTH, "hostname = "),
+        (nutanix_vm("base64encode(var.extra)"), GENERATED, BOTH[:1], "jsonencode"),
+        (nutanix_vm('base64encode(jsonencode({ hostname = "a", uuid = var.name }))'), "null", BOTH, ""),
         (vsphere_vm('"fixed"'), "null", BOTH, "Set its key guestinfo.metadata"),
         (vsphere_vm("base64encode(var.extra)"), GENERATED, [], ""),
         (
@@ -274,8 +289,36 @@ def test_metadata_needs_the_host_name_and_the_version(
 ) -> None:
     found = notes({"main.tf": text + block("variable extra")}, f"{CONNECTED} --connect extra={extra}")
     message = "".join(message for key, message in found.items() if key.endswith(" metadata"))
-    assert re.findall(r"var\.\w+", message) == lacking
+    assert re.findall(r"var\.\w+", message.partition(". ")[0]) == lacking
     assert fix in message
+
+
+def test_advice_for_the_metadata_of_nutanix_can_be_followed() -> None:
+    (message,) = notes({"main.tf": nutanix_vm()}).values()
+    (expression,) = re.findall(r"Set it to (.*)\. Pass", message)
+    shutil.rmtree("new")
+    text = nutanix_vm("var.extra") + block("variable extra")
+    assert notes({"main.tf": text}, f"{CONNECTED} --connect {shlex.quote(f'extra={expression}')}") == {}
+
+
+@pytest.mark.parametrize(
+    ("role", "text", "count"),
+    [
+        ("machine", block("resource xenorchestra_vm a") + block("resource xenorchestra_vm b"), 1),
+        ("machine", block("resource libvirt_volume disk", "name = var.name"), 1),
+        ("machine", block("resource terraform_data vm", 'provisioner "local-exec" {}'), 1),
+        ("machine", block("module vm", 'source = "example/vm/xenorchestra"'), 1),
+        ("machine", block("resource terraform_data placeholder"), 0),
+        ("machine", server(), 0),
+        ("machine", block("resource aws_instance vm"), 0),
+        ("cluster", block("resource xenorchestra_vm vm"), 0),
+    ],
+)
+def test_machine_module_without_a_known_vm_gets_one_note(role: str, text: str, count: int) -> None:
+    notes({"main.tf": text}, CONNECTED if role == "machine" else "", role)
+    found = re.findall(r"note: (.*) \[unknown-vm\]", captf_module("check new").stdout)
+    assert len(found) == count
+    assert all(duty in note for note in found for duty in ("one VM", "user data", "host name"))
 
 
 def test_notes_do_not_fail_the_strict_check() -> None:
@@ -451,6 +494,7 @@ def named_server(name: str) -> str:
         (disk("meta_data = <<E\nlocal-hostname: k8s-${var.name}\nE"), True),
         (disk('meta_data = yamlencode({ local-hostname = "k8s-${var.name}" })'), True),
         (disk('meta_data = yamlencode({ id = "i-${var.name}", local-hostname = var.name })'), False),
+        (nutanix_vm('base64encode(jsonencode({ hostname = "k8s-${var.name}" }))'), True),
         (vsphere_vm('"a"', 'vapp { properties = { hostname = "k8s-${var.name}" } }'), True),
     ],
 )

@@ -25,7 +25,7 @@ locals {
   node_labels   = {} # Cluster API labels the Node of a Machine itself.
 }
 
-output "provider_id" {
+output "provider_id" { # captf:ignore=unknown-vm
   value = try(local.observed[local.name].provider_id, null)
 }
 

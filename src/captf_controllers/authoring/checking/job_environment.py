@@ -17,7 +17,7 @@ _HOME_PARAMETER = re.compile(r"[?&]\w+=((~|\$\{?HOME\}?)/(?!\.ssh/known_hosts(&|
 
 
 def job_environment_findings(scopes: Sequence[Scope]) -> Iterator[Finding]:
-    """Report local sockets, SSH agents, SSH provisioners, required programs, and providers without a server."""
+    """Report local logins and sockets, SSH provisioners, required programs, and providers without a server."""
     for scope in scopes:
         for block in scope.module.files.find("provider", "*"):
             yield from _provider_settings(scope, block)
