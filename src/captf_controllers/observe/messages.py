@@ -15,6 +15,7 @@ from captf_runtime.objects import Object, name_of
 
 NAMES_SHOWN = 3
 PAUSED_BY_ANNOTATION = f"the annotation {keys.PAUSED} is set"
+MOVE_WAITS = ". clusterctl move waits for this object"
 
 
 def deleting(message: str, cause: str = "", detail: str = "") -> Observation:
@@ -30,6 +31,16 @@ def waiting_for_job(operation: str, job: str) -> Observation:
 def paused_by_cluster(cluster: Object) -> str:
     """Return the cause of a pause that the Cluster has requested. The other cause is `PAUSED_BY_ANNOTATION`."""
     return f"Cluster {name_of(cluster)} has spec.paused: true"
+
+
+def move_waits_for_machine(machine: str) -> str:
+    """Return the sentences to append to the message of a pause if a terminating Machine blocks a move, or else ""."""
+    if not machine:
+        return ""
+    return (
+        f"{MOVE_WAITS}, because a move would cancel the deletion of Machine {machine}. To move the Cluster, stop "
+        "clusterctl, end the pause, and wait until that Machine is deleted"
+    )
 
 
 def cannot_start(operation: str, why: str) -> str:

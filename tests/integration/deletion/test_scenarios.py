@@ -809,7 +809,7 @@ def test_state_lost_with_its_namespace_holds_the_deletion(case: Case, scenario: 
     pause_cancels_the_destroy=Scenario(
         given.provisioned,
         do.delete,
-        do.after_block_move(do.pause),
+        do.after_run_lease(do.pause),
         reconcile.requeues(delays.LAG),
         check.nothing_acquired,
         reconcile.does_not_requeue(),
@@ -818,7 +818,7 @@ def test_state_lost_with_its_namespace_holds_the_deletion(case: Case, scenario: 
     cluster_pause_cancels_the_destroy=Scenario(
         given.provisioned,
         do.delete,
-        do.after_block_move(do.pause_cluster),
+        do.after_run_lease(do.pause_cluster),
         reconcile.requeues(delays.LAG),
         check.nothing_acquired,
         reconcile.does_not_requeue(),

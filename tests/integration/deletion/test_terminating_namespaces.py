@@ -169,7 +169,7 @@ def test_deleting_condition_names_the_missing_credentials(
 
 @pytest.mark.acceptance("TN10", "TN11")
 @pytest.mark.parametrize(
-    ("act", "rejected"), [(do.delete_namespace, "leases"), (do.after_block_move(do.delete_namespace), "jobs")]
+    ("act", "rejected"), [(do.delete_namespace, "leases"), (do.after_run_lease(do.delete_namespace), "jobs")]
 )
 def test_rejected_create_fails_the_reconcile_and_releases_the_leases(
     case: Case, act: Step, rejected: str
@@ -276,7 +276,7 @@ def test_operation_of_another_object_proceeds_after_a_rejected_create(machine_ca
 @scenarios(
     Scenario(inject.lost_mirror, do.delete_namespace, reconcile.requeues(delays.BLOCKED)),
     Scenario(do.delete_namespace, reconcile.raises()),
-    Scenario(do.after_block_move(do.delete_namespace), reconcile.raises()),
+    Scenario(do.after_run_lease(do.delete_namespace), reconcile.raises()),
     # A quota can reject the request first, with an error that does not mention the namespace.
     Scenario(do.delete_namespace, inject.exceeded_lease_quota, reconcile.raises()),
 )

@@ -677,8 +677,10 @@ def test_only_terminating_objects_can_be_updated_without_a_manager(admission: Ad
 def test_webhook_is_not_called_if_only_the_block_of_a_move_changes(admission: AdmissionEnvironment) -> None:
     created = admission.create(TERRAFORM_MACHINE, spec(), annotations={"a": "b"})
     blocked = {"annotations": {BLOCK_MOVE: ""}}
+    without_other_annotations = admission.create(TERRAFORM_MACHINE, spec(), **blocked)
     admission.stop()
     try:
+        admission.patch(without_other_annotations, metadata={"annotations": {BLOCK_MOVE: None}})
         admission.patch(created, metadata=blocked)
         admission.patch(created, metadata={"annotations": {BLOCK_MOVE: None}})
         for patch in (

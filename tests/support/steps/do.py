@@ -403,15 +403,15 @@ def after_first_write(step: Step) -> Step:
     return named(f"after_first_write({describe(step)})", register)
 
 
-def after_block_move(step: Step) -> Step:
-    """Return a step that makes ``step`` run during the next reconcile, once that has set block-move."""
+def after_run_lease(step: Step) -> Step:
+    """Return a step that makes ``step`` run during the next reconcile, once that holds the run lease."""
 
     def register(case: Case) -> None:
         def on_write(_: int) -> None:
-            if keys.BLOCK_MOVE in case.annotations:
+            if case.own_leases():
                 case.harness.write_watch.watch(None)
                 step(case)
 
         case.harness.write_watch.watch(on_write)
 
-    return named(f"after_block_move({describe(step)})", register)
+    return named(f"after_run_lease({describe(step)})", register)
