@@ -52,8 +52,8 @@ CHECK_START = [
     "get secrets",  # The state must be readable.
     "get terraformclusteridentities",  # The namespace must still be allowed.
     "create leases",  # One Job at a time, because a check can write the state.
-    "patch terraformmachines",  # Blocks a move. The response shows a pause or a deletion.
-    "get clusters",  # A move may have paused the Cluster before it saw the block.
+    "get terraformmachines",  # A pause or a deletion takes priority.
+    "get clusters",  # A move may have paused the Cluster.
     "create jobs",
     "create secrets",  # The Job's inputs.
     "patch terraformmachines/status",
@@ -65,7 +65,6 @@ CHECK_END = [
     "delete jobs",  # The history limit.
     "get leases",  # The check has used the state lock,
     "list secrets",  # and may have stored a new health or a loss in the state.
-    "patch terraformmachines",
     "patch terraformmachines/status",
     "patch jobs",  # The outcome is recorded only once.
 ]
@@ -94,7 +93,7 @@ def due(harness: Harness) -> Case:
     return case
 
 
-def test_clean_drift_check_makes_twenty_requests(due: Case) -> None:
+def test_clean_drift_check_makes_nineteen_requests(due: Case) -> None:
     env = due.harness.env
     # In a large fleet, the machine's own objects have been evicted since its last check.
     env.states.clear()

@@ -36,8 +36,11 @@ def paused(inspection: Inspection) -> Finding:
     if inspection.annotation(keys.PAUSED) is not None:
         causes.append(messages.PAUSED_BY_ANNOTATION)
     message = f"{sentence(' and '.join(causes))}. A paused object starts no Job"
-    message += " and is neither destroyed, retained nor abandoned." if inspection.deleting else "."
-    return explain(inspection, Observation(types.PAUSED, types.TRUE, reasons.PAUSED, message))
+    message += " and is neither destroyed, retained nor abandoned" if inspection.deleting else ""
+    if stored := inspection.conditions.get(types.PAUSED):
+        _, start, rest = stored.message.partition(messages.MOVE_WAITS)
+        message += start + rest
+    return explain(inspection, Observation(types.PAUSED, types.TRUE, reasons.PAUSED, f"{message}."))
 
 
 def job_running(inspection: Inspection, job: JobView) -> Finding:
