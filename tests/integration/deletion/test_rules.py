@@ -137,7 +137,10 @@ def test_owner_reference_with_a_wrong_uid_holds_the_deletion(case: Case) -> None
 # Finalizers
 
 
-@scenarios(Scenario(do.remove_all_finalizers, do.delete), Scenario(do.mark_externally_managed))
+@scenarios(
+    Scenario(do.remove_all_finalizers, do.delete),
+    Scenario(do.mark_externally_managed, do.remove_block_move_annotation),
+)
 def test_externally_managed_or_released_object_is_not_modified(case: Case, scenario: Scenario) -> None:
     run_steps(case, given.provisioned, scenario)
     assert case.reconcile() == 0
