@@ -125,6 +125,21 @@ def test_new_object_without_an_owner_is_released_immediately(case: Case) -> None
     assert f'name="{case.name}"' not in case.harness.scrape()
 
 
+def test_object_without_an_owner_leaves_no_inputs(case: Case) -> None:
+    run_steps(case, given.running_apply, do.fail_job_in_init, do.settle)
+    durable, _ = case.inputs_secrets
+    assert case.has_secret(durable)
+    run_steps(
+        case,
+        do.remove_owner_references,
+        do.delete,
+        reconcile.releases_without_destroy,
+        check.message_contains("FinalizerRemoved", "no owner"),
+        check.cleaned_up,
+    )
+    assert not case.has_secret(durable)
+
+
 def test_owner_reference_with_a_wrong_uid_holds_the_deletion(case: Case) -> None:
     case.provision()
     reference = case.object["metadata"]["ownerReferences"][0]
