@@ -2,44 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM, Harness
 
 from captf_controllers.api import labels
 from captf_controllers.api.annotations import BLOCK_MOVE
-from captf_controllers.api.kinds import API_VERSION, CLUSTER, WORKLOAD_KINDS
+from captf_controllers.api.kinds import API_VERSION, CLUSTER
 from captf_controllers.controllers import watches
-from captf_controllers.controllers.setup import Caches, workload_controllers
-from captf_controllers.reconcile.reconciler import WorkloadReconciler
-from captf_runtime.cache import Cache, Form, Updated
+from captf_runtime.cache import Form, Updated
 from captf_runtime.cache.stored import store_object
-from captf_runtime.manager import Group
 from captf_runtime.objects import JOB, POD, Object, name_of
-from captf_runtime.queue import WorkQueue
-from captf_runtime.testing.running_manager import RunningManager
 from captf_runtime.testing.waiting import eventually
 
 KIND = "TerraformMachine"
-
-
-@pytest.fixture
-def reconciled(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
-    """Run the machine controller with one worker and a queue in virtual time. Yield the reconciled names."""
-    found: list[str] = []
-    monkeypatch.setattr(WorkloadReconciler, "reconcile", lambda _, ctx, request: found.append(request.name))
-    harness.add(KIND, "first")
-    with RunningManager(harness.client) as manager:
-        caches = Caches(manager.cache, Cache(harness.client))
-        manager.add(caches.variables, group=Group.CACHES)
-        controller = workload_controllers(harness.env, caches, dict.fromkeys(WORKLOAD_KINDS, 1))[1]
-        controller.queue = WorkQueue(clock=harness.clock)
-        manager.add(controller)
-        manager.start()
-        eventually(lambda: "first" in found)
-        yield found
 
 
 def create_job(harness: Harness, reconciled: list[str], name: str, operation: str = "drift") -> Object:
