@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import base64
+import json
 import re
 from pathlib import Path
 
 import pytest
+import yaml
 from tests.support.cloud_init import ADDRESSES, cloud_init_values
 from tests.support.modules import captf_module, write_files
+from tests.support.paths import REPOSITORY
+from tests.support.templates import generate
 
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.scaffolding.cloud_init import CLOUD_INIT_FILE, cloud_init_file
@@ -92,3 +97,37 @@ def test_wrapper_connects_the_values_and_shares_a_variable_of_the_same_name(
     assert captf_module("check --strict --ignore unused-input new").exit_code == 0
     _, network, _ = cloud_init_values(runtime, Path("new"))
     assert network["ethernets"]["eth0"].get("nameservers") == ({"addresses": expected} if expected else None)
+
+
+def documented_value(runtime: Runtime, module: Path, name: str, **variables: object) -> str:
+    """Evaluate an argument that docs/own-module.md gives for a platform."""
+    page = (REPOSITORY / "docs/own-module.md").read_text()
+    (expression,) = re.findall(rf"<!-- expression: {name} -->\n```hcl\n\w+ = (.*?)```", page, re.DOTALL)
+    write_files(
+        module, {"documented.tf": f'output "documented" {{\nsensitive = true\nvalue = {expression}}}'}
+    )
+    cloud_init_values(runtime, module, **variables)
+    return json.loads((module / "terraform.tfstate").read_text())["outputs"]["documented"]["value"]
+
+
+def test_metadata_for_nutanix_has_the_keys_of_a_config_drive(runtime: Runtime, module: Path) -> None:
+    value = documented_value(runtime, module, "nutanix", kubernetes_version="v1.34.3")
+    metadata = json.loads(base64.b64decode(value))
+    assert (metadata["hostname"], metadata["kubernetes_version"]) == ("a-1", "v1.34.3")
+    assert len(metadata["uuid"]) == 36
+
+
+def test_user_data_without_metadata_names_the_host_and_the_node(runtime: Runtime, module: Path) -> None:
+    objects = generate("clusterclass-terraform-vms.yaml", {})
+    (template,) = (each for each in objects if each["kind"] == "KubeadmConfigTemplate")
+    join = yaml.safe_dump(template["spec"]["template"]["spec"]["joinConfiguration"])
+    data = "## template: jinja\n#cloud-config\n" + yaml.safe_dump(
+        {"write_files": [{"content": join}]}, width=9999
+    )
+    value = documented_value(
+        runtime, module, "no-metadata", bootstrap_data=base64.b64encode(data.encode()).decode()
+    )
+    config = yaml.safe_load(value)
+    node = yaml.safe_load(config["write_files"][0]["content"])["nodeRegistration"]
+    assert (config["hostname"], node["name"]) == ("a-1", "a-1")
+    assert node["kubeletExtraArgs"] == [{"name": "provider-id", "value": "captf://a-1"}]
