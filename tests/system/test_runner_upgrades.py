@@ -14,7 +14,6 @@ from tests.system.places import write_mirror
 
 from captf_controllers.localenv.environment import write_runtime
 from captf_controllers.runner.plan.verification import REQUEST_FILE
-from captf_controllers.runner.state.missing_providers import moved_providers
 from captf_controllers.state.edits import StateDocument
 from captf_runtime.testing.programs import require
 
@@ -62,10 +61,10 @@ def use(image: ModuleImage, source: str, host: str) -> Path:
     return image.directory / "kept"
 
 
-def edit_as_advised(image: ModuleImage, message: str) -> str:
+def edit_as_advised(image: ModuleImage, error: dict) -> str:
     """Mount the state with the providers that a failed Job names, and return the runner's flag for it."""
     document = StateDocument(image.state_file.read_bytes())
-    [(old, new)] = moved_providers(message)
+    [(old, new)] = error["movedProviders"]
     document.replace_provider([old], new)
     return image.backup(gzip.compress(document.encode(document.serial + 1)))
 
@@ -105,13 +104,13 @@ def test_destroy_with_a_moved_provider_names_it_and_succeeds_with_the_edit(image
     local_provider.write_mirror(image.directory / "providers", "example.com/vendor/local")
     for host in ("registry.terraform.io", "registry.opentofu.org"):
         shutil.rmtree(image.directory / "providers" / host)
-    message = image.run("destroy", image.existing_state()).error["tail"]
-    assert message.startswith(
+    error = image.run("destroy", image.existing_state()).error
+    assert error["tail"].startswith(
         "The state names a provider that the image lacks: registry.terraform.io/hashicorp/local (the image has "
         "example.com/vendor/local). Use captf state replace-provider"
     )
 
-    destroyed = image.run("destroy", edit_as_advised(image, message), "--store-edit", image.existing_state())
+    destroyed = image.run("destroy", edit_as_advised(image, error), "--store-edit", image.existing_state())
     assert (destroyed.exit, kept.exists()) == (0, False), destroyed.log
 
 
@@ -131,7 +130,7 @@ def test_state_moves_to_opentofu_by_itself_and_back_with_an_edit(tmp_path: Path)
 
     write_runtime(image.runtime, require("terraform"))
     use(image, "hashicorp/local", "registry.terraform.io")
-    edit = edit_as_advised(image, image.run("apply", image.existing_state()).error["tail"])
+    edit = edit_as_advised(image, image.run("apply", image.existing_state()).error)
 
     # The Job that stores an edit has the applied image.
     write_runtime(image.runtime, require("tofu"))

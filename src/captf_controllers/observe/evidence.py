@@ -430,7 +430,7 @@ def _failed_destroy(jobs: History, recorded: FailedJob | None, ineffective: str)
         return recorded
     else:
         failure = summaries.apply_observation(job)
-    return FailedJob(failure.job, failure.reason, failure.finding, failure.cause) if failure else None
+    return FailedJob.of(failure) if failure else None
 
 
 def retained_by(secrets: Iterable[Object], *, other_than: str = "") -> str:

@@ -18,7 +18,7 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import WorkspaceStatus
 from captf_controllers.identity.credentials import REFUSALS
 from captf_controllers.observe.side_effects import SideEffect
-from captf_controllers.status.observation import Observation, stored_observations
+from captf_controllers.status.observation import Moves, Observation, stored_observations
 
 _ABSENT = Observation("", types.UNKNOWN, "")
 
@@ -30,6 +30,11 @@ class FailedJob(NamedTuple):
     reason: str
     error: str
     cause: str = ""
+    moved_providers: Moves = ()
+
+    @classmethod
+    def of(cls, failure: Observation) -> FailedJob:
+        return cls(failure.job, failure.reason, failure.finding, failure.cause, failure.moved_providers)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,4 +106,4 @@ def _failed_destroy(owner: Owner, status: WorkspaceStatus, result: Observation) 
         and status.last_run.operation in ("destroy", "restore")
         and names.job_op(owner.kind, owner.name, result.job) == "destroy"
     )
-    return FailedJob(result.job, result.reason, result.finding, result.cause) if failed else None
+    return FailedJob.of(result) if failed else None

@@ -9,11 +9,14 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from captf_controllers.api import conditions as types
+from captf_controllers.api import reasons
 from captf_controllers.api.conditions import REQUEST_REJECTED
 from captf_controllers.json_paths import list_at, text_at
 from captf_controllers.reconcile.scope import Scope
 from captf_controllers.reconcile.writes import store_rejection
-from captf_controllers.status.rejections import is_rejection, rejection_message
+from captf_controllers.status.observation import Observation
+from captf_controllers.status.rejections import is_rejection, rejection_message, safe_message
 from captf_runtime.client.errors import ApiError, NamespaceTerminating
 from captf_runtime.objects import Object
 
@@ -36,8 +39,18 @@ def report_rejection(scope: Scope, error: Exception | None) -> bool:
             store_rejection(scope, None)
         return has_rejection(scope.write.stored or scope.before) and not scope.write.finalizer_removed
     with suppress(ApiError):  # The rejection already causes a retry.
-        store_rejection(scope, rejection_message(rejection))
+        store_rejection(scope, _condition(rejection))
     return True
+
+
+def _condition(error: ApiError) -> Observation:
+    return Observation(
+        types.REQUEST_REJECTED,
+        types.TRUE,
+        reasons.REQUEST_REJECTED,
+        rejection_message(error),
+        rejection=safe_message(error),
+    )
 
 
 def has_rejection(obj: Object) -> bool:

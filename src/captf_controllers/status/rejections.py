@@ -62,11 +62,6 @@ def rejection_message(error: ApiError) -> str:
     return f"The request {error.method} {target} was rejected: {safe_message(error)}. {_NEXT_STEPS}"
 
 
-def quoted_rejection(message: str) -> str:
-    """Return the API server's text in a result of `rejection_message`."""
-    return message.partition(" was rejected: ")[2].removesuffix(f". {_NEXT_STEPS}")
-
-
 def is_same_rejection(before: str, after: str) -> bool:
     """Return whether two messages differ at most in the times, ports or IDs that they quote from a webhook or policy.
 

@@ -13,8 +13,9 @@ from tests.support.deletion_case import Case, arguments_of, image_of
 from tests.support.environment import OUTPUTS
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.runner.state.missing_providers import explain_missing_providers
+from captf_controllers.runner.state.missing_providers import find_missing_providers
 from captf_controllers.runner.terraform.diagnostics import Diagnostic
+from captf_runtime.objects import Object
 
 IMAGE = "example.com/moved:v2"
 OLD = ("registry.opentofu.org/hashicorp/tls", "registry.terraform.io/hashicorp/vsphere")
@@ -22,13 +23,15 @@ NEW = ("registry.terraform.io/hashicorp/tls", "registry.terraform.io/vmware/vsph
 
 
 @pytest.fixture
-def error(tmp_path: Path) -> str:
-    """Return the runner's message for a state with the old providers and an image with the new ones."""
+def error(tmp_path: Path) -> Object:
+    """Return the runner's error for a state with the old providers and an image with the new ones."""
     for address in NEW:
         (tmp_path / address).mkdir(parents=True)
     state = {"resources": [{"provider": f'provider["{address}"]'} for address in OLD]}
     errors = [Diagnostic("error", "", f"provider {address} was not found", "", "") for address in OLD]
-    return explain_missing_providers(state, tmp_path, errors)
+    missing = find_missing_providers(state, tmp_path, errors)
+    assert missing is not None
+    return {"tail": missing.message, "movedProviders": list(missing.moved.items())}
 
 
 def provision(case: Case) -> None:
@@ -42,10 +45,10 @@ def provision(case: Case) -> None:
     case.advance(1)
 
 
-def follow_advice(captf: CommandLine, case: Case, error: str) -> str:
+def follow_advice(captf: CommandLine, case: Case, error: Object) -> str:
     """Fail the running Job in `init`, run the command that `captf why` prints, and return its output."""
     case.settle()
-    case.end("failed", steps=("init",), tail=error)
+    case.end("failed", steps=("init",), error_fields=error)
     case.settle()
     case.advance(1)
     options = (option for finding in captf.why(case)["findings"] for option in finding["exits"])
@@ -62,7 +65,7 @@ def providers(captf: CommandLine, case: Case) -> tuple[str, ...]:
 
 
 def test_cluster_applies_its_new_image_after_the_edit(
-    captf: CommandLine, cluster_case: Case, error: str
+    captf: CommandLine, cluster_case: Case, error: Object
 ) -> None:
     case = cluster_case
     provision(case)
@@ -77,7 +80,7 @@ def test_cluster_applies_its_new_image_after_the_edit(
 
 
 def test_machine_is_destroyed_with_its_destroy_image_after_the_edit(
-    captf: CommandLine, machine_case: Case, error: str
+    captf: CommandLine, machine_case: Case, error: Object
 ) -> None:
     case = machine_case
     provision(case)

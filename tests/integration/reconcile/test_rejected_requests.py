@@ -44,8 +44,11 @@ def test_only_the_condition_is_written_if_the_object_cannot_be_patched(case: Cas
     before = case.status
     reject(case, own_patch(case), code=code)
     run_steps(case, reconcile.raises(), is_reported)
-    others = [one for one in case.status["conditions"] if one["type"] != "RequestRejected"]
-    assert case.status | {"conditions": others} == before
+    others = {
+        field: [one for one in case.status[field] if one["type"] != "RequestRejected"]
+        for field in ("conditions", "conditionFacts")
+    }
+    assert case.status | others == before
     assert has_alert(case)
     run_steps(case, inject.clear_api_faults, do.reconcile_once, is_not_reported)
     assert not has_alert(case)

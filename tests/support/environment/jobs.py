@@ -148,12 +148,13 @@ class JobActions(StateActions):
         plan: Mapping[str, Any] | None = None,
         drift: Mapping[str, Any] | None = None,
         errors: tuple[str, ...] = (),
+        error_fields: Mapping[str, Any] | None = None,
         **fields: Any,
     ) -> None:
         """End a Job as the runner and the Job controller would.
 
         A successful apply writes a state with the outputs in ``state`` and with ``resources`` resources. A successful
-        destroy empties the state. ``fields`` are added to the result document.
+        destroy empties the state. ``fields`` are added to the result document, and ``error_fields`` to its error.
         """
         namespace, name = namespace_of(job), name_of(job)
         op = labels_of(job)["captf.infrastructure.cluster.x-k8s.io/op"]
@@ -165,6 +166,8 @@ class JobActions(StateActions):
         if outcome == "succeeded":
             self._write_state(job, op, state, resources, serial)
         message = self._result(op, outcome, tail, steps, plan, drift, errors)
+        if error_fields:
+            fields["error"] = json.loads(message)["error"] | dict(error_fields)
         if message and any(fields.values()):
             message = json.dumps(json.loads(message) | fields)
         now = format_time(self.clock.now())

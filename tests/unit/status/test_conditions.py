@@ -99,12 +99,12 @@ def test_long_message_is_truncated_at_a_character_boundary() -> None:
 def test_facts_are_parsed_from_messages_only_for_a_v0_1_status(type_, message, facts):
     conditions = Conditions().set(type_, "True", "X", message, now=NOW).items
     stored = stored_observations(WorkspaceStatus(conditions=conditions))
-    assert stored[type_][4:] == facts
+    assert stored[type_][4:7] == facts
     assert (
         stored_observations(WorkspaceStatus(conditions=conditions, condition_facts=facts_to_store(stored)))
         == stored
     )
-    assert stored_observations(WorkspaceStatus(conditions=conditions, condition_facts=()))[type_][4:] == (
+    assert stored_observations(WorkspaceStatus(conditions=conditions, condition_facts=()))[type_][4:7] == (
         "",
         "",
         "",

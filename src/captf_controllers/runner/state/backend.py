@@ -20,7 +20,7 @@ from captf_controllers.runner.plan.summary import Number, canonical
 from captf_controllers.runner.report.document import Failure, Step
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
-from captf_controllers.runner.state.missing_providers import explain_missing_providers
+from captf_controllers.runner.state.missing_providers import find_missing_providers
 from captf_controllers.runner.state.state_upload import STATE_TIMEOUT, upload
 from captf_controllers.runner.terraform.runtime import Runtime
 from captf_controllers.runner.terraform.workspace import drop_checksums, write_private
@@ -85,8 +85,9 @@ class Backend:
         errors = [error for error in failure.found if "provider" in error.summary.lower()]
         if failure.kind == "step" and errors and mirror.is_dir():
             with suppress(ApiError):
-                if cause := explain_missing_providers(self.read(), mirror, errors):
-                    failure.tail = f"{cause}\n{failure.tail}"
+                if missing := find_missing_providers(self.read(), mirror, errors):
+                    failure.tail = f"{missing.message}\n{failure.tail}"
+                    failure.moved_providers = list(missing.moved.items())
 
     def read(self) -> dict[str, Any]:
         """Return the stored state, with each fraction as a `Number`. Raise `ApiError` if it cannot be read."""
