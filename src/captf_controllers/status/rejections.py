@@ -65,7 +65,8 @@ def rejection_message(error: ApiError) -> str:
 def is_same_rejection(before: str, after: str) -> bool:
     """Return whether two messages differ at most in the times, ports or IDs that they quote from a webhook or policy.
 
-    These can change with each attempt. Storing them would trigger the next reconcile at once, without any backoff.
+    These can change with each attempt. Cluster API copies the message of `Ready` to the owner, and the watch on that
+    owner would then start the next attempt at once, without any backoff.
     """
     return before == after or _stable_parts(before) == _stable_parts(after)
 
