@@ -2,40 +2,29 @@
 
 from __future__ import annotations
 
-import copy
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 
 import pytest
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
-from tests.support.environment import TEAM, Harness
+from tests.support.environment import KINDS, TEAM, Harness
+from tests.support.mover import Mover
 from tests.support.owned_objects import add_lock_lease_and_plan_key
 from tests.support.steps import Scenario, Step, check, delays, do, given, reconcile, run_steps, scenarios
 
 from captf_controllers.api.kinds import (
     CLUSTER,
     MACHINE,
-    MACHINE_POOL,
-    TERRAFORM_CLUSTER,
-    TERRAFORM_MACHINE,
-    TERRAFORM_MACHINE_POOL,
-    TERRAFORM_PLAN,
 )
 from captf_controllers.api.ledger_keys import APPLIED_AS
 from captf_controllers.controllers.setup import Caches, emptied_namespace_controller
 from captf_controllers.rbac.sweep import sweep_all
 from captf_controllers.state.protection import discard
 from captf_runtime.objects import (
-    CONFIG_MAP,
     NAMESPACE,
     ROLE_BINDING,
     SECRET,
     SERVICE_ACCOUNT,
-    Kind,
-    Object,
-    annotations_of,
-    labels_of,
     name_of,
     owner_references,
     uid_of,
@@ -44,106 +33,58 @@ from captf_runtime.testing.running_manager import RunningManager
 from captf_runtime.testing.waiting import eventually
 
 OBJECTS = (("TerraformCluster", "prod"), ("TerraformMachine", "m1"), ("TerraformMachinePool", "p1"))
-MOVED_KINDS = (
-    CLUSTER,
-    MACHINE,
-    MACHINE_POOL,
-    TERRAFORM_CLUSTER,
-    TERRAFORM_MACHINE,
-    TERRAFORM_MACHINE_POOL,
-    TERRAFORM_PLAN,
-)
 
 
-@dataclass
-class Mover:
-    """Simulates clusterctl: pause, wait, copy the objects, remove finalizers and delete on the source, unpause."""
-
-    source: Harness
-    target: Harness
-    uids: dict[str, str] = field(default_factory=dict)
-
-    def pause(self, harness: Harness, paused: bool) -> None:
-        harness.client.patch(CLUSTER, "prod", {"spec": {"paused": paused}}, TEAM)
-        for kind, name in OBJECTS:
-            if harness.find(kind, name) is not None:
-                harness.settle(kind, name)
-
-    def blocked(self) -> list[str]:
-        return [
-            name
-            for kind, name in OBJECTS
-            if "clusterctl.cluster.x-k8s.io/block-move" in annotations_of(self.source.get(kind, name))
-        ]
-
-    def copy_all(self) -> None:
-        for kind in MOVED_KINDS:
-            for obj in self.source.client.list(kind, TEAM).items:
-                self._copy(kind, obj)
-        for kind in (SECRET, CONFIG_MAP):
-            for obj in self.source.client.list(kind, TEAM).items:
-                owned = any(reference.uid in self.uids for reference in owner_references(obj))
-                if (
-                    owned
-                    or "clusterctl.cluster.x-k8s.io/move" in labels_of(obj)
-                    or name_of(obj).endswith("-bootstrap")
-                ):
-                    self._copy(kind, obj)
-
-    def _copy(self, kind: Kind, obj: Object) -> None:
-        moved = copy.deepcopy(obj)
-        moved.pop("status", None)
-        metadata = moved["metadata"]
-        for key in ("uid", "resourceVersion", "creationTimestamp", "generation", "managedFields"):
-            metadata.pop(key, None)
-        references = metadata.pop("ownerReferences", [])
-        kept = [{**item, "uid": self.uids[item["uid"]]} for item in references if item["uid"] in self.uids]
-        if kept:
-            metadata["ownerReferences"] = kept
-        self.uids[uid_of(obj)] = uid_of(self.target.client.create(kind, moved, TEAM))
-
-    def delete_source(self) -> None:
-        for kind, name in reversed(OBJECTS):
-            self.source.patch(
-                kind,
-                name,
-                {
-                    "metadata": {
-                        "annotations": {"clusterctl.cluster.x-k8s.io/delete-for-move": ""},
-                        "finalizers": None,
-                    }
-                },
-            )
-            self.source.delete(kind, name)
-        self.source.step()
-
-    def run(self) -> None:
-        self.pause(self.source, True)
-        assert self.blocked() == []
-        self.copy_all()
-        # The copies have no status. Set the Cluster's status on the target, as Cluster API would.
-        self.target.client.patch(
-            CLUSTER,
-            "prod",
-            {"status": {"initialization": {"infrastructureProvisioned": True}}},
-            TEAM,
-            subresource="status",
-        )
-        self.delete_source()
-        self.pause(self.target, False)
+def settle_all(harness: Harness) -> None:
+    for kind, name in OBJECTS:
+        if harness.find(kind, name) is not None:
+            harness.settle(kind, name)
 
 
 @pytest.fixture
-def mover() -> Iterator[Mover]:
-    with Harness() as source, Harness() as target:
+def source(harness: Harness) -> Harness:
+    """A management cluster with a Ready cluster, machine and pool."""
+
+    def provision() -> None:
         for kind, name in OBJECTS:
-            source.provisioned(kind, name)
-        yield Mover(source, target)
+            harness.provisioned(kind, name)
+        harness.client.patch(
+            MACHINE, "m1", {"status": {"nodeRef": {"name": "m1"}}}, TEAM, subresource="status"
+        )
+
+    harness.cached_setup("a cluster to move", provision)
+    return harness
 
 
-def test_target_takes_over_without_an_apply_and_destroys(mover: Mover) -> None:
-    mover.run()
-    source, target = mover.source, mover.target
+@pytest.fixture
+def target() -> Iterator[Harness]:
+    with Harness() as harness:
+        yield harness
+
+
+def start_move(source: Harness) -> Mover:
+    mover = Mover(source)
+    assert mover.can_start()
+    mover.pause()
+    settle_all(source)
+    return mover
+
+
+def transfer(mover: Mover, target: Harness) -> None:
+    """Continue a move up to the deletion on the source."""
+    assert mover.blocking() == []
+    mover.create(target, mover.read())
+    mover.delete_source()
+
+
+def finish_move(mover: Mover, target: Harness) -> None:
+    transfer(mover, target)
+    mover.unpause(target)
+    settle_all(target)
+
+
+def test_target_takes_over_without_an_apply_and_destroys(source: Harness, target: Harness) -> None:
+    finish_move(start_move(source), target)
     assert "-destroy-" not in str(source.events.of("JobCreated"))
     for kind, name in OBJECTS:
         target.settle(kind, name)
@@ -166,12 +107,12 @@ def test_target_takes_over_without_an_apply_and_destroys(mover: Mover) -> None:
 
 
 @pytest.mark.acceptance("CG28")
-def test_sweep_clears_what_the_move_left_on_the_source(mover: Mover) -> None:
-    mover.run()
-    sweep_all(mover.source.client)
+def test_sweep_clears_what_the_move_left_on_the_source(source: Harness, target: Harness) -> None:
+    finish_move(start_move(source), target)
+    sweep_all(source.client)
     for kind in (SERVICE_ACCOUNT, ROLE_BINDING):
-        assert [name_of(item) for item in mover.source.client.list(kind, TEAM).items] == []
-    assert mover.source.leases() == []
+        assert [name_of(item) for item in source.client.list(kind, TEAM).items] == []
+    assert source.leases() == []
 
 
 def test_leases_are_swept_when_the_last_object_is_deleted(harness: Harness) -> None:
@@ -190,29 +131,78 @@ def test_leases_are_swept_when_the_last_object_is_deleted(harness: Harness) -> N
         eventually(lambda: not harness.leases() and not harness.client.list(SERVICE_ACCOUNT, TEAM).items)
 
 
-def test_block_move_stays_while_a_job_runs(mover: Mover) -> None:
-    source = mover.source
+def test_move_waits_for_an_apply_that_starts_between_its_list_and_its_pause(
+    source: Harness, target: Harness
+) -> None:
+    mover = Mover(source)
     source.patch("TerraformCluster", "prod", {"spec": {"source": {"image": "example.com/modules/x:v2"}}})
     source.settle("TerraformCluster", "prod")
     job = source.running_job("prod")
-    mover.pause(source, True)
-    assert mover.blocked() == ["prod"]
+    mover.pause()
+    settle_all(source)
+    assert mover.blocking() == ["prod"]
+
     source.finish_job(job)
     source.settle("TerraformCluster", "prod")
-    assert mover.blocked() == []
     assert source.status_and_reason("TerraformCluster", "prod", "ApplyJobSucceeded") == "True/ApplySucceeded"
+    finish_move(mover, target)
+    assert target.status_and_reason("TerraformCluster", "prod", "Ready") == "True/Ready"
+    assert target.get("TerraformCluster", "prod")["status"]["observedStateSerial"] == 2
+
+
+def test_move_waits_for_a_drain(source: Harness) -> None:
+    source.client.patch(MACHINE, "m1", {"metadata": {"finalizers": ["machine.cluster.x-k8s.io"]}}, TEAM)
+    source.client.delete(MACHINE, "m1", TEAM, propagation_policy="Background")
+    assert start_move(source).blocking() == ["m1", "prod"]
+
+
+@pytest.mark.parametrize("manager_sees_the_pause", [True, False])
+def test_objects_block_the_next_move_after_a_move_to_a_directory(
+    source: Harness, manager_sees_the_pause: bool
+) -> None:
+    """`toDirectory` pauses the Cluster, but does not wait. The files may therefore have the annotation."""
+    mover = Mover(source)
+    mover.pause()
+    if manager_sees_the_pause:
+        settle_all(source)
+    files = mover.read()
+    mover.unpause(source)
+    settle_all(source)
+    assert Mover(source).blocking() == ["m1", "p1", "prod"]
+
+    with Harness() as target:
+        mover.create(target, files)
+        settle_all(target)
+        mover.unpause(target)
+        settle_all(target)
+        for kind, name in OBJECTS:
+            assert target.status_and_reason(kind, name, "Ready") == "True/Ready"
+            assert target.jobs(name, op="apply") == []
+        assert Mover(target).blocking() == ["m1", "p1", "prod"]
+        assert start_move(target).blocking() == []
+
+
+@pytest.mark.parametrize(("kind", "name"), OBJECTS)
+def test_unpausing_after_a_move_deleted_only_the_object_does_not_destroy(
+    source: Harness, kind: str, name: str
+) -> None:
+    """The move has stopped before it removed the finalizer and the owner."""
+    mover = start_move(source)
+    mover.start_deletion(KINDS[kind], name)
+    source.settle(kind, name)
+    mover.unpause(source)
+    source.settle(kind, name)
+    assert source.jobs(name, op="destroy") == []
+    assert "an unfinished clusterctl move" in source.condition(kind, name, "Paused")["message"]
 
 
 @pytest.mark.acceptance("TN16")
 @pytest.mark.parametrize(("kind", "name"), OBJECTS)
 def test_moved_object_is_held_if_its_namespace_is_deleted_before_its_first_reconcile(
-    mover: Mover, kind: str, name: str
+    source: Harness, target: Harness, kind: str, name: str
 ) -> None:
     """The applied-as annotation survives the loss of all Secrets, so running infrastructure is not forgotten."""
-    mover.pause(mover.source, True)
-    mover.copy_all()
-    mover.delete_source()
-    target = mover.target
+    transfer(start_move(source), target)
     assert "initialization" not in target.get(kind, name).get("status", {})
     target.client.patch(CLUSTER, "prod", {"spec": {"paused": False}}, TEAM)
     target.client.delete(NAMESPACE, TEAM, propagation_policy="Background")
@@ -230,14 +220,15 @@ def test_moved_object_is_held_if_its_namespace_is_deleted_before_its_first_recon
     assert target.released(kind, name)
 
 
-def test_missing_state_after_a_move_is_reported_as_lost_and_not_applied_again(mover: Mover) -> None:
-    mover.pause(mover.source, True)
-    mover.copy_all()
-    target = mover.target
+def test_missing_state_after_a_move_is_reported_as_lost_and_not_applied_again(
+    source: Harness, target: Harness
+) -> None:
+    mover = start_move(source)
+    transfer(mover, target)
     for secret in target.state_secrets("TerraformMachine", "m1"):
         discard(target.client, TEAM, name_of(secret))
-    mover.delete_source()
-    mover.pause(target, False)
+    mover.unpause(target)
+    settle_all(target)
     assert target.status_and_reason("TerraformMachine", "m1", "StateReadable") == "False/StateLost"
     assert target.jobs("m1") == []
 
@@ -441,11 +432,3 @@ def test_moved_object_waits_for_its_state(case: Case) -> None:
     case.patch({"metadata": marks})
     case.settle()
     assert (case.jobs("apply"), case.status_and_reason("StateReadable")) == ([], "False/StateLost")
-
-
-def test_unpausing_after_a_move_deleted_only_the_object_does_not_destroy(case: Case) -> None:
-    """The move has stopped before it removed the finalizer and the owner."""
-    run_steps(case, given.provisioned, do.pause_cluster, do.settle)
-    case.patch({"metadata": {"annotations": {"clusterctl.cluster.x-k8s.io/delete-for-move": ""}}})
-    run_steps(case, do.delete, do.settle, do.unpause_cluster, do.settle, check.no_job("destroy"))
-    assert "an unfinished clusterctl move" in case.message("Paused")
