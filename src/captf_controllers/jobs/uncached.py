@@ -1,6 +1,6 @@
 """Handles Jobs that are missing from the cache because the cache is stale, or the Job was orphaned or deleted.
 
-If a stale list showed no active Job, a reconcile could unblock `clusterctl move` while a Job runs, clear
+If a stale list showed no active Job, a reconcile could read a state that a Job is still writing, clear
 `status.activeJob`, or remove the finalizer while infrastructure exists. The Jobs that the object's status and run lease
 name are therefore first looked up on the API server.
 """
