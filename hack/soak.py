@@ -2,6 +2,8 @@
 
 Each core runs one pytest process after another. Such a round has one seed, which replays each of its tests. Most
 rounds run the sequences of the simulations in `tests/chaos`. The others run the remaining randomized tests.
+
+The search ends with the number of sequences, of failures, and of the harms that each known issue has excused.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -33,6 +36,8 @@ ROUNDS = (SEQUENCES, OTHER_TESTS, *[SEQUENCES] * 48)
 _SIZE_VARIABLES = ("CI", "CAPTF_CHAOS_EXAMPLES", "CAPTF_CHAOS_STEPS", "CAPTF_INTERLEAVINGS")
 #: A line of `pytest --verbose`.
 _OUTCOME = re.compile(r"^(\S+\.py::.+) (PASSED|FAILED|ERROR)$", re.MULTILINE)
+#: A line that `tests/chaos/conftest.py` adds to pytest's summary.
+_EXCUSED = re.compile(r"^Harms excused by (\S+): (\d+)$", re.MULTILINE)
 #: The last line of pytest. A process that `os._exit(1)` has ended lacks it, and reports no failed test.
 _TOTALS = re.compile(r"^=+ .+ in \d.* =+$", re.MULTILINE)
 _COMPLETED = (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.NO_TESTS_COLLECTED)
@@ -46,6 +51,8 @@ class Round:
     tests: int
     #: For each failure, the command that replays it.
     replays: list[str]
+    #: The number of excused harms, by the anchor of a row in docs/known-issues.md.
+    excused: dict[str, int]
 
 
 def fresh_seed() -> int:
@@ -83,24 +90,29 @@ def run_round(selection: tuple[str, ...], options: Sequence[str], seconds: float
         log.unlink()
     assignments = [f"{name}={value}" for name, value in variables.items()]
     replays = [shlex.join([*assignments, *command, *arguments]) for arguments in failures]
-    return Round(selection, len(outcomes), replays)
+    excused = {issue: int(count) for issue, count in _EXCUSED.findall(text)}
+    return Round(selection, len(outcomes), replays, excused)
 
 
 def search(minutes: float, workers: int, options: Sequence[str]) -> list[Round]:
-    """Run rounds until the time is over, the user presses Ctrl-C, or pytest cannot run any test."""
+    """Run rounds until the time is over, the user presses Ctrl-C, or pytest cannot run any test.
+
+    With pytest's option `-x`, no round starts after a failure.
+    """
     deadline = time.monotonic() + 60 * minutes
     selections = itertools.cycle(ROUNDS)
     stop = threading.Event()
+    interrupted = threading.Event()
     rounds: list[Round] = []
 
     def work() -> None:
         while not stop.is_set() and (seconds := deadline - time.monotonic()) > 0:
             result = run_round(next(selections), options, seconds)
-            if stop.is_set():
+            if interrupted.is_set():
                 return
             rounds.append(result)
             print(summarize(rounds), flush=True)
-            if result.replays and not result.tests:
+            if result.replays and (not result.tests or {"-x", "--exitfirst"} & {*options}):
                 stop.set()
 
     LOGS.mkdir(parents=True, exist_ok=True)
@@ -109,6 +121,7 @@ def search(minutes: float, workers: int, options: Sequence[str]) -> list[Round]:
             for future in [pool.submit(work) for _ in range(workers)]:
                 future.result()
         except KeyboardInterrupt:
+            interrupted.set()
             stop.set()
     return rounds
 
@@ -119,6 +132,21 @@ def summarize(rounds: Sequence[Round]) -> str:
     others = sum(result.tests for result in rounds if result.selection == OTHER_TESTS)
     failures = sum(len(result.replays) for result in rounds)
     return f"Sequences: {sequences}. Other randomized tests: {others}. Failures: {failures}."
+
+
+def report(rounds: Sequence[Round]) -> str:
+    """Return the commands that replay the failures, followed by the totals and the excused harms."""
+    lines = []
+    if replays := [replay for result in rounds for replay in result.replays]:
+        lines += ["To replay a failure, run its command:", *(f"  {replay}" for replay in replays)]
+    lines.append(f"The search has ended. {summarize(rounds)}")
+    excused: Counter[str] = Counter()
+    for result in rounds:
+        excused.update(result.excused)
+    if excused:
+        lines.append("Excused harms for each known issue in docs/known-issues.md:")
+        lines += [f"{count:7}  {issue}" for issue, count in excused.most_common()]
+    return "\n".join(lines)
 
 
 def main() -> int:
@@ -132,11 +160,9 @@ def main() -> int:
     if arguments.minutes <= 0 or arguments.workers <= 0:
         parser.error("--minutes and --workers must be greater than 0")
     rounds = search(arguments.minutes, arguments.workers, options)
-    replays = [replay for result in rounds for replay in result.replays]
-    print(f"\nThe search has ended. {summarize(rounds)}")
-    if replays:
-        print("To replay a failure, run its command:", *replays, sep="\n  ")
-    return 1 if replays or not any(result.tests for result in rounds) else 0
+    print(f"\n{report(rounds)}")
+    has_failed = any(result.replays for result in rounds)
+    return 1 if has_failed or not any(result.tests for result in rounds) else 0
 
 
 if __name__ == "__main__":

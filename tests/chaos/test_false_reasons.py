@@ -11,6 +11,7 @@ from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import HealthCheck, Module, ObjectRef
 from tests.chaos.cluster_api import NODE_TIMEOUT, STARTUP_TIMEOUT
 from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet, Shape
+from tests.chaos.known_issues import KnownIssue
 from tests.chaos.test_host_maintenance import REFRESH_SECONDS, joined_machine
 from tests.chaos.test_workflows import health
 from tests.support.environment import TEAM
@@ -81,6 +82,8 @@ def test_host_that_is_wrong_for_longer_costs_the_machine(fleet: Fleet) -> None:
     )
     assert len(fleet.env.cloud.runs) == known + 1, "one more check is enough"
     fleet.wait_for("the replacement", lambda: ref in fleet.replaced, 5)
+    fleet.wait_until_destroyed(ref)
+    assert fleet.env.cloud.excused == {(KnownIssue.LONG_NOT_FOUND, ref.name)}
 
 
 @pytest.mark.parametrize(
@@ -89,9 +92,8 @@ def test_host_that_is_wrong_for_longer_costs_the_machine(fleet: Fleet) -> None:
 def test_two_short_faults_of_a_host_add_up_only_if_the_check_between_them_fails(
     plain_fleet: Fleet, check_succeeds: bool, expected: str
 ) -> None:
-    """The documented limit: a check that stores no state does not restart the wait for a second check."""
+    """A known issue: a check that stores no state does not restart the wait for a second check."""
     env, ref = plain_fleet.env, plain_fleet.machines[0]
-    plain_fleet.stop_remediation(ref)
     lose_contact(plain_fleet, ref, JOB_SECONDS + 5)
     plain_fleet.run(JOB_SECONDS + 10)
     find_in_second_check(plain_fleet, ref, succeeds=check_succeeds)
@@ -101,6 +103,8 @@ def test_two_short_faults_of_a_host_add_up_only_if_the_check_between_them_fails(
     actions.respond_not_found(env, ref, JOB_SECONDS + 5, "server")
     plain_fleet.run(JOB_SECONDS + 10)
     assert health(plain_fleet, ref) == expected
+    assert env.cloud.excused == (set() if check_succeeds else {(KnownIssue.TWO_SHORT_FAULTS, ref.name)})
+    assert env.cloud.excuse_misses(ref) != check_succeeds
 
 
 def test_deleted_vm_is_replaced_although_the_jobs_of_its_second_check_are_deleted_unread(

@@ -19,6 +19,7 @@ from tests.chaos.fleet import (
     Fleet,
     Shape,
 )
+from tests.chaos.known_issues import KnownIssue
 from tests.chaos.profile import chaos_profile
 from tests.chaos.test_host_maintenance import REFRESH_SECONDS, rename, restore_under_another_name
 from tests.chaos.test_workflows import (
@@ -62,6 +63,20 @@ def move_while_off(fleet: Fleet, ref: ObjectRef) -> None:
     fleet.run(NODE_SECONDS)
 
 
+def deny_twice(fleet: Fleet, ref: ObjectRef) -> None:
+    """Let the host deny a stopped server for one check, and for a later one. The check between them fails."""
+    env = fleet.env
+    power_off(fleet, ref)
+    actions.respond_not_found(env, ref, 60, "server")
+    check(fleet, ref)
+    fleet.run(CONFIRM_SECONDS, until=lambda: env.unfinished_jobs(ref.workload))
+    for job in env.unfinished_jobs(ref.workload):
+        if env.runner.start(job):
+            env.runner.finish(job, "failed")
+    actions.respond_not_found(env, ref, 120, "server")
+    check(fleet, ref)
+
+
 def is_applying(fleet: Fleet) -> bool:
     return any(fleet.env.run_of(job).op == "apply" for job in fleet.env.unfinished_jobs())
 
@@ -98,10 +113,13 @@ def resize_pool(fleet: Fleet, ref: ObjectRef) -> None:
 def end_doubts_about_names(fleet: Fleet, ref: ObjectRef) -> None:
     """After a restore, another name waits for a user if no Node can show that the VM is the object's own."""
     cloud = fleet.env.cloud
-    cloud.reused_ids.difference_update(fleet.env.state_of(ref).ids or ())
+    if reused := cloud.reused_ids.intersection(fleet.env.state_of(ref).ids or ()):
+        cloud.excuse(KnownIssue.RENAMED_AFTER_RESTORE, ref.name)
+        cloud.reused_ids -= reused
     for server in cloud.tracked(ref, "server"):
-        if cloud.existing[server].machine not in cloud.nodes:  # A failed apply has reported no provider ID.
-            cloud.new_names.pop(server, None)
+        # A member has no Node if its apply has failed and reported no provider ID.
+        if cloud.existing[server].machine not in cloud.nodes and cloud.new_names.pop(server, None):
+            cloud.excuse(KnownIssue.RENAMED_AFTER_RESTORE, ref.name)
 
 
 def end_faults(fleet: Fleet) -> None:
@@ -124,6 +142,7 @@ FAULTS: list[Event] = [
     crash,
     delete_digest,
     delete_server,
+    deny_twice,
     fail_next_job,
     interrupt_registry,
     power_on,

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from hack import soak
+from tests.chaos.known_issues import KnownIssue
 
 ROOT = Path(__file__).parents[3]
 CONFTEST = """
@@ -36,6 +37,15 @@ def test_property(number):
 
 def test_without_chance():
     raise AssertionError
+"""
+EXCUSING_TESTS = """
+import pytest
+from tests.chaos.known_issues import KnownIssue
+
+@pytest.mark.parametrize("seed", range(2))
+def test_sequence(env, seed):
+    for name in ("m1", "m2", "m2"):
+        env.cloud.excuse(KnownIssue.RENAMED_VM, name)
 """
 
 
@@ -79,6 +89,31 @@ def test_search_fails_at_once_if_the_tests_cannot_be_collected():
     Path("tests/chaos/test_random.py").write_text("import missing_module")
     rounds = soak.search(minutes=10, workers=1, options=[])
     assert soak.summarize(rounds) == "Sequences: 0. Other randomized tests: 0. Failures: 1."
+
+
+def test_search_ends_at_the_first_failure_on_request():
+    (result,) = soak.search(minutes=10, workers=1, options=["-x"])
+    assert (result.tests, len(result.replays)) == (1, 1)
+
+
+def test_report_adds_up_the_excused_harms_of_each_known_issue():
+    rounds = [
+        soak.Round(soak.SEQUENCES, 50, [], {"rare": 0, "frequent": 2}),
+        soak.Round(soak.SEQUENCES, 10, ["pytest failed"], {"rare": 0, "frequent": 1}),
+    ]
+    assert soak.report(rounds).splitlines()[-4:] == [
+        "The search has ended. Sequences: 60. Other randomized tests: 0. Failures: 1.",
+        "Excused harms for each known issue in docs/known-issues.md:",
+        "      3  frequent",
+        "      0  rare",
+    ]
+
+
+def test_round_counts_the_harms_that_its_sequences_excuse():
+    Path("tests/chaos/conftest.py").write_text((ROOT / "tests/chaos/conftest.py").read_text())
+    Path("tests/chaos/test_random.py").write_text(EXCUSING_TESTS)
+    result = soak.run_round(soak.SEQUENCES, [], seconds=600)
+    assert result.excused == dict.fromkeys(KnownIssue, 0) | {KnownIssue.RENAMED_VM: 4}
 
 
 def test_round_fails_if_its_process_exits_during_a_test():

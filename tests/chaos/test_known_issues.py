@@ -1,0 +1,66 @@
+"""The simulation excuses only what docs/known-issues.md describes, and counts it."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+from tests.chaos import actions, starting_points
+from tests.chaos.checked_environment import CheckedEnvironment
+from tests.chaos.cloud import MACHINE_REF, Cloud, Resource, Run, StoredState, Values
+from tests.chaos.fleet import CONFIRM_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
+from tests.chaos.known_issues import KnownIssue
+from tests.chaos.test_workflows import BACKOFF_SECONDS, check
+
+FOLDER = Path(__file__).parent
+
+
+def test_each_known_issue_is_a_row_of_the_manual() -> None:
+    page = (FOLDER.parents[1] / "docs/known-issues.md").read_text(encoding="utf-8")
+    first_cells = " ".join(re.findall(r"^\| (.+?) \|", page, re.MULTILINE))
+    assert sorted(re.findall(r'<a id="([^"]+)">', first_cells)) == sorted(KnownIssue)
+
+
+@pytest.mark.parametrize("issue", KnownIssue)
+def test_each_known_issue_has_an_excuse(issue: KnownIssue) -> None:
+    others = (path for path in FOLDER.rglob("*.py") if path.name != Path(__file__).name)
+    assert any(f"KnownIssue.{issue.name}" in path.read_text(encoding="utf-8") for path in others)
+
+
+def test_moved_member_is_lost_only_after_its_node_goes_down(module_env: CheckedEnvironment) -> None:
+    fleet, cloud = Fleet(module_env, PLAIN_VMS, size=0, members=2), module_env.cloud
+    ref = fleet.members[0]
+    cloud.migrated.update(cloud.tracked(ref, "server"))
+    check(fleet, ref)
+    fleet.run(BACKOFF_SECONDS)
+    assert not cloud.excused
+    actions.cut_off_node(module_env, ref, True)
+    fleet.wait_for(
+        "the loss", lambda: not cloud.tracked(ref), NODE_SECONDS + BACKOFF_SECONDS + 2 * CONFIRM_SECONDS
+    )
+    assert cloud.excused == {(KnownIssue.MOVED_MEMBER, ref.name)}
+
+
+def test_abandon_is_no_excuse(env: CheckedEnvironment) -> None:
+    starting_points.reset(env, starting_points.all_ready)
+    actions.delete_secrets(env, MACHINE_REF, "state")
+    actions.abandon(env, MACHINE_REF, "uid")
+    actions.delete(env, MACHINE_REF)
+    env.checked_reconcile(MACHINE_REF)
+    assert (len(env.cloud.waived), env.cloud.excused) == (1, set())
+
+
+@pytest.mark.parametrize(
+    ("region", "key", "is_excused"), [("north", "a:2@south", True), ("south", "a:2", False)]
+)
+def test_key_of_another_region_does_not_excuse_a_changed_variable(
+    region: str, key: str, is_excused: bool
+) -> None:
+    applied = Values("north", None, None, None, "identity", "a:1")
+    run = Run("destroy", "destroy", MACHINE_REF, StoredState(("vm",)))
+    run.values = applied._replace(region=region, key=key)
+    cloud = Cloud(existing={"vm": Resource(MACHINE_REF, applied, run, "server")}, tested_keys={key})
+    cloud.confused_places[frozenset({applied.place, run.values.place})] = KnownIssue.KEY_OF_ANOTHER_REGION
+    cloud.begin_change(run, ready=())
+    assert (bool(cloud.excused), bool(cloud.misplaced)) == (is_excused, not is_excused)
