@@ -308,7 +308,8 @@ class CloudEnvironment(Harness):
             run.inputs_lost = not durable and self.peek(SECRET, names.applied_inputs_secret(*ref)) is None
             obj = self.object_of(ref) or {}
             run.owner_uid = uid_of(obj)
-            run.requests = [annotations_of(obj).get(key) for key in _REQUESTS]
+            image = job["spec"]["template"]["spec"]["containers"][0]["image"]
+            run.requests = image, [annotations_of(obj).get(key) for key in _REQUESTS]
             if obj and (values := self.runner.values_of(job)):
                 exports = self.runner.input_of(job, "captf_cluster_outputs")
                 run.fingerprint = uid_of(obj), obj["spec"], values, exports, self.runner.members_of(job)

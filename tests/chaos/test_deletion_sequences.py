@@ -1,0 +1,145 @@
+"""Deletions follow their rules whatever is in their way, and whatever the user tries next.
+
+The state machine of `test_invariants.py` has the same events, but few of its steps hit a terminating object. Here each
+sequence deletes the machine, the pool and the cluster, with obstacles before and after each deletion.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from typing import Any, get_args
+
+import pytest
+from tests.chaos import actions, deletion_events, starting_points
+from tests.chaos.checked_environment import CheckedEnvironment
+from tests.chaos.cloud import ALL_REFS, ObjectRef
+from tests.chaos.profile import chaos_profile
+
+#: An action, and the choices for each of its remaining arguments.
+Event = tuple[Callable[..., None], *tuple[list[Any], ...]]
+
+FAILURES = ["failed", "deadline", "image-layout", "pull-failed", "interrupted"]
+
+
+def reconcile(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    """Reconcile until the object waits, so that the rules about waits apply."""
+    for _ in range(4):
+        if env.object_of(ref) is None or env.checked_reconcile(ref).idle:
+            return
+
+
+def fail_jobs(env: CheckedEnvironment, ref: ObjectRef, outcome: Any, count: int) -> None:
+    """Let the next Jobs fail. Reconciles during each backoff give the controller the chance to retry early."""
+    for _ in range(count):
+        for seconds in (0, 50, 50, 400, 110):
+            actions.advance_time(env, ref, seconds)
+            reconcile(env, ref)
+            if env.unfinished_jobs(ref):
+                break
+        for job in env.unfinished_jobs(ref):
+            env.runner.finish(job, outcome)
+
+
+def run_jobs(env: CheckedEnvironment, ref: ObjectRef, seconds: float) -> None:
+    actions.advance_time(env, ref, seconds)
+    reconcile(env, ref)
+    for job in env.unfinished_jobs(ref):
+        env.runner.finish(job)
+
+
+def replace_object(env: CheckedEnvironment, ref: ObjectRef, adopt: bool) -> None:
+    """Delete the object with Retain, and create another one with its name."""
+    actions.set_deletion_policy(env, ref, "Retain")
+    actions.delete(env, ref)
+    reconcile(env, ref)
+    env.collect_garbage()
+    actions.create(env, ref, adopt=adopt)
+
+
+def lose_all_secrets(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    for group in get_args(actions.SecretGroup):
+        actions.delete_secrets(env, ref, group)
+
+
+OBSTACLES: list[Event] = [
+    (actions.delete_secrets, ["state", "state", "inputs", "backups"]),
+    (actions.corrupt_state, [*get_args(actions.Corruption)]),
+    (lose_all_secrets,),
+    (actions.deny_namespace,),
+    (actions.delete_identity,),
+    (actions.abandon, ["uid", "uid", "wrong value"]),
+    (actions.set_deletion_policy, ["Retain"]),
+    (actions.set_default_deletion_policy, ["Retain", "Destroy"]),
+    (actions.request_state_restore, ["newest", "999"]),
+    (actions.change_zone, ["b"]),
+    (deletion_events.require_approvals,),
+    (deletion_events.break_job_policy,),
+    (deletion_events.delete_bootstrap_data,),
+    (deletion_events.delete_runner_access,),
+    (deletion_events.lock_state,),
+    (deletion_events.add_neighbours,),
+    *[(replace_object, [False, False, True])] * 2,
+]
+DURING_DELETION: list[Event] = [
+    *[(fail_jobs, FAILURES, [1, 2, 4])] * 4,
+    *[(run_jobs, [0, 61, 601])] * 2,
+    *[(actions.abandon, ["uid", "uid", "wrong value"])] * 2,
+    (actions.set_deletion_policy, ["Retain", "Destroy"]),
+    (actions.set_adopt, [True]),
+    (actions.request_state_restore, ["newest"]),
+    (actions.recreate_identity,),
+    (actions.delete_running_job, ["unchanged"], [True]),
+    (actions.delete_namespace, ["unchanged"]),
+    (deletion_events.unlock_state,),
+    (deletion_events.sweep,),
+]
+STARTS = [starting_points.all_ready, starting_points.all_ready, starting_points.machine_and_pool_applying]
+
+
+def play(env: CheckedEnvironment, ref: ObjectRef, events: list[Event], chance: random.Random) -> None:
+    """Run and print one random event, and reconcile."""
+    action, *choices = chance.choice(events)
+    arguments = [chance.choice(values) for values in choices]
+    print(action.__name__, ref.name, *arguments)
+    action(env, ref, *arguments)
+    env.check_invariants()
+    reconcile(env, ref)
+
+
+def finish_deletion(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    """Let the destroy succeed if it can, and abandon the object otherwise."""
+    actions.delete(env, ref)  # An event may have replaced the object.
+    run_jobs(env, ref, 601)
+    reconcile(env, ref)
+    actions.set_deletion_policy(env, ref, "Destroy")
+    actions.abandon(env, ref, "uid")
+    for _ in range(4):
+        if env.has_finalizer(ref):
+            run_jobs(env, ref, 601)
+    assert not env.has_finalizer(ref), f"{ref} cannot be deleted: {env.get(*ref)['status']}"
+
+
+@pytest.mark.parametrize("seed", range(chaos_profile(48).max_examples))
+def test_random_deletions_follow_the_rules(module_env: CheckedEnvironment, seed: int) -> None:
+    env, chance = module_env, random.Random(seed)
+    starting_points.reset(env, chance.choice(STARTS))
+    # The cluster is sometimes deleted first, and must then wait.
+    early = chance.choice([None, None, None, actions.delete])
+    for ref in reversed(ALL_REFS):
+        for _ in range(chance.randint(0, 2)):
+            play(env, ref, OBSTACLES, chance)
+        if early:
+            early(env, ALL_REFS[0])
+            reconcile(env, ALL_REFS[0])
+        print("delete", ref.name)
+        actions.delete(env, ref)
+        if chance.random() < 0.3:
+            deletion_events.reject_next_job(env, ref)
+        for _ in range(3):
+            if env.object_of(ref) is not None:
+                play(env, ref, [*DURING_DELETION, *chance.sample(OBSTACLES, 3)], chance)
+        finish_deletion(env, ref)
+        env.collect_garbage()
+        actions.recreate_identity(env, ref)
+    deletion_events.sweep(env, ref)
