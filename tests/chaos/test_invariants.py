@@ -1,8 +1,8 @@
 """The safety invariants hold for random sequences of user actions, Job outcomes, crashes and API faults.
 
 A Hypothesis state machine drives a cluster, a machine and a pool on the fake API server, with the webhooks, the
-garbage collector and a MachineHealthCheck. The checks in `invariants.py` run after every step. At the end of each
-example, a user must be able to delete every object.
+garbage collector and a MachineHealthCheck. The checks in `invariants.py` and `deletion_rules` run after every step.
+At the end of each example, a user must be able to delete every object.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from hypothesis.stateful import (
     rule,
     run_state_machine_as_test,
 )
-from tests.chaos import actions, starting_points
+from tests.chaos import actions, deletion_events, starting_points
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, ObjectRef
 from tests.chaos.invariants import REJECTING_WEBHOOK, assert_no_secret, conditions_of
@@ -123,6 +123,7 @@ background_events = st.one_of(
     calls(actions.hide_jobs_from_cache, st.booleans()),
     calls(actions.advance_time, st.sampled_from([1, 6, 31, 61, 121, 601, 2000, 5000])),
     calls(actions.restart_manager),
+    calls(deletion_events.sweep),
     calls(actions.take_backup),
 )
 propagations = st.sampled_from(["Background", *get_args(actions.Propagation)])
@@ -165,6 +166,17 @@ rare_actions = st.one_of(
     calls(actions.delete_namespace, st.sampled_from(["unchanged", "unrecorded"])),
     calls(actions.create_namespace),
     calls(actions.confirm_destroy, st.booleans()),
+    st.sampled_from(
+        [
+            deletion_events.require_approvals,
+            deletion_events.break_job_policy,
+            deletion_events.delete_bootstrap_data,
+            deletion_events.delete_runner_access,
+            deletion_events.lock_state,
+            deletion_events.unlock_state,
+            deletion_events.add_neighbours,
+        ]
+    ).flatmap(calls),
 )
 value_changes = st.one_of(
     calls(actions.change_region, st.sampled_from(["south", "north"])),
@@ -384,6 +396,7 @@ class ManagementCluster(RuleBasedStateMachine):
                 self._complete_deletion(ref, try_abandon=uid_of(obj) >= "8")
                 if env.object_of(ref) is not None:
                     env.server.step()  # Only the garbage collector removes the finalizer `foregroundDeletion`.
+        deletion_events.sweep(env, CLUSTER_REF)
         assert_no_secret(env.scrape(), "the metrics")
 
     def _existing(self, ref: ObjectRef) -> ObjectRef:
