@@ -17,11 +17,12 @@ import sys
 import threading
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import cached_property
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 from urllib.error import HTTPError
 from urllib.parse import urlencode
-from urllib.request import Request, urlopen
+from urllib.request import HTTPRedirectHandler, OpenerDirector, Request, build_opener
 
 import msgspec
 from cachetools import LRUCache
@@ -188,12 +189,16 @@ class Registry:
                     return f"Basic {entry.get('auth') or base64.b64encode(pair.encode()).decode()}"
         return ""
 
+    @cached_property
+    def _opener(self) -> OpenerDirector:
+        return build_opener(_RedirectHandler)
+
     def _get(self, url: str, authorization: str = "") -> Any:
         request = Request(url, headers={"Accept": ", ".join(MANIFEST_TYPES), "User-Agent": USER_AGENT})
         if authorization:
             request.add_unredirected_header("Authorization", authorization)
         try:
-            with urlopen(request, timeout=_TIMEOUT) as response:
+            with self._opener.open(request, timeout=_TIMEOUT) as response:
                 body = response.read(_MAX_BYTES)
         except OSError as error:
             self.reachable = isinstance(error, HTTPError) and error.code < HTTPStatus.INTERNAL_SERVER_ERROR
@@ -202,6 +207,17 @@ class Registry:
             raise
         self.reachable = True
         return msgspec.json.decode(body)
+
+
+class _RedirectHandler(HTTPRedirectHandler):
+    """Keeps the proxy's password from the target of a redirect, which `NO_PROXY` may exempt from the proxy.
+
+    urllib would copy the header to the new request. It adds the header again if that request uses the proxy.
+    """
+
+    def redirect_request(self, req: Request, *arguments: Any, **options: Any) -> Request | None:
+        req.remove_header("Proxy-authorization")
+        return super().redirect_request(req, *arguments, **options)
 
 
 def _digest(descriptor: Mapping[str, str]) -> str:

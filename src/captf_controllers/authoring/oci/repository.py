@@ -19,6 +19,8 @@ from urllib.parse import parse_qs, urljoin, urlsplit
 import msgspec
 import requests
 import tenacity
+from requests.adapters import HTTPAdapter
+from requests.utils import resolve_proxies, select_proxy
 
 from captf_controllers.api.images import split_reference
 from captf_controllers.authoring import AuthoringError
@@ -26,6 +28,8 @@ from captf_controllers.authoring.oci.credentials import config_file, find_creden
 from captf_controllers.images.bearer import bearer_authorization, token_request
 from captf_controllers.images.registry import MANIFEST_TYPES, USER_AGENT
 from captf_controllers.text import printable
+from captf_runtime.client import ConfigError
+from captf_runtime.client.proxies import checked_url, login_headers
 
 T = TypeVar("T")
 
@@ -51,12 +55,33 @@ class _TransientError(Exception):
     """The registry responded with an error that a retry may fix."""
 
 
-class _CookielessSession(requests.Session):
-    """Sends no cookies, also after a redirect. Harbor denies a write that has its cookie but no CSRF token."""
+class _Session(requests.Session):
+    """Sends no cookies, and sends a proxy's password only to the proxy. Both also hold after a redirect."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        for scheme in ("http://", "https://"):
+            self.mount(scheme, _Adapter())
 
     def send(self, request: requests.PreparedRequest, **options: Any) -> requests.Response:
+        # Harbor denies a write that has its cookie but no CSRF token.
         request.headers.pop("Cookie", None)
+        if proxy := select_proxy(str(request.url), options.get("proxies")):
+            try:
+                checked_url(proxy)  # The error of requests would quote the password.
+            except ConfigError as error:
+                raise AuthoringError(f"Cannot connect to the registry, because {error}.") from None
         return super().send(request, **options)
+
+    def rebuild_proxies(self, prepared_request: requests.PreparedRequest, proxies: Any) -> dict[str, str]:
+        # The base class also adds the password as a header, which a SOCKS proxy would pass on to the server.
+        return resolve_proxies(prepared_request, proxies, self.trust_env)
+
+
+class _Adapter(HTTPAdapter):
+    def proxy_headers(self, proxy: str) -> dict[str, str]:
+        """Return the login for an HTTP proxy. requests itself can send only a password in Latin-1."""
+        return login_headers(proxy)
 
 
 class _ErrorEntry(msgspec.Struct):
@@ -84,7 +109,7 @@ class Repository:
         server = "registry-1.docker.io" if self.host == "docker.io" else self.host
         self._url = f"{'http' if plain_http else 'https'}://{server}/v2/{name}/"
         self._scope, self._reporter = f"repository:{name}:{actions}", reporter
-        self._session = _CookielessSession()
+        self._session = _Session()
         # Otherwise ~/.netrc would replace the Authorization header.
         self._session.auth = lambda request: request
         self._session.headers["User-Agent"] = USER_AGENT

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import os
-import select
 import socket
 import ssl
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -17,6 +15,7 @@ import pytest
 import trustme
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
+from tests.support.proxy import relay
 from tests.support.scripted_server import Received, Reply, ScriptedServer
 
 from captf_runtime.client import (
@@ -90,12 +89,6 @@ def test_ca_without_a_key_identifier_is_trusted() -> None:
         assert (
             get_version_status(server, ca_data=bare.public_bytes(serialization.Encoding.PEM).decode()) == 200
         )
-
-
-def relay(near: socket.socket, port: int) -> None:
-    with socket.create_connection(("127.0.0.1", port)) as far, suppress(OSError):
-        while data := (ready := select.select([near, far], [], [], 120)[0][0]).recv(1 << 16):
-            (far if ready is near else near).sendall(data)
 
 
 @pytest.mark.parametrize("secure", [False, True])
