@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 
 import msgspec
 
+from captf_runtime.encoding import encodable
 from captf_runtime.forks import reset_in_child
 
 if TYPE_CHECKING:
@@ -98,7 +99,15 @@ def _format_error(error: BaseException) -> str:
 
 
 def _to_string(value: Any) -> Any:
-    return value.isoformat() if isinstance(value, datetime) else str(value)
+    return value.isoformat() if isinstance(value, datetime) else encodable(str(value))
+
+
+def _to_json(value: Any) -> str:
+    try:
+        encoded = msgspec.json.encode(value, enc_hook=_to_string)
+    except UnicodeEncodeError:
+        encoded = msgspec.json.encode(encodable(value), enc_hook=_to_string)
+    return encoded.decode()
 
 
 def render_json(_logger: WrappedLogger, _method: str, event: EventDict) -> str:
@@ -110,7 +119,7 @@ def render_json(_logger: WrappedLogger, _method: str, event: EventDict) -> str:
         "msg": event.pop("event"),
     }
     line.update(event)
-    return msgspec.json.encode(line, enc_hook=_to_string).decode()
+    return _to_json(line)
 
 
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
@@ -120,7 +129,7 @@ def _text_value(value: Any) -> str:
     if isinstance(value, Mapping) and set(value) == {"namespace", "name"}:
         value = f"{value['namespace']}/{value['name']}" if value["namespace"] else value["name"]
     elif isinstance(value, (dict, list, tuple)):
-        value = msgspec.json.encode(value, enc_hook=_to_string).decode()
+        value = _to_json(value)
     text = str(value).replace("\\", "\\\\").replace('"', '\\"')
     # Indent continuation lines, so that a multi-line value cannot be mistaken for a new log line.
     return '"' + text.replace("\n", "\n    ") + '"'
@@ -138,7 +147,7 @@ def render_text(_logger: WrappedLogger, _method: str, event: EventDict) -> str:
     if "stack" in event:
         text += "\n    " + str(event["stack"]).replace("\n", "\n    ")
     # Values are untrusted and the output may be a terminal, so escape control characters.
-    return _CONTROL.sub(lambda match: f"\\x{ord(match.group()):02x}", text)
+    return _CONTROL.sub(lambda match: f"\\x{ord(match.group()):02x}", encodable(text))
 
 
 sink = _Sink(None)

@@ -7,6 +7,7 @@ from typing import TypeAlias
 
 import msgspec
 
+from captf_runtime.encoding import encodable
 from captf_runtime.log import get_logger
 from captf_runtime.objects import Object
 from captf_runtime.webhook.admission import ReviewError, review_request
@@ -31,7 +32,7 @@ def convert_review(converter: Converter, body: bytes) -> bytes:
         return _encode({"uid": uid, "result": {"status": "Success"}, "convertedObjects": converted})
     except (ReviewError, ConversionError) as error:
         _logger.error("conversion failed", err=error)
-        message = str(error)
+        message = encodable(str(error))
     except BaseException:  # No exception of a converter may stop the server.
         _logger.exception("conversion failed")
         message = "the conversion failed, see the log of the webhook server"

@@ -4,6 +4,7 @@ import io
 import json
 import logging
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 import structlog
@@ -182,3 +183,11 @@ def test_lazy_logger_reports_its_name_and_its_caller(stream: io.StringIO) -> Non
     (line,) = lines(stream)
     assert (line["logger"], line["msg"]) == ("client", "connected")
     assert str(line["caller"]).startswith("test_log.py:")
+
+
+@pytest.mark.parametrize("format_", ["json", "text"])
+def test_file_name_that_is_not_utf8_is_logged(stream: io.StringIO, format_: str) -> None:
+    name = b"gr\xf6sse.txt".decode(errors="surrogateescape")
+    log.configure("info", format_, stream)
+    log.get_logger("test").error(f"cannot read {name}", err=OSError(name), files=[Path(name), {name: name}])
+    assert stream.getvalue().encode().count(b"gr?sse.txt") == 5
