@@ -102,7 +102,7 @@ install_debian_packages() {
   run_apt "$1" install --yes --no-install-recommends "${@:2}"
 }
 
-# extract_debian_binary PACKAGE NAME: an installation of the package would also start its service, on all addresses.
+# extract_debian_binary PACKAGE NAME...: an installation of the package would also start its service, on all addresses.
 extract_debian_binary() (
   folder=$(mktemp --directory)
   trap 'rm -rf "$folder"' EXIT
@@ -110,7 +110,8 @@ extract_debian_binary() (
   run_apt / update
   apt-get download -qq "$1"
   dpkg-deb --extract ./*.deb .
-  install "usr/bin/$2" "$home/go"
+  cd usr/bin
+  install "${@:2}" "$home/go"
 )
 
 # install_conda_packages FOLDER PACKAGE...

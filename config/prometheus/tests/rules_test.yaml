@@ -123,17 +123,21 @@ tests:
         dashboard_path: /d/captf?viewPanel=5
   - alertname: CAPTFForceUnlocks
     eval_time: 80m
-- name: a controller fails often, one only briefly, one every minute, and one is not ours
+- name: a controller fails often, one only briefly, one every minute, and two are not ours
   interval: 1m
   input_series:
-  - series: controller_runtime_reconcile_errors_total{controller="terraformmachine"}
+  - series: controller_runtime_reconcile_errors_total{controller="terraformmachine",job="captf",instance="a"}
     values: 0+12x60
-  - series: controller_runtime_reconcile_errors_total{controller="terraformcluster"}
+  - series: controller_runtime_reconcile_errors_total{controller="terraformcluster",job="captf",instance="a"}
     values: 0x18 20x5 21x35
-  - series: controller_runtime_reconcile_errors_total{controller="terraformclusteridentity"}
+  - series: controller_runtime_reconcile_errors_total{controller="terraformclusteridentity",job="captf",instance="a"}
     values: 0+1x60
-  - series: controller_runtime_reconcile_errors_total{controller="kubeadmcontrolplane"}
+  - series: controller_runtime_reconcile_errors_total{controller="kubeadmcontrolplane",job="capi",instance="b"}
     values: 0+60x60
+  - series: controller_runtime_reconcile_errors_total{controller="terraform",job="tofu-controller",instance="c"}
+    values: 0+60x60
+  - series: captf_build_info{job="captf",instance="a"}
+    values: 1x60
   alert_rule_test:
   - alertname: CAPTFReconcileErrors
     eval_time: 5m

@@ -86,6 +86,7 @@ def test_decisions_are_counted_and_series_are_removed_with_the_object(harness: H
         "captf_unhealthy_samples",
         "captf_deletion_waiting",
         "captf_needs_attention",
+        "captf_provisioning",
     }
     harness.delete(MACHINE, "m1")
     harness.settle(MACHINE, "m1")
@@ -290,3 +291,21 @@ def test_deletion_is_reported_only_while_it_waits_without_a_job(harness: Harness
     harness.settle(MACHINE, "m1")
     assert waiting() is None
     assert harness.running_job("prod", op="destroy")
+
+
+@pytest.mark.parametrize(("state", "is_provisioning"), [("pending", 1), ("stopped", None), ("running", None)])
+def test_only_an_instance_that_is_being_created_is_provisioning(
+    harness: Harness, state: str, is_provisioning: int | None
+) -> None:
+    labels = {"kind": MACHINE, "namespace": TEAM, "name": "m1"}
+    harness.ensure_cluster()
+    harness.add(MACHINE, "m1")
+    job = begin(harness, MACHINE, "m1")
+    settle(harness, MACHINE, "m1")
+    assert value(harness, "captf_infrastructure_healthy", **labels) == 0
+    assert value(harness, "captf_provisioning", **labels) == 1
+    health = {**OUTPUTS[MACHINE]["health"], "state": state, "healthy": False}
+    harness.finish_job(job, state={**OUTPUTS[MACHINE], "health": health})
+    settle(harness, MACHINE, "m1")
+    assert value(harness, "captf_infrastructure_healthy", **labels) == 0
+    assert value(harness, "captf_provisioning", **labels) == is_provisioning

@@ -16,7 +16,7 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
-from tests.support.manifests import CONFIG, REPOSITORY, of_kind
+from tests.support.manifests import CONFIG, REPOSITORY, of_kind, rendered
 from tests.support.runbooks import examples_of
 
 from captf_controllers.api.kinds import WORKLOAD_KINDS
@@ -120,7 +120,10 @@ def test_rule_uses_only_existing_metrics_labels_and_values(rule: dict[str, Any])
 def test_the_rule_points_to_its_runbook_and_to_a_panel_of_its_series(rule: dict[str, Any]) -> None:
     path = rule["annotations"]["dashboard_path"]
     [panel] = [one for one in DASHBOARD["panels"] if path == f"/d/{DASHBOARD['uid']}?viewPanel={one['id']}"]
-    assert [SELECTOR.findall(one["expr"]) for one in panel["targets"]] == [SELECTOR.findall(rule["expr"])[:1]]
+    [target] = panel["targets"]
+    shown = SELECTOR.findall(target["expr"])
+    assert shown
+    assert shown == SELECTOR.findall(rule["expr"])[: len(shown)]
     url = urlsplit(rule["annotations"]["runbook_url"])
     assert (url.scheme, url.netloc) == ("https", "captf.invalid"), "the placeholder host cannot be registered"
     assert url.fragment == rule["alert"].lower()
@@ -144,6 +147,19 @@ def test_overlay_adds_the_release_label_without_changing_the_selectors(tmp_path:
     for kind in ("ServiceMonitor", "PrometheusRule"):
         assert of_kind(objects, kind)["metadata"]["labels"]["release"] == "monitoring"
     assert "release" not in of_kind(objects, "Service")["spec"]["selector"]
+
+
+def test_token_component_changes_only_how_the_monitor_logs_in() -> None:
+    """Grafana Alloy and OpenShift drop a ServiceMonitor that names a file."""
+    usual, with_token = rendered("prometheus"), rendered("prometheus-token")
+    assert [obj["kind"] for obj in usual if obj not in with_token] == ["ServiceMonitor"]
+    [before], [after] = (
+        of_kind(objects, "ServiceMonitor")["spec"]["endpoints"] for objects in (usual, with_token)
+    )
+    del before["bearerTokenFile"]
+    secret = of_kind(with_token, "Secret")["metadata"]["name"]
+    assert after == before | {"authorization": {"credentials": {"name": secret, "key": "token"}}}
+    assert "File" not in json.dumps(after)
 
 
 def test_overlay_replaces_the_runbook_host(tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.support.job_objects import at
 
+from captf_controllers.api.workspace import OPERATIONS
 from captf_controllers.job_sample import Changes, Drifted, JobSample
 from captf_controllers.manager.wiring import ServedMetrics
 from captf_controllers.metrics import PER_OBJECT, SERIES, ObjectGauges
@@ -43,6 +44,21 @@ def test_every_declared_metric_is_served(served):
     jobs, steps = (one.buckets for one in SERIES if one.name.endswith("duration_seconds"))
     assert (*jobs[:2], *jobs[9:]) == pytest.approx((15, 29.7856, 7200), rel=1e-5)
     assert (*steps[:2], *steps[11:]) == pytest.approx((1, 2.24216, 7200), rel=1e-5)
+
+
+@pytest.mark.parametrize("op", OPERATIONS)
+def test_first_job_increases_series_that_exist_from_the_start(served, op):
+    def counts():
+        names = ("captf_job_duration_seconds_count", "captf_job_queue_seconds_count")
+        samples = (sample for family in families(served) for sample in family.samples)
+        return {(name, *labels.values()): value for name, labels, value, *_ in samples if name in names}
+
+    before = counts()
+    # The timestamps of a Job have whole seconds, so a fast one has the duration 0.
+    served.own.job_finished(MACHINE, JobSample(op, "succeeded", duration=0.0, queued=0.0))
+    served.own.job_finished(MACHINE, JobSample(op, "failed", duration=30.0))
+    assert counts().keys() == before.keys()
+    assert (sum(before.values()), sum(counts().values())) == (0, 3)
 
 
 def test_successful_job_records_durations_attempts_and_changes(served):
@@ -108,7 +124,16 @@ def test_object_that_needs_a_person_has_one_series_with_a_known_reason(served):
 
 def test_gauges_keep_unobserved_values_and_are_removed_per_object(served):
     known = ObjectGauges(
-        "True", "Unknown", True, 3, 100, 50, {"apply": at(1)}, unhealthy_samples=2, deletion_waiting=True
+        "True",
+        "Unknown",
+        True,
+        3,
+        100,
+        50,
+        {"apply": at(1)},
+        unhealthy_samples=2,
+        deletion_waiting=True,
+        provisioning=True,
     )
     served.own.record_object(MACHINE, "ns", "web", known)
     served.own.record_attention(MACHINE, "ns", "web", "StateLost")
