@@ -112,6 +112,7 @@ def assert_stops_for_the_name(image: VmImage, op: str) -> None:
     held = image.run(op, image.existing_state(), plan_key(image))
     assert '"web" is now "other"' in held.error["tail"]
     assert held.error["resources"] == [f"{WEB}: has another name"]
+    assert held.error["cause"] == "renamed"
     assert "plan" not in held.result
     assert (image.state_file.read_bytes(), image.hypervisor.vms()) == (state, {100: "other"})
 
