@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import re
+import subprocess
 from pathlib import Path
 
 from tests.support.modules import build, captf_module
@@ -21,3 +23,23 @@ def test_pool_module_for_machines_builds_and_must_name_its_members(runtime: Runt
     findings = captf_module("check new").output
     assert "needs the attribute member" in findings
     assert "The variable captf_members cannot hold the value that CAPTF passes" in findings
+
+
+def test_new_pool_module_reports_no_member_whose_creation_failed(runtime: Runtime) -> None:
+    assert captf_module("init --role machinepool --pool-machines new").exit_code == 0
+    main = Path("new/main.tf")
+    failure = 'provisioner "local-exec" { command = "false" }\n  lifecycle {'
+    main.write_text(main.read_text().replace("lifecycle {", failure))
+    names = re.findall(r'variable "(\w+)"', Path("new/contract.tf").read_text())
+    values = dict.fromkeys(names) | {
+        "bootstrap_data": "",
+        "captf_members": {"a": {"kubernetes_version": None, "failure_domain": None}},
+        "captf_object": {"kind": "TerraformMachinePool", "namespace": "team", "name": "pool"},
+    }
+    Path("new/terraform.tfvars.json").write_text(json.dumps(values))
+    applied = subprocess.run(
+        [runtime.path, "-chdir=new", "apply", "-auto-approve"], capture_output=True, check=False
+    )
+    assert b"local-exec provisioner error" in applied.stderr
+    outputs = json.loads(Path("new/terraform.tfstate").read_text())["outputs"]
+    assert outputs.keys().isdisjoint({"provider_id_list", "instances", "replicas"})

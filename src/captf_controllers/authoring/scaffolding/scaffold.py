@@ -45,6 +45,24 @@ resource "terraform_data" "name_placeholder" {
   input = local.cloud_init_metadata
 }
 """
+_MEMBER_PLACEHOLDER = """\
+# Replace this placeholder with the VM of each member, and put var.captf_tags on everything that takes tags.
+# The VM needs var.bootstrap_data, which is base64-encoded, to join the cluster.
+resource "terraform_data" "vm" {
+  # Do not use count: the removal of one member would then replace others.
+  for_each = var.captf_members
+
+  input            = var.captf_tags
+  triggers_replace = sha256(var.bootstrap_data)
+
+  # The pool is applied whenever it scales, and every few minutes for a new token in var.bootstrap_data.
+  # List every argument that forces a replacement, such as the user data, the image and the host. New values then
+  # reach only new members. Otherwise CAPTF stops the apply to keep the VMs, and the pool cannot scale.
+  lifecycle {
+    ignore_changes = [triggers_replace]
+  }
+}
+"""
 _HEALTH = (
     "Report what the cloud knows. try() detects a deleted resource only if it has count or for_each.",
     '{ state = "running", healthy = true }',
@@ -94,12 +112,18 @@ _OUTPUTS: Mapping[Role, Mapping[str, tuple[str, str]]] = {
 # The outputs that differ for a pool whose members have Machines.
 _MEMBER_OUTPUTS: Mapping[str, tuple[str, str]] = {
     "provider_id_list": (
-        "Replace the placeholder with the spec.providerID of each member's Node.",
-        f'[for name in keys(var.{MEMBERS_INPUT}) : {_ID}/${{name}}"]',
+        "Replace the placeholder with the spec.providerID of each VM's Node. Keep each output dependent on an\n"
+        "# attribute that the provider sets when it creates the VM, such as id. Terraform stores any other value even\n"
+        "# if the creation fails, and CAPTF would then publish the provider ID of a VM that does not work.",
+        f'[for name, vm in terraform_data.vm : {_ID}/${{name}}" if vm.id != ""]',
+    ),
+    "replicas": (
+        "The number of VMs that exist.",
+        'length([for vm in terraform_data.vm : vm if vm.id != ""])',
     ),
     "instances": (
-        f"One entry for each instance that exists. Create the instances with for_each = var.{MEMBERS_INPUT}.",
-        f'[for name in keys(var.{MEMBERS_INPUT}) : {{ member = name, provider_id = {_ID}/${{name}}" }}]',
+        f"One entry for each VM that exists. The attribute member is its key in var.{MEMBERS_INPUT}.",
+        f'[for name, vm in terraform_data.vm : {{ member = name, provider_id = {_ID}/${{name}}" }} if vm.id != ""]',
     ),
 }
 
@@ -121,7 +145,9 @@ def init_module(
         )
     if pool_machines and (role != "machinepool" or wrap is not None):
         raise AuthoringError("--pool-machines needs --role machinepool and cannot be combined with --wrap.")
-    if wrap is None:
+    if pool_machines:
+        draft = Draft({"main.tf": _MEMBER_PLACEHOLDER})
+    elif wrap is None:
         main = _PLACEHOLDER + (_BOOTSTRAP_PLACEHOLDER if "bootstrap_data" in CONTRACT_INPUTS[role] else "")
         main += _NAME_PLACEHOLDER if role == "machine" else ""
         draft = Draft({"main.tf": main})
