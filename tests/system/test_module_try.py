@@ -15,6 +15,7 @@ import pytest
 from click.testing import CliRunner
 from tests.support import network_module
 from tests.support.modules import captf_module, git_source, write_files
+from tests.system import hypervisor
 from tests.system.places import write_mirror
 
 from captf_controllers.cli.captf import main
@@ -107,6 +108,54 @@ def test_wrapped_and_scaffolded_modules_become_ready(tmp_path: Path, monkeypatch
     assert re.findall(r"(?m)^[- ] address: (.+)", done.stdout) == ["10.0.0.5", "fd00::5"]
     assert "for the cluster\ncontrolPlaneEndpoint:\n  host: 10.0.0.10\n  port: 6443\n" in done.stdout
     assert done.stdout.count("health: Healthy") == done.stdout.count("was destroyed") == 3
+    assert (done.stdout.count("has no drift"), "replaced no VM" in done.stdout) == (3, True)
+
+
+@pytest.mark.slow
+@pytest.mark.long
+def test_module_that_never_converges_gets_a_warning(tmp_path: Path) -> None:
+    module = shutil.copytree(MODULES / "cluster", tmp_path / "cluster")
+    write_files(module, {"z.tf": 'resource "terraform_data" "stamp" { input = timestamp() }'})
+    done = captf_module(f"try {module}")
+    assert done.exit_code == 0, done.output
+    assert re.search(r"Warning: the module would change .*terraform_data\.stamp", done.stdout), done.output
+
+
+# The VM depends on the bootstrap data, like a VM whose user data forces a replacement.
+POOL_VMS = """
+resource "terraform_data" "user_data" { input = sha256(var.bootstrap_data) }
+resource "hv_vm" "node" {
+  for_each = toset(%s)
+  name     = each.key
+  lifecycle { replace_triggered_by = [terraform_data.user_data] }
+}
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("option", "names"),
+    [
+        ("--pool-machines", "keys(var.captf_members)"),
+        pytest.param("", '["a", "b"]', marks=pytest.mark.on_request),
+    ],
+    ids=["with-machines", "without-machines"],
+)
+def test_pool_fails_if_a_new_token_would_replace_its_vms(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, option: str, names: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    platform = hypervisor.Hypervisor(tmp_path / "vms")
+    hypervisor.write_mirror(tmp_path / "mirror")
+    hypervisor.write_runtime_without_tls(tmp_path / "terraform", find_runtime())
+    assert captf_module(f"init --role machinepool {option} pool").exit_code == 0
+    write_files("pool", {"vms.tf": hypervisor.PROVIDER + POOL_VMS % names})
+    done = captf_module(
+        f"try pool --var hypervisor={platform.folder} --providers mirror --runtime ./terraform"
+    )
+    assert re.search(r"would replace these VMs: \S*hv_vm.node.*forced by", done.stderr), done.output
+    assert (done.exit_code, done.stdout.count("was destroyed"), platform.vms()) == (1, 2, {})
 
 
 @pytest.mark.slow
