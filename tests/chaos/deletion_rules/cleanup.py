@@ -12,7 +12,7 @@ from tests.chaos.invariants import Reconcile
 
 from captf_controllers.api import labels, names
 from captf_controllers.api.finalizers import STATE_PROTECTION
-from captf_controllers.api.kinds import WORKLOAD_KINDS
+from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY, WORKLOAD_KINDS
 from captf_runtime.objects import (
     LEASE,
     ROLE_BINDING,
@@ -99,7 +99,9 @@ def check_released_object_leaves_the_mirror(env: CloudEnvironment, reconcile: Re
         return  # Nothing names its identity, so the garbage collector removes the reference.
     mirrors = [one for one in reconcile.stored[SECRET] if labels.MIRRORED in labels_of(one)]
     # After a change of the identity, the garbage collector handles the mirrors of the other identities.
-    if len(mirrors) != 1 or not facts.is_owned_by(mirrors[0], obj) or facts.may_lack_credentials(env):
+    if len(env.stored(TERRAFORM_CLUSTER_IDENTITY, "")) > 1 or facts.may_lack_credentials(env):
+        return
+    if not mirrors or not facts.is_owned_by(mirrors[0], obj):
         return
     (before,) = mirrors
     after = env.peek(SECRET, name_of(before))
