@@ -15,6 +15,10 @@ AWAITING_WITNESS: Final = "AwaitingWitness"
 #: Cluster API may not have updated the Node's condition since a pause.
 AWAITING_NODE: Final = "AwaitingNode"
 
+# DestructivePlanBlocked
+#: The plan deletes, replaces or forgets VMs that may be in use.
+ENDS_VMS: Final = "EndsVMs"
+
 # OutputsValid
 #: Another healthy machine of the cluster has the same provider ID.
 SHARED_INSTANCE: Final = "SharedInstance"

@@ -33,6 +33,8 @@ PLACEHOLDERS: Final = frozenset(
         # Jobs
         "job", "operation", "logged_job", "saved_job", "pod_started", "pod_pending", "in_backoff", "lease",
         "lease_holder", "stranded_node", "plan", "can_check", "can_remediate", "failed_addresses",
+        # A plan that ends VMs
+        "is_pool", "in_etcd", "is_provisioned", "tainted_vms", "affected_member",
         # Rejected requests
         "rejected", "own_webhook_failed",
         # Deletion
@@ -301,10 +303,42 @@ SHOW_LEASE = _safe(
     "kubectl get lease -n $namespace $lease -o yaml",
     "kubectl get pods -n $namespace -l job-name=$lease_holder",
 )
-APPROVE = (
+_READ_PLAN = (
     _safe("list the plans in the namespace", "kubectl get terraformplans -n $namespace", unless="plan"),
     _safe("read the plan", "captf plan show $plan -n $namespace"),
-    Option("review and approve the plan", "captf plan approve $plan -n $namespace"),
+)
+_APPROVE_PLAN = "captf plan approve $plan -n $namespace"
+APPROVE = (*_READ_PLAN, Option("review and approve the plan", _APPROVE_PLAN))
+KEEP_VMS = (
+    Option(
+        "keep the VM, if it runs although its creation has failed",
+        f"captf state untaint {_TARGET} $tainted_vms",
+    ),
+    _safe(
+        "list the backups, and restore one from after the machine's successful apply",
+        f"captf state backups {_TARGET}",
+        when="is_provisioned",
+    ),
+    _safe(
+        "keep the VMs: undo the change, or add the argument to the module's ignore_changes and name the corrected "
+        "image in spec.source.image",
+        when="is_pool",
+    ),
+    Option(
+        "drain the affected members, one at a time. Their VMs are destroyed and replaced only after the last one is "
+        "drained, so the other Nodes need room for all their pods",
+        "kubectl delete machine.cluster.x-k8s.io -n $namespace $affected_member --wait=false",
+    ),
+)
+END_VMS = (
+    *_READ_PLAN,
+    Option("approve the plan, which ends the VMs and drains no Node", _APPROVE_PLAN, unless="in_etcd"),
+    Option(
+        'approve the plan, only if etcd does not list the VM: see "Remove an etcd member" in the manual. The approval '
+        "ends the VM, drains no Node and removes no member",
+        _APPROVE_PLAN,
+        when="in_etcd",
+    ),
 )
 REFRESH = _safe("read the health again now", f"captf refresh {_TARGET} --wait", when="can_check")
 CHECK_DRIFT = _safe(

@@ -130,6 +130,8 @@ WITHOUT_DESTROY = (
 )
 ONLY_WHILE_LIVE = (
     *recovery.APPROVE,
+    *recovery.END_VMS,
+    *recovery.KEEP_VMS,
     recovery.CHECK_DRIFT,
     recovery.FIX_SOURCES,
     recovery.GIVE_UP_SHARED_INSTANCE,

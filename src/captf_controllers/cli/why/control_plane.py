@@ -11,6 +11,7 @@ from captf_controllers.api.labels import CONTROL_PLANE
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.why.diagnosis import Finding
 from captf_controllers.cli.why.first_boot import may_hold_cluster_data
+from captf_controllers.observe.ended_vms import is_control_plane_machine
 from captf_controllers.observe.machine_problems import component_failure, failed_pods, has_unhealthy_member
 from captf_controllers.observe.node_health import is_node_ready, node_name, silent_node
 from captf_controllers.observe.recovery import RecoveryOption
@@ -63,7 +64,7 @@ def deletion_warnings(inspection: Inspection) -> Iterator[str]:
 def is_only_control_plane_machine(inspection: Inspection) -> bool:
     """Return whether the machine may hold the data of a cluster in which no other control plane machine stays."""
     machine, cluster = inspection.owners.owner or {}, inspection.owners.cluster or {}
-    if not _is_control_plane_machine(inspection) or is_deleting(cluster):
+    if not is_control_plane_machine(inspection) or is_deleting(cluster):
         return False
     if not may_hold_cluster_data(inspection.obj, machine, cluster):
         return False
@@ -75,24 +76,20 @@ def is_only_control_plane_machine(inspection: Inspection) -> bool:
 
 def is_irreplaceable(inspection: Inspection) -> bool:
     """Return whether Cluster API cannot replace the machine, because no other control plane machine works."""
-    return _is_control_plane_machine(inspection) and (
+    return is_control_plane_machine(inspection) and (
         is_only_control_plane_machine(inspection) or bool(_lost_machines(inspection))
     )
 
 
 def can_delete_machine(inspection: Inspection) -> bool:
     """Return whether the object's Machine is a worker, or etcd is known to keep working without it."""
-    if not _is_control_plane_machine(inspection):
+    if not is_control_plane_machine(inspection):
         return inspection.kind == TERRAFORM_MACHINE
     others = _other_machines(inspection)
     return bool(others) and all(
         is_node_ready(other) and not is_deleting(other) and not has_unhealthy_member(other)
         for other in others
     )
-
-
-def _is_control_plane_machine(inspection: Inspection) -> bool:
-    return inspection.kind == TERRAFORM_MACHINE and CONTROL_PLANE in labels_of(inspection.owners.owner or {})
 
 
 def _machines(inspection: Inspection) -> list[Object]:

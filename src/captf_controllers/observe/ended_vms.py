@@ -1,0 +1,83 @@
+"""Explains a TerraformPlan that would end VMs which may be in use. All functions are pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from captf_controllers.api import labels, names
+from captf_controllers.api.kinds import TERRAFORM_MACHINE
+from captf_controllers.approvals.plans import PlanView, approve_command
+from captf_controllers.observe.evidence import Evidence
+from captf_controllers.runner.plan.ended_vms import TAINTED
+from captf_controllers.state.edits import is_address
+from captf_runtime.objects import labels_of
+
+_TAINTED_SUFFIX: Final = f" (replace, {TAINTED})"
+_CORRECT_MODULE: Final = (
+    "To keep the VMs, undo the change, or add the argument to the module's ignore_changes."
+)
+
+
+def ends_vms(plan: PlanView) -> bool:
+    """Return whether a plan waits because of its VMs. Missing resources come first: they may explain the others."""
+    return bool(plan.summary.vms) and not plan.summary.missing
+
+
+def tainted_vms(plan: PlanView) -> tuple[str, ...]:
+    """Return the addresses of the VMs that the plan replaces because their creation has failed."""
+    lines = (line for line in plan.summary.vms or () if line.endswith(_TAINTED_SUFFIX))
+    return tuple(filter(is_address, (line.removesuffix(_TAINTED_SUFFIX) for line in lines)))
+
+
+def affected_members(evidence: Evidence, plan: PlanView) -> list[str]:
+    """Return the members of a pool whose names are in the addresses of the plan's VMs."""
+    return names.member_names_in(evidence.name, " ".join(plan.summary.vms or ()))
+
+
+def is_control_plane_machine(evidence: Evidence) -> bool:
+    return evidence.kind == TERRAFORM_MACHINE and labels.CONTROL_PLANE in labels_of(
+        evidence.owners.owner or {}
+    )
+
+
+def ended_vms_message(evidence: Evidence, plan: PlanView, job: str) -> str:
+    """Return the condition message: the VMs, the safe ways to continue, and then the approval. `job` may be ""."""
+    subject = f"Job {job}:" if job else "An apply"
+    steps = (
+        _machine_steps(evidence, plan) if evidence.kind == TERRAFORM_MACHINE else _pool_steps(evidence, plan)
+    )
+    risk = "drains no Node"
+    if is_control_plane_machine(evidence):
+        risk += " and removes no member from etcd"
+    return " ".join(
+        [
+            f"{subject} stopped before a plan that ends VMs which may be in use; nothing was applied.",
+            f"Affected: {', '.join(plan.summary.vms or ())}.",
+            *steps,
+            f"An approval {risk}. To review and approve TerraformPlan {plan.name}:",
+            approve_command(evidence.namespace, plan.name),
+        ]
+    )
+
+
+def _machine_steps(evidence: Evidence, plan: PlanView) -> list[str]:
+    steps = []
+    if is_control_plane_machine(evidence):
+        steps.append("The VM may be a member of etcd, which can lose its quorum without it.")
+    if tainted_vms(plan):
+        steps.append("If the VM runs although its creation has failed, keep it with captf state untaint.")
+    if evidence.provisioned:
+        steps.append("If you have restored the backup of a failed apply, restore a later one.")
+    return steps
+
+
+def _pool_steps(evidence: Evidence, plan: PlanView) -> list[str]:
+    if plan.reason == "ExportsChange":
+        return ["The pool keeps the cluster's earlier exports meanwhile.", _CORRECT_MODULE]
+    steps = ["The pool cannot scale meanwhile.", _CORRECT_MODULE]
+    if evidence.obj["spec"].get("machinePoolMachines"):
+        steps.append(
+            "To drain them instead, delete their Machines one at a time; the replacements are created only after the "
+            "last one is drained."
+        )
+    return steps
