@@ -27,6 +27,10 @@ SHARED_INSTANCE: Final = "SharedInstance"
 #: One check did not find the instance, and the second one is scheduled.
 AWAITING_SECOND_CHECK: Final = "AwaitingSecondCheck"
 
+# A failed apply, check or destroy
+#: A resource has another name, and nothing shows whether it is still the object's own.
+RENAMED: Final = "Renamed"
+
 # A failed destroy
 RESOURCES_MISSING: Final = "ResourcesMissing"
 WOULD_FORGET: Final = "WouldForget"
@@ -49,8 +53,6 @@ STEP_REJECTED: Final = "StepRefused"
 # Only `captf why` observes these, so they are never stored
 #: No Job finds the instance, although its Node has stayed Ready.
 MOVED: Final = "Moved"
-#: A resource has another name, and nothing shows whether it is still the object's own.
-RENAMED: Final = "Renamed"
 #: The machine belongs to a control plane that cannot replace it.
 IRREPLACEABLE: Final = "Irreplaceable"
 

@@ -519,8 +519,10 @@ REMOVE_RENAMED = Option(
     when="can_replace",
     unless="deleting",
 )
-SPARE_RENAMED = Option(
-    f"leave each resource with another name running, and {_DESTROY_REMAINING}", _annotate(_ALLOW_MISSING)
+SPARE_RENAMED = _set(
+    f"leave each resource with another name running, and {_DESTROY_REMAINING}",
+    _ALLOW_MISSING,
+    "(if it is someone else's)",
 )
 
 # Finish a deletion without a destroy

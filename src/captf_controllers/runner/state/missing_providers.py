@@ -67,8 +67,3 @@ def _only_one_of_type(address: str, in_image: set[str]) -> str:
     """Return the image's provider of the same type if it has exactly one, or ""."""
     same_type = [one for one in in_image if one.rpartition("/")[2] == address.rpartition("/")[2]]
     return same_type[0] if len(same_type) == 1 else ""
-
-
-def moved_providers(message: str) -> list[tuple[str, str]]:
-    """Return the old and the new address of each provider for which a `MissingProviders.message` has both."""
-    return re.findall(rf"({ADDRESS}) \(the image has ({ADDRESS})\)", message)
