@@ -368,6 +368,20 @@ def _leave_other_mirrors(client: Verbs, request: CredentialsRequest, events: Eve
                 )
 
 
+def leave_credentials_mirror(
+    client: Verbs, owner: Owner, identity: IdentityRef | None, events: Events
+) -> bool:
+    """Remove the object's owner reference from the namespace's copy of the credentials Secret (the mirror).
+
+    Return False on a write conflict.
+    """
+    if identity is None or identity.kind == "Secret":
+        return True
+    return (
+        leave_mirror(client, owner.namespace, owner.uid, identity.name, events) is not MirrorResult.CONFLICT
+    )
+
+
 def leave_mirror(client: Verbs, namespace: str, uid: str, identity: str, events: Events) -> MirrorResult:
     """Remove the object's owner reference from the namespace's copy (mirror) of an identity's Secret.
 
