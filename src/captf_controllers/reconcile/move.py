@@ -15,6 +15,7 @@ from captf_controllers.api.annotations import BLOCK_MOVE
 from captf_controllers.jobs.views import active_job, list_jobs
 from captf_controllers.observe.terminating_machines import find_terminating_machine
 from captf_controllers.reconcile.scope import Outcome, Scope
+from captf_controllers.reconcile.state import record_inputs_hash_while_paused
 
 
 def block_move(scope: Scope) -> None:
@@ -40,6 +41,8 @@ def allow_move(scope: Scope, outcome: Outcome) -> Outcome:
     # The run lease also covers the pod of a deleted Job, and a Job that the cache does not show yet.
     if scope.leases.live() is not None:
         return replace(outcome, requeue_after=delays.shortest((outcome.requeue_after, delays.LAG)))
+    if scope.preflight.paused and scope.finished.recorded:
+        record_inputs_hash_while_paused(scope)
     scope.annotate(BLOCK_MOVE, None)
     return outcome
 

@@ -148,6 +148,7 @@ def test_move_waits_for_an_apply_that_starts_between_its_list_and_its_pause(
     finish_move(mover, target)
     assert target.status_and_reason("TerraformCluster", "prod", "Ready") == "True/Ready"
     assert target.get("TerraformCluster", "prod")["status"]["observedStateSerial"] == 2
+    assert target.jobs("prod", op="apply") == []
 
 
 def test_move_waits_for_a_drain(source: Harness) -> None:
