@@ -1,4 +1,4 @@
-"""Finds the managers and the manifests of Cluster API that `hack/cluster` has built."""
+"""Finds the binaries and the manifests of Cluster API that `hack/cluster` has built."""
 
 from __future__ import annotations
 
@@ -33,6 +33,15 @@ def manager(provider: str) -> Path:
         ProgramMissing: Cluster API is not built.
     """
     return _find(f"roots/{provider}/manager")
+
+
+def clusterctl() -> Path:
+    """Return the path of clusterctl.
+
+    Raises:
+        ProgramMissing: Cluster API is not built.
+    """
+    return _find("go/clusterctl")
 
 
 def parse(text: str) -> list[Object]:
