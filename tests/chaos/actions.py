@@ -362,7 +362,10 @@ def node_change(env: CheckedEnvironment, ref: ObjectRef) -> tuple[str, str] | No
 
 
 def update_node(env: CheckedEnvironment, ref: ObjectRef) -> None:
-    """Report on the Machine whether its server runs, as Cluster API does after a delay."""
+    """Report on the Machine whether its server runs, as Cluster API does after a delay.
+
+    `setNodeHealthyAndReadyConditions` copies the transition time from the Node. Its simulated clock is right.
+    """
     if change := node_change(env, ref):
         set_machine_condition(env, ref, "NodeReady", *change, nodeRef={"name": ref.name})
         if env.node_status(ref) == "True":
@@ -371,19 +374,24 @@ def update_node(env: CheckedEnvironment, ref: ObjectRef) -> None:
 
 
 def check_health(env: CheckedEnvironment, ref: ObjectRef) -> bool:
-    """Return whether the Machine fails its MachineHealthCheck. If so, delete it, or leave that to its pool."""
+    """Return whether a health check requests a replacement. If so, delete the Machine, or leave that to its pool."""
+    if cluster_api.has_recovered(env, ref):
+        set_machine_condition(env, ref, "HealthCheckSucceeded", "True", "HealthCheckSucceeded")
     failure = cluster_api.next_failure(env, ref)
     if failure is None or failure.time > env.clock.now():
         return False
     # The Machine only mirrors its Node, but the check reads the Node itself.
     if failure.cause in ("silent Node", "no Node") and node_change(env, ref):
         return False
-    env.cloud.remediate(ref, failure.cause, node_ready=env.node_status(ref) == "True")
-    if ref.is_member:
+    if not cluster_api.has_failed(env, ref):
         set_machine_condition(env, ref, "HealthCheckSucceeded", "False", "UnhealthyNode")
-        set_machine_condition(env, ref, "OwnerRemediated", "False", "WaitingForRemediation")
-    else:
+    if not cluster_api.is_remediation_allowed(env, ref):
+        return False
+    env.cloud.remediate(ref, failure.cause, node_ready=env.node_status(ref) == "True")
+    if not ref.is_member:
         start_drain(env, ref)
+    elif not cluster_api.machine_condition(env, ref, "OwnerRemediated"):
+        set_machine_condition(env, ref, "OwnerRemediated", "False", "WaitingForRemediation")
     env.check_invariants()
     return True
 

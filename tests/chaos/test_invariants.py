@@ -24,7 +24,7 @@ from hypothesis.stateful import (
     rule,
     run_state_machine_as_test,
 )
-from tests.chaos import actions, deletion_events, starting_points
+from tests.chaos import actions, deletion_events, moves, starting_points
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, ObjectRef
 from tests.chaos.invariants import REJECTING_WEBHOOK, assert_no_secret, conditions_of
@@ -42,7 +42,7 @@ from captf_runtime.testing import faults
 class Action:
     """A function of `actions.py` with its remaining arguments."""
 
-    function: Callable[..., None]
+    function: Callable[..., object]
     arguments: tuple[Any, ...]
 
     def __call__(self, env: CheckedEnvironment, ref: ObjectRef) -> None:
@@ -56,7 +56,7 @@ class Action:
         printer.text(repr(self))
 
 
-def calls(function: Callable[..., None], *arguments: st.SearchStrategy[Any]) -> st.SearchStrategy[Action]:
+def calls(function: Callable[..., object], *arguments: st.SearchStrategy[Any]) -> st.SearchStrategy[Action]:
     return st.tuples(*arguments).map(lambda values: Action(function, values))
 
 
@@ -211,6 +211,7 @@ disasters = st.one_of(
     calls(actions.restore_late_secrets),
     st.sampled_from([actions.reinstall_crd, actions.delete_crd]).flatmap(calls),
     calls(actions.hand_over, st.booleans()),
+    calls(moves.move_cluster, st.none() | value_changes | run_requests | calls(actions.start_drain)),
 )
 #: No webhook fails closed for the requests of these actions, apart from those of the garbage collector.
 outage_events = st.one_of(

@@ -42,8 +42,8 @@ def test_failed_drift_check_is_reported_once(env: CheckedEnvironment) -> None:
     env.checked_reconcile(CLUSTER_REF)
     for job in env.unfinished_jobs(CLUSTER_REF):
         env.runner.finish(job, "failed")
-    fault = ApiFault(faults.internal_error(after_commit=True), "create,update,patch,delete", after=2)
-    env.checked_reconcile(CLUSTER_REF, fault=fault)
+    fault = ApiFault(faults.internal_error(), "patch", subresource="status")
+    assert env.checked_reconcile(CLUSTER_REF, fault=fault).error
     for _ in range(3):
         env.checked_reconcile(CLUSTER_REF)
     events = [event for event in env.events.of("JobFailed") if "drift" in event["related"]]
