@@ -238,3 +238,18 @@ def test_apply_whose_key_was_already_stored_ends_no_backoff(module_env: CheckedE
     assert rejected.verification.rejected
     assert fleet.env.clock.now() - rejected.failed_at >= SHORTEST_BACKOFF
     assert not has_witness(fleet.env, rejected)
+
+
+def test_object_without_inputs_still_keeps_a_new_pool_out_of_its_group(env: CheckedEnvironment) -> None:
+    """The cluster cannot test the wrong key. Its own key must then not count as accepted for the new pool."""
+    starting_points.reset(env, starting_points.cluster_ready)
+    actions.delete_secrets(env, CLUSTER_REF, "inputs")
+    actions.replace_key(env, CLUSTER_REF, actions.OTHER_ACCOUNT)
+    actions.create(env, POOL_REF)
+    actions.run_normally(env, rounds=6)
+    (server,) = env.cloud.tracked(POOL_REF)
+
+    actions.recreate_identity(env, CLUSTER_REF)  # This restores the key that the cluster has accepted.
+    actions.delete(env, POOL_REF)
+    actions.run_normally(env)
+    assert env.state_of(POOL_REF).ids == (server,)

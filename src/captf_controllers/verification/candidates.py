@@ -80,6 +80,14 @@ def read_candidates(cache: CacheReader, evidence: Evidence, inputs: RunInputs) -
         )
 
 
+def has_object_without_inputs(cache: CacheReader, evidence: Evidence) -> bool:
+    """Return whether another object has applied, but has lost its inputs. It may have resources of any provider."""
+    return any(
+        at(obj, "status", "initialization", "provisioned") and applied_settings(cache, Owner.of(obj)) is None
+        for obj in _other_objects(cache, evidence)
+    )
+
+
 def request_refresh(client: Verbs, owner: Owner, request: Request) -> None:
     value = f"access-{int(request.time.timestamp())}-{request.key}"
     patch = {"metadata": {"annotations": {keys.REFRESH_REQUESTED_AT: value}}}

@@ -16,7 +16,11 @@ from captf_controllers.ledger.stored_inputs import TestedAccess
 from captf_controllers.verification import witnesses
 from captf_controllers.verification.accepted import read_accepted_access
 from captf_controllers.verification.account_groups import first_group, untested_providers
-from captf_controllers.verification.candidates import cluster_group, request_refresh
+from captf_controllers.verification.candidates import (
+    cluster_group,
+    has_object_without_inputs,
+    request_refresh,
+)
 from captf_controllers.verification.job_facts import JobFacts
 from captf_controllers.verification.protocol import VerificationRequest
 from captf_controllers.verification.witnesses import ANY_PROVIDER, MAX_WITNESSES, Candidate, Fingerprint
@@ -81,6 +85,8 @@ def _await_witnesses(
         return _waiting_for(decision.awaited)
     # If no object has resources of a provider any more, the new object cannot be in another account than they are.
     unused = {name for name in untested if not any(one.may_have(name) for one in candidates)}
+    if unused and has_object_without_inputs(facts.cache, evidence):
+        unused = set()
     group = evidence.now if ANY_PROVIDER in untested else request.group
     return replace(
         request,
