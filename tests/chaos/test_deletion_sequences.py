@@ -48,6 +48,15 @@ def run_jobs(env: CheckedEnvironment, ref: ObjectRef, seconds: float) -> None:
         env.runner.finish(job)
 
 
+def give_up_running_job(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    """Delete a Job whose pod keeps running for its grace period, and retain the object."""
+    reconcile(env, ref)
+    actions.start_job(env, ref)
+    actions.delete_running_job(env, ref, "unchanged", pod_stays=True)
+    actions.set_deletion_policy(env, ref, "Retain")
+    actions.advance_time(env, ref, 61)
+
+
 def replace_object(env: CheckedEnvironment, ref: ObjectRef, adopt: bool) -> None:
     """Delete the object with Retain, and create another one with its name."""
     actions.set_deletion_policy(env, ref, "Retain")
@@ -90,6 +99,7 @@ DURING_DELETION: list[Event] = [
     (actions.request_state_restore, ["newest"]),
     (actions.recreate_identity,),
     (actions.delete_running_job, ["unchanged"], [True]),
+    (give_up_running_job,),
     (actions.delete_namespace, ["unchanged"]),
     (deletion_events.unlock_state,),
     (deletion_events.sweep,),
