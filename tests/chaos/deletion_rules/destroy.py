@@ -102,7 +102,7 @@ def check_destroy_is_not_gated(env: CloudEnvironment, reconcile: Reconcile) -> N
         facts.may_lack_inputs(env, ref, reconcile.secrets),
         keys.STATE_EDIT in annotations_of(obj),
         # For up to a minute, Cluster API may update the Node's condition.
-        "after a pause" in facts.condition(obj, "Deleting")["message"],
+        "A pause has just ended" in facts.condition(obj, "ApplyJobSucceeded")["message"],
         _may_wait_at_the_gate(env, reconcile),
         _may_be_in_backoff(env, reconcile, obj),
     )
