@@ -37,6 +37,8 @@ ELSEWHERE = (
     r"kubectl .* tutorial-encryption ",
     # tests/proxmox applies this file, which needs the CRDs of other providers.
     r"kubectl apply -f cluster.yaml",
+    # This needs the CRD of ClusterClass.
+    r"kubectl annotate clusterclasses ",
     # This needs the CRDs of the Prometheus Operator. test_alerts.py renders the folder.
     r"kubectl apply -k config/prometheus",
 )
@@ -46,11 +48,12 @@ COMMAND = re.compile(r".*<<(\w+)\n(?:.*\n)*?\1$|.+", re.MULTILINE)
 #: The variables and objects that the pages assume.
 GIVEN = f"""
 namespace=default cluster=demo name=demo plan=demo-plan job=demo-job CLOUD_TOKEN=token DB_PASSWORD=password
-image=example.com/module:v2
+image=example.com/module:v2 kind=terraformcluster secret=demo-variables
 AWS_ACCESS_KEY_ID=mock AWS_SECRET_ACCESS_KEY=mock REGISTRY_USER=user REGISTRY_PASSWORD=password
 kubectl create -f "{REPOSITORY}/config/samples/terraformcluster.yaml"
 kubectl create -f "{REPOSITORY}/config/samples/terraformplan.yaml"
 kubectl create secret generic demo-credentials -n team-a
+kubectl create secret generic demo-variables -n default
 kubectl create secret generic prod-variables -n team-a
 ln -s "{REPOSITORY}/config" config
 kubectl create namespace argocd
