@@ -57,6 +57,7 @@ _NEEDS: Final = {
     "state replace-provider": _EDIT_STATE,
     "state rm": _EDIT_STATE,
     "state taint": _EDIT_STATE,
+    "state untaint": _EDIT_STATE,
 }
 
 
