@@ -98,7 +98,11 @@ def _forget_newer_facts(env: CheckedEnvironment, file: BackupFile) -> None:
 def _rebuild_statuses(env: CheckedEnvironment) -> None:
     """Do what Cluster API does after the resume. It reports the Nodes later."""
     for cluster in env.stored(CLUSTER):
-        status = {"status": {"initialization": {"infrastructureProvisioned": True}}}
+        initialization = {"infrastructureProvisioned": True}
+        if env.cloud.joins_etcd:
+            # In the same reconcile, `reconcileControlPlane` copies this from the control plane's restored status.
+            initialization["controlPlaneInitialized"] = True
+        status = {"status": {"initialization": initialization}}
         env.client.patch(CLUSTER, name_of(cluster), status, TEAM, subresource="status")
     for machine in filter(is_deleting, env.stored(MACHINE)):
         ref = infrastructure_of(machine)

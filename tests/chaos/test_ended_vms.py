@@ -8,7 +8,13 @@ from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, POOL_REF, ObjectRef
 from tests.chaos.fleet import JOB_SECONDS, PLAIN_VMS, Fleet, Shape
 from tests.chaos.profile import chaos_profile
-from tests.chaos.test_overlapping_faults import power_off, power_on, resize_pool, restore_management_cluster
+from tests.chaos.test_overlapping_faults import (
+    end_faults,
+    power_off,
+    power_on,
+    resize_pool,
+    restore_management_cluster,
+)
 from tests.chaos.test_workflows import (
     BACKOFF_SECONDS,
     Event,
@@ -86,18 +92,13 @@ EVENTS: list[Event] = [
 ]
 
 
-def end_faults(fleet: Fleet) -> None:
-    """Give every failed apply the time for its retry, and start the servers."""
-    fleet.run(BACKOFF_SECONDS)
-    fleet.env.cloud.stopped.clear()
-
-
 @pytest.mark.parametrize("seed", range(chaos_profile(2).max_examples))
 def test_random_events_replace_no_machine_in_use(
     module_env: CheckedEnvironment, shape: Shape, seed: int
 ) -> None:
     fleet = Fleet(module_env, shape, size=1)
     play(fleet, [*EVENTS, scale_up, fail_creation, *[fail_creation_after_join] * 2], seed)
+    fleet.run(BACKOFF_SECONDS)  # Every failed apply is retried.
     end_faults(fleet)
     delete_cluster(fleet, within=3 * BACKOFF_SECONDS)
 
