@@ -19,6 +19,7 @@ OWN_TEST = (
     "deletion-runbooks.md",
     "disaster-recovery.md",
     "first-controller.md",
+    "move.md",
     "other-backup-tools.md",
     "own-module.md",
     "proxmox.md",
