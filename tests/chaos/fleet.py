@@ -18,6 +18,7 @@ from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, POOL_REF, HealthCheck, Module, ObjectRef
 from tests.chaos.cloud_environment import MACHINE_FINALIZER, infrastructure_of, ref_of
 from tests.chaos.invariants import conditions_of
+from tests.chaos.simulated_module import TYPE_WITH_MAC
 from tests.chaos.simulated_runner import pod_name
 from tests.support.environment import IDENTITY, OPERATOR, TEAM
 
@@ -64,6 +65,8 @@ WITH_NETWORK = Shape("network", Module(parts=("role",)), Module(("server", "disk
 #: The cluster creates nothing, and a machine has a VM, a cloud-init disk and the generated outputs.
 PLAIN_VMS = Shape("plain VMs", Module(types=()), Module(("server", "disk"), reads_health=False))
 SHAPES = WITH_NETWORK, PLAIN_VMS
+#: Like `PLAIN_VMS`, but each server has a MAC address. It differs only if a server is renamed or an ID is reused.
+WITH_MACS = Shape("MAC addresses", PLAIN_VMS.cluster, PLAIN_VMS.machine._replace(server_type=TYPE_WITH_MAC))
 
 
 class Fleet:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections.abc import Sequence
 from typing import Any
@@ -16,6 +17,10 @@ from captf_runtime.objects import Object
 #: Secret values: an attribute of the resource, and a sensitive output of the cluster.
 STATE_MARKER = "st4te-s3cret"
 OUTPUT_MARKER = "0utput-s3cret"
+#: The name of a server that has got the ID of a deleted one.
+STRANGER = "another-customer"
+#: The type of server that has a MAC address, by which CAPTF can recognize it.
+TYPE_WITH_MAC = "proxmox_virtual_environment_vm"
 
 TERMINATED = HEALTHY | {"state": "terminated", "healthy": False}
 STOPPED = HEALTHY | {"state": "stopped", "healthy": False}
@@ -34,12 +39,14 @@ def applied_resources(cloud: Cloud, run: Run, ids: Sequence[str]) -> list[Object
     entries += [(part, part, "") for part in module.parts if ids]
     instances: dict[str, list[Object]] = {}
     for type_, id_, member in entries:
-        attributes = {
+        attributes: Object = {
             "id": id_,
             "name": member or run.ref.name,
             "key": STATE_MARKER,
             "account": run.values.account,
         }
+        if module.resource_type(type_) == TYPE_WITH_MAC:
+            attributes["network_device"] = _interfaces(cloud, id_)
         instance = {"attributes": attributes, "dependencies": dependencies.get(type_, [])}
         instances.setdefault(type_, []).append(instance | ({"index_key": member} if member else {}))
     return [
@@ -89,13 +96,26 @@ def servers_in(cloud: Cloud, run: Run, resources: Sequence[Object]) -> dict[str,
     }
 
 
+def has_same_mac(stored: Object, found: Object) -> bool:
+    """Return whether the attributes of a server show that it has kept its MAC address."""
+    return "network_device" in stored and stored["network_device"] == found["network_device"]
+
+
+def _interfaces(cloud: Cloud, id_: str) -> list[Object]:
+    """Return the interfaces of the server that has this ID now."""
+    seed = f"{id_} {id_ in cloud.reused_ids} {cloud.new_interfaces.get(id_)}"
+    return [{"mac_address": "02:" + hashlib.sha256(seed.encode()).digest()[:5].hex(":")}]
+
+
 def _read(cloud: Cloud, instance: Object) -> Object:
     """Return an instance as the provider reads it. A renamed server, or one with a reused ID, has another name."""
-    attributes = instance["attributes"]
-    name = (
-        "another-customer" if attributes["id"] in cloud.reused_ids else cloud.new_names.get(attributes["id"])
-    )
-    return instance if name is None else instance | {"attributes": attributes | {"name": name}}
+    attributes = dict(instance["attributes"])
+    id_ = attributes["id"]
+    if name := STRANGER if id_ in cloud.reused_ids else cloud.new_names.get(id_):
+        attributes["name"] = name
+    if "network_device" in attributes and (id_ in cloud.reused_ids or id_ in cloud.new_interfaces):
+        attributes["network_device"] = _interfaces(cloud, id_)
+    return instance | {"attributes": attributes}
 
 
 def _refreshed_outputs(cloud: Cloud, run: Run, resources: Sequence[Object]) -> dict[str, Any]:

@@ -21,6 +21,7 @@ from tests.chaos.fleet import (
 )
 from tests.chaos.known_issues import KnownIssue
 from tests.chaos.profile import chaos_profile
+from tests.chaos.simulated_module import TYPE_WITH_MAC
 from tests.chaos.test_host_maintenance import REFRESH_SECONDS, rename, restore_under_another_name
 from tests.chaos.test_workflows import (
     BACKOFF_SECONDS,
@@ -116,6 +117,8 @@ def end_doubts_about_names(fleet: Fleet, ref: ObjectRef) -> None:
     if reused := cloud.reused_ids.intersection(fleet.env.state_of(ref).ids or ()):
         cloud.excuse(KnownIssue.RENAMED_AFTER_RESTORE, ref.name)
         cloud.reused_ids -= reused
+    if cloud.modules[ref].server_type == TYPE_WITH_MAC:
+        return  # CAPTF recognizes the object's own servers.
     for server in cloud.tracked(ref, "server"):
         # A member has no Node if its apply has failed and reported no provider ID.
         if cloud.existing[server].machine not in cloud.nodes and cloud.new_names.pop(server, None):

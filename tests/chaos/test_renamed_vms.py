@@ -14,6 +14,7 @@ from tests.chaos.cloud import ObjectRef
 from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet, Shape
 from tests.chaos.test_false_reasons import find_in_second_check, lose_contact
 from tests.chaos.test_host_maintenance import REFRESH_SECONDS, rename, restore_under_another_name, servers
+from tests.chaos.test_overlapping_faults import move_while_off, power_off, power_on
 from tests.chaos.test_workflows import BACKOFF_SECONDS, health
 from tests.support.command_line import CommandLine
 
@@ -193,3 +194,27 @@ def test_missed_vm_whose_node_never_returns_is_replaced_although_its_id_is_reuse
     cloud.reused_ids.update(deleted)
     fleet.wait_until_destroyed(M1, within=REPLACEMENT_SECONDS)
     assert M1 in fleet.replaced
+
+
+def test_return_of_a_members_node_ends_although_another_node_returns_during_the_check(
+    module_env: CheckedEnvironment,
+) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=0, members=2)
+    cloud = module_env.cloud
+    ref, other = fleet.members
+    deleted = servers(fleet, ref)
+    power_off(fleet, other)
+    move_while_off(fleet, ref)
+    cloud.remove(deleted)
+    actions.update_node(module_env, ref)
+    fleet.run(JOB_SECONDS + 5)
+
+    def is_check_running() -> bool:
+        return any(module_env.run_of(job).op == "refresh" for job in module_env.unfinished_jobs())
+
+    fleet.wait_for("a check starts", is_check_running, BACKOFF_SECONDS)
+    power_on(fleet, other)
+    actions.update_node(module_env, other)
+    fleet.run(JOB_SECONDS + 5)
+    cloud.reused_ids.update(deleted)
+    fleet.wait_until_pool_is_complete(within=2 * BACKOFF_SECONDS)
