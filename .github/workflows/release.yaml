@@ -31,3 +31,7 @@ jobs:
           username: ${{ github.actor }}
           password: ${{ github.token }}
       - run: make publish-image publish-files PYTHON=python IMAGE="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/captf-manager:$GITHUB_REF_NAME"
+        env:
+          # Sign in the format that both cosign 2 and 3 verify. cosign 2 finds no signature in the default format of cosign 3.
+          COSIGN_NEW_BUNDLE_FORMAT: "false"
+          COSIGN_USE_SIGNING_CONFIG: "false"
