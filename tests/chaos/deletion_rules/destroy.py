@@ -14,7 +14,6 @@ from tests.support.deletion_case import credentials_of
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import ledger_keys, names
 from captf_controllers.api.kinds import MACHINE, TERRAFORM_CLUSTER_IDENTITY
-from captf_controllers.api.reasons import JOB_CANNOT_START
 from captf_runtime.objects import JOB, LEASE, SECRET, Object, annotations_of, name_of, uid_of
 
 #: The reason of `ApplyJobSucceeded` after each outcome that counts as a failure.
@@ -169,16 +168,13 @@ def check_destroy_backoff_is_respected(env: CloudEnvironment, reconcile: Reconci
 def _last_failures(env: CloudEnvironment, reconcile: Reconcile, obj: Object) -> list[Run]:
     """Return the consecutive failed destroys, newest first, if the manager has been able to read the newest one.
 
-    A destroy that stopped before its plan does not count, because a witness for its key ends its backoff. Neither
-    does one that could not start for a while, because the manager may have stopped it to replace it.
+    A destroy that stopped before its plan does not count, because a witness for its key ends its backoff.
     """
     earlier = [run for run in facts.destroys_of(env, reconcile.ref, obj) if run not in reconcile.new_runs]
     failures = list(takewhile(lambda run: run.outcome in FAILURE_REASONS, reversed(earlier)))
     if not failures or (failures[0].rejected_in and failures[0].verification.changed):
         return []
     name = failures[0].name
-    if any(event["related"] == name and JOB_CANNOT_START in event["note"] for event in env.events.events):
-        return []
     has_job = any(name_of(job) == name and ref_of(job) == reconcile.ref for job in env.stored(JOB))
     return failures if has_job or obj.get("status", {}).get("lastRun", {}).get("job") == name else []
 

@@ -138,7 +138,7 @@ def _causes(env: CloudEnvironment, reconcile: Reconcile, obj: Object) -> dict[st
     is_in_doubt |= any(run.op == "restore" for run in applies)
     lacks_credentials = facts.may_lack_credentials(env) or reconcile.stale or reconcile.disturbed
     lacks_inputs = facts.may_lack_inputs(env, ref, reconcile.secrets)
-    has_failed = any(run.outcome not in ("", "interrupted") for run in facts.destroys_of(env, ref, obj))
+    has_failed = any(run.outcome != "interrupted" for run in facts.destroys_of(env, ref, obj))
     was_not_requested = uid_of(obj) not in env.cloud.requested_deletions or facts.is_side_effect(obj)
     return {
         "StateReadable ": is_in_doubt,
