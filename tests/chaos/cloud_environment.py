@@ -309,7 +309,8 @@ class CloudEnvironment(Harness):
             obj = self.object_of(ref) or {}
             run.owner_uid = uid_of(obj)
             image = job["spec"]["template"]["spec"]["containers"][0]["image"]
-            run.requests = image, [annotations_of(obj).get(key) for key in _REQUESTS]
+            requests = [annotations_of(obj).get(key) for key in _REQUESTS]
+            run.corrections = image, requests, self.cached_accepted_keys()
             if obj and (values := self.runner.values_of(job)):
                 exports = self.runner.input_of(job, "captf_cluster_outputs")
                 run.fingerprint = uid_of(obj), obj["spec"], values, exports, self.runner.members_of(job)

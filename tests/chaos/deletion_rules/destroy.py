@@ -157,7 +157,10 @@ def check_destroy_backoff_is_respected(env: CloudEnvironment, reconcile: Reconci
         if run.op != "destroy" or not run.fingerprint or reconcile.stale:
             continue
         failures = _last_failures(env, reconcile, reconcile.before)
-        if not failures or (failures[0].fingerprint, failures[0].requests) != (run.fingerprint, run.requests):
+        if not failures or (failures[0].fingerprint, failures[0].corrections) != (
+            run.fingerprint,
+            run.corrections,
+        ):
             continue
         kept = len({failure.name for failure in failures if env.peek(JOB, failure.name)})
         backoff = BACKOFFS[min(max(kept, 1), len(BACKOFFS)) - 1]
