@@ -41,7 +41,8 @@ WAITS = "False/DestructivePlanBlocked"
 def publish_image(fleet: Fleet, ref: ObjectRef) -> None:
     """Let every plan replace the servers that exist now, as a module does that looks up the newest OS image."""
     cloud = fleet.env.cloud
-    cloud.moved_images.update(name for name, resource in cloud.existing.items() if resource.type == "server")
+    for owner in {*fleet.refs} - {CLUSTER_REF}:
+        cloud.moved_images.update(cloud.tracked(owner, "server"))
 
 
 def renew_token(fleet: Fleet, ref: ObjectRef) -> None:
