@@ -27,6 +27,7 @@ from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE_POOL_MACHINE,
 )
 from captf_controllers.api.labels import CLUSTER_NAME, OP, OWNER_KIND, OWNER_NAME
+from captf_controllers.json_paths import at
 from captf_controllers.state.protection import discard
 from captf_runtime.client.errors import NotFound
 from captf_runtime.objects import (
@@ -313,7 +314,9 @@ class CloudEnvironment(Harness):
             run.corrections = image, requests, self.cached_accepted_keys()
             if obj and (values := self.runner.values_of(job)):
                 exports = self.runner.input_of(job, "captf_cluster_outputs")
-                run.fingerprint = uid_of(obj), obj["spec"], values, exports, self.runner.members_of(job)
+                cluster = self.object_of(CLUSTER_REF)
+                specs = obj["spec"], at(cluster, "spec", "jobs"), at(cluster, "spec", "defaults", "jobs")
+                run.fingerprint = uid_of(obj), specs, values, exports, self.runner.members_of(job)
                 if run.op == "apply" and self._has_cached_older_key(values.identity):
                     self.cloud.retry_requests.setdefault((ref, "new key", values.key), False)
             if run.op == "apply":

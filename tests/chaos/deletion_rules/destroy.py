@@ -25,6 +25,8 @@ FAILURE_REASONS = {
 }
 #: The backoff after one, two, and at least `failedJobsHistoryLimit` failures.
 BACKOFFS = timedelta(minutes=1), timedelta(minutes=2), timedelta(minutes=10)
+#: Objects that fail in the same second wait up to this factor longer.
+JITTER = 1.1
 #: Kubernetes stores times in whole seconds.
 ROUNDING = timedelta(seconds=1)
 
@@ -122,7 +124,7 @@ def _may_be_in_backoff(env: CloudEnvironment, reconcile: Reconcile, obj: Object)
         return False
     # A Job that ended without a result has no recorded time.
     ended = failed[-1].ended_at
-    return ended is None or env.clock.now() - ended <= BACKOFFS[-1] + ROUNDING
+    return ended is None or env.clock.now() - ended <= BACKOFFS[-1] * JITTER + ROUNDING
 
 
 def check_gate_is_reported(env: CloudEnvironment, reconcile: Reconcile) -> None:
