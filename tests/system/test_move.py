@@ -110,6 +110,8 @@ def move_waits_for_drain(cluster: ClassCluster, target: ManagementCluster, drain
         assert move.process.poll() is None
     assert not target.client.list(CLUSTER, target.namespace).items
 
+    run_runbook(cluster, "unblock", kind=TERRAFORM_CLUSTER.kind, name=name_of(blocking[0]))
+    assert BLOCK_MOVE not in annotations_of(terraform_objects(cluster)[0])
     run_runbook(cluster, "unpause")
     source.kubectl("annotate", "machine", drained, f"{DRAIN_HOOK}-")
 
@@ -167,11 +169,10 @@ def active_operation(cluster: ClassCluster) -> str:
     return str(obj["status"].get("activeJob", {}).get("operation", ""))
 
 
-def run_runbook(cluster: ClassCluster, name: str, secret: str = "") -> None:
-    management = cluster.management
-    management.shell(
-        f"namespace={management.namespace} cluster={cluster.name} secret={secret}\n{RUNBOOKS[name]}"
-    )
+def run_runbook(cluster: ClassCluster, runbook: str, **variables: str) -> None:
+    variables |= {"namespace": cluster.management.namespace, "cluster": cluster.name}
+    assignments = " ".join(f"{name}={value}" for name, value in variables.items())
+    cluster.management.shell(f"{assignments}\n{RUNBOOKS[runbook]}")
 
 
 @dataclass(frozen=True)
