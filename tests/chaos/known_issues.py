@@ -15,6 +15,7 @@ class KnownIssue(StrEnum):
     DESTROY_WITHOUT_REFRESH = "destroy-without-refresh"
     RENAMED_VM = "renamed-vm"
     RENAMED_AFTER_RESTORE = "renamed-after-restore"
+    ID_REUSED_BEFORE_RESTORE = "id-reused-before-restore"
     UNTESTED_KEY = "untested-key"
     KEY_OF_ANOTHER_REGION = "key-of-another-region"
     KEY_REJECTED_AFTER_REBOOT = "key-rejected-after-reboot"

@@ -12,6 +12,7 @@ from tests.chaos.backup_file import BackupFile
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, MACHINE_REF, ObjectRef
 from tests.chaos.fleet import JOB_SECONDS, Fleet
+from tests.chaos.known_issues import KnownIssue
 from tests.chaos.starting_points import StartingPoint
 from tests.chaos.test_false_reasons import assert_recovers, lose_contact
 from tests.chaos.test_invariants import PROFILE, ManagementCluster, run_sequence
@@ -176,16 +177,18 @@ class RestoredManagementCluster(ManagementCluster):
             # Without Nodes, only a destroy compares the names.
             if (obj := env.object_of(ref)) is not None and (ref == MACHINE_REF or is_deleting(obj))
         }
-        self.exclude_documented_limits()
+        self.end_unprotected_reuse()
         actions.request_run(env, MACHINE_REF, "refresh", str(env.cloud.next_number()))
         self.run_normally(MACHINE_REF, all_objects=True, seconds=seconds)
 
     @invariant()
-    def exclude_documented_limits(self) -> None:
+    def end_unprotected_reuse(self) -> None:
         """End the reuse once a state may reach an object in another way: by adoption, or by another kind of restore."""
         cloud = self.env.cloud
         for (ref, uid), ids in self.reused.items():
             if uid_of(self.env.object_of(ref) or {}) != uid or ref in cloud.requested_restores:
+                if cloud.reused_ids & ids:
+                    cloud.excuse(KnownIssue.ID_REUSED_BEFORE_RESTORE, ref.name)
                 cloud.reused_ids -= ids
 
     def teardown(self) -> None:
