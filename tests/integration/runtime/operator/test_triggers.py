@@ -32,8 +32,6 @@ def test_each_change_of_the_metadata_triggers_one_reconcile(
         {"ownerReferences": [owner_reference_to(owner).to_dict()]},
         {"ownerReferences": [owner_reference_to(owner, controller=True).to_dict()]},
         {"ownerReferences": None},
-        {"finalizers": ["example.com/own", "example.com/other"]},
-        {"finalizers": ["example.com/own"]},
         {"labels": {"a": "b"}},
         {"annotations": {"a": "b"}},
     ]
@@ -45,6 +43,25 @@ def test_each_change_of_the_metadata_triggers_one_reconcile(
     assert runs.index("last") == 1 + len(changes), (
         "neither the own finalizer nor the status triggers a reconcile"
     )
+
+
+def test_handler_that_holds_a_finalizer_while_it_runs_does_not_trigger_itself(
+    client: Client, start_operator: StartOperator
+) -> None:
+    operator, runs = Operator("notes"), []
+
+    @operator.reconcile(NOTE, writes=[NOTE])
+    def hold(note: Note, run: Run) -> NoteStatus:
+        runs.append(note.name)
+        for finalizers in (["example.com/busy"], []):
+            run.client.patch(NOTE, note.name, {"metadata": {"finalizers": finalizers}}, note.namespace)
+        return NoteStatus(note.spec.text)
+
+    start_operator(operator)
+    for name in ("a", "b", "c"):
+        create_note(client, name)
+        wait_for_ready(client, name)
+    assert runs == ["a", "b", "c"]
 
 
 def test_finalize_handler_can_wait_for_the_other_finalizers(
