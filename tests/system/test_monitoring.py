@@ -36,7 +36,11 @@ NAMESPACE = manifests.DEFAULT_NAMESPACE
 CLUSTER = f"TerraformCluster {NAMESPACE}/{manifests.CLUSTER_NAME}"
 HEALTHY, UNHEALTHY = (f"TerraformMachine {NAMESPACE}/{name}" for name in ("demo-a", "demo-b"))
 KINDS = ("TerraformCluster", "TerraformMachine", "TerraformMachinePool")
-CONTROLLERS_OF_KINDS = (
+CONTROLLERS = (
+    "emptied-namespace",
+    "job-exit",
+    "reference-copy",
+    "state-protection",
     "terraformcluster",
     "terraformclusteridentity",
     "terraformmachine",
@@ -45,7 +49,6 @@ CONTROLLERS_OF_KINDS = (
     "terraformmachinetemplate",
 )
 WAITS = ("run_lease", "cluster_operation", "machine_operations", "job_slot")
-OTHER_CONTROLLERS = ("emptied-namespace", "job-exit", "reference-copy", "state-protection")
 
 
 @dataclass(frozen=True, eq=False)
@@ -77,7 +80,7 @@ WITHOUT_OBJECTS: dict[str, Any] = {
     "Clusters with drift": {},
     "States that became unreadable in 15 minutes": {},
     "Force-unlocks in 1 hour": dict.fromkeys(KINDS, 0),
-    "Reconcile errors per second": dict.fromkeys(CONTROLLERS_OF_KINDS, 0),
+    "Reconcile errors per second": dict.fromkeys(CONTROLLERS, 0),
     "Job duration, 90th percentile": {},
     "Pod startup time, 90th percentile": {},
     "Largest states": {},
@@ -85,7 +88,7 @@ WITHOUT_OBJECTS: dict[str, Any] = {
     "Time since the last successful drift check or refresh": {},
     "Running Jobs": {},
     "New waits for a Lease or Job slot in 10 minutes": dict.fromkeys(WAITS, 0),
-    "Work queue depth": dict.fromkeys((*CONTROLLERS_OF_KINDS, *OTHER_CONTROLLERS), 0),
+    "Work queue depth": dict.fromkeys(CONTROLLERS, 0),
     "Running managers": {__version__: 1},
     "Deletions that wait without a Job": {},
     "Objects that need a person": {},

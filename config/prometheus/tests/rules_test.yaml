@@ -130,7 +130,7 @@ tests:
     values: 0+12x60
   - series: controller_runtime_reconcile_errors_total{controller="terraformcluster",job="captf",instance="a"}
     values: 0x18 20x5 21x35
-  - series: controller_runtime_reconcile_errors_total{controller="terraformclusteridentity",job="captf",instance="a"}
+  - series: controller_runtime_reconcile_errors_total{controller="reference-copy",job="captf",instance="a"}
     values: 0+1x60
   - series: controller_runtime_reconcile_errors_total{controller="kubeadmcontrolplane",job="capi",instance="b"}
     values: 0+60x60
@@ -150,10 +150,10 @@ tests:
         description: The controller terraformmachine fails 0.20 reconciles per second.
         runbook_url: https://captf.invalid/docs/monitoring.md#captfreconcileerrors
         dashboard_path: /d/captf?viewPanel=6
-    - exp_labels: {severity: warning, controller: terraformclusteridentity}
+    - exp_labels: {severity: warning, controller: reference-copy}
       exp_annotations:
         summary: A controller keeps failing
-        description: The controller terraformclusteridentity fails 0.02 reconciles per second.
+        description: The controller reference-copy fails 0.02 reconciles per second.
         runbook_url: https://captf.invalid/docs/monitoring.md#captfreconcileerrors
         dashboard_path: /d/captf?viewPanel=6
 - name: Jobs take an hour, and wait eight minutes for their pods
