@@ -254,6 +254,8 @@ class Fleet:
             if failure := cluster_api.next_failure(env, ref):
                 seconds = max((failure.time - env.clock.now()).total_seconds(), 0) + REMEDIATION_SECONDS
                 yield (ref, failure.cause), seconds, partial(self._remediate, ref)
+            if cluster_api.has_recovered(env, ref):
+                yield (ref, "recovery"), REMEDIATION_SECONDS, partial(self._remediate, ref)
             if env.is_draining(ref):
                 yield (ref, "drain"), self._draining.get(ref, 0), partial(actions.end_drain, env, ref)
 
@@ -321,5 +323,5 @@ class Fleet:
             watched += (machine for machine in env.stored(MACHINE) if infrastructure_of(machine).is_member)
         if obj.get("status", {}).get("failures"):
             watched.append(env.peek(SECRET, names.accepted_access_secret(CLUSTER_REF.name)))
-        members = len(self.refs) if ref == CLUSTER_REF else 0
+        members = (len(self.refs), len(env.stored(MACHINE))) if ref == CLUSTER_REF else 0
         return members, [resource_version_of(one) for one in watched if one]
