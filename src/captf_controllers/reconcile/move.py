@@ -29,9 +29,8 @@ def allow_move(scope: Scope, outcome: Outcome) -> Outcome:
 
     Return the outcome of the reconcile, with an earlier requeue if only the run lease still blocks a move.
     """
-    if (
-        outcome.release_events
-    ):  # Another controller's finalizer may keep the object, and no reconcile follows.
+    if outcome.release_events:
+        # Another controller's finalizer may keep the object, and no reconcile follows.
         scope.annotate(BLOCK_MOVE, None)
         return outcome
     if _runs_until_paused(scope) or scope.start.created_job or _wait_for_machine(scope):
