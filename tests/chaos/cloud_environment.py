@@ -311,7 +311,9 @@ class CloudEnvironment(Harness):
             run.owner_uid = uid_of(obj)
             image = job["spec"]["template"]["spec"]["containers"][0]["image"]
             requests = [annotations_of(obj).get(key) for key in _REQUESTS]
-            run.corrections = image, requests, self.cached_accepted_keys()
+            identity = at(self.object_of(CLUSTER_REF), "spec", "identityRef")
+            variables = at(self.peek(SECRET, "variables"), "data")
+            run.corrections = image, requests, identity, variables, self.cached_accepted_keys()
             if obj and (values := self.runner.values_of(job)):
                 exports = self.runner.input_of(job, "captf_cluster_outputs")
                 cluster = self.object_of(CLUSTER_REF)

@@ -95,8 +95,9 @@ def check_released_object_leaves_the_mirror(env: CloudEnvironment, reconcile: Re
     obj = reconcile.released
     if obj is None or not reconcile.terminal_events or reconcile.disturbed:
         return
-    if not env.has_owner(obj) and facts.may_lack_inputs(env, reconcile.ref, reconcile.secrets):
-        return  # Nothing names its identity, so the garbage collector removes the reference.
+    is_unknown = not env.has_owner(obj) and facts.may_lack_inputs(env, reconcile.ref, reconcile.secrets)
+    if is_unknown or facts.is_external(obj):
+        return  # The release does not know the identity, so the garbage collector removes the reference.
     mirrors = [one for one in reconcile.stored[SECRET] if labels.MIRRORED in labels_of(one)]
     # After a change of the identity, the garbage collector handles the mirrors of the other identities.
     if len(env.stored(TERRAFORM_CLUSTER_IDENTITY, "")) > 1 or facts.may_lack_credentials(env):
