@@ -77,7 +77,10 @@ def test_limit_applies_only_until_the_manager_reads_the_state(
     assert settled_state_condition(env).startswith("False/") != paused
 
 
-def test_confirmation_that_stays_in_git_does_not_cover_a_later_apply(env: CheckedEnvironment) -> None:
+@pytest.mark.parametrize("lost", [[], [DURABLE]], ids=["with the inputs", "without the inputs"])
+def test_confirmation_that_stays_in_git_does_not_cover_a_later_apply(
+    env: CheckedEnvironment, lost: list[str]
+) -> None:
     def crash(job: Object) -> None:
         env.runner.start(job)
         env.runner.kill(job, "unchanged")
@@ -86,6 +89,7 @@ def test_confirmation_that_stays_in_git_does_not_cover_a_later_apply(env: Checke
     starting_points.machine_and_pool_applying(env)
     first = env.running_job(POOL_REF.name, op="apply")
     crash(first)
+    env.force_delete_secrets(lost)
     actions.annotate(env, POOL_REF, CONFIRM_NO_RESOURCES, name_of(first))
     settled_state_condition(env)
     crash(env.running_job(POOL_REF.name, op="apply"))
