@@ -48,8 +48,8 @@ def image(tmp_path: Path, applied: VmImage) -> VmImage:
     return image
 
 
-def change_name_and_uuid(image: VmImage) -> None:
-    image.hypervisor.edit(100, name="other", smbios=[{"uuid": "0f0e0d0c-0b0a-4908-8706-050403020100"}])
+def change_name_and_uuid(image: VmImage, name: str = "other") -> None:
+    image.hypervisor.edit(100, name=name, smbios=[{"uuid": "0f0e0d0c-0b0a-4908-8706-050403020100"}])
 
 
 def stored_name(image: VmImage) -> str:
@@ -105,3 +105,11 @@ def test_drift_check_stores_the_new_name_once_the_node_has_stayed_ready(image: V
     assert "accepts the new name if the Node stays Ready" in held.error["tail"]
     extend_request(image, losses={"nodeStayedReady": [ALL_RESOURCES]})
     assert (image.run("drift", image.existing_state()).exit, stored_name(image)) == (0, "other")
+
+
+@pytest.mark.long
+def test_vm_that_is_renamed_after_a_drift_check_has_seen_its_new_uuid_is_destroyed(image: VmImage) -> None:
+    change_name_and_uuid(image, "web")
+    assert image.run("drift", image.existing_state()).exit == 0
+    image.hypervisor.edit(100, name="other")
+    assert (image.run("destroy", image.existing_state()).exit, image.hypervisor.vms()) == (0, {})

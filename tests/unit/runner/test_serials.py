@@ -138,3 +138,19 @@ def test_only_the_node_of_the_same_member_ends_a_doubt(ready: str, stayed_ready:
         one["resources"][0]["instances"][0]["index_key"] = "p-a"
     history = {"nodeStayedReady": [resource_id(ready)] * stayed_ready}
     assert decision(before, after, ready=[ready], losses=history) == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "macs", "is_stored"),
+    [
+        ("own", [MAC.upper()], False),
+        ("own", [], False),
+        ("own", [OTHER_MAC], True),
+        ("other", [MAC], True),
+        ("other", [OTHER_MAC], False),
+    ],
+)
+def test_check_stores_the_new_name_or_serial_of_its_own_vm(
+    name: str, macs: list[str], is_stored: bool
+) -> None:
+    assert RefreshResult.of(vm("own", [MAC]), vm(name, macs)).has_new_name_or_serial == is_stored
