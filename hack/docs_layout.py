@@ -21,29 +21,28 @@ SITE: Final = Path(__file__).resolve().parent.parent / "site"
 #: The width of the window, in pixels. This is a small laptop's screen.
 WIDTH: Final = 1280
 
-#: Loads the pages into a frame, one after the other, and then replaces its own content with the findings as JSON.
-_MEASURING_PAGE: Final = """<!doctype html>
-<iframe style="border: 0; width: %(width)dpx; height: 900px"></iframe>
-<script type="module">
-const frame = document.querySelector("iframe");
-const findings = [];
-for (const [name, url] of %(pages)s) {
-  await new Promise(resolve => {
-    frame.onload = resolve;
-    frame.src = url;
-  });
-  const article = frame.contentDocument.querySelector("article");
-  const edge = article.getBoundingClientRect().right;
-  for (const element of article.querySelectorAll("table, pre > code")) {
-    const hidden = Math.round(element.getBoundingClientRect().left + element.scrollWidth - edge);
-    if (hidden > 1) {
-      const start = element.textContent.trim().replace(/\\s+/g, " ").slice(0, 60);
-      findings.push(`${name}: ${hidden} pixels of the ${element.localName} "${start}" are hidden`);
+#: The pages' own scripts do not run. They change no width, and would build the search index once for each page.
+_FRAME: Final = (
+    '<iframe sandbox="allow-same-origin" name="{name}" src="{url}" width="{width}" height="900"></iframe>'
+)
+#: When all frames have loaded, this replaces them with the findings as JSON. Chromium then prints the document.
+_MEASURING_SCRIPT: Final = """<script>
+window.onload = () => {
+  const findings = [];
+  for (const frame of document.querySelectorAll("iframe")) {
+    const article = frame.contentDocument.querySelector("article");
+    const edge = article.getBoundingClientRect().right;
+    for (const element of article.querySelectorAll("table, pre > code")) {
+      const hidden = Math.round(element.getBoundingClientRect().left + element.scrollWidth - edge);
+      if (hidden > 1) {
+        const start = element.textContent.trim().replace(/\\s+/g, " ").slice(0, 60);
+        findings.push(`${frame.name}: ${hidden} pixels of the ${element.localName} "${start}" are hidden`);
+      }
     }
   }
-}
-document.body.innerHTML = "<output></output>";
-document.querySelector("output").textContent = JSON.stringify(findings);
+  document.body.innerHTML = "<output></output>";
+  document.querySelector("output").textContent = JSON.stringify(findings);
+};
 </script>
 """
 _CHROMIUM_FLAGS: Final = (
@@ -56,8 +55,6 @@ _CHROMIUM_FLAGS: Final = (
     "--disable-sync",
     "--host-resolver-rules=MAP * ~NOTFOUND",
     "--allow-file-access-from-files",
-    # Virtual time stands still while a page loads, so this budget does not depend on the machine's speed.
-    "--virtual-time-budget=600000",
     "--dump-dom",
 )
 
@@ -69,10 +66,12 @@ def pages_of(site: Path) -> list[Path]:
 
 def find_hidden_content(chromium: str, site: Path) -> list[str]:
     """Return a description of each table and code block that is wider than its page."""
-    pages = [(str(page.relative_to(site)), page.as_uri()) for page in pages_of(site)]
+    frames = [
+        _FRAME.format(name=page.relative_to(site), url=page.as_uri(), width=WIDTH) for page in pages_of(site)
+    ]
     with tempfile.TemporaryDirectory() as folder:
         measuring_page = Path(folder, "measure.html")
-        measuring_page.write_text(_MEASURING_PAGE % {"width": WIDTH, "pages": json.dumps(pages)})
+        measuring_page.write_text(f"<!doctype html>{_MEASURING_SCRIPT}{''.join(frames)}", encoding="utf-8")
         command = [chromium, *_CHROMIUM_FLAGS, f"--user-data-dir={folder}/profile"]
         if os.geteuid() == 0:
             command.append("--no-sandbox")  # Chromium does not start as root with its sandbox.
