@@ -52,8 +52,11 @@ def _runs_until_paused(scope: Scope) -> bool:
 
 
 def _has_active_job(scope: Scope) -> bool:
+    if scope.finished.recorded:
+        # A second list could show the end of a Job whose outcome this reconcile has not recorded.
+        return scope.jobs.active is not None or scope.active.uncached is not None
     views = list_jobs(scope.env.cache, scope.namespace, scope.kind.kind, scope.name, uid=scope.uid)
-    return active_job(views) is not None or scope.active.uncached is not None
+    return active_job(views) is not None
 
 
 def _wait_for_machine(scope: Scope) -> bool:
