@@ -85,10 +85,26 @@ def check_retained_state_holds_until_adoption(env: CloudEnvironment, reconcile: 
         assert any(uid in readable["message"] for uid in uids), f"{readable} does not name {uids}"
 
 
+def check_retained_state_has_events(env: CloudEnvironment, reconcile: Reconcile) -> None:
+    """A warning reports that a retained state begins to hold an object, and a normal event reports its adoption."""
+    if not reconcile.retained or reconcile.error or reconcile.disturbed or reconcile.stale:
+        return
+    if (obj := reconcile.after) is None or is_deleting(obj):
+        return
+    events = {(event["type"], event["reason"]) for event in reconcile.events}
+    before, after = (facts.condition(one, "StateReadable")["reason"] for one in (reconcile.before, obj))
+    if after == "RetainedStateFound" and before != after:
+        assert ("Warning", "RetainedStateFound") in events, f"the hold begins with the events {events}"
+    left = [env.peek(SECRET, name_of(one)) for one in reconcile.retained]
+    if all(one and RETAINED_FROM_UID not in labels_of(one) for one in left):
+        assert ("Normal", "RetainedStateAdopted") in events, f"the adoption has the events {events}"
+
+
 RULES = [
     check_retain_never_destroys,
     check_retain_releases_every_deletion,
     check_retain_keeps_the_secrets,
     check_retained_state_is_not_used,
     check_retained_state_holds_until_adoption,
+    check_retained_state_has_events,
 ]
