@@ -80,6 +80,7 @@ def test_move_waits_for_a_drain_and_for_an_apply_that_starts_before_the_pause(tm
             vms = workload.hypervisor.vms()
             move_waits_for_apply(cluster, target, tmp_path)
             target_takes_over(replace(cluster, management=target), workload, kept)
+            dry_run_and_export_finish(replace(cluster, management=target), tmp_path / "export")
             assert workload.hypervisor.vms() == vms
 
 
@@ -118,10 +119,7 @@ def move_waits_for_drain(cluster: ClassCluster, target: ManagementCluster, drain
 
 def move_waits_for_apply(cluster: ClassCluster, target: ManagementCluster, folder: Path) -> None:
     source, gate = cluster.management, folder / "gate"
-    source.wait(
-        lambda: all(BLOCK_MOVE in annotations_of(obj) for obj in terraform_objects(cluster)),
-        "all objects block a move again",
-    )
+    wait_until_all_block(cluster)
     source.wait(lambda: not active_operation(cluster), "the cluster is idle")
     source.kubectl("label", "clusters.cluster.x-k8s.io", cluster.name, f"{DELAY_PAUSE}=")
     with pytest.raises(ApiError, match="the pause is delayed"):
@@ -142,8 +140,7 @@ def move_waits_for_apply(cluster: ClassCluster, target: ManagementCluster, folde
         assert not target.client.list(CLUSTER, target.namespace).items
 
         gate.touch()
-        source.wait(lambda: move.process.poll() is not None, "the move ends")
-        assert move.process.returncode == 0, move.log.read_text()
+        move.wait_for_success()
 
 
 def target_takes_over(cluster: ClassCluster, workload: WorkloadCluster, worker: str) -> None:
@@ -158,6 +155,25 @@ def target_takes_over(cluster: ClassCluster, workload: WorkloadCluster, worker: 
     operations = {labels_of(job)[labels.OP] for job in target.client.list(JOB, target.namespace)}
     assert operations <= {"refresh", "drift"}
     assert worker in workload.nodes()
+
+
+def dry_run_and_export_finish(cluster: ClassCluster, folder: Path) -> None:
+    """Neither form of the command waits for good, although every object blocks a move when it starts."""
+    source = cluster.management
+    folder.mkdir()
+    for flag in ("--dry-run", f"--to-directory={folder}"):
+        wait_until_all_block(cluster)
+        with running_move(cluster, source, f'clusterctl move -n "$namespace" {flag}') as move:
+            move.wait_for_success()
+    assert len(list(folder.glob("TerraformMachine_*"))) == len(cluster.objects(TERRAFORM_MACHINE))
+    wait_until_all_block(cluster)
+
+
+def wait_until_all_block(cluster: ClassCluster) -> None:
+    cluster.management.wait(
+        lambda: all(BLOCK_MOVE in annotations_of(obj) for obj in terraform_objects(cluster)),
+        "all objects block a move",
+    )
 
 
 def terraform_objects(cluster: ClassCluster) -> list[Object]:
@@ -190,10 +206,16 @@ class Move:
 
         self.source.wait(has_printed, f"clusterctl prints {text!r}")
 
+    def wait_for_success(self) -> None:
+        self.source.wait(lambda: self.process.poll() is not None, "the move ends")
+        assert self.process.returncode == 0, self.log.read_text()
+
 
 @contextmanager
-def running_move(cluster: ClassCluster, target: ManagementCluster) -> Iterator[Move]:
-    """Run the command of the page in the background, and stop it at the end of the block."""
+def running_move(
+    cluster: ClassCluster, target: ManagementCluster, command: str = RUNBOOKS["move"]
+) -> Iterator[Move]:
+    """Run a command, by default that of the page, in the background, and stop it at the end of the block."""
     source = cluster.management
     environment = {
         "PATH": f"{build.clusterctl().parent}{os.pathsep}{os.environ['PATH']}",
@@ -207,7 +229,7 @@ def running_move(cluster: ClassCluster, target: ManagementCluster) -> Iterator[M
     log = source.folder / "move.log"
     with log.open("wb") as output:
         process = subprocess.Popen(
-            ["bash", "-euc", RUNBOOKS["move"]], env=environment, stdout=output, stderr=output, process_group=0
+            ["bash", "-euc", command], env=environment, stdout=output, stderr=output, process_group=0
         )
     try:
         yield Move(source, process, log)
