@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 from tests.chaos import actions, starting_points
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import MACHINE_REF, Cloud, Resource, Run, StoredState, Values
+from tests.chaos.cloud import MACHINE_REF, TOLERATED_LIE, Cloud, Resource, Run, StoredState, Values
 from tests.chaos.fleet import CONFIRM_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
 from tests.chaos.known_issues import KnownIssue
 from tests.chaos.test_workflows import BACKOFF_SECONDS, check
@@ -64,3 +65,33 @@ def test_key_of_another_region_does_not_excuse_a_changed_variable(
     cloud.confused_places[frozenset({applied.place, run.values.place})] = KnownIssue.KEY_OF_ANOTHER_REGION
     cloud.begin_change(run, ready=())
     assert (bool(cloud.excused), bool(cloud.misplaced)) == (is_excused, not is_excused)
+
+
+@pytest.mark.parametrize(
+    ("keys", "expected"),
+    [
+        (("a:1", "a:1"), KnownIssue.LONG_NOT_FOUND),
+        (("a:1", "a:rotated"), KnownIssue.LONG_NOT_FOUND),
+        (("b:wrong", "b:wrong"), None),
+        (("b:wrong", "a:1"), None),
+        (("a:1", "b:wrong"), None),
+        (("a:1", "a:2@south"), None),
+        (("c:accepted", "c:accepted"), KnownIssue.UNTESTED_KEY),
+    ],
+)
+def test_misses_with_a_wrong_key_are_not_excused_as_a_fault_of_the_host(
+    keys: tuple[str, str], expected: KnownIssue | None
+) -> None:
+    applied = Values("north", None, None, None, "identity", "a:1")
+    run = Run("refresh", "refresh", MACHINE_REF, StoredState(("vm",)))
+    cloud = Cloud(existing={"vm": Resource(MACHINE_REF, applied, run, "server")}, tested_keys={"c:accepted"})
+    accepted = applied._replace(key="c:accepted")
+    cloud.confused_places[frozenset({applied.place, accepted.place})] = KnownIssue.UNTESTED_KEY
+    for index, key in enumerate(keys):
+        run.values = applied._replace(key=key)
+        now = datetime(2026, 1, 1, tzinfo=UTC) + index * TOLERATED_LIE
+        cloud.record_lookup(
+            run, MACHINE_REF, now, found=False, renamed=False, listed=index > 0, node_ready=False
+        )
+    assert cloud.excuse_misses(MACHINE_REF) == (expected is not None)
+    assert cloud.excused == ({(expected, MACHINE_REF.name)} if expected else set())
