@@ -187,6 +187,24 @@ def test_wait_after_a_pause_explains_itself(captf: CommandLine) -> None:
     assert "A pause has just ended. Waiting up to one minute" in why(captf)
 
 
+def test_wait_after_a_pause_explains_itself_after_a_failed_destroy(captf: CommandLine) -> None:
+    fleet = Fleet(captf.harness, PLAIN_VMS)
+    fleet.env.cloud.offline.update(servers(fleet, M1))
+    fleet.run(NODE_SECONDS + REFRESH_SECONDS)
+    fleet.env.cloud.api_down = True
+    fleet.delete_machine(M1)
+    fleet.run(JOB_SECONDS + 5)
+    assert fleet.env.condition(*M1, "ApplyJobSucceeded")["reason"] == "DestroyFailed"
+    actions.pause_cluster(fleet.env, M1, True)
+    fleet.run(BACKOFF_SECONDS)
+    actions.pause_cluster(fleet.env, M1, False)
+    fleet.run(1)
+    title = "next Job is waiting for the Node's condition after a pause"
+    assert title in fleet.env.condition(*M1, "Deleting")["message"]
+    assert title in why(captf)
+    assert "abandon" in why(captf), "the failed destroy still allows it"
+
+
 def test_moved_vm_is_deleted_in_the_order_that_why_prints(captf: CommandLine) -> None:
     fleet = Fleet(captf.harness, PLAIN_VMS)
     migrate(fleet, M1)

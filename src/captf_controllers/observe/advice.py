@@ -96,6 +96,7 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
         ends="a refresh that the message names finds its resources, or after at most two minutes",
     ),
     (reasons.WAITING_FOR_CLUSTER_OPERATION, causes.AWAITING_NODE): Advice(
+        *_NO_DESTROY,
         title="the next Job is waiting for the Node's condition after a pause",
         ends="Cluster API updates that condition, or after at most one minute",
     ),

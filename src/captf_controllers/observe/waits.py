@@ -274,7 +274,7 @@ def for_blocker(
     elif reason in (reasons.DESTROY_FAILED, TOO_LARGE):
         condition = _failure(reason, detail)
     else:
-        cause = reasons.DESTROY_FAILED if facts.failed_destroy else blocker.cause
+        cause = blocker.cause or (reasons.DESTROY_FAILED if facts.failed_destroy else "")
         condition = Observation(condition_type(operation), types.UNKNOWN, reason, detail, cause=cause)
         if reason == reasons.WAITING_FOR_DRAIN and facts.abandon_requested and not facts.drain:
             advice = f"The abandon takes effect if a drain lasts {BLOCKED_DRAIN_MINUTES} minutes."
