@@ -25,6 +25,7 @@ from tests.support.samples import assert_sample, sample_names
 
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.api.labels import CLUSTER_NAME, CONTROL_PLANE
+from captf_controllers.observe.classification import classify
 
 MISSING_RESOURCES = REPOSITORY / "docs" / "missing-resources.md"
 M1 = ObjectRef("TerraformMachine", "m1")
@@ -202,6 +203,7 @@ def test_wait_after_a_pause_explains_itself_after_a_failed_destroy(captf: Comman
     title = "next Job is waiting for the Node's condition after a pause"
     assert title in fleet.env.condition(*M1, "Deleting")["message"]
     assert title in why(captf)
+    assert title in classify(fleet.env.get(*M1)).summary
     assert "abandon" in why(captf), "the failed destroy still allows it"
 
 
