@@ -16,7 +16,7 @@ from tests.support.situations import DELETIONS, LIVE
 from captf_controllers.api.kinds import TERRAFORM_PLAN
 from captf_controllers.cli.screens import canvas, top
 from captf_controllers.cli.target import Target
-from captf_controllers.cli.why import diagnosis
+from captf_controllers.cli.why import layout
 from captf_controllers.observe.classification import Classification, classify
 from captf_runtime.objects import EVENTS_V1, JOB, format_micro_time, name_of
 from captf_runtime.testing.faults import Match, forbidden
@@ -220,7 +220,7 @@ def test_errors_are_complete_at_80_columns(
 ) -> None:
     monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.setenv("NO_COLOR", "1")
-    for module in (canvas, diagnosis, top):
+    for module in (canvas, layout, top):
         monkeypatch.setattr(module, "on_terminal", lambda: True)
     harness, error = captf.harness, "Error: InsufficientInstanceCapacity: " + "cannot allocate memory " * 6
     harness.advance(60)
