@@ -25,6 +25,7 @@ PAGES = [
 ]
 TESTS = Path(__file__).with_name("guide_tests.md").read_text()
 FILES = dict(re.findall(r"```(?:python|yaml)\n# (\S+)\n(.*?)```", "".join([*PAGES, TESTS]), re.DOTALL))
+TEST_FILES = [name for name in FILES if name.startswith("test_")]
 ACCOUNT = "system:serviceaccount:websites-system:websites"
 
 # In the commands of the guides, `python` is this interpreter with only the permissions of the ServiceAccount.
@@ -45,7 +46,7 @@ def project(tmp_path: Path) -> Path:
     return tmp_path
 
 
-@pytest.mark.parametrize("name", [name for name in FILES if name.startswith("test_")])
+@pytest.mark.parametrize("name", TEST_FILES)
 def test_the_test_of_each_guide_passes(
     name: str, project: Path, client: Client, start_operator: StartOperator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -83,7 +84,7 @@ def test_operator_guides_work_as_written(api_server: ApiServer, client: Client, 
     command = ["bash", "-euo", "pipefail", "-c", f"{PRELUDE}{test}{run}wait $!\n{deploy}"]
     done = subprocess.run(command, cwd=project, env=os.environ | variables, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert f"collected {len(PAGES)} items" in done.stdout
+    assert f"collected {len(TEST_FILES)} items" in done.stdout
     assert re.search(r"NAME +READY +PAGES +AGE\n(.*\n)*blog +True +1 ", done.stdout)
     assert client.get(CONFIG_MAP, "blog", "default")["data"] == {"index.html": "<h1>My blog</h1>Hello"}
     assert {each.user for each in api_server.requests.select(resource="configmaps", writes=True)} == {ACCOUNT}
