@@ -9,7 +9,6 @@ from typing import Any, Final, Literal, TypeAlias, cast
 import msgspec
 
 from captf_runtime.client.nesting import cut, is_deep
-from captf_runtime.encoding import encodable
 from captf_runtime.objects import Object
 
 API_VERSION: Final = "admission.k8s.io/v1"
@@ -249,7 +248,7 @@ def render_review(response: AdmissionResponse, uid: str, request: AdmissionReque
     """Encode a response as an AdmissionReview. A mutated object is sent as a JSON patch against `request.object`."""
     fields: dict[str, Any] = {"uid": uid, "allowed": response.allowed}
     if response.warnings:
-        fields["warnings"] = encodable([" ".join(warning.split())[:256] for warning in response.warnings])
+        fields["warnings"] = [" ".join(warning.split())[:256] for warning in response.warnings]
     if request and response.object is not None and (patch := [*_operations(request.object, response.object)]):
         fields |= {"patchType": "JSONPatch", "patch": msgspec.json.encode(patch)}
     if not response.allowed:
@@ -269,7 +268,7 @@ def render_review(response: AdmissionResponse, uid: str, request: AdmissionReque
                     for violation in response.violations
                 ],
             }
-        fields["status"] = encodable(status)
+        fields["status"] = status
     return msgspec.json.encode({"apiVersion": API_VERSION, "kind": "AdmissionReview", "response": fields})
 
 

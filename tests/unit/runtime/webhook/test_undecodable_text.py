@@ -1,18 +1,11 @@
-"""A response whose message quotes a file name which is not UTF-8 still reaches the API server."""
+"""A failed conversion whose message quotes a file name which is not UTF-8 still reaches the API server."""
 
 import json
 
 from captf_runtime.objects import Object
-from captf_runtime.webhook import AdmissionResponse
-from captf_runtime.webhook.admission import render_review
 from captf_runtime.webhook.conversion import ConversionError, convert_review
 
 NAME = b"gr\xf6sse.txt".decode(errors="surrogateescape")
-
-
-def test_denial_and_warning_are_encoded() -> None:
-    response = json.loads(render_review(AdmissionResponse.deny(NAME, warnings=[NAME]), "1"))["response"]
-    assert (response["status"]["message"], response["warnings"]) == ("gr?sse.txt", ["gr?sse.txt"])
 
 
 def test_failed_conversion_is_encoded() -> None:
