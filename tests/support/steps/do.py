@@ -404,11 +404,12 @@ def after_first_write(step: Step) -> Step:
 
 
 def after_run_lease(step: Step) -> Step:
-    """Return a step that makes ``step`` run during the next reconcile, once that holds the run lease."""
+    """Return a step that makes ``step`` run during the next reconcile, once that holds its leases."""
 
     def register(case: Case) -> None:
         def on_write(_: int) -> None:
-            if case.own_leases():
+            # A TerraformCluster also acquires the write lease of its cluster.
+            if len(case.own_leases()) == (2 if case.kind == "TerraformCluster" else 1):
                 case.harness.write_watch.watch(None)
                 step(case)
 
