@@ -366,6 +366,7 @@ def _describe_secret(case: Case, secret: Object) -> Object:
     if witnessed := kept.get(ledger_keys.WITNESSED_VALUES):
         # The salt is random, and so are the fingerprints of the settings.
         record = json.loads(witnessed)
+        record.pop("applyJob", None)  # An apply that replaces an incomplete Job has another name.
         kept[ledger_keys.WITNESSED_VALUES] = record | {"salt": "", "settings": sorted(record["settings"])}
     owners = sorted((reference.kind, reference.name) for reference in owner_references(secret))
     return {"labels": labels_of(secret), "annotations": kept, "owners": owners, "data": _content(secret)}
