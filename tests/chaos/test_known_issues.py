@@ -95,3 +95,19 @@ def test_misses_with_a_wrong_key_are_not_excused_as_a_fault_of_the_host(
         )
     assert cloud.excuse_misses(MACHINE_REF) == (expected is not None)
     assert cloud.excused == ({(expected, MACHINE_REF.name)} if expected else set())
+
+
+@pytest.mark.parametrize(
+    ("is_unrecorded", "key", "is_excused"), [(True, "a:1", True), (False, "a:1", False), (True, "c:1", False)]
+)
+def test_old_key_is_excused_only_after_an_unrecorded_move_to_another_account(
+    is_unrecorded: bool, key: str, is_excused: bool
+) -> None:
+    old = Values("north", None, None, None, "identity", "a:1")
+    first = Run("first", "apply", MACHINE_REF, StoredState(()), values=old)
+    move = Run("move", "apply", MACHINE_REF, StoredState(()), approved=True, is_unrecorded=is_unrecorded)
+    moved = Resource(MACHINE_REF, old._replace(key="b:1"), move, "server")
+    cloud = Cloud(existing={"vm": moved}, runs={"first": first})
+    destroy = Run("destroy", "destroy", MACHINE_REF, StoredState(("vm",)), values=old._replace(key=key))
+    cloud.begin_change(destroy, ready=())
+    assert (bool(cloud.excused), bool(cloud.misplaced)) == (is_excused, not is_excused)
