@@ -72,9 +72,7 @@ def test_value_that_cannot_be_merged_is_overwritten_with_a_warning(
 
     start_operator(operator)
     ROUTE.create(client, "a", "default", spec=NoteSpec())
-    [event] = eventually(
-        lambda: [*client.list(EVENTS_V1, "default", field_selector="regarding.kind!=Service")]
-    )
+    [event] = eventually(lambda: [*client.list(EVENTS_V1, "default")])
     assert (event["type"], event["reason"]) == ("Warning", "StatusOverwritten")
     assert "status.owner, status.ports" in event["note"]
     eventually(lambda: seen == [Status(), Status(owner="west", ports=(3, 4))])
@@ -99,9 +97,7 @@ def test_result_is_kept_if_the_api_server_rejects_the_combined_list(
     ROUTE.create(client, "a", "default", spec=NoteSpec())
     eventually(lambda: len(seen) > 1)
     assert seen[1] == replace(result, parents=("west", "east"))
-    [event] = eventually(
-        lambda: [*client.list(EVENTS_V1, "default", field_selector="regarding.kind!=Service")]
-    )
+    [event] = eventually(lambda: [*client.list(EVENTS_V1, "default")])
     assert (event["reason"], "status.listeners" in event["note"]) == ("StatusOverwritten", True)
 
 

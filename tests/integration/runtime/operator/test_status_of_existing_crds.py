@@ -57,7 +57,7 @@ def test_required_field_is_sent_although_it_has_its_default(
     for text in ("up", "down"):
         client.patch(POOL, "a", {"spec": {"text": text}}, "default")
         eventually(lambda text=text: stored(client) == results[text])
-    assert not client.list(EVENTS_V1, "default", field_selector="regarding.kind!=Service")
+    assert not client.list(EVENTS_V1, "default")
 
 
 def test_status_without_a_subresource_triggers_no_reconcile_and_restarts_no_daemon(
@@ -117,8 +117,6 @@ def test_event_names_the_permission_that_a_status_without_a_subresource_needs(
     operator.reconcile(POOL)(lambda pool, run: None)
     start_operator(operator, crds=[crd_without_subresource()])
     POOL.create(client, "a", "default", spec=NoteSpec())
-    note = eventually(lambda: [*client.list(EVENTS_V1, "default", field_selector="regarding.kind!=Service")])[
-        0
-    ]["note"]
+    note = eventually(lambda: [*client.list(EVENTS_V1, "default")])[0]["note"]
     assert "the CRD has no status subresource" in note
     assert "writes=[...]" in note
