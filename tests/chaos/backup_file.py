@@ -31,6 +31,7 @@ class BackupFile:
     """A file, and what had happened and had been requested when it was written."""
 
     data: bytes
+    objects: set[ObjectRef]
     runs: list[Run]
     requested_deletions: set[ObjectRef]
     requested_restores: set[ObjectRef]
@@ -49,6 +50,7 @@ def take(env: CheckedEnvironment) -> BackupFile | None:
     cloud = env.cloud
     return BackupFile(
         b"".join(file_format.encode(Backup(Header(), objects))),
+        {ref for ref in cloud.modules if env.object_of(ref)},
         list(cloud.runs.values()),
         {ref for ref in cloud.modules if uid_of(env.object_of(ref) or {}) in cloud.requested_deletions},
         set(cloud.requested_restores),
@@ -87,7 +89,7 @@ def reuse_ids(env: CheckedEnvironment, ref: ObjectRef) -> set[str]:
 
 def _forget_newer_facts(env: CheckedEnvironment, file: BackupFile) -> None:
     cloud = env.cloud
-    cloud.record_restore(file.runs, lost=[ref for ref in cloud.modules if env.object_of(ref) is None])
+    cloud.record_restore(file.runs, lost=cloud.modules.keys() - file.objects)
     for ref in file.requested_deletions:
         if obj := env.object_of(ref):
             cloud.requested_deletions.add(uid_of(obj))

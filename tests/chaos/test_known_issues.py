@@ -98,6 +98,26 @@ def test_misses_with_a_wrong_key_are_not_excused_as_a_fault_of_the_host(
 
 
 @pytest.mark.parametrize(
+    ("ready", "is_excused"),
+    [((True, True), False), ((True, False), False), ((False, True), False), ((True, False, False), True)],
+)
+def test_only_misses_while_the_node_is_down_excuse_a_replacement(
+    ready: tuple[bool, ...], is_excused: bool
+) -> None:
+    values = Values("north", None, None, None, "identity", "a:1")
+    run = Run("refresh", "refresh", MACHINE_REF, StoredState(("vm",)), values=values)
+    cloud = Cloud(existing={"vm": Resource(MACHINE_REF, values, run, "server")})
+    for index, node_ready in enumerate(ready):
+        now = datetime(2026, 1, 1, tzinfo=UTC) + index * TOLERATED_LIE
+        is_listed = not all(ready[:index])
+        cloud.record_lookup(
+            run, MACHINE_REF, now, found=False, renamed=False, listed=is_listed, node_ready=node_ready
+        )
+    assert cloud.excuse_misses(MACHINE_REF) == is_excused
+    assert bool(cloud.excused) == is_excused
+
+
+@pytest.mark.parametrize(
     ("is_unrecorded", "key", "is_excused"), [(True, "a:1", True), (False, "a:1", False), (True, "c:1", False)]
 )
 def test_old_key_is_excused_only_after_an_unrecorded_move_to_another_account(
