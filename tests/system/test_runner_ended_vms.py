@@ -53,8 +53,8 @@ class PoolImage(ModuleImage):
     def write_module(self, more: str = "") -> None:
         (self.module / "vms.tf").write_text(PROVIDER + MODULE + more)
 
-    def apply(self, members: list[str], *flags: str, **values: Any) -> RunnerResult:
-        """Apply as the manager asks a pool with Machines to."""
+    def apply(self, members: list[str], *flags: str, keep: str = "members", **values: Any) -> RunnerResult:
+        """Apply as the manager asks a pool to. By default, the pool has Machines."""
         settings = {"failure_domain": None, "kubernetes_version": None}
         inputs = contract_inputs(self.role) | {MEMBERS_INPUT: dict.fromkeys(members, settings)}
         variables = {"hypervisor": str(self.hypervisor.folder), **values}
@@ -62,7 +62,7 @@ class PoolImage(ModuleImage):
         self.write_root(main | {"terraform": {"backend": self.backend}}, inputs | variables)
         if not self.state_file.exists():
             return self.run("apply", *flags)
-        (self.config / REQUEST_FILE).write_text(json.dumps({"keep": "members", "allowMissing": True}))
+        (self.config / REQUEST_FILE).write_text(json.dumps({"keep": keep, "allowMissing": True}))
         return self.run("apply", self.existing_state(), *flags)
 
     def vms(self) -> set[str]:
@@ -84,6 +84,16 @@ def test_replacement_of_a_member_needs_the_approval_of_its_plan(image: PoolImage
         0,
         {A, C},
     )
+
+
+@pytest.mark.long
+def test_scale_in_deletes_no_vm_of_a_renamed_resource(image: PoolImage) -> None:
+    assert image.apply([A, B, C]).exit == 0
+    assert (image.apply([A, B], keep="remaining").exit, image.vms()) == (0, {A, B})
+    (image.module / "vms.tf").write_text(PROVIDER + MODULE.replace('"member"', '"node"'))
+    stopped = image.apply([A], keep="remaining")
+    assert (stopped.exit != 0, image.vms()) == (True, {A, B})
+    assert f'module.role.hv_vm.member["{A}"] (delete)' in stopped.result["plan"]["vms"]
 
 
 @pytest.mark.long
