@@ -103,6 +103,33 @@ def test_next_reconcile_waits_until_the_cache_shows_the_deletion(
     assert seen["next"] == ([], False)
 
 
+def test_handler_runs_again_if_its_deleted_child_still_exists(
+    api_server: ApiServer, client: Client, start_operator: StartOperator
+) -> None:
+    operator = Operator("notes")
+
+    @operator.reconcile(NOTE, owns=[CONFIG_MAP])
+    def create_then_delete(note: Note, run: Run) -> NoteStatus:
+        if note.spec.text == "create":
+            run.apply(CONFIG_MAP, "child", {})
+        else:
+            run.delete(CONFIG_MAP, "child")
+        return NoteStatus(note.spec.text)
+
+    start_operator(operator)
+    create_note(client, "a", "create")
+    wait_for_ready(client, "a")
+    # `run.delete` ignores a conflict, so the child remains as if etcd had been restored after its deletion.
+    denial = api_server.faults.add(faults.Match(verb="delete", resource="configmaps"), faults.conflict())
+    set_text(client, "delete")
+    wait_for_text(client, "delete")
+    assert client.get(CONFIG_MAP, "child", "default")
+    denial.remove()
+    set_text(client, "delete again")
+    wait_for_text(client, "delete again")
+    assert not client.list(CONFIG_MAP, "default", field_selector="metadata.name=child").items
+
+
 def record_cache_timeouts(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Return a list that gets an entry whenever a reconcile is postponed because the cache is behind."""
     timeouts: list[str] = []
