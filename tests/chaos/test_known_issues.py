@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -115,6 +115,17 @@ def test_only_misses_while_the_node_is_down_excuse_a_replacement(
         )
     assert cloud.excuse_misses(MACHINE_REF) == is_excused
     assert bool(cloud.excused) == is_excused
+
+
+@pytest.mark.parametrize(("second_miss", "is_excused"), [(179.9, False), (180, True)])
+def test_time_between_two_misses_is_measured_in_whole_seconds(second_miss: float, is_excused: bool) -> None:
+    values = Values("north", None, None, None, "identity", "a:1")
+    run = Run("refresh", "refresh", MACHINE_REF, StoredState(("vm",)), values=values)
+    cloud = Cloud(existing={"vm": Resource(MACHINE_REF, values, run, "server")})
+    for seconds in (0.6, second_miss):
+        now = datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=seconds)
+        cloud.record_lookup(run, MACHINE_REF, now, found=False, renamed=False, listed=True, node_ready=False)
+    assert cloud.excuse_misses(MACHINE_REF) == is_excused
 
 
 @pytest.mark.parametrize(
