@@ -63,6 +63,9 @@ class FinishedJob:
     stopped_late: bool = False
     #: The Job stopped because it could not find resources that may still exist.
     resources_missing: bool = False
+    #: The Job has failed, `status.lastRun` already names it, and its pod is gone. Such a Job can look new again, after
+    #: a crash or in a lagging cache. The status then has details from the pod that this value lacks.
+    is_reread: bool = False
 
     @property
     def name(self) -> str:
@@ -260,8 +263,12 @@ def newest_finished(finished: Iterable[FinishedJob]) -> list[FinishedJob]:
     return sorted(finished, key=lambda item: (item.order, item.name), reverse=True)
 
 
-def collect_finished(client: Verbs, views: Iterable[JobView]) -> list[FinishedJob]:
-    """Return the outcomes of the finished Jobs, newest first. Pods are listed only for Jobs not yet recorded."""
+def collect_finished(client: Verbs, views: Iterable[JobView], *, last_run: str = "") -> list[FinishedJob]:
+    """Return the outcomes of the finished Jobs, newest first. Pods are listed only for Jobs not yet recorded.
+
+    Args:
+        last_run: the name of the Job in `status.lastRun`.
+    """
     finished: list[FinishedJob] = []
     interruptions: dict[str, int] = {}
     for view in sorted(views, key=lambda view: (view.created, view.attempt or 0)):
@@ -272,6 +279,8 @@ def collect_finished(client: Verbs, views: Iterable[JobView]) -> list[FinishedJo
             job = outcome_from_annotations(view)
         else:
             job = classify(view, list_pods(client, view.namespace, view.name), earlier_interruptions=earlier)
+            if view.name == last_run and job.pod is None and not job.succeeded:
+                job = replace(job, is_reread=True)
         interruptions[view.op] = earlier + 1 if job.interrupted else 0
         finished.append(job)
     return newest_finished(finished)

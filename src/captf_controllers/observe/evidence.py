@@ -426,7 +426,7 @@ def _failed_destroy(jobs: History, recorded: FailedJob | None, ineffective: str)
         return recorded if deleted else None
     elif job.succeeded:
         return None
-    elif recorded is not None and recorded.name == job.name and not job.is_new:
+    elif recorded is not None and recorded.name == job.name and (job.is_reread or not job.is_new):
         return recorded
     else:
         failure = summaries.apply_observation(job)
