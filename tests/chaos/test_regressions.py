@@ -10,9 +10,9 @@ from tests.chaos.cloud_environment import is_finished
 from tests.chaos.invariants import REJECTING_WEBHOOK, conditions_of
 from tests.chaos.known_issues import KnownIssue
 from tests.chaos.simulated_runner import pod_name
-from tests.support.environment import TEAM
+from tests.support.environment import TEAM, Outcome
 
-from captf_controllers.api import ledger_keys, names
+from captf_controllers.api import ledger_keys, names, storage_keys
 from captf_controllers.api.kinds import MACHINE
 from captf_runtime.objects import JOB, NAMESPACE, POD, Object, annotations_of, name_of
 from captf_runtime.testing import faults
@@ -49,6 +49,50 @@ def test_failed_drift_check_is_reported_once(env: CheckedEnvironment) -> None:
     events = [event for event in env.events.of("JobFailed") if "drift" in event["related"]]
     assert len(events) == 1
     assert "step plan failed" in env.condition(*CLUSTER_REF, "DriftJobSucceeded")["message"]
+
+
+@pytest.mark.parametrize(
+    ("operation", "outcome", "condition", "cause"),
+    [
+        ("drift", "failed", "DriftJobSucceeded", "step plan failed"),
+        ("destroy", "pull-failed", "ApplyJobSucceeded", "cannot be pulled"),
+    ],
+)
+def test_reported_failure_stays_if_its_job_is_read_again_without_the_pod(
+    env: CheckedEnvironment, operation: str, outcome: Outcome, condition: str, cause: str
+) -> None:
+    env.ensure_cluster()
+    if operation == "destroy":
+        actions.delete(env, CLUSTER_REF)
+    env.advance(2000)
+    for _ in range(3):
+        env.checked_reconcile(CLUSTER_REF)
+    (job,) = env.unfinished_jobs(CLUSTER_REF)
+    assert env.run_of(job).op == operation
+    env.runner.finish(job, outcome)
+    env.checked_reconcile(CLUSTER_REF)
+    reported = env.condition(*CLUSTER_REF, condition)
+    assert cause in reported["message"]
+
+    # A lagging cache has the Job without the annotation that marks it as recorded.
+    env.client.patch(JOB, name_of(job), {"metadata": {"annotations": {storage_keys.BOOKKEPT: None}}}, TEAM)
+    env.remove(POD, pod_name(job))
+    env.checked_reconcile(CLUSTER_REF)
+    assert env.condition(*CLUSTER_REF, condition) == reported
+
+
+def test_false_not_found_after_the_plan_of_a_destroy_is_a_known_issue(env: CheckedEnvironment) -> None:
+    env.ensure_cluster()
+    actions.delete(env, CLUSTER_REF)
+    for _ in range(3):
+        env.checked_reconcile(CLUSTER_REF)
+    (job,) = env.unfinished_jobs(CLUSTER_REF)
+    assert env.runner.start(job)
+    actions.respond_not_found(env, CLUSTER_REF, 150)
+    env.runner.finish(job)
+    env.checked_reconcile(CLUSTER_REF)
+    assert not env.has_finalizer(CLUSTER_REF)
+    assert env.cloud.excused == {(KnownIssue.SINGLE_NOT_FOUND, CLUSTER_REF.name)}
 
 
 def test_object_is_held_if_namespace_is_deleted_during_first_apply(
