@@ -238,6 +238,7 @@ def remove_finalizers(env: CheckedEnvironment, ref: ObjectRef) -> None:
     if obj is not None and is_deleting(obj) and finalizers_of(obj):
         patch(env, ref, {"metadata": {"finalizers": None}})
         env.cloud.waive(ref, "a user removed the finalizer")
+        env.cloud.forced_deletions.add(uid_of(obj))
 
 
 def set_deletion_policy(env: CheckedEnvironment, ref: ObjectRef, policy: Policy) -> None:

@@ -95,6 +95,16 @@ def test_false_not_found_after_the_plan_of_a_destroy_is_a_known_issue(env: Check
     assert env.cloud.excused == {(KnownIssue.SINGLE_NOT_FOUND, CLUSTER_REF.name)}
 
 
+def test_removed_finalizer_also_gives_up_what_the_running_apply_creates(env: CheckedEnvironment) -> None:
+    start_first_apply(env, CLUSTER_REF)
+    (job,) = env.unfinished_jobs(CLUSTER_REF)
+    actions.delete(env, CLUSTER_REF)
+    actions.remove_finalizers(env, CLUSTER_REF)
+    env.runner.finish_without_api_server(job, pod_survives=True)
+    assert env.cloud.existing
+    env.check_invariants()
+
+
 def test_object_is_held_if_namespace_is_deleted_during_first_apply(
     env: CheckedEnvironment, ref: ObjectRef
 ) -> None:
