@@ -677,7 +677,14 @@ def _roll_back_jobs(env: CheckedEnvironment) -> None:
         if env.peek(POD, pod_name(job)) is None:
             run = env.run_of(job)
             env.cloud.runs[uid_of(job)] = Run(
-                run.name, run.op, run.ref, run.state, run.lineage, run.restored, run.inputs_lost
+                run.name,
+                run.op,
+                run.ref,
+                run.state,
+                run.lineage,
+                run.restored,
+                inputs_lost=run.inputs_lost,
+                owner_uid=run.owner_uid,
             )
         else:
             env.remove(POD, pod_name(job))

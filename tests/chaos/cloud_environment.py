@@ -14,6 +14,7 @@ from unittest import mock
 from tests.chaos.cloud import CLUSTER_REF, Cloud, ObjectRef, Run, StoredState, resource_ids
 from tests.chaos.simulated_runner import SimulatedRunner
 from tests.support.admission import AdmittingApiServer
+from tests.support.deletion_case import credentials_of
 from tests.support.environment import KINDS, TEAM, Harness
 
 from captf_controllers.api import annotations as keys
@@ -282,11 +283,11 @@ class CloudEnvironment(Harness):
 
     # Runs
 
-    def _has_cached_older_key(self, mirror: str) -> bool:
-        """Return whether the manager's cache lacks the newest key, whose arrival will therefore end one backoff."""
+    def _cached_older_keys(self, mirror: str) -> set[str | None]:
+        """Return the hash of the key in the manager's cache, if it is outdated. The newest key will end one backoff."""
         cached = (one for one in self.cache.list(SECRET, TEAM) if name_of(one) == mirror)
         current = annotations_of(self.peek(SECRET, mirror) or {}).get(storage_keys.SOURCE_HASH)
-        return any(annotations_of(one).get(storage_keys.SOURCE_HASH) != current for one in cached)
+        return {annotations_of(one).get(storage_keys.SOURCE_HASH) for one in cached} - {current}
 
     def cached_accepted_keys(self) -> frozenset[str]:
         """Return the fingerprints in the cluster's accepted access, as the manager's cache shows them."""
@@ -313,13 +314,14 @@ class CloudEnvironment(Harness):
             requests = [annotations_of(obj).get(key) for key in _REQUESTS]
             identity = at(self.object_of(CLUSTER_REF), "spec", "identityRef")
             variables = at(self.peek(SECRET, "variables"), "data")
-            run.corrections = image, requests, identity, variables, self.cached_accepted_keys()
+            older_keys = self._cached_older_keys(credentials_of(job))
+            run.corrections = image, requests, identity, variables, self.cached_accepted_keys(), older_keys
             if obj and (values := self.runner.values_of(job)):
                 exports = self.runner.input_of(job, "captf_cluster_outputs")
                 cluster = self.object_of(CLUSTER_REF)
                 specs = obj["spec"], at(cluster, "spec", "jobs"), at(cluster, "spec", "defaults", "jobs")
                 run.fingerprint = uid_of(obj), specs, values, exports, self.runner.members_of(job)
-                if run.op == "apply" and self._has_cached_older_key(values.identity):
+                if run.op == "apply" and older_keys:
                     self.cloud.retry_requests.setdefault((ref, "new key", values.key), False)
             if run.op == "apply":
                 run.accepted_keys = self.cached_accepted_keys()
