@@ -6,7 +6,7 @@ from datetime import timedelta
 from itertools import takewhile
 
 from tests.chaos.cloud import CLUSTER_REF, MACHINE_REF, Run
-from tests.chaos.cloud_environment import CloudEnvironment, infrastructure_of, ref_of
+from tests.chaos.cloud_environment import CloudEnvironment, infrastructure_of
 from tests.chaos.deletion_rules import facts
 from tests.chaos.invariants import Reconcile
 from tests.support.deletion_case import credentials_of
@@ -164,7 +164,7 @@ def check_destroy_backoff_is_respected(env: CloudEnvironment, reconcile: Reconci
             run.corrections,
         ):
             continue
-        kept = len({failure.name for failure in failures if env.peek(JOB, failure.name)})
+        kept = sum(_has_job(env, failure) for failure in failures)
         backoff = BACKOFFS[min(max(kept, 1), len(BACKOFFS)) - 1]
         waited = env.clock.now() - failures[0].ended_at
         assert waited >= backoff - ROUNDING, f"{run.name} starts {waited} after {len(failures)} failures"
@@ -179,9 +179,14 @@ def _last_failures(env: CloudEnvironment, reconcile: Reconcile, obj: Object) -> 
     failures = list(takewhile(lambda run: run.outcome in FAILURE_REASONS, reversed(earlier)))
     if not failures or (failures[0].rejected_in and failures[0].verification.changed):
         return []
-    name = failures[0].name
-    has_job = any(name_of(job) == name and ref_of(job) == reconcile.ref for job in env.stored(JOB))
-    return failures if has_job or obj.get("status", {}).get("lastRun", {}).get("job") == name else []
+    is_last_run = obj.get("status", {}).get("lastRun", {}).get("job") == failures[0].name
+    return failures if is_last_run or _has_job(env, failures[0]) else []
+
+
+def _has_job(env: CloudEnvironment, run: Run) -> bool:
+    """Return whether the run's Job still exists. A later Job can have the same name."""
+    job = env.peek(JOB, run.name)
+    return job is not None and env.cloud.runs.get(uid_of(job)) is run
 
 
 RULES = [
