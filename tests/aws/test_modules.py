@@ -169,9 +169,8 @@ def test_machine_joins_the_load_balancer_and_fetches_its_bootstrap_data(
 
 def test_pool_lists_its_members_and_keeps_them_when_inputs_change(running: Trial, tmp_path: Path) -> None:
     others = instances().keys()
-    members = set(
-        running.apply("machinepool", node_variables(), "", control_plane=False)["spec"]["providerIDList"]
-    )
+    pool = running.apply("machinepool", node_variables(), BOOTSTRAP, control_plane=False)
+    members = set(pool["spec"]["providerIDList"])
     assert (len(members), members) == (2, instances().keys() - others)
 
     root, renewed = running.folder / "machinepool", BOOTSTRAP.replace("keys", "next")
