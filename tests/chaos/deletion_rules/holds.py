@@ -84,8 +84,12 @@ def check_secrets_are_protected(env: CloudEnvironment, reconcile: Reconcile) -> 
         if is_deleting(secret):
             continue
         name = name_of(secret)
-        assert has_finalizer(secret, STATE_PROTECTION), f"Secret {name} is not protected"
-        owners = [one for one in secret["metadata"].get("ownerReferences", ()) if one["uid"] == uid_of(obj)]
+        references = secret["metadata"].get("ownerReferences", ())
+        owners = [one for one in references if one["uid"] == uid_of(obj)]
+        is_protected = has_finalizer(secret, STATE_PROTECTION)
+        if name.startswith("captf-state-backup-") and references and not owners and not is_protected:
+            continue  # The cleanup of an earlier object has left it to the garbage collector.
+        assert is_protected, f"Secret {name} is not protected"
         assert owners, f"Secret {name} lacks its owner"
         assert not owners[0].get("blockOwnerDeletion"), f"Secret {name} delays the deletion of its owner"
 
