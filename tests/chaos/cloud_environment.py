@@ -315,7 +315,9 @@ class CloudEnvironment(Harness):
             identity = at(self.object_of(CLUSTER_REF), "spec", "identityRef")
             variables = at(self.peek(SECRET, "variables"), "data")
             older_keys = self._cached_older_keys(credentials_of(job))
-            run.corrections = image, requests, identity, variables, self.cached_accepted_keys(), older_keys
+            # Without its Cluster, an object no longer finds the keys that the TerraformCluster has accepted.
+            accepted = self.cached_accepted_keys() if self.peek(CLUSTER, CLUSTER_REF.name) else None
+            run.corrections = image, requests, identity, variables, accepted, older_keys
             if obj and (values := self.runner.values_of(job)):
                 exports = self.runner.input_of(job, "captf_cluster_outputs")
                 cluster = self.object_of(CLUSTER_REF)

@@ -77,7 +77,7 @@ def check_idle_object_allows_a_move(env: CloudEnvironment, reconcile: Reconcile)
     obj, ref = reconcile.settled, reconcile.ref
     if obj is None or reconcile.error or _runs_until_paused(env, obj):
         return
-    if reconcile.requeue == delays.LAG or (_is_external(obj) and is_deleting(obj)):
+    if 0 < reconcile.requeue <= delays.LAG or (_is_external(obj) and is_deleting(obj)):
         return  # A run lease may outlast its Job. The finalizer of such an object is removed as soon as it is free.
     waits_for_machine = env.has_owner(obj) and not _is_external(obj) and terminating_machines(env, ref)
     if not (waits_for_machine or env.unfinished_jobs(ref) or running_pods(env, ref)):
