@@ -293,6 +293,8 @@ class CloudEnvironment(Harness):
         """Return the fingerprints in the cluster's accepted access, as the manager's cache shows them."""
         name = names.accepted_access_secret(CLUSTER_REF.name)
         secret = next((one for one in self.cache.list(SECRET, TEAM) if name_of(one) == name), {})
+        if not at(secret, "metadata", "ownerReferences"):
+            return frozenset()  # After an orphaning deletion, the Secret belongs to no cluster.
         entries = json.loads(annotations_of(secret).get(ledger_keys.ACCEPTED_ACCESS, "[]"))
         return frozenset(entry["credentials"] for entry in entries)
 
@@ -315,9 +317,7 @@ class CloudEnvironment(Harness):
             identity = at(self.object_of(CLUSTER_REF), "spec", "identityRef")
             variables = at(self.peek(SECRET, "variables"), "data")
             older_keys = self._cached_older_keys(credentials_of(job))
-            # Without its Cluster, an object no longer finds the keys that the TerraformCluster has accepted.
-            accepted = self.cached_accepted_keys() if self.peek(CLUSTER, CLUSTER_REF.name) else None
-            run.corrections = image, requests, identity, variables, accepted, older_keys
+            run.corrections = image, requests, identity, variables, self.cached_accepted_keys(), older_keys
             if obj and (values := self.runner.values_of(job)):
                 exports = self.runner.input_of(job, "captf_cluster_outputs")
                 cluster = self.object_of(CLUSTER_REF)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.chaos.cloud import CLUSTER_REF
 from tests.chaos.cloud_environment import CloudEnvironment
 from tests.chaos.deletion_rules import facts
 from tests.chaos.invariants import Reconcile
@@ -142,6 +143,9 @@ def _causes(env: CloudEnvironment, reconcile: Reconcile, obj: Object) -> dict[st
     is_in_doubt |= any(run.op == "restore" for run in applies)
     lacks_credentials = facts.may_lack_credentials(env) or reconcile.stale or reconcile.disturbed
     lacks_inputs = facts.may_lack_inputs(env, ref, reconcile.secrets)
+    # Only the inputs and the TerraformCluster name the identity that an object inherits.
+    cluster = env.object_of(CLUSTER_REF)
+    lacks_credentials |= lacks_inputs and not (cluster and env.has_owner(cluster))
     has_failed = any(run.outcome != "interrupted" for run in facts.destroys_of(env, ref, obj))
     was_not_requested = uid_of(obj) not in env.cloud.requested_deletions or facts.is_side_effect(obj)
     return {
