@@ -23,7 +23,8 @@ from hack.local_provider import write_mirror
 
 _BARE = "bare"
 #: The most CPU time of a Job, relative to the bare commands.
-_LIMITS = {"apply": 1.8, "drift": 1.75, "destroy": 1.95}
+#: The limits also hold on a CPU with SHA instructions, where the bare commands are cheaper.
+_LIMITS = {"apply": 2.0, "drift": 1.95, "destroy": 2.2}
 #: The file is outside the working directory, which each run deletes.
 _SERVER = """
 resource "local_file" "server" {
