@@ -372,6 +372,9 @@ def update_node(env: CheckedEnvironment, ref: ObjectRef) -> None:
         if env.node_status(ref) == "True":
             env.cloud.down_since_miss.discard(ref)
             env.cloud.down_since_any_miss.discard(ref)
+            env.cloud.down_while_missed.pop(ref, None)
+        elif ref.is_member and ref in env.cloud.misses:
+            env.cloud.down_while_missed.setdefault(ref, env.clock.now().replace(microsecond=0))
 
 
 def check_health(env: CheckedEnvironment, ref: ObjectRef) -> bool:

@@ -8,8 +8,9 @@ from tests.chaos.invariants import Reconcile
 
 from captf_controllers import delays
 from captf_controllers.api import annotations as keys
+from captf_controllers.api import names
 from captf_controllers.api.kinds import CLUSTER, MACHINE
-from captf_runtime.objects import Object, annotations_of, is_deleting, name_of
+from captf_runtime.objects import LEASE, Object, annotations_of, is_deleting, name_of
 
 
 def blocks_move(obj: Object | None) -> bool:
@@ -77,7 +78,9 @@ def check_idle_object_allows_a_move(env: CloudEnvironment, reconcile: Reconcile)
     obj, ref = reconcile.settled, reconcile.ref
     if obj is None or reconcile.error or _runs_until_paused(env, obj):
         return
-    if 0 < reconcile.requeue <= delays.LAG or (_is_external(obj) and is_deleting(obj)):
+    has_lease = env.peek(LEASE, names.run_lease(ref.suffix)) is not None
+    polls_lease = reconcile.requeue == delays.LAG or (has_lease and 0 < reconcile.requeue < delays.LAG)
+    if polls_lease or (_is_external(obj) and is_deleting(obj)):
         return  # A run lease may outlast its Job. The finalizer of such an object is removed as soon as it is free.
     waits_for_machine = env.has_owner(obj) and not _is_external(obj) and terminating_machines(env, ref)
     if not (waits_for_machine or env.unfinished_jobs(ref) or running_pods(env, ref)):

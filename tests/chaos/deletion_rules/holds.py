@@ -145,7 +145,7 @@ def _causes(env: CloudEnvironment, reconcile: Reconcile, obj: Object) -> dict[st
     lacks_inputs = facts.may_lack_inputs(env, ref, reconcile.secrets)
     # Only the inputs and the TerraformCluster name the identity that an object inherits.
     cluster = env.object_of(CLUSTER_REF)
-    lacks_credentials |= lacks_inputs and not (cluster and env.has_owner(cluster))
+    lacks_credentials |= ref != CLUSTER_REF and lacks_inputs and not (cluster and env.has_owner(cluster))
     has_failed = any(run.outcome != "interrupted" for run in facts.destroys_of(env, ref, obj))
     was_not_requested = uid_of(obj) not in env.cloud.requested_deletions or facts.is_side_effect(obj)
     return {
