@@ -88,7 +88,7 @@ def check_secrets_are_protected(env: CloudEnvironment, reconcile: Reconcile) -> 
         references = secret["metadata"].get("ownerReferences", ())
         owners = [one for one in references if one["uid"] == uid_of(obj)]
         is_protected = has_finalizer(secret, STATE_PROTECTION)
-        if name.startswith("captf-state-backup-") and references and not owners and not is_protected:
+        if facts.is_backup(secret) and references and not owners and not is_protected:
             continue  # The cleanup of an earlier object has left it to the garbage collector.
         assert is_protected, f"Secret {name} is not protected"
         assert owners, f"Secret {name} lacks its owner"
