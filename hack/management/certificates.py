@@ -27,6 +27,6 @@ def expiry_warning(kubeconfig: Path, kind_cluster: str, now: datetime) -> str | 
                 return (
                     f"Warning: the certificates of the kind cluster {kind_cluster} "
                     f"{'expire' if now < expires else 'expired'} on {expires:%Y-%m-%d}. Without them, no machine is "
-                    'replaced and no backup is taken. See "Renew kind\'s certificates" in docs/keep-a-cluster.md.'
+                    'replaced and no backup is taken. See "Renew kind\'s certificates" in docs/tutorial-module.md.'
                 )
     return None

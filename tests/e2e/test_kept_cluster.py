@@ -30,8 +30,6 @@ from tests.e2e.test_plain_vms import (
     vms,
 )
 from tests.e2e.tutorial import COMMANDS, KUBECONFIG, NAME, Reader
-from tests.support.paths import REPOSITORY
-from tests.support.runbooks import runbooks_of
 
 #: The tutorial's fixtures.
 __all__ = ["reader", "snapshots", "vms"]
@@ -41,8 +39,6 @@ pytestmark = [
     pytest.mark.on_request,
     pytest.mark.skipif(not ON_KIND, reason="the tutorial creates a kind cluster: set QUICKSTART_ON_KIND=1"),
 ]
-
-KEEP_A_CLUSTER = runbooks_of(REPOSITORY / "docs/keep-a-cluster.md")
 
 
 @pytest.fixture(scope="module")
@@ -65,7 +61,7 @@ def test_lost_management_cluster_is_restored_and_destroys_an_old_machine(
     nodes = kept.nodes()
     (worker,) = kept.nodes(WORKERS)
     folder = str(reader.folder / "backups")
-    back_up = KEEP_A_CLUSTER["management-backup"]
+    back_up = COMMANDS.management_backup
     report(reader.run(back_up.replace("/mnt/other-host/captf", '"$folder"'), folder=folder))
 
     report("delete the kind cluster, its files and the module images")
@@ -110,7 +106,7 @@ def test_management_cluster_works_after_its_certificates_are_renewed(
 ) -> None:
     nodes = kept.nodes()
     client_expiry, server_expiry = expiry_dates()
-    report(reader.run(KEEP_A_CLUSTER["renew-certificates"]))
+    report(reader.run(COMMANDS.renew_certificates))
     kept.management = Cluster(KUBECONFIG)
     kept.management.until("the API server is ready", lambda: kept.management.kubectl("get", "--raw=/readyz"))
     artifacts.follow(kept.management, f"{NAME}-renewed")

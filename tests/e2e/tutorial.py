@@ -61,6 +61,8 @@ class Commands(NamedTuple):
     wrap: str
     build: str
     credentials: str
+    management_backup: str
+    renew_certificates: str
 
 
 def example(page: str, name: str) -> list[Object]:
@@ -77,9 +79,10 @@ def merged(first: Any, second: Any) -> Any:
     }
 
 
-COMMANDS = Commands(
-    **runbooks_of(REPOSITORY / "docs/tutorial-module.md"), **runbooks_of(REPOSITORY / "docs/own-module.md")
+_RUNBOOKS = runbooks_of(REPOSITORY / "docs/tutorial-module.md") | runbooks_of(
+    REPOSITORY / "docs/own-module.md"
 )
+COMMANDS = Commands(**{name.replace("-", "_"): commands for name, commands in _RUNBOOKS.items()})
 #: Writes the tutorial's file with the network plugin in cni.yaml, in place of Flannel.
 WRITE_OFFLINE = re.sub(r"curl -\w+ https://\S+", "cat cni.yaml", COMMANDS.write)
 _EXAMPLE_VM = runbooks_of(REPOSITORY / "examples/vm/README.md")

@@ -104,7 +104,7 @@ NODES = 'resource "terraform_data" "node" { input = terraform_data.network.id }\
 
 @dataclass
 class Migration:
-    """The steps of docs/existing-infrastructure.md, in the current directory."""
+    """The steps of the import in docs/own-module.md, in the current directory."""
 
     tenant: Tenant
     runtime: Runtime

@@ -21,11 +21,9 @@ OWN_TEST = (
     "first-controller.md",
     "move.md",
     "other-backup-tools.md",
-    "own-module.md",
     "proxmox.md",
     "self-managed.md",
     "tutorial-module.md",
-    "uninstall.md",
 )
 #: Commands that need nodes, a running manager or the reader's own objects.
 ELSEWHERE = (
@@ -38,6 +36,9 @@ ELSEWHERE = (
     r"kubectl .* tutorial-encryption ",
     # tests/proxmox applies this file, which needs the CRDs of other providers.
     r"kubectl apply -f cluster.yaml",
+    # test_disaster_recovery.py and tests/e2e run the steps of an uninstall.
+    r'kubectl patch -n "\$namespace" "\$object" ',
+    r"kubectl (delete clusters\.|delete clusterrolebindings,|get terraformclusters,.* --all-namespaces)",
     # This needs the CRD of ClusterClass.
     r"kubectl annotate clusterclasses ",
     # This needs the CRDs of the Prometheus Operator. test_alerts.py renders the folder.

@@ -41,9 +41,10 @@ from captf_runtime.objects import (
 from captf_runtime.testing.programs import require
 
 PAGES = [
-    REPOSITORY / "docs" / name for name in ("disaster-recovery.md", "other-backup-tools.md", "uninstall.md")
+    REPOSITORY / "docs" / name for name in ("disaster-recovery.md", "other-backup-tools.md", "install.md")
 ]
 RUNBOOKS = {name: commands for page in PAGES for name, commands in runbooks_of(page).items()}
+del RUNBOOKS["download"]  # tests/unit/docs/test_install.py runs it.
 RUNBOOKS |= {name: runbooks_of(PAGE)[name] for name in RECOVERY_RUNBOOKS}
 OBJECTS = (("TerraformCluster", "prod"), ("TerraformMachine", "m1"))
 #: The blocks that are not run here, by their first words.
@@ -124,7 +125,8 @@ def components(harness: Harness, tmp_path: Path) -> Iterator[None]:
 
 
 def test_every_command_of_the_page_is_accounted_for() -> None:
-    text = "".join(page.read_text() for page in PAGES)
+    recovery, other_tools, install = (page.read_text() for page in PAGES)
+    text = recovery + other_tools + install[install.index("## Uninstall CAPTF") :]
     blocks = map(textwrap.dedent, re.findall(r"^ *```sh\n(.*?)^ *```$", text, re.MULTILINE | re.DOTALL))
     others = [block for block in blocks if block not in RUNBOOKS.values()]
     assert [block for block in others if not block.startswith(tuple(NOT_RUN_HERE))] == []

@@ -28,7 +28,6 @@ from captf_runtime.objects import NAMESPACE, SECRET
 
 RUNBOOKS = REPOSITORY / "docs" / "deletion-runbooks.md"
 APPLIED_VALUES = REPOSITORY / "docs" / "applied-values.md"
-FAILING_DESTROY = REPOSITORY / "docs" / "failing-destroy.md"
 APPROVALS = REPOSITORY / "docs" / "approvals.md"
 REJECTED = "Error: authentication failed: 401 Unauthorized"
 
@@ -236,12 +235,12 @@ SCENARIOS: dict[Path, tuple[Scenario, ...]] = {
         terminating_namespace,
         retain,
     ),
-    FAILING_DESTROY: (
+    APPLIED_VALUES: (
         password_is_changed_after_the_failure,
         password_was_changed_before_the_failure,
         password_of_a_machine,
+        lost_inputs,
     ),
-    APPLIED_VALUES: (lost_inputs,),
     APPROVALS: (plan_waits,),
 }
 
