@@ -9,13 +9,14 @@ from tests.support.fake_server import ValidatingApiServer
 
 from captf_controllers.cache.reads import Read, Versions, versions_of
 from captf_controllers.ipam import sharing
+from captf_controllers.webhooks.machine_index import MACHINE_INDEXES
 from captf_runtime.cache.stored import Form, Header, store_object
 from captf_runtime.client.errors import NotFound
 from captf_runtime.objects import JOB, Kind, Object, ObjectKey, key_of, name_of, parse_label_selector
 from captf_runtime.testing.clock import VirtualClock
 from captf_runtime.testing.fake.store import Change
 
-_INDEXES = dict(sharing.INDEXES.values())
+_INDEXES = dict(sharing.INDEXES.values()) | {name: index.values for name, index in MACHINE_INDEXES.items()}
 
 
 class LaggingCache:

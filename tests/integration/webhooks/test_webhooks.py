@@ -38,10 +38,13 @@ from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER, TER
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY as IDENTITY
 from captf_controllers.api.labels import CLUSTER_NAME, RUNNER
 from captf_controllers.jobs.own_cluster import CONTROL_PLANE_ROLE
+from captf_controllers.observe.node_health import trim_machine
 from captf_controllers.rbac.runner_access import ensure_runner_access
 from captf_controllers.webhooks import own_cluster, validators
 from captf_controllers.webhooks.configuration import DRAINED, TIMEOUT_SECONDS, webhook_configuration
+from captf_controllers.webhooks.machine_index import MACHINE_INDEXES
 from captf_runtime import log, objects
+from captf_runtime.cache import Cache
 from captf_runtime.client import ApiError, Client, Invalid, NotFound, TransportError
 from captf_runtime.client.config import ClientConfig
 from captf_runtime.client.transport import READ_TIMEOUT
@@ -76,7 +79,10 @@ class AdmissionEnvironment:
 
     def start(self) -> None:
         server, self._stop = WebhookServer("127.0.0.1:0", self._folder), threading.Event()
-        validators.register_all(server, self.admin, MANAGER)
+        self._cache = Cache(self.admin)
+        self._cache.informer(MACHINE, indexes=MACHINE_INDEXES, transform=trim_machine)
+        self._cache.start(self._stop)
+        validators.register_all(server, self.admin, MANAGER, self._cache)
         self._thread = threading.Thread(target=server.run, args=(self._stop,), daemon=True)
         self._thread.start()
         assert server.ready.wait(60)
@@ -91,6 +97,7 @@ class AdmissionEnvironment:
     def stop(self) -> None:
         self._stop.set()
         self._thread.join(timeout=60)
+        self._cache.shutdown()
 
     def try_create_as_alice(self, kind: Kind, body: Object) -> str:
         try:
@@ -250,6 +257,18 @@ def test_machine_deletion_is_denied_until_its_owner_is_terminating(admission: Ad
     admission.delete(created)
 
 
+def test_machine_deletion_is_denied_while_a_second_machine_names_the_object(
+    admission: AdmissionEnvironment,
+) -> None:
+    created, owner = draining(admission, TERRAFORM_MACHINE)
+    second = admission.create(MACHINE, machine_of(created))
+    report_deleting(admission, owner, "WaitingForInfrastructureDeletion")
+    with denied("metadata", message=f"delete the Machine {name_of(second)} instead"):
+        admission.delete(created)
+    admission.delete(second)
+    admission.delete(created)
+
+
 def test_pool_member_deletion_is_denied_until_its_machine_is_terminating(
     admission: AdmissionEnvironment,
 ) -> None:
@@ -270,6 +289,8 @@ def draining(
     cluster = admission.create(CLUSTER, {"paused": False}, finalizers=[KEEP])
     body = machine_of(created, kind=kind.kind) | {"clusterName": name_of(cluster)}
     owner = admission.create(MACHINE, body, finalizers=["machine.cluster.x-k8s.io"])
+    reference = {"apiVersion": MACHINE.api_version, "kind": MACHINE.kind, "name": name_of(owner)}
+    admission.patch(created, metadata={"ownerReferences": [reference | {"uid": objects.uid_of(owner)}]})
     admission.admin.delete(*admission.address(owner), propagation_policy=policy)
     report_deleting(admission, owner, "DrainingNode")
     return created, owner

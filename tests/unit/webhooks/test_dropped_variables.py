@@ -29,7 +29,8 @@ def applied(kind: Kind, variables: Object) -> Object:
 def review(kind: Kind, new: Object, old: Object | None = None, manager: str = KUBECTL) -> AdmissionResponse:
     served: dict[str, Any] = {}
     no_client: Any = None
-    register_all(SimpleNamespace(register=served.__setitem__), no_client, MANAGER)
+    no_cache: Any = None
+    register_all(SimpleNamespace(register=served.__setitem__), no_client, MANAGER, no_cache)
     what = (
         "CREATE" if old is None else "UPDATE",
         kind.group,

@@ -29,7 +29,8 @@ def review(
     kind: Kind, new: Object | None, old: Object | None = None, user: str = ALICE, client: Any = None
 ) -> AdmissionResponse:
     served: dict[str, Any] = {}
-    register_all(SimpleNamespace(register=served.__setitem__), client, MANAGER)
+    no_cache: Any = None
+    register_all(SimpleNamespace(register=served.__setitem__), client, MANAGER, no_cache)
     operation = "DELETE" if new is None else "CREATE" if old is None else "UPDATE"
     what = (kind.group, kind.version, kind.kind, kind.plural, "", "default", "x")
     return served[path_of(kind)](AdmissionRequest("1", operation, *what, new, old, UserInfo(user), False))
