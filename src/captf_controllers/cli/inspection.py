@@ -21,7 +21,8 @@ from captf_controllers.jobs.stuck import decide_stop, never_started
 from captf_controllers.jobs.views import JobView, list_pods, newest_pod
 from captf_controllers.observe import observer
 from captf_controllers.observe.config import read_accepted, resolve_config
-from captf_controllers.observe.evidence import Evidence, Facts, gather_facts
+from captf_controllers.observe.evidence import Evidence, Facts, checked_state, gather_facts
+from captf_controllers.observe.holds import CheckedState
 from captf_controllers.observe.kept import find_kept
 from captf_controllers.observe.owners import Owners, find_owners
 from captf_controllers.state.backups import BackupSet, list_backups, verify_backup
@@ -85,7 +86,8 @@ class Inspection(Evidence):
             self.namespace_terminating = observer.is_namespace_terminating(client, namespace)
         #: The names of complete backups that do not match their digest. Checked only if the state is unreadable.
         self.damaged = (attempt(self._damaged) if reading and self.state is None else None) or ()
-        #: The input of the deletion decision. For a live object, the facts that would apply if it were deleted now.
+        #: The inputs of the deletion decision. For a live object, those that would apply if it were deleted now.
+        self.checked_state: CheckedState | None = None
         self.facts = attempt(lambda: self._facts(reading)) if reading and kept and not self.not_read else None
 
     def _attempt(self, read: Callable[[], T]) -> T | None:
@@ -105,6 +107,7 @@ class Inspection(Evidence):
         if not self.retained_by:
             hold = observer.find_hold(self.client, self, reading)
             self.state_hold = None if self.confirms(hold) else hold
+        self.checked_state = checked_state(self, self.state_hold)
         if self.state_hold is not None or self.state_edit:
             self.restore = observer.find_restore(self.client, self, self.config.deletion_policy)
         return gather_facts(self, self.config.deletion_policy, self.config.jobs.failed_limit)

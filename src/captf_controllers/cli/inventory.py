@@ -60,11 +60,7 @@ def of_state(client: Client, inspection: Inspection) -> Inventory:
         if job := inspection.unconfirmed_job:
             return Inventory(f"{source}; Job {job} may have created more resources", resources, known=False)
         return Inventory(source, resources)
-    if (
-        reading.no_state
-        and not inspection.backups
-        and (inspection.facts is None or inspection.facts.state_hold is None)
-    ):
+    if reading.no_state and not inspection.backups and inspection.state_hold is None:
         return Inventory("there is no state, and nothing was ever applied")
     return of_newest_backup(client, inspection.namespace, inspection.backups or ())
 

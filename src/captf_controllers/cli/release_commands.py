@@ -117,7 +117,7 @@ def preview(inspection: Inspection, verb: Verb, inventory: Inventory) -> Iterato
     They contain the address, the name and the ID of each resource, but no other attribute.
     """
     name, facts = inspection.title, inspection.facts
-    if facts and (earlier := facts.retained_by) and not facts.adopt_retained:
+    if facts and (earlier := inspection.retained_by) and not facts.adopt_retained:
         yield f"{name}: the state found under its name belongs to an earlier object."
         yield ""
         yield "Deleting this object never changes that state, its backups or its inputs."

@@ -24,7 +24,7 @@ from captf_controllers.api import reasons
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.observe import waits
 from captf_controllers.observe.evidence import DRAIN_BLOCKED, NO_CREDENTIALS, NO_INPUTS, TERMINATING, Facts
-from captf_controllers.observe.holds import StateHold
+from captf_controllers.observe.holds import CheckedState, StateHold
 from captf_controllers.observe.recovery import Context
 from captf_controllers.observe.waits import Wait
 from captf_controllers.status.observation import Observation
@@ -85,20 +85,20 @@ def decide_before_state(facts: Facts) -> Cleanup | Wait | None:
     return waits.for_dependents(facts, blocking) if blocking else None
 
 
-def decide(facts: Facts) -> Step:
-    """Return the next step of a deletion whose state was read."""
+def decide(facts: Facts, state: CheckedState) -> Step:
+    """Return the next step of a deletion whose state was read and checked."""
     if early := decide_before_state(facts):
         return early
-    if uid := facts.retained_by:
+    if uid := state.retained_by:
         return AdoptRetained(uid) if facts.adopt_retained else Cleanup("released", retaining_uid=uid)
     if facts.policy == "Retain":
         return waits.for_rescue(facts.subject) if facts.retain_loses_state else Cleanup("retained")
-    why = _why_abandonable(facts)
+    why = _why_abandonable(facts, state)
     if facts.abandon_requested and why:
         return Cleanup("abandoned", why)
-    if facts.state_hold is not None:
-        return _held(facts, facts.state_hold)
-    if not facts.has_state:
+    if state.hold is not None:
+        return _held(facts, state.hold)
+    if not state.has_state:
         return Cleanup("no-state")
     if facts.side_effect is not None:
         return waits.for_side_effect(facts, facts.side_effect)
@@ -113,7 +113,7 @@ def decide(facts: Facts) -> Step:
 
 
 def decide_blocked(
-    facts: Facts, operation: Literal["destroy", "restore"], blocker: Blocker
+    facts: Facts, state: CheckedState, operation: Literal["destroy", "restore"], blocker: Blocker
 ) -> Cleanup | Wait:
     """Return the next step of a deletion whose Job could not start in this reconcile because of ``blocker``.
 
@@ -131,14 +131,16 @@ def decide_blocked(
         why = "the drain of its members is blocked"
     if facts.abandon_requested and why:
         return Cleanup("abandoned", f"the destroy cannot start: {why}")
-    return waits.for_blocker(facts, operation, blocker, abandonable=bool(why or _why_abandonable(facts)))
+    return waits.for_blocker(
+        facts, operation, blocker, abandonable=bool(why or _why_abandonable(facts, state))
+    )
 
 
-def _why_abandonable(facts: Facts) -> str | None:
+def _why_abandonable(facts: Facts, state: CheckedState) -> str | None:
     """Return why the infrastructure may be abandoned without first trying to start a destroy Job, or None."""
-    if facts.state_hold is not None:
-        return f"StateReadable {facts.state_hold.reason}"
-    if facts.side_effect is not None and facts.has_state:
+    if state.hold is not None:
+        return f"StateReadable {state.hold.reason}"
+    if facts.side_effect is not None and state.has_state:
         if facts.side_effect.reason == reasons.LEFT_BEHIND:
             return "clusterctl move may have left this object behind"
         return f"Paused {facts.side_effect.reason}"

@@ -29,7 +29,7 @@ from captf_controllers.jobs.stuck import StopSignals
 from captf_controllers.ledger import storage
 from captf_controllers.ledger.encoding import annotations_to_remove
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.observe.holds import StateHold, may_list_resources
+from captf_controllers.observe.holds import CheckedState, StateHold, may_list_resources
 from captf_controllers.observe.node_health import is_machine_draining, node_became_ready, waiting_for_drain
 from captf_controllers.observe.owners import Owners
 from captf_controllers.observe.previous import FailedJob, read_previous
@@ -116,7 +116,7 @@ def record_names(owner: Owner) -> tuple[str, str]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """The immutable input of the deletion decision, for an object that is not paused and has no running Job."""
+    """The input of the deletion decision apart from the state, for an unpaused object without a running Job."""
 
     subject: Subject
     destroy_succeeded: bool = False
@@ -126,10 +126,6 @@ class Facts:
     owner_is_live: bool = False
     policy: DeletionPolicy = "Destroy"
     adopt_retained: bool = False
-    retained_by: str = ""
-    #: A state exists that may list resources to destroy.
-    has_state: bool = False
-    state_hold: StateHold | None = None
     abandon: str | None = None
     restore: RestoreEvaluation = field(default_factory=RestoreEvaluation)
     #: Set if a move, a restore or an uninstall may have caused the deletion.
@@ -363,6 +359,12 @@ class Evidence:
         return self.owner.command("annotate", " ".join(f"{key}-" for key in removed))
 
 
+def checked_state(evidence: Evidence, hold: StateHold | None) -> CheckedState:
+    """Return the result of the state check. The state has been read, and `hold` is the result of `find_hold`."""
+    has_state = may_list_resources(evidence.state, evidence.lock)
+    return CheckedState(has_state=has_state, hold=hold, retained_by=evidence.retained_by)
+
+
 def gather_facts(evidence: Evidence, policy: DeletionPolicy, failed_limit: int) -> Facts:
     """Build the facts of a deletion from the evidence. Pure."""
     failures, has_state = evidence.jobs.failures("destroy"), may_list_resources(evidence.state, evidence.lock)
@@ -379,9 +381,6 @@ def gather_facts(evidence: Evidence, policy: DeletionPolicy, failed_limit: int) 
         owner_is_live=evidence.owners.owner is not None and not is_deleting(evidence.owners.owner),
         policy="Retain" if pushed else policy,
         adopt_retained=bool(evidence.spec.adopt_retained_state),
-        retained_by=evidence.retained_by,
-        has_state=has_state,
-        state_hold=evidence.state_hold,
         abandon=evidence.annotation(keys.ABANDON_INFRASTRUCTURE),
         restore=evidence.restore,
         side_effect=evidence.side_effect,

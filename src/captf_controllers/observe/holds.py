@@ -44,6 +44,24 @@ class StateHold:
     too_large: bool = False
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CheckedState:
+    """The result of reading an object's state and checking it for holds.
+
+    No field has a default, because a deletion treats "no state and no hold" as proof that nothing was created.
+
+    Attributes:
+        has_state: a state exists that may list resources to destroy. See `may_list_resources`.
+        hold: why no apply or destroy may run.
+        retained_by: the UID of an earlier object with the same name whose Secrets were found, or "". Its state is not
+            checked for holds.
+    """
+
+    has_state: bool
+    hold: StateHold | None
+    retained_by: str
+
+
 def missing_state(ledger: Ledger, base_secret: str, *, has_backups: bool) -> StateHold | None:
     """Return why no Job may run if the Terraform state is missing, or None without evidence of an apply."""
     if ledger.ever_applied or has_backups:

@@ -30,6 +30,8 @@ from tests.support.steps import (
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import ledger_keys, names, storage_keys
+from captf_controllers.reconcile import reconciler
+from captf_controllers.reconcile.state import reconcile_state
 from captf_runtime.objects import SECRET, annotations_of, name_of
 from captf_runtime.testing.faults import Match, internal_error
 
@@ -582,3 +584,17 @@ def test_release_waits_for_a_live_run_lease(case: Case, scenario: Scenario, end:
     )
     assert case.harness.client.list(SECRET, TEAM).items == before
     run_steps(case, do.delete_other_job, do.wait(delays.OVER_A_MINUTE), end)
+
+
+def test_deletion_is_not_decided_if_the_state_check_was_skipped(
+    case: Case, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    case.provision()
+    case.delete()
+    phases = tuple(phase for phase in reconciler.PHASES if phase is not reconcile_state)
+    monkeypatch.setattr(reconciler, "PHASES", phases)
+    with pytest.raises(RuntimeError, match="before the state has been checked"):
+        case.reconcile()
+    monkeypatch.undo()
+    case.reconcile()
+    assert len(case.jobs("destroy")) == 1

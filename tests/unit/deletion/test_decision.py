@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any, cast
 
 import pytest
@@ -20,7 +20,7 @@ from captf_controllers.observe.evidence import (
     credentials_blocker,
     missing_inputs_blocker,
 )
-from captf_controllers.observe.holds import StateHold
+from captf_controllers.observe.holds import CheckedState, StateHold
 from captf_controllers.observe.previous import FailedJob
 from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.observe.waits import Wait
@@ -61,15 +61,32 @@ ANNOTATIONS: dict[str, dict[str, object]] = {
 }
 
 
-def facts(**changes: Any) -> Facts:
-    return Facts(subject=SUBJECT, **changes)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Situation(Facts):
+    """Both inputs of the decision in one value."""
+
+    has_state: bool = False
+    state_hold: StateHold | None = None
+    retained_by: str = ""
+
+    @property
+    def state(self) -> CheckedState:
+        return CheckedState(has_state=self.has_state, hold=self.state_hold, retained_by=self.retained_by)
 
 
-def resolve(given: Facts, *blockers: Blocker) -> Step:
+def facts(**changes: Any) -> Situation:
+    return Situation(subject=SUBJECT, **changes)
+
+
+def decide(given: Situation) -> Step:
+    return decision.decide(given, given.state)
+
+
+def resolve(given: Situation, *blockers: Blocker) -> Step:
     """Return the decided step. If it starts a Job and a blocker is given, return the step for the blocked start."""
-    step = decision.decide(given)
+    step = decide(given)
     if isinstance(step, Start) and blockers:
-        return decision.decide_blocked(given, step.operation, blockers[0])
+        return decision.decide_blocked(given, given.state, step.operation, blockers[0])
     return step
 
 
@@ -181,7 +198,7 @@ def test_truth_table(state: str, annotation: str, ok: str, denied: str, missing:
 @pytest.mark.parametrize("reason", sorted(SIDE_EFFECTS))
 @pytest.mark.parametrize("state", ["readable", "failed", "failed, due again"])
 def test_side_effect_holds_the_deletion_even_after_a_failed_destroy(state: str, reason: str) -> None:
-    step = decision.decide(facts(**STATES[state], side_effect=SideEffect(reason, "a cause")))
+    step = decide(facts(**STATES[state], side_effect=SideEffect(reason, "a cause")))
     assert isinstance(step, Wait)
     assert step.reason == reason
 
@@ -189,7 +206,7 @@ def test_side_effect_holds_the_deletion_even_after_a_failed_destroy(state: str, 
 @pytest.mark.parametrize("annotation", ANNOTATIONS)
 def test_retain_waits_for_a_rescue_if_the_namespace_would_delete_the_state(annotation: str) -> None:
     given = facts(has_state=True, policy="Retain", retain_loses_state=True, **ANNOTATIONS[annotation])
-    step = decision.decide(given)
+    step = decide(given)
     assert isinstance(step, Wait)
     assert step.reason == "AwaitingRescue"
 
@@ -198,9 +215,7 @@ class TestMessages:
     """Every wait reports its cause and names its recovery options."""
 
     def held(self, **changes: object) -> str:
-        step = decision.decide(
-            facts(state_hold=StateHold("StateLost", "the state Secret x is missing"), **changes)
-        )
+        step = decide(facts(state_hold=StateHold("StateLost", "the state Secret x is missing"), **changes))
         assert isinstance(step, Wait)
         return step.conditions[0].message
 
@@ -225,7 +240,7 @@ class TestMessages:
         assert f"captf.io/abandon-infrastructure={UID}" in message
 
     def test_unknown_outcome_offers_confirmation_but_no_restore(self) -> None:
-        step = decision.decide(facts(**STATES["unknown"]))
+        step = decide(facts(**STATES["unknown"]))
         assert isinstance(step, Wait)
         message = step.conditions[0].message
         assert "captf.io/confirm-no-resources=j" in message
@@ -255,10 +270,10 @@ class TestMessages:
     @pytest.mark.parametrize("error", ["exit status 1. Output:", "it is used.", "no"])
     def test_terraform_error_is_followed_by_exactly_one_period(self, error: str) -> None:
         failed = facts(has_state=True, destroy_backoff=1, failed_destroy=FAILED._replace(error=f"j: {error}"))
-        step = decision.decide(failed)
+        step = decide(failed)
         assert isinstance(step, Wait)
         stored = FAILED._replace(error=step.conditions[0].finding)
-        assert decision.decide(replace(failed, failed_destroy=stored)) == step
+        assert decide(replace(failed, failed_destroy=stored)) == step
         message = step.conditions[0].message
         assert f": {error.rstrip('.:')}. Next attempt after the backoff. Recovery options: " in message
 
@@ -281,7 +296,7 @@ class TestMessages:
         ]
         texts = set()
         for order in (dependents, dependents[::-1]):
-            step = decision.decide(facts(dependents=tuple(order), cluster_name="prod"))
+            step = decide(facts(dependents=tuple(order), cluster_name="prod"))
             assert isinstance(step, Wait)
             texts.add(step.conditions[0].message)
         assert len(texts) == 1

@@ -13,7 +13,7 @@ from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 from tests.support.examples import examples
 from tests.support.strategies import builds_all
-from tests.unit.deletion.test_decision import FAILED, STARTABLE
+from tests.unit.deletion.test_decision import FAILED, STARTABLE, Situation, decide
 
 from captf_controllers.api.causes import AWAITING_RESCUE
 from captf_controllers.api.reasons import SIDE_EFFECTS
@@ -32,7 +32,6 @@ from captf_controllers.observe.evidence import (
     TERMINATING,
     TOO_LARGE,
     Dependent,
-    Facts,
     Subject,
     credentials_blocker,
 )
@@ -128,7 +127,7 @@ side_effects = st.builds(SideEffect, st.sampled_from(sorted(SIDE_EFFECTS)), text
 rarely = st.sampled_from((False, False, False, True))
 
 
-def make_consistent(facts: Facts) -> Facts:
+def make_consistent(facts: Situation) -> Situation:
     """Remove the combinations that no reconcile can observe."""
     return dataclasses.replace(
         facts,
@@ -138,10 +137,10 @@ def make_consistent(facts: Facts) -> Facts:
     )
 
 
-def all_facts() -> st.SearchStrategy[Facts]:
+def all_facts() -> st.SearchStrategy[Situation]:
     """Generate the facts that a reconcile can gather, with a readable, an unreadable or no state."""
     return builds_all(
-        Facts,
+        Situation,
         subject=subjects,
         destroy_succeeded=st.integers(0, 9).map(lambda number: number == 9),
         cluster_name=names,
@@ -171,37 +170,37 @@ def sometimes(values: st.SearchStrategy) -> st.SearchStrategy:
     return rarely.flatmap(lambda is_set: values if is_set else st.none())
 
 
-def retains(facts: Facts, step: Step) -> bool:
+def retains(facts: Situation, step: Step) -> bool:
     """Return whether the step keeps the state. In a terminating namespace, that needs `captf rescue` first."""
     if facts.retain_loses_state:
         return isinstance(step, Wait) and step.reason == AWAITING_RESCUE
     return step == Cleanup("retained")
 
 
-def blocking_dependents(facts: Facts) -> list[Dependent]:
+def blocking_dependents(facts: Situation) -> list[Dependent]:
     """Retain after a side effect must not require the deletion of a running cluster's machines."""
     keeps_cluster = facts.side_effect is not None and facts.policy == "Retain"
     return [dependent for dependent in facts.dependents if dependent.deleting or not keeps_cluster]
 
 
-def describes_resources(facts: Facts) -> bool:
+def describes_resources(facts: Situation) -> bool:
     """Return True if live resources may exist, because the state is readable, unreadable or lost."""
     return facts.has_state or facts.state_hold is not None
 
 
-def all_steps(facts: Facts, blocker: Blocker | None) -> list[Step]:
+def all_steps(facts: Situation, blocker: Blocker | None) -> list[Step]:
     """Return the decided step, followed by the step for the blocked start if there is one."""
-    step = decision.decide(facts)
+    step = decide(facts)
     if isinstance(step, Start) and blocker is not None:
-        return [step, decision.decide_blocked(facts, step.operation, blocker)]
+        return [step, decision.decide_blocked(facts, facts.state, step.operation, blocker)]
     return [step]
 
 
-def final_step(facts: Facts, blocker: Blocker | None) -> Step:
+def final_step(facts: Situation, blocker: Blocker | None) -> Step:
     return all_steps(facts, blocker)[-1]
 
 
-def message(facts: Facts, blocker: Blocker | None) -> str:
+def message(facts: Situation, blocker: Blocker | None) -> str:
     """Join all condition messages. The conditions of a start are set even if it is blocked."""
     steps = [step for step in all_steps(facts, blocker) if isinstance(step, Wait | Start)]
     return " ".join(condition.message for step in steps for condition in step.conditions)
@@ -233,7 +232,7 @@ class TestSafety:
     @settings(max_examples=examples(400))
     @given(all_facts())
     def test_destroy_never_starts_on_an_unreadable_state_or_during_a_drain(self, facts):
-        step = decision.decide(facts)
+        step = decide(facts)
         if isinstance(step, Start) and step.operation == "destroy":
             assert facts.has_state
             assert facts.state_hold is None
@@ -253,7 +252,7 @@ class TestSafety:
 
     @given(all_facts())
     def test_successful_destroy_always_leads_to_cleanup(self, facts):
-        assert decision.decide(dataclasses.replace(facts, destroy_succeeded=True)) == Cleanup("destroyed")
+        assert decide(dataclasses.replace(facts, destroy_succeeded=True)) == Cleanup("destroyed")
 
     @given(all_facts(), st.one_of(st.none(), blockers))
     def test_cluster_always_waits_for_its_machines(self, facts, blocker):
@@ -284,11 +283,11 @@ class TestSafety:
     def test_abandon_applies_only_if_the_destroy_cannot_start(self, facts, blocker):
         """With a readable state and no failed destroy, only a blocker in this reconcile allows an abandon."""
         facts = dataclasses.replace(facts, failed_destroy=None, side_effect=None, abandon=UID)
-        step = decision.decide(facts)
+        step = decide(facts)
         if facts.has_state:
             assert not (isinstance(step, Cleanup) and step.mode == "abandoned")
         if isinstance(step, Start):
-            ended = decision.decide_blocked(facts, step.operation, blocker)
+            ended = decision.decide_blocked(facts, facts.state, step.operation, blocker)
             cause = blocker.reason in CAUSES
             assert isinstance(ended, Cleanup if cause else Wait)
 
@@ -369,7 +368,7 @@ class TestRecoveryOptions:
     @settings(max_examples=examples(600))
     @given(all_facts(), st.one_of(st.none(), blockers))
     @example(
-        Facts(
+        Situation(
             subject=Subject("TerraformMachine", "team-a", "m1", UID),
             has_state=True,
             failed_destroy=FAILED._replace(reason="JobDeadlineExceeded"),
@@ -488,7 +487,7 @@ class TestInterruptedApply:
 Action = Literal["retain", "abandon", "restore", "confirm"]
 
 
-def walk(facts: Facts, blocker: Blocker | None, action: Action) -> list[Step]:
+def walk(facts: Situation, blocker: Blocker | None, action: Action) -> list[Step]:
     """Return the sequence of decisions after one user action, simulating the effect of each step on the facts.
 
     A destroy fails if the action is abandon and succeeds otherwise. Dependents are deleted, retained Secrets are
@@ -528,7 +527,7 @@ def walk(facts: Facts, blocker: Blocker | None, action: Action) -> list[Step]:
     return path
 
 
-def _apply_action(facts: Facts, action: Action) -> Facts:
+def _apply_action(facts: Situation, action: Action) -> Situation:
     match action:
         case "retain":
             return dataclasses.replace(facts, policy="Retain")
