@@ -9,7 +9,7 @@ from functools import lru_cache, partial
 from itertools import chain
 
 from captf_controllers.api import labels
-from captf_controllers.api.kinds import WORKLOAD_KINDS
+from captf_controllers.api.kinds import MACHINE, TERRAFORM_MACHINE_POOL_MACHINE, WORKLOAD_KINDS
 from captf_controllers.cache.reads import Read, Versions
 from captf_controllers.identity.source_reference import Source
 from captf_controllers.identity.sources import SourceWatches
@@ -42,6 +42,8 @@ _UNWATCHED = {
 _INDEXED = {
     SECRET: (labels.TFSTATE_SECRET_SUFFIX, labels.STATE_BACKUP_SUFFIX, labels.MIRRORED),
     JOB: (labels.OWNER_NAME,),
+    MACHINE: (labels.POOL_NAME,),
+    TERRAFORM_MACHINE_POOL_MACHINE: (labels.OWNER_NAME,),
     **dict.fromkeys(WORKLOAD_KINDS, (labels.CLUSTER_NAME,)),
 }
 #: A requirement of the form `key=value`, and a label selector that consists only of such requirements.

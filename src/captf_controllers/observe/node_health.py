@@ -130,13 +130,16 @@ def waiting_for_drain(machine: Object) -> str:
 
 
 def trim_machine(machine: Object) -> Object:
-    """Drop the parts of a Machine's status that this module does not need."""
+    """Drop the parts of a Machine's status that no reconcile reads."""
     conditions: list[Object] = []
     if is_deleting(machine):
         conditions.append(owner_condition(machine, "Deleting"))
     elif node := unhealthy_node(machine):
         conditions.append(node.condition)
-    if (ready := owner_condition(machine, "NodeReady")) and ready not in conditions:
-        conditions.append({key: ready.get(key) for key in ("type", "status", "reason", "lastTransitionTime")})
+    for type_ in ("NodeReady", "HealthCheckSucceeded", "OwnerRemediated"):
+        if (found := owner_condition(machine, type_)) and found not in conditions:
+            conditions.append(
+                {key: found.get(key) for key in ("type", "status", "reason", "lastTransitionTime")}
+            )
     status: Object = {"nodeRef": {"name": name}} if (name := node_name(machine)) else {}
     return machine | {"status": status | {"conditions": conditions} if conditions else status}

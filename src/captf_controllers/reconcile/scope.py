@@ -192,7 +192,7 @@ class Adapter:
     def after_reconcile(self, scope: Scope) -> None:
         """Update other objects after the status has been written. Not called for a paused or terminating object."""
 
-    def node_refresh_trigger(self, evidence: Evidence, health: str) -> datetime | None:
+    def node_refresh_trigger(self, results: Results, health: str) -> datetime | None:
         """Return the time from which the state of the Node is a reason to refresh, or None if it is no reason."""
         return None
 
