@@ -15,7 +15,7 @@ _WAITING = ("tests/integration/runtime/", "tests/integration/runner/", "tests/co
 #: The folders of the reconcile tests.
 RECONCILE_TESTS = tuple(
     f"tests/integration/{folder}/"
-    for folder in ("approvals", "deletion", "inputs", "jobs", "ledger", "reconcile", "state")
+    for folder in ("approvals", "deletion", "inputs", "jobs", "ledger", "reconcile", "state", "stored_data")
 )
 #: The tests in these folders use virtual time or timeouts of a minute, unless they have the marker `real_apiserver`.
 _VIRTUAL_TIME = ("tests/chaos/", *RECONCILE_TESTS)
