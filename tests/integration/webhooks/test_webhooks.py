@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -34,10 +35,12 @@ from captf_controllers.api.annotations import (
     SKIP_DRAIN,
     SKIP_VOLUME_DETACH,
 )
+from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE, TERRAFORM_PLAN
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY as IDENTITY
 from captf_controllers.api.labels import CLUSTER_NAME, RUNNER
 from captf_controllers.jobs.own_cluster import CONTROL_PLANE_ROLE
+from captf_controllers.ledger.marks import START_FRESH
 from captf_controllers.observe.node_health import trim_machine
 from captf_controllers.rbac.runner_access import ensure_runner_access
 from captf_controllers.webhooks import own_cluster, validators
@@ -394,7 +397,7 @@ def test_drain_does_not_block_a_terminating_namespace(admission: AdmissionEnviro
 
 
 @each_drained
-def test_only_the_garbage_collector_cannot_delete_a_machine_without_a_manager(
+def test_only_a_namespace_deletion_can_delete_a_machine_without_a_manager(
     admission: AdmissionEnvironment, kind: Kind
 ) -> None:
     (first, _), (second, _) = draining(admission, kind), draining(admission, kind)
@@ -402,13 +405,16 @@ def test_only_the_garbage_collector_cannot_delete_a_machine_without_a_manager(
     try:
         with pytest.raises(ApiError, match="failed calling webhook"):
             collect(admission, first)
+        with pytest.raises(ApiError, match="failed calling webhook"):
+            admission.delete(first)
         delete_as_cluster_api(admission, first)
-        collect(admission, first)
+        assert not objects.is_deleting(admission.admin.get(*admission.address(first)))
         selector = f"metadata.name={name_of(second)}"  # The namespace controller deletes collections.
         admission.admin.delete_collection(
             kind, "default", propagation_policy="Background", field_selector=selector
         )
         assert objects.is_deleting(admission.admin.get(*admission.address(second)))
+        admission.delete(second)  # A repeated deletion ends no drain.
     finally:
         admission.start()
 
@@ -681,18 +687,80 @@ def test_only_terminating_objects_can_be_updated_without_a_manager(admission: Ad
     left = [
         admission.create(kind, spec(), finalizers=[KEEP]) for kind in (TERRAFORM_MACHINE, TERRAFORM_CLUSTER)
     ]
+    admission.delete(left[0])
     admission.stop()
     try:
         assert "failed calling webhook" in admission.try_create_as_alice(TERRAFORM_CLUSTER, spec())
+        with pytest.raises(ApiError, match="failed calling webhook"):
+            admission.patch(left[1], metadata={"finalizers": None})
         for created in left:
-            with pytest.raises(ApiError):
-                admission.patch(created, metadata={"finalizers": None})
             admission.delete(created)
             admission.patch(created, metadata={"finalizers": None})
             with pytest.raises(NotFound):
                 admission.admin.get(*admission.address(created))
     finally:
         admission.start()  # other tests of the module may run after this one
+
+
+#: The metadata that controllers add to a manifest. A machine whose first apply has failed has only its owner.
+ADDED_METADATA: dict[str, Object] = {
+    "owner": {"ownerReferences": [{"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": "1"}]},
+    "annotation": {"annotations": {START_FRESH: "suffix"}},
+}
+
+
+def create_managed(admission: AdmissionEnvironment, kind: Kind, added: str) -> Object:
+    metadata = ADDED_METADATA[added]
+    annotations = metadata.get("annotations", {}) | {BLOCK_MOVE: ""}
+    return admission.create(
+        kind, spec(), finalizers=[finalizer_of(kind.kind)], **metadata | {"annotations": annotations}
+    )
+
+
+def replace_with_manifest(admission: AdmissionEnvironment, obj: Object) -> None:
+    """Send the request of `kubectl replace`."""
+    kind, name, namespace = admission.address(obj)
+    live = admission.admin.get(kind, name, namespace)
+    metadata = {"name": name, "namespace": namespace, "resourceVersion": objects.resource_version_of(live)}
+    admission.admin.update(kind, live | {"metadata": metadata})
+
+
+@each_workload
+@pytest.mark.parametrize("added", ADDED_METADATA)
+def test_terminating_object_cannot_be_replaced(
+    admission: AdmissionEnvironment, kind: Kind, added: str
+) -> None:
+    replace_with_manifest(admission, create_managed(admission, kind, added))
+    terminating = create_managed(admission, kind, added)
+    admission.delete(terminating)
+    with denied("metadata.finalizers", message="Use kubectl apply"):
+        replace_with_manifest(admission, terminating)
+    edited = admission.admin.get(*admission.address(terminating))
+    del edited["metadata"]["finalizers"]
+    admission.admin.update(kind, edited)
+    with pytest.raises(NotFound):
+        admission.admin.get(*admission.address(terminating))
+
+
+def test_no_object_loses_its_finalizer_in_a_replacement_without_a_manager(
+    admission: AdmissionEnvironment,
+) -> None:
+    cases = list(product(kinds.WORKLOAD_KINDS, ADDED_METADATA))
+    live = [create_managed(admission, kind, added) for kind, added in cases]
+    terminating = [create_managed(admission, kind, added) for kind, added in cases]
+    for obj in terminating:
+        admission.delete(obj)
+    admission.stop()
+    try:
+        for obj in (*live, *terminating):
+            with pytest.raises(ApiError, match="failed calling webhook"):
+                replace_with_manifest(admission, obj)
+        for obj in terminating:
+            admission.patch(obj, metadata={"finalizers": None})
+            with pytest.raises(NotFound):
+                admission.admin.get(*admission.address(obj))
+    finally:
+        admission.start()
 
 
 def test_webhook_is_not_called_if_only_the_block_of_a_move_changes(admission: AdmissionEnvironment) -> None:

@@ -1,0 +1,49 @@
+"""Denies an update that would drop the finalizer of a terminating object by accident. All functions are pure.
+
+`kubectl replace` and Argo CD's `Replace=true` overwrite an object with its manifest, which has no finalizer. A
+terminating object would disappear at once, and the garbage collector would delete its state. A live object gets the
+finalizer back from the manager.
+
+An admission request does not show whether it is a PUT or a PATCH. A replacement differs from the deliberate removal of
+the finalizer because it also drops the owner references, or the annotation that records an apply.
+"""
+
+from __future__ import annotations
+
+from captf_controllers.api.finalizers import finalizer_of
+from captf_controllers.ledger.marks import START_FRESH
+from captf_controllers.webhooks.policy import forbidden
+from captf_runtime.objects import Object, annotations_of, has_finalizer, is_deleting, owner_references
+from captf_runtime.webhook import Violation
+
+
+def check_replacement(kind: str, new: Object, old: Object | None) -> list[Violation]:
+    """Deny the replacement of a terminating cluster, machine or pool. `old` is None on a create."""
+    if old is None or not is_deleting(old) or not is_replacement(kind, new, old):
+        return []
+    message = (
+        "replacing this terminating object would remove its finalizer, so its state would be deleted without a "
+        "destroy. Use kubectl apply instead. If the deletion does not finish, run captf why"
+    )
+    return [forbidden("metadata.finalizers", message)]
+
+
+def is_replacement(kind: str, new: Object, old: Object) -> bool:
+    """Return whether an update drops CAPTF's finalizer together with other metadata that no manifest has."""
+    finalizer = finalizer_of(kind)
+    drops_finalizer = has_finalizer(old, finalizer) and not has_finalizer(new, finalizer)
+    drops_owners = bool(owner_references(old)) and not owner_references(new)
+    drops_annotation = START_FRESH in annotations_of(old) and START_FRESH not in annotations_of(new)
+    return drops_finalizer and (drops_owners or drops_annotation)
+
+
+def replacement_expression(kind: str) -> str:
+    """Return `is_replacement` in CEL, with which the API server selects these updates without a manager."""
+
+    def drops(field: str, item: str) -> str:
+        old = f"oldObject.metadata.{field}"
+        new = f"object.metadata.{field}"
+        return f"has({old}) && '{item}' in {old} && !(has({new}) && '{item}' in {new})"
+
+    drops_owners = "has(oldObject.metadata.ownerReferences) && !has(object.metadata.ownerReferences)"
+    return f"{drops('finalizers', finalizer_of(kind))} && ({drops_owners} || {drops('annotations', START_FRESH)})"
