@@ -23,9 +23,9 @@ ENDS_VMS: Final = "EndsVMs"
 #: Another healthy machine of the cluster has the same provider ID.
 SHARED_INSTANCE: Final = "SharedInstance"
 
-# HealthUnknown
-#: One check did not find the instance, and the second one is scheduled.
-AWAITING_SECOND_CHECK: Final = "AwaitingSecondCheck"
+# MemberNotReady
+#: The Node of a member is down, and only a user replaces its Machine.
+NOT_REPLACED: Final = "NotReplaced"
 
 # A failed apply, check or destroy
 #: A resource has another name, and nothing shows whether it is still the object's own.

@@ -135,7 +135,8 @@ class _Snapshot:
     def everything(self, kinds: Sequence[Kind]) -> list[Object]:
         found = [obj for kind in kinds for obj in self._list(kind)]
         namespaces = contents.namespaces_in_use(found)
-        namespaces.update(map(namespace_of, self._list(SECRET, labelSelector=_RETAINED_STATES)))
+        for selector in (_RETAINED_STATES, labels.NOT_FOUND):
+            namespaces.update(map(namespace_of, self._list(SECRET, labelSelector=selector)))
         objects = [obj for obj in found if not namespace_of(obj) or namespace_of(obj) in namespaces]
         for namespace in sorted(namespaces):
             objects += self._core_objects(namespace)

@@ -91,6 +91,11 @@ def foreign_claim(need: Need, claim: Object, uid: str) -> Gate | None:
     """Return why the machine with this UID may neither use nor release an existing claim, or None if it may."""
     if need.in_use:
         return None
+    if labels.NOT_FOUND in labels_of(claim):
+        return unavailable(
+            f"{need} is kept for an earlier machine with this name, whose instance was not found and may still have "
+            "the address. Look for it with captf state not-found. If it no longer exists, delete the claim"
+        )
     if labels_of(claim).get(labels.OWNER_UID, uid) != uid:
         return unavailable(
             f"{need} belongs to an earlier machine with this name, whose instance may still have the address. If "

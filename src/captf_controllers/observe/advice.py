@@ -166,13 +166,13 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (reasons.DRIFT_JOB_FAILED, causes.RENAMED): _RENAMED,
     (reasons.DRIFT_JOB_DEADLINE_EXCEEDED, ""): Advice(*_TRY_AGAIN),
     (reasons.DRIFT_REPORTED, ""): Advice(*do.LOGS, do.CHECK_DRIFT, do.REMEDIATE),
-    (reasons.HEALTH_UNKNOWN, causes.AWAITING_SECOND_CHECK): Advice(
-        title="waiting for a second check of the instance",
-        ends="that check succeeds; CAPTF starts it by itself",
-    ),
     (reasons.INSTANCE_UNHEALTHY, ""): Advice(do.REFRESH),
     (reasons.INSTANCE_DEGRADED, ""): Advice(do.REFRESH),
     (reasons.INSTANCE_DEGRADED, causes.MOVED): Advice(do.MOVE_BACK, do.REMOVE_MOVED),
+    (reasons.INSTANCE_DEGRADED, causes.IRREPLACEABLE): Advice(
+        do.REFRESH,
+        ends="you start or restore the VM, or restore the control plane; nothing replaces this Machine",
+    ),
     (reasons.INSTANCE_STOPPED, ""): Advice(do.REFRESH),
     (reasons.INSTANCE_TERMINATED, causes.IRREPLACEABLE): Advice(
         ends="you restore the VM or the control plane; nothing replaces this Machine"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
-from captf_controllers.api.conditions import TRUE
+from captf_controllers.api.conditions import FALSE, TRUE
 from captf_controllers.api.labels import CONTROL_PLANE
 from captf_controllers.json_paths import mapping_at
 from captf_controllers.status.conditions import clamp
@@ -13,6 +13,7 @@ from captf_runtime.objects import Object, has_finalizer, is_deleting, labels_of,
 
 #: The Machine conditions that describe its Node, the more important one first.
 _NODE_CONDITIONS: Final = ("NodeReady", "NodeHealthy")
+_HEALTH_CHECK: Final = "HealthCheckSucceeded"
 #: Cluster API cannot reach the workload cluster's API server.
 CONNECTION_DOWN: Final = "ConnectionDown"
 #: With these reasons, Cluster API could not read the Node.
@@ -79,6 +80,11 @@ def is_node_ready(machine: Object) -> bool:
     return owner_condition(machine, "NodeReady").get("status") == TRUE
 
 
+def has_failed_check(machine: Object) -> bool:
+    """Return whether a MachineHealthCheck reports the Machine as unhealthy."""
+    return owner_condition(machine, _HEALTH_CHECK).get("status") == FALSE
+
+
 def node_became_ready(machine: Object) -> datetime | None:
     """Return the time of the transition of a Machine's Node to Ready, or None if it is not Ready."""
     since = owner_condition(machine, "NodeReady").get("lastTransitionTime")
@@ -141,5 +147,7 @@ def trim_machine(machine: Object) -> Object:
             conditions.append(
                 {key: found.get(key) for key in ("type", "status", "reason", "lastTransitionTime")}
             )
+    if has_failed_check(machine):
+        conditions.append({"type": _HEALTH_CHECK, "status": FALSE})
     status: Object = {"nodeRef": {"name": name}} if (name := node_name(machine)) else {}
     return machine | {"status": status | {"conditions": conditions} if conditions else status}

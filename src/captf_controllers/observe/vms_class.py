@@ -13,7 +13,7 @@ from itertools import product
 from typing import Final
 
 from captf_controllers.json_paths import at, integer_at, list_at, strings_at, text_at
-from captf_controllers.observe.health_checks import autoscaler_warning, has_data_disks, replaces_silent_node
+from captf_controllers.observe.health_checks import autoscaler_warning, has_data_disks
 from captf_runtime.objects import Object, name_of
 
 CLASS_NAME: Final = "terraform-vms"
@@ -23,10 +23,7 @@ _Network = IPv4Network | IPv6Network
 _NODE_PREFIX: Final = {4: 24, 6: 64}
 #: kubeadm rejects a service network with more host bits.
 _MAX_SERVICE_BITS: Final = 20
-#: The worker classes that check the condition `Ready`. So does the control plane, which has no class.
-_CHECKED_CLASSES: Final = ("workers", "")
 _STATEFUL: Final = "stateful"
-_ERASED: Final = "has data disks, which are erased if a Node is silent for a while"
 _CUT_AT_DOT: Final = "cloud-init cuts host names at the first dot, so Cluster API cannot find the Nodes"
 
 
@@ -53,46 +50,16 @@ def cluster_warnings(cluster: Object) -> list[str]:
     ]
 
 
-def data_disk_warnings(cluster: Object) -> Iterator[str]:
-    """Yield a warning for each group of a Cluster of the class whose data a silent Node would erase."""
+def autoscaler_warnings(cluster: Object) -> Iterator[str]:
+    """Yield a warning for each group of a Cluster of the class whose data the cluster autoscaler could erase."""
     if not uses_class(cluster):
         return
     topology = at(cluster, "spec", "topology")
-    control_plane = at(topology, "controlPlane")
-    # A single control plane machine is never replaced.
-    if (integer_at(control_plane, "replicas") or 1) > 1 and _risks_data_disks(topology, control_plane):
-        yield (
-            f"The control plane {_ERASED}. Give it a healthCheck without unhealthyNodeConditions, "
-            "or set data_disks_gib only in the overrides of a worker group."
-        )
     for group in list_at(topology, "workers", "machineDeployments"):
-        if _risks_data_disks(topology, group):
-            fix = "Apply the current ClusterClass, and set the group's class to stateful"
-            if _has_own_check(group):
-                fix = "Remove the checks of Ready from its healthCheck"
-            yield f"The worker group {text_at(group, 'name')} {_ERASED}. {fix}. That replaces no machine."
-        is_stateful = text_at(group, "class") == _STATEFUL or _has_data_disks(topology, group)
+        variables = _values_of_group(topology, group).get("machineVariables")
+        is_stateful = text_at(group, "class") == _STATEFUL or has_data_disks(variables)
         if is_stateful and (warning := autoscaler_warning(group, text_at(group, "name"))):
             yield warning
-
-
-def _has_data_disks(topology: Object, group: Object) -> bool:
-    return has_data_disks(_values_of_group(topology, group).get("machineVariables"))
-
-
-def _risks_data_disks(topology: Object, group: Object) -> bool:
-    if not _has_data_disks(topology, group):
-        return False
-    if at(group, "healthCheck", "enabled") is False:
-        return False
-    if _has_own_check(group):
-        return replaces_silent_node(group["healthCheck"])
-    return text_at(group, "class") in _CHECKED_CLASSES
-
-
-def _has_own_check(group: Object) -> bool:
-    """Return whether a group's `healthCheck` replaces that of the class. Cluster API does not merge the two."""
-    return bool(at(group, "healthCheck", "checks") or at(group, "healthCheck", "remediation"))
 
 
 def _values_of_group(topology: Object, group: Object) -> Object:

@@ -196,10 +196,6 @@ class Adapter:
         """Return the time from which the state of the Node is a reason to refresh, or None if it is no reason."""
         return None
 
-    def needs_second_check(self, health: str) -> bool:
-        """Return whether the resources that a check has missed can lead to a replacement."""
-        return True
-
     def awaits_address(self, evidence: Evidence) -> bool:
         """Return whether the instance has neither an address nor a Node, as it does until DHCP has responded."""
         return False

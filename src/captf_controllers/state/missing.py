@@ -18,14 +18,13 @@ class Missing(msgspec.Struct, frozen=True, rename="camel"):
     Attributes:
         addresses: their addresses. The state still has them, unless another resource got the same ID.
         remaining: `State.managed_resources` without them.
-        may_include_instance: whether their loss shows the end of the machine's instance. A resource does not count if
-            the Node has stayed Ready for ten minutes without it. See `RefreshResult.state_with_missing`.
+        removed: those of them that the state no longer has.
         checked: the `VerificationRequest.check_time` of that check, if it had one.
     """
 
     addresses: frozenset[str]
     remaining: int
-    may_include_instance: bool = False
+    removed: frozenset[str] = frozenset()
     checked: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
 
 

@@ -1,6 +1,7 @@
-"""Warns if a MachineHealthCheck or the autoscaler erases the data disks of a MachineDeployment's silent Node.
+"""Warns if the cluster autoscaler can erase the data disks of the MachineDeployment of a new MachineHealthCheck.
 
-A cluster template creates the check last. `observe.vms_class` has the same warning for the groups of a topology.
+A cluster template creates the check last, so the deployment and its template exist by then. `observe.vms_class` has the
+same warning for the groups of a topology.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from captf_controllers.api.kinds import GROUP, MACHINE_DEPLOYMENT, TERRAFORM_MAC
 from captf_controllers.api.labels import DEPLOYMENT_NAME
 from captf_controllers.api.names import is_valid_object_name
 from captf_controllers.json_paths import at, text_at
-from captf_controllers.observe.health_checks import autoscaler_warning, has_data_disks, replaces_silent_node
+from captf_controllers.observe.health_checks import autoscaler_warning, has_data_disks
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import Object
 
@@ -32,10 +33,5 @@ def health_check_warnings(client: Verbs, check: Object, namespace: str) -> list[
     template = client.get(TERRAFORM_MACHINE_TEMPLATE, template_name, namespace)
     if not has_data_disks(at(template, "spec", "template", "spec", "variables")):
         return []
-    if replaces_silent_node(check.get("spec")):
-        return [
-            f"MachineDeployment {name} has data disks, which are erased if a Node is silent for a while. "
-            "Remove unhealthyNodeConditions from this MachineHealthCheck. That replaces no machine."
-        ]
     warning = autoscaler_warning(deployment, name)
     return [warning] if warning else []

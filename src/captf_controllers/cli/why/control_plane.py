@@ -85,7 +85,16 @@ def can_delete_machine(inspection: Inspection) -> bool:
     """Return whether the object's Machine is a worker, or etcd is known to keep working without it."""
     if not is_control_plane_machine(inspection):
         return inspection.kind == TERRAFORM_MACHINE
-    others = _other_machines(inspection)
+    return _works_without(inspection, inspection.owners.owner or {})
+
+
+def can_delete(inspection: Inspection, machine: Object) -> bool:
+    """Return the same as `can_delete_machine`, for any Machine of the inspected cluster."""
+    return CONTROL_PLANE not in labels_of(machine) or _works_without(inspection, machine)
+
+
+def _works_without(inspection: Inspection, machine: Object) -> bool:
+    others = [one for one in _machines(inspection) if name_of(one) != name_of(machine)]
     return bool(others) and all(
         is_node_ready(other) and not is_deleting(other) and not has_unhealthy_member(other)
         for other in others

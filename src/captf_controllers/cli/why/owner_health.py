@@ -18,6 +18,7 @@ from captf_controllers.cli.why.first_boot import manual_replacement, missing_nod
 from captf_controllers.cli.why.network_plugin import missing_network_plugin
 from captf_controllers.cli.why.owner_deletion import owner_deleting
 from captf_controllers.json_paths import mapping_at
+from captf_controllers.observe.exemptions import is_exempt
 from captf_controllers.observe.machine_problems import kubelet_mismatch, provisioned_at
 from captf_controllers.observe.node_health import (
     CONNECTION_DOWN,
@@ -70,7 +71,7 @@ def _machine(inspection: Inspection, machine: Object) -> Iterator[Finding]:
         yield from missing_network_plugin(inspection, [machine])
         yield _unhealthy_node(inspection, machine, node, has_health_check=bool(check))
     elif not node_name(machine):
-        is_replaced = check and not is_irreplaceable(inspection)
+        is_replaced = check and not (is_irreplaceable(inspection) or is_exempt(machine))
         replaced = (
             ", or a MachineHealthCheck replaces the Machine after its startup timeout" if is_replaced else ""
         )
@@ -130,7 +131,12 @@ def _unhealthy_node(
             "The module has not checked the instance since then, so the Ready condition may be outdated."
         )
     is_stuck = is_irreplaceable(inspection)
-    if not has_health_check and not is_stuck:
+    ends = "the Node recovers, or a MachineHealthCheck replaces the Machine"
+    if is_stuck:
+        ends = _NOT_REPLACED
+    elif is_exempt(machine):
+        ends = "the Node recovers; no MachineHealthCheck replaces this Machine"
+    elif not has_health_check:
         lines.append("No MachineHealthCheck has reported on this Machine. Without one, it is not replaced.")
     describe = _describe(inspection, "machine", name)
     return Finding(
@@ -138,8 +144,10 @@ def _unhealthy_node(
         f"Node {node_name(machine)} of Machine {name} is unhealthy",
         "\n".join(lines),
         since=node.since,
-        ends=_NOT_REPLACED if is_stuck else "the Node recovers, or a MachineHealthCheck replaces the Machine",
-        options=(describe,) if is_stuck else (describe, _list_health_checks(inspection)),
+        ends=ends,
+        options=(describe,)
+        if is_stuck or is_exempt(machine)
+        else (describe, _list_health_checks(inspection)),
     )
 
 

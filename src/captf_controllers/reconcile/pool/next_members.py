@@ -10,8 +10,8 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
+from captf_controllers.api import causes, reasons
 from captf_controllers.api import conditions as types
-from captf_controllers.api import reasons
 from captf_controllers.status.observation import Observation
 
 #: "held" means that the member's Machine is terminating, but that may be a side effect of a restore or an uninstall.
@@ -40,6 +40,7 @@ class Member:
         in_doubt: the instance looks terminated, but may still exist.
         warming_up: the Node has been Ready for less than `minReadySeconds`.
         unhealthy: a MachineHealthCheck asks for the replacement of the Machine.
+        needs_person: the Node has been down for a while, and only a user replaces the Machine.
         marked: the Machine has the annotation `cluster.x-k8s.io/delete-machine`.
         outdated: the setting of the MachinePool whose change requires the member's replacement, or "".
         removable: the member has a Machine through which it can be drained, or it has no instance.
@@ -56,6 +57,7 @@ class Member:
     in_doubt: bool = False
     warming_up: bool = False
     unhealthy: bool = False
+    needs_person: bool = False
     marked: bool = False
     outdated: str = ""
     removable: bool = True
@@ -208,6 +210,8 @@ def observe(members: Sequence[Member], changes: Changes, replicas: int, stale: i
     if changes.add:
         text = f"Adding {len(changes.add)} to {len(members)} members"
         return Observation(types.MEMBERS_READY, types.FALSE, reasons.MEMBER_NOT_READY, text)
+    if waiting := [one for one in members if one.needs_person]:
+        return _waiting(reasons.MEMBER_NOT_READY, waiting)._replace(cause=causes.NOT_REPLACED)
     if waiting := [one for one in members if one.in_doubt or not one.available]:
         # One error is enough, because the Machine of each member has its own.
         failed = [one for one in waiting if one.failures]

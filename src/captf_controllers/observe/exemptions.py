@@ -1,0 +1,99 @@
+"""Decides which Machines no MachineHealthCheck may replace. All functions are pure.
+
+Cluster API's checks ignore a Machine with the annotation `skip-remediation`. They do not count it for `triggerIf`, do
+not update its condition `HealthCheckSucceeded`, and do not act on its `remediate-machine`. They also ignore the
+annotation's value, so CAPTF stores its cause there, and never changes an annotation with another value.
+"""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Final
+
+from captf_controllers.api import annotations as keys
+from captf_controllers.api.labels import CONTROL_PLANE
+from captf_controllers.ledger.stored_inputs import RunInputs
+from captf_controllers.observe.health_checks import DATA_DISKS, has_data_disks
+from captf_controllers.observe.node_health import has_failed_check, is_node_ready, node_name
+from captf_runtime.objects import Object, annotations_of, is_deleting, labels_of
+
+#: The Machine has data disks, and its Node has joined.
+HAS_DATA: Final = "captf.io/data-disks"
+#: The control plane Machine has lost its `nodeRef`, as in a move. A check would take it for a failed first boot.
+LOST_NODE_REF: Final = "captf.io/lost-node-ref"
+#: An exempt Machine needs a person once its Node has been down for this long. A reboot usually takes less.
+EXEMPT_OUTAGE: Final = timedelta(minutes=5)
+
+
+def adds_data_disks(inputs: RunInputs | None) -> bool:
+    """Return whether the inputs of a machine or pool add a data disk."""
+    # The search saves parsing the inputs of every other machine.
+    return (
+        inputs is not None and DATA_DISKS.encode() in inputs.files.tfvars and has_data_disks(inputs.tfvars())
+    )
+
+
+def is_exempt(machine: Object) -> bool:
+    """Return whether Cluster API's checks ignore the Machine, because of CAPTF's annotation or a user's."""
+    return keys.SKIP_REMEDIATION in annotations_of(machine)
+
+
+def is_exempt_for_data(machine: Object) -> bool:
+    """Return whether CAPTF has exempted the Machine because of its data disks."""
+    return annotations_of(machine).get(keys.SKIP_REMEDIATION) == HAS_DATA
+
+
+def is_protected(machine: Object, *, has_disks: bool) -> bool:
+    """Return whether CAPTF must not have the Machine replaced. This does not wait for its own annotation."""
+    return not is_deleting(machine) and (is_exempt(machine) or _keeps_data(machine, has_disks))
+
+
+def exemption_changes(machine: Object, *, has_disks: bool) -> dict[str, str | None]:
+    """Return the annotation changes that start or end the Machine's exemption.
+
+    Args:
+        has_disks: whether the applied inputs add a data disk.
+    """
+    if is_deleting(machine):
+        return {}
+    present = annotations_of(machine)
+    changes: dict[str, str | None] = {}
+    if CONTROL_PLANE in labels_of(machine) and node_name(machine) and keys.HAD_NODE not in present:
+        changes[keys.HAD_NODE] = keys.TRUE
+    current = present.get(keys.SKIP_REMEDIATION)
+    wanted = _wanted_exemption(machine, has_disks)
+    if current in (None, HAS_DATA, LOST_NODE_REF) and wanted != current:
+        changes[keys.SKIP_REMEDIATION] = wanted
+    return changes
+
+
+def _wanted_exemption(machine: Object, has_disks: bool) -> str | None:
+    if _keeps_data(machine, has_disks) and not _awaits_check(machine):
+        return HAS_DATA
+    has_lost_node_ref = keys.HAD_NODE in annotations_of(machine) and not node_name(machine)
+    return LOST_NODE_REF if has_lost_node_ref and not _has_users_request(machine) else None
+
+
+def _keeps_data(machine: Object, has_disks: bool) -> bool:
+    present = annotations_of(machine)
+    if present.get(keys.KEEP_DATA) == "false" or _has_users_request(machine):
+        return False
+    # A move drops the `nodeRef`, and a member keeps its disks after an edit of the pool has removed the variable.
+    if is_exempt_for_data(machine):
+        return True
+    return has_disks and (bool(node_name(machine)) or keys.HAD_NODE in present)
+
+
+def _has_users_request(machine: Object) -> bool:
+    present = annotations_of(machine)
+    return keys.REMEDIATE_MACHINE in present and keys.REMEDIATION_REQUESTED not in present
+
+
+def _awaits_check(machine: Object) -> bool:
+    """Return whether a check that has failed must pass first.
+
+    An exemption would freeze the failure, which keeps the Machine from being Ready. It would also lower the count of
+    unhealthy Machines, so that a limit could allow the replacement of the others. If the check has failed just before
+    the exemption, that ends only once the Node is Ready and the check can pass.
+    """
+    return has_failed_check(machine) and (not is_exempt(machine) or is_node_ready(machine))
