@@ -17,7 +17,7 @@ from captf_controllers.localenv.environment import find_runtime
 from captf_controllers.runner.plan.verification import REQUEST_FILE
 from captf_runtime.testing.programs import require
 
-A, B, C = "pool-aaaaa", "pool-bbbbb", "pool-ccccc"
+A, B, C = "pool-bbbbb", "pool-ccccc", "pool-ddddd"
 MODULE = """
 variable "captf_members" {}
 variable "os" { default = "debian" }

@@ -1,0 +1,30 @@
+"""Collects the facts for the `ApplyGuard` of a Job, and reports its verdict."""
+
+from __future__ import annotations
+
+from captf_controllers.json_paths import json_object, mapping_at, text_at
+from captf_controllers.runner.operations.commands import LIST_BYTES, VARIABLES_FILE, Run
+from captf_controllers.runner.plan.apply_guard import ApplyGuard, Review
+from captf_controllers.runner.plan.ended_vms import Keep, describe
+from captf_controllers.runner.plan.resource_types import provisioned_blocks
+from captf_controllers.runner.terraform.workspace import configuration_texts
+from captf_controllers.text import join_limited
+
+
+def guard_of(run: Run) -> ApplyGuard:
+    keep = run.verification.keep
+    if keep is Keep.NOTHING:
+        return ApplyGuard(keep)
+    variables = json_object((run.root / VARIABLES_FILE).read_bytes())
+    texts = configuration_texts(run.settings.module, run.runtime.workspace)
+    return ApplyGuard(
+        keep,
+        members=mapping_at(variables, "captf_members"),
+        bootstrap_data=text_at(variables, "bootstrap_data"),
+        destroyers=set(provisioned_blocks(texts, at_destroy=True)),
+    )
+
+
+def describe_omitted(run: Run, review: Review) -> str:
+    """Return the omitted changes as text for users, or "" if there are none."""
+    return join_limited([run.redact(describe(change)) for change in review.omitted], LIST_BYTES)
