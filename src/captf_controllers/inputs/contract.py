@@ -23,7 +23,7 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.json_paths import at, integer_at, optional_text_at, strings_at
 from captf_controllers.state.parsing import data_of
 from captf_controllers.status.observation import Observation
-from captf_runtime.objects import Object, annotations_of, labels_of, name_of, namespace_of
+from captf_runtime.objects import Object, annotations_of, labels_of, name_of, namespace_of, uid_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,10 +266,11 @@ def endpoint_input(obj: Object, cluster: Object, *, recorded: bool, copied: bool
 
 @dataclass(frozen=True, slots=True)
 class Bootstrap:
-    """The base64-encoded bootstrap data of a machine or pool, and its format."""
+    """The base64-encoded bootstrap data of a machine or pool, its format, and the UID of its Secret."""
 
     data: str = field(repr=False)
     format: str
+    secret_uid: str = field(default="", repr=False, compare=False)
 
 
 def bootstrap_of(secret: Object) -> Bootstrap | None:
@@ -278,7 +279,9 @@ def bootstrap_of(secret: Object) -> Bootstrap | None:
     The module always receives the raw bytes as base64, regardless of the bootstrap provider.
     """
     raw, text = data_of(secret, "value"), data_of(secret, "format").decode("utf-8", "replace")
-    return Bootstrap(base64.b64encode(raw).decode(), text or DEFAULT_BOOTSTRAP_FORMAT) if raw else None
+    if not raw:
+        return None
+    return Bootstrap(base64.b64encode(raw).decode(), text or DEFAULT_BOOTSTRAP_FORMAT, uid_of(secret))
 
 
 def machine_inputs(

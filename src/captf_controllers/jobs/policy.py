@@ -73,7 +73,12 @@ class EffectivePolicy:
     @property
     def module_has_token(self) -> bool:
         """Whether the module's container gets the ServiceAccount token."""
-        return self.automount_token is not False
+        return self.automount_token is True
+
+    @property
+    def token_setting(self) -> bool | None:
+        """The value of `automountServiceAccountToken`, or None if it is unset. See `ledger.module_token`."""
+        return None if self.automount_token is UNSET else self.automount_token
 
 
 def is_reserved_env(name: str) -> bool:

@@ -159,7 +159,8 @@ def merged_variables(sources: VariableSources) -> Variables:
     """Merge the variables of the sources that can be read."""
     readable = [found for _, found in sources if found is not None]
     values = {name: value for found in readable for name, value in found.values.items()}
-    return Variables(values, frozenset(name for found in readable for name in found.sensitive))
+    sensitive = frozenset(name for found in readable for name in found.sensitive)
+    return Variables(values, sensitive, tuple(uid for found in readable for uid in found.secret_uids))
 
 
 def _edited_variables(

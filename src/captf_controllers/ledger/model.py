@@ -179,6 +179,12 @@ class Ledger:
         return tuple(inputs.secret for inputs in (self.durable, self.applied) if inputs is not None)
 
     @property
+    def hash_key(self) -> str:
+        """The key of the object's public hashes, or "" if no apply has stored one."""
+        keys = (inputs.hash_key for inputs in (self.applied, self.durable) if inputs is not None)
+        return next(filter(None, keys), "")
+
+    @property
     def to_reapply(self) -> RunInputs | None:
         """The inputs with which a machine applies again: the applied inputs, or else the durable inputs."""
         return next((inputs for inputs in (self.applied, self.durable) if inputs and inputs.has_files), None)

@@ -23,7 +23,7 @@ from captf_controllers.ledger.values import (
     choose_values,
     destroy_image,
 )
-from captf_controllers.observe.config import situation_of
+from captf_controllers.observe.config import EffectiveConfig, situation_of
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.observe.exports import current_exports
 from captf_runtime.client.errors import NotFound
@@ -41,19 +41,22 @@ def destroys_with_spec(evidence: Evidence, operation: Operation) -> bool:
 
 
 def values_for(
-    client: Verbs, evidence: Evidence, access: Access, operation: Operation, inputs: Inputs | None
+    client: Verbs, evidence: Evidence, config: EffectiveConfig, operation: Operation, inputs: Inputs | None
 ) -> JobValues | None:
     """Return the values for a Job of the given operation, or None if they are lost.
 
     Args:
-        access: the identity and Job environment in the spec.
         inputs: the current inputs. A destroy needs them only if `destroys_with_spec` is True.
     """
-    spec = SpecValues(image=evidence.spec.source.image, access=access)
+    spec = SpecValues(
+        image=evidence.spec.source.image, access=config.access, token_setting=config.jobs.token_setting
+    )
     if operation == "destroy" and evidence.mutable and not destroys_with_spec(evidence, operation):
         spec = replace(spec, sources=read_variable_sources(client, evidence))
     if inputs is not None and inputs.result is not None:
-        spec = replace(spec, files=inputs.result.files, inputs_hash=inputs.result.hash)
+        spec = replace(
+            spec, files=inputs.result.files, inputs_hash=inputs.result.hash, hash_key=inputs.result.hash_key
+        )
     if corrections.wants_current_exports(evidence.obj):
         spec = replace(spec, exports=current_exports(client, evidence))
     values = choose_values(operation, evidence.ledger, spec, situation_of(evidence))

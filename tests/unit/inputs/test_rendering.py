@@ -33,10 +33,12 @@ def test_the_root_declares_calls_and_returns_the_contract(role: Any) -> None:
         "role": {"source": "../../module", **{name: f"${{var.{name}}}" for name in CONTRACT_INPUTS[role]}}
     }
     assert list(root["module"]["role"]) == sorted(root["module"]["role"])
+    assert list(root["output"]) == sorted(root["output"])
+    if role == "cluster":
+        assert root["output"].pop("captf_sensitive_exports")["sensitive"]
     assert root["output"] == {
         name: {"value": f"${{module.role.{name}}}", "sensitive": True} for name in CONTRACT_OUTPUTS[role]
     }
-    assert list(root["output"]) == sorted(root["output"])
     assert files.main.endswith(b"}\n")
     assert json.loads(files.tfvars) == ROLES[role]
     assert list(json.loads(files.tfvars)) == list(CONTRACT_INPUTS[role])
