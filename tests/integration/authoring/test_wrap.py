@@ -108,7 +108,7 @@ def test_values_are_saved_privately_with_the_precedence_of_terraform(
 
 
 def test_secrets_stay_out_of_the_image_or_are_reported() -> None:
-    key = "-----BEGIN PRIVATE KEY-----"
+    key = "-----BEGIN PRIVATE KEY-----\nbm90IGEgcmVhbCBrZXk="
     files = {
         "main.tf": 'variable "size" {}\nvariable "vpn_psk" {}\nvariable "user_data" {}',
         "terraform.tfvars.json": json.dumps({"vpn_psk": "hunter2", "user_data": "join\nhunter2"}),
@@ -120,7 +120,10 @@ def test_secrets_stay_out_of_the_image_or_are_reported() -> None:
     output = wrap(files, "--var-file old/prod.json")
     assert re.findall(r"old/(\S+):1: warning", output) == ["kubeconfig", "prod.json", "ssh/id_rsa"]
     assert "must not be secrets: size\n" in output
-    assert build("--no-verify --include *.yaml", "new").exit_code == 0
+    rejected = build("--no-verify --ignore packed-secret", "new")
+    assert rejected.exit_code == 1
+    assert "wrapped/kubeconfig, wrapped/ssh/id_rsa." in rejected.stderr
+    assert build("--no-verify --include *.yaml --include kubeconfig --include id_rsa", "new").exit_code == 0
     assert [name for name, (_, content) in image_files().items() if b"hunter2" in content] == []
 
 

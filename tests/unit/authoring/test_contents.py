@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import textwrap
 from pathlib import Path
 
 import pytest
@@ -10,7 +12,9 @@ from tests.support.modules import STATE_HEADER, write_files
 from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.building.contents import remove_ignored_files, select_files
 from captf_controllers.authoring.building.ignore_files import MAX_IGNORE_FILE_BYTES
-from captf_controllers.authoring.building.packed_secrets import packed_secret_findings
+from captf_controllers.authoring.building.packed_secrets import packed_secret_findings, reject_secrets
+
+PRIVATE_KEY = "-----BEGIN RSA PRIVATE KEY-----\nbm90IGEgcmVhbCBrZXk=\n-----END RSA PRIVATE KEY-----\n"
 
 
 def packed(directory: Path, files: dict[str, str | bytes], *include: str) -> list[str]:
@@ -163,7 +167,7 @@ def test_files_that_look_like_credentials_are_reported(tmp_path: Path) -> None:
         "old.json": '{"serial": 1, "lineage": "6f3c1c1e-0d7b-4a57-9d3e-1f2a3b4c5d6e"}',
         "project-openrc.sh": "",
         "terraform.tfvars.prod": 'password = "hunter2"',
-        "user-data.tftpl": "ssh_keys:\n  rsa_private: |\n    -----BEGIN RSA PRIVATE KEY-----\n",
+        "user-data.tftpl": "ssh_keys:\n  rsa_private: |\n" + textwrap.indent(PRIVATE_KEY, "    "),
     }
     others = {"credentials.tf": "", "credentials.env.example": "", "run.sh": "TOKEN=$(login)\nPASSWORD=\n"}
     others |= {"terraform.tfvars.example": "", "a.tfvars.tmpl": "", "README.md": "PM_PASS=example"}
@@ -171,6 +175,45 @@ def test_files_that_look_like_credentials_are_reported(tmp_path: Path) -> None:
         ["a.tfvars.exemple", "a.tfvars-example", "a.tfvars.dist", "a.tfvars.template"], ""
     )
     assert reported(write_files(tmp_path, secrets | others)) == list(secrets)
+
+
+@pytest.mark.parametrize(
+    ("name", "content"),
+    [
+        ("id_rsa", PRIVATE_KEY),
+        ("from-windows.pem", PRIVATE_KEY.replace("\n", "\r\n").encode("utf-16")),
+        ("after-a-long-chain.pem", "certificate\n" * 10_000 + PRIVATE_KEY),
+        ("account.json", json.dumps({"private_key": PRIVATE_KEY})),
+        ("key.tf", f"locals {{\nkey = <<END\n{PRIVATE_KEY}END\n}}"),
+        ("admin.conf", "    client-key-data: LS0tLS1CRUdJTg=="),
+        ("client.bin", b"\x30\x82\x0a\x00\x02\x01\x03\x30\x82"),
+        ("login.sh", "#!/bin/sh\nexport PM_PASS=hunter2"),
+        ("clouds.yaml", "auth:\n  password: hunter2"),
+        ("credentials", "[default]\naws_secret_access_key = hunter2"),
+    ],
+    ids=lambda value: value[:24],
+)
+def test_secret_stops_the_build_unless_its_file_is_named(
+    tmp_path: Path, name: str, content: str | bytes
+) -> None:
+    files = select_files(write_files(tmp_path, {f"files/{name}": content})).packed
+    for include in ([], ["*"], ["files"]):
+        with pytest.raises(AuthoringError, match=f"use --include files/{name}"):
+            reject_secrets(tmp_path, files, include)
+    reject_secrets(tmp_path, files, [name])
+    reject_secrets(tmp_path, files, [f"files/{name}"])
+
+
+def test_name_alone_does_not_stop_the_build(tmp_path: Path) -> None:
+    files = {
+        "secret-store.yaml": "tokenSecretRef:\n  key: password\nsecretKey: a\nautomountServiceAccountToken: false",
+        "get-kubeconfig.sh": "#!/bin/sh\ntoken=$(login)",
+        "clouds.yaml": "password: ${password}",
+        "id_ed25519.pub": "ssh-ed25519 AAAAexample",
+        "README.md": "-----BEGIN PRIVATE KEY-----\n...\n-----END PRIVATE KEY-----",
+        "key.tftpl": "-----BEGIN PRIVATE KEY-----\n${key}\n-----END PRIVATE KEY-----",
+    }
+    reject_secrets(tmp_path, select_files(write_files(tmp_path, files)).packed, [])
 
 
 def test_files_that_git_ignores_are_reported_once(tmp_path: Path) -> None:
