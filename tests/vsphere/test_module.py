@@ -124,6 +124,7 @@ def test_vm_gets_its_data_through_guestinfo_and_is_destroyed_after_a_power_off(
     assert guestinfo(vm, "userdata") == BOOTSTRAP
     metadata = yaml.safe_load(guestinfo(vm, "metadata"))
     assert (metadata["local-hostname"], metadata["kubernetes_version"]) == ("web", "v1.33.0")
+    assert metadata["redact"] == ["userdata"]
     interfaces = metadata["network"]["ethernets"].values()
     assert [each["addresses"] for each in interfaces] == [["192.0.2.10/24"], ["198.51.100.10/24"]]
     assert [each["match"]["macaddress"] for each in interfaces] == vm["macAddresses"]

@@ -374,6 +374,18 @@ def test_locked_version_decides_whether_a_program_is_needed() -> None:
             4,
             "Set source_raw.data of proxmox_virtual_environment_file.seed",
         ),
+        *(
+            (
+                block(
+                    "resource proxmox_virtual_environment_vm vm",
+                    f"initialization {{ {argument} = proxmox_virtual_environment_file.seed.id }}",
+                )
+                + block("resource proxmox_virtual_environment_file seed", 'source_raw { data = "a" }'),
+                1,
+                "a new proxmox_virtual_environment_file",
+            )
+            for argument in ("meta_data_file_id", "network_data_file_id", "vendor_data_file_id")
+        ),
     ],
 )
 def test_note_names_the_argument_that_takes_the_user_data(text: str, line: int, edit: str) -> None:
