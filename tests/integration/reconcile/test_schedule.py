@@ -235,7 +235,7 @@ def test_refresh_that_provisions_a_machine_is_not_a_background_job(harness: Harn
     harness.settle("TerraformMachine", "m1")
     pending = {**OUTPUTS["TerraformMachine"], "health": {"state": "pending", "healthy": False}}
     harness.finish_job(harness.running_job("m1", op="apply"), state=pending)
-    harness.restart(max_active_jobs=5)
+    harness.restart(max_active_jobs=6)  # The namespace has 5 of them.
     for index in range(4):  # Background Jobs start only while less than 80 % of the slots are in use.
         harness.take_slot(f"burst-{index}")
     harness.settle("TerraformMachine", "m1")
