@@ -40,8 +40,10 @@ def isolated_variables(inherited: Mapping[str, str], home: Path) -> dict[str, st
         for name, value in inherited.items()
         if any(fnmatchcase(name, pattern) for pattern in _INHERITED)
     }
-    if variables.keys() & {"HTTPS_PROXY", "https_proxy"}:
-        exceptions = inherited.get("no_proxy") or inherited.get("NO_PROXY")
+    # The tests that set a proxy use the names in lower case, which those in upper case would override.
+    if proxy := variables.pop("HTTPS_PROXY", None) or variables.get("https_proxy"):
+        variables["https_proxy"] = proxy
+        exceptions = inherited.get("NO_PROXY") or inherited.get("no_proxy")
         variables["no_proxy"] = f"{_NO_PROXY},{exceptions}" if exceptions else _NO_PROXY
     return variables | {
         "HOME": str(home),
