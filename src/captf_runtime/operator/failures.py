@@ -14,6 +14,7 @@ from captf_runtime.client import (
     TransportError,
     Unauthorized,
 )
+from captf_runtime.client.secret_errors import SCHEMA_VIOLATION, SECRET_PATH
 from captf_runtime.controller import NotLeader, ReconcileError, ReconcileTimeout, Stopping, TerminalError
 from captf_runtime.operator.registration import Registration
 from captf_runtime.resources import AlreadyOwned, ObjectShapeError
@@ -30,11 +31,6 @@ _USER_FACING: Final = (
 _RBAC_DENIAL: Final = re.compile(r'cannot (\w+) resource "([^"]+)" in API group "([^"]*)"')
 #: The API server passes on these errors of etcd with status 500, although a retry cannot succeed.
 _TOO_LARGE: Final = ("request is too large", "larger than max")
-_SECRET_PATH: Final = re.compile(r"/api/v1(/namespaces/[^/]+)?/secrets(/.*)?")
-#: Server-side apply reports a schema violation only in its message. The rejected value follows the match.
-_SCHEMA_VIOLATION: Final = re.compile(
-    r"(?:\): |\n  )\.([\w./-]+): (field not declared in schema|expected (?:string|map|list|boolean|numeric))"
-)
 
 
 def failure_message(error: BaseException, own_server: str = "") -> str:
@@ -47,7 +43,7 @@ def failure_message(error: BaseException, own_server: str = "") -> str:
     if own_server and isinstance(error, ApiError) and is_from_other_server(error, own_server):
         return f"API server {error.server}: {failure_message(error)}"
     if isinstance(error, ApiError) and _may_quote_secret(error):
-        causes = [(each.field, each.reason) for each in error.causes] or _SCHEMA_VIOLATION.findall(
+        causes = [(each.field, each.reason) for each in error.causes] or SCHEMA_VIOLATION.findall(
             error.message
         )
         fields = ", ".join(f"{field} ({reason})" for field, reason in causes) or "see the operator's log"
@@ -65,7 +61,7 @@ def is_from_other_server(error: ApiError, own_server: str) -> bool:
 
 def _may_quote_secret(error: ApiError) -> bool:
     """Return whether the API server rejected the content of a Secret. Its message can then quote the data."""
-    return bool(error.code and _SECRET_PATH.fullmatch(error.path)) and not isinstance(
+    return bool(error.code and SECRET_PATH.fullmatch(error.path)) and not isinstance(
         error, (NotFound, Forbidden)
     )
 
