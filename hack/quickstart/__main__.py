@@ -16,7 +16,7 @@ from hack.quickstart.engine import Engine
 from hack.quickstart.kind import Kind
 from hack.quickstart.management import Management
 from hack.quickstart.module_images import build_modules
-from hack.quickstart.settings import DEFAULT_NAME, FALLBACK_VERSION, Files, Settings, existing_file
+from hack.quickstart.settings import DEFAULT_NAME, Files, Settings, existing_file
 from hack.quickstart.workload import Workload, template_variables, with_server
 from hack.release import REPOSITORY
 
@@ -41,10 +41,8 @@ def create(environment: Mapping[str, str]) -> None:
     else:
         tls = {name: environment[name] for name in TLS_VARIABLES if environment.get(name)}
         credentials = {"DOCKER_HOST": settings.docker_endpoint, **tls}
-    if not settings.kubernetes_version:
-        settings = replace(
-            settings, kubernetes_version=kind.kubernetes_version() if kind else FALLBACK_VERSION
-        )
+    if kind and not settings.kubernetes_version:
+        settings = replace(settings, kubernetes_version=kind.kubernetes_version())
     management = Management(settings.management_kubeconfig or files.management_kubeconfig)
     architecture = management.architecture()
     kind_clusters = [] if settings.builder.pushes else [_kind_cluster_for_images(management)]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from hack.commands import run
-from hack.quickstart.settings import FALLBACK_VERSION
+from hack.quickstart.settings import CGROUP_V1_VERSION
 
 
 class Kind:
@@ -46,4 +46,4 @@ def _kind(*arguments: str | Path) -> str:
 def _image_options() -> list[str]:
     """Return the options that replace kind's default image, whose kubelet does not start with cgroup v1."""
     is_supported = run("docker", "info", "--format={{.CgroupVersion}}").strip() != "1"
-    return [] if is_supported else [f"--image=kindest/node:{FALLBACK_VERSION}"]
+    return [] if is_supported else [f"--image=kindest/node:{CGROUP_V1_VERSION}"]

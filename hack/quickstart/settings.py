@@ -13,8 +13,8 @@ from hack.quickstart import QuickstartError
 from hack.release import DIST, VERSION
 
 DEFAULT_NAME = "quickstart"
-#: The last release that runs with cgroup v1. It is used where the default of the installed kind does not apply.
-FALLBACK_VERSION = "v1.34.3"
+#: The last release that runs with cgroup v1. kind runs it on such a host, in place of its own default.
+CGROUP_V1_VERSION = "v1.34.3"
 
 
 @dataclass(frozen=True)
@@ -102,6 +102,11 @@ class Settings:
         if endpoint and not re.fullmatch(r"tcp://[^/\s]+:\d+", endpoint):
             raise QuickstartError(
                 f"DOCKER_ENDPOINT={endpoint}: must be tcp://HOST:PORT, at an address that pods can reach."
+            )
+        if kubeconfig and not version:
+            raise QuickstartError(
+                "With MANAGEMENT_KUBECONFIG, set KUBERNETES_VERSION to a maintained release that is a tag of "
+                "kindest/node, in the form v1.MINOR.PATCH."
             )
         socket = environment.get("DOCKER_SOCKET") or "/var/run/docker.sock"
         if not re.fullmatch(r'/[^,"]+', socket):

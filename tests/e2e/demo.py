@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import yaml
 from tests.e2e.cluster import Cluster, is_true, status
 from tests.e2e.images import Images
-from tests.e2e.simulated_nodes import EXTERNAL_ETCD, Workload
+from tests.e2e.simulated_nodes import EXTERNAL_ETCD, KUBERNETES_VERSION, Workload
 
 from captf_runtime.objects import Object
 
@@ -50,6 +50,7 @@ class Demo:
             "--infrastructure=terraform",
             f"--flavor={flavor}",
             f"--target-namespace={self.namespace}",
+            f"--kubernetes-version={KUBERNETES_VERSION}",
             "--worker-machine-count=1",
             environment={
                 "CLUSTER_MODULE_IMAGE": self.images.cluster,

@@ -132,6 +132,8 @@ class Workload(Cluster):
             self.apply(json.dumps(KUBEADM_CONFIG))
 
 
+#: The version that the simulated cluster reports. No Kubernetes of this version runs.
+KUBERNETES_VERSION = "v1.34.0"
 #: With this `clusterConfiguration.etcd`, a KubeadmControlPlane does not check etcd members.
 EXTERNAL_ETCD = {
     "external": {
@@ -148,7 +150,7 @@ KUBEADM_CONFIG = {
     "metadata": {"name": "kubeadm-config", "namespace": "kube-system", "labels": {E2E_LABEL: "true"}},
     "data": {
         "ClusterConfiguration": "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\n"
-        "kubernetesVersion: v1.34.0\n"
+        f"kubernetesVersion: {KUBERNETES_VERSION}\n"
     },
 }
 

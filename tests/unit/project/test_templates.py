@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 import yaml
 from hack import release
@@ -115,3 +117,8 @@ def test_control_plane_is_replaced_before_its_certificates_expire(name: str) -> 
     }
     rollout = spec.get("rollout") or patched["/spec/template/spec/rollout"]
     assert rollout == {"before": {"certificatesExpiryDays": 30}}
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+def test_kubernetes_version_has_no_default_that_could_age(flavor: str) -> None:
+    assert set(re.findall(r"\$\{KUBERNETES_VERSION.", release.template(flavor))) == {"${KUBERNETES_VERSION}"}

@@ -81,7 +81,7 @@ def test_default_creates_a_kind_cluster_and_never_uses_the_default_kubeconfig(st
 
 @pytest.mark.parametrize(
     ("on_kind", "given", "expected"),
-    [(True, "", "v1.37.0"), (True, "v1.36.1", "v1.36.1"), (False, "", "v1.34.3")],
+    [(True, "", "v1.37.0"), (True, "v1.36.1", "v1.36.1"), (False, "v1.36.1", "v1.36.1")],
 )
 def test_version_defaults_to_the_node_image_of_kind(
     stubs: Stubs, on_kind: bool, given: str, expected: str
@@ -183,6 +183,7 @@ def test_missing_prerequisite_is_reported_before_anything_is_created(
     [
         {"CLUSTER_NAME": "../x"},
         {"KUBERNETES_VERSION": "1.34"},
+        {"KUBERNETES_VERSION": "", "MANAGEMENT_KUBECONFIG": __file__, "DOCKER_ENDPOINT": "tcp://a.invalid:1"},
         {"CONTROL_PLANE_MACHINE_COUNT": "2"},
         {"WORKER_MACHINE_COUNT": "-1"},
         {"MANAGEMENT_KUBECONFIG": __file__},
