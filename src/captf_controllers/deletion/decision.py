@@ -144,7 +144,7 @@ def _why_abandonable(facts: Facts, state: CheckedState) -> str | None:
         if facts.side_effect.reason == reasons.LEFT_BEHIND:
             return "clusterctl move may have left this object behind"
         return f"Paused {facts.side_effect.reason}"
-    if facts.failed_destroy:
+    if facts.failed_destroy and facts.failed_destroy.permits_abandon:
         return f"the last destroy failed: ApplyJobSucceeded {facts.failed_destroy.reason}"
     return None
 

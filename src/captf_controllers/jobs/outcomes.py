@@ -63,6 +63,8 @@ class FinishedJob:
     stopped_late: bool = False
     #: The Job stopped because it could not find resources that may still exist.
     resources_missing: bool = False
+    #: The runner is from another release, and has stopped before it ran Terraform.
+    wrong_runner: bool = False
     #: The Job has failed, `status.lastRun` already names it, and its pod is gone. Such a Job can look new again, after
     #: a crash or in a lagging cache. The status then has details from the pod that this value lacks.
     is_reread: bool = False
@@ -208,7 +210,14 @@ def classify(job: JobView, pods: Sequence[PodFacts], *, earlier_interruptions: i
         pull_failed=pod is not None and pod.pull_failure is not None,
         image_invalid=kind == "image-layout",
         resources_missing=resources_missing,
+        wrong_runner=_has_wrong_runner(job, result),
     )
+
+
+def _has_wrong_runner(job: JobView, result: RunResult | None) -> bool:
+    if result is not None:
+        return result.error is not None and result.error.is_from_wrong_runner
+    return job.stop is not None and job.stop.cause == "WrongRunner"
 
 
 def _read_result(job: JobView, pod: PodFacts | None) -> RunResult | None:
@@ -255,6 +264,7 @@ def outcome_from_annotations(job: JobView) -> FinishedJob:
         plan_changed=failed and job.marked(storage_keys.PLAN_CHANGED),
         plan_unreadable=unreadable,
         resources_missing=failed and job.marked(storage_keys.RESOURCES_MISSING),
+        wrong_runner=failed and job.marked(storage_keys.WRONG_RUNNER),
     )
 
 
@@ -305,6 +315,7 @@ def annotate_outcome(client: Verbs, finished: FinishedJob) -> Object | None:
         storage_keys.PLAN_CHANGED: finished.plan_changed,
         storage_keys.PLAN_UNREADABLE: finished.plan_unreadable,
         storage_keys.RESOURCES_MISSING: finished.resources_missing,
+        storage_keys.WRONG_RUNNER: finished.wrong_runner,
     }
     annotations = {key: keys.TRUE for key, flag in flags.items() if flag}
     if finished.plan_hash:
@@ -370,7 +381,7 @@ def may_have_applied_now(
     The evidence is, in this order: the runner's result, the progress that the runner wrote to the durable inputs
     Secret, the pod, and a state lock that has not changed since the Job was created.
     """
-    if job.op != "apply" or job.succeeded or job.waits_for_approval:
+    if job.op != "apply" or job.succeeded or job.waits_for_approval or job.wrong_runner:
         return False
     if job.result is not None:
         # A runner that is interrupted between its plan and its apply lists the apply step without having run it.

@@ -46,7 +46,7 @@ class StopSignals:
     deleting: bool = False
     retain: bool = False
     abandon: bool = False
-    destroy_failed: bool = False  # An earlier destroy Job failed.
+    destroy_failed: bool = False  # An earlier destroy Job failed in a way that permits an abandon.
     changed: bool = False  # The image, variables or Job settings changed after the Job was created.
     blocks_other_object: bool = False  # Another object waits for the Job at the operation gate.
 
@@ -138,6 +138,8 @@ def _reason_to_stop(
             return Stop("Unwanted", "a user abandoned the infrastructure")
         if not_started and job.op not in ("destroy", "restore"):
             return Stop("Unwanted", "it had not started when the object was deleted")
+    if not_started and any(pod.sidecar_rejects_arguments for pod in pods if pod.job_uid == job.uid):
+        return Stop("WrongRunner", "the sidecar rejects its arguments")
     if not_started and signals.changed:
         return Stop("Unwanted", "it had not started when its image, inputs or Job settings changed")
     urgent = signals.blocks_other_object or (signals.deleting and signals.abandon)

@@ -40,6 +40,9 @@ from captf_runtime.objects import (
 SOURCE_CONTAINER: Final = "source"
 """Name of the container that runs the module image."""
 
+SIDECAR_CONTAINER: Final = "runner"
+"""Name of the container that serves the state."""
+
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _T = TypeVar("_T")
 
@@ -93,15 +96,15 @@ class JobPhase(Enum):
 class Stop(msgspec.Struct, frozen=True, omit_defaults=True):
     """The reason why CAPTF stopped a Job. It is stored in a Job annotation, because stopping a Job deletes its pod.
 
-    `CannotPull` and `CannotStart` count as failures, and `Unwanted` counts as an interruption. `RunSucceeded` and
-    `RunFailed` mean that the run had ended but a sidecar kept the pod running. Only these two set `result` and
-    `image_id`.
+    `CannotPull`, `CannotStart` and `WrongRunner` count as failures, and `Unwanted` counts as an interruption.
+    `RunSucceeded` and `RunFailed` mean that the run had ended but a sidecar kept the pod running. Only these two set
+    `result` and `image_id`.
 
     `at` is set if the Job counts as finished from that time on, without a condition from Kubernetes: its run had ended,
     or it was suspended before it had a pod. `for_fallback` marks an `Unwanted` Job that could not pull its image.
     """
 
-    cause: Literal["CannotPull", "CannotStart", "Unwanted", "RunSucceeded", "RunFailed"]
+    cause: Literal["CannotPull", "CannotStart", "WrongRunner", "Unwanted", "RunSucceeded", "RunFailed"]
     detail: str = ""
     at: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
     result: str = ""
@@ -332,6 +335,8 @@ _OUTSIDE_DISRUPTIONS: Final = frozenset(
 _NODE_SHUTDOWN_REASONS: Final = frozenset({"Terminated", "NodeShutdown"})
 #: The reasons of a terminated container whose process never ran.
 _START_ERRORS: Final = frozenset({"StartError", "ContainerCannotRun"})
+#: The runner's exit status for a command line that it rejects.
+_USAGE_ERROR: Final = 2
 #: Some releases of runc quote an invalid environment variable with its value, which may be a credential.
 _VARIABLE_VALUE: Final = re.compile(r"(?is)(environment variable[^=]*)=.*")
 
@@ -368,6 +373,7 @@ class PodFacts:
     node: str = ""
     grace_ends: datetime | None = None  # The time by which a terminating pod should have stopped.
     has_drain_label: bool = False
+    sidecar_rejects_arguments: bool = False  # CAPTF's sidecar has exited with a usage error.
 
     @property
     def ended(self) -> bool:
@@ -440,6 +446,12 @@ def pod_facts(pod: Mapping[str, Any]) -> PodFacts:
         node=mapping_at(pod, "spec").get("nodeName", ""),
         grace_ends=time_of(mapping_at(pod, "metadata").get("deletionTimestamp")),
         has_drain_label=labels_of(pod).get(labels.DRAIN) == WAIT_COMPLETED,
+        sidecar_rejects_arguments=any(
+            mapping_at(one, state, "terminated").get("exitCode") == _USAGE_ERROR
+            for one in status.get("initContainerStatuses") or ()
+            for state in ("state", "lastState")
+            if one.get("name") == SIDECAR_CONTAINER
+        ),
     )
 
 

@@ -105,6 +105,7 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (reasons.JOB_DEADLINE_EXCEEDED, ""): Advice(*_TRY_AGAIN, *_GIVE_UP),
     (reasons.IMAGE_PULL_FAILED, ""): Advice(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
     (reasons.IMAGE_INVALID, ""): Advice(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
+    (reasons.RUNNER_MISMATCH, ""): Advice(do.RETRY, *do.RETAIN),
     (reasons.JOB_CANNOT_START, ""): Advice(*do.END_REJECTION, do.RETRY, *_NO_DESTROY),
     **{
         (reasons.JOB_POD_STRANDED, cause): Advice(*do.STRANDED_NODE) for cause in ("", reasons.DESTROY_FAILED)

@@ -261,11 +261,12 @@ class Evidence:
         """Return the facts about a deletion that can stop the object's active Job. The object is not paused."""
         if not self.deleting:
             return StopSignals()
+        failed = _failed_destroy(self.jobs, self.previous.failed_destroy, self.ineffective_destroy)
         return StopSignals(
             deleting=True,
             retain=policy == "Retain",
             abandon=self.annotation(keys.ABANDON_INFRASTRUCTURE) == self.uid,
-            destroy_failed=self.jobs.failures("destroy").n > 0,
+            destroy_failed=failed is not None and failed.permits_abandon,
         )
 
     @property

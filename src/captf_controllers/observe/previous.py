@@ -36,6 +36,11 @@ class FailedJob(NamedTuple):
     def of(cls, failure: Observation) -> FailedJob:
         return cls(failure.job, failure.reason, failure.finding, failure.cause, failure.moved_providers)
 
+    @property
+    def permits_abandon(self) -> bool:
+        """False if the runner was from another release. That shows nothing about the destroy, which has not run."""
+        return self.reason != reasons.RUNNER_MISMATCH
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Previous:

@@ -245,7 +245,7 @@ def for_backoff(facts: Facts) -> Wait:
     condition = _failure(
         failed.reason, failed.error, failed.name, cause, moved_providers=failed.moved_providers
     )
-    context = {**deletion_context(facts, abandonable=True), "in_backoff": True}
+    context = {**deletion_context(facts, abandonable=failed.permits_abandon), "in_backoff": True}
     retry = next_attempt(facts.next_attempt)
     return wait(facts.subject, "DeletingBackoff", facts.destroy_backoff, condition, context, retry)
 
@@ -274,7 +274,8 @@ def for_blocker(
     elif reason in (reasons.DESTROY_FAILED, TOO_LARGE):
         condition = _failure(reason, detail)
     else:
-        cause = blocker.cause or (reasons.DESTROY_FAILED if facts.failed_destroy else "")
+        has_failed = facts.failed_destroy is not None and facts.failed_destroy.permits_abandon
+        cause = blocker.cause or (reasons.DESTROY_FAILED if has_failed else "")
         condition = Observation(condition_type(operation), types.UNKNOWN, reason, detail, cause=cause)
         if reason == reasons.WAITING_FOR_DRAIN and facts.abandon_requested and not facts.drain:
             advice = f"The abandon takes effect if a drain lasts {BLOCKED_DRAIN_MINUTES} minutes."
