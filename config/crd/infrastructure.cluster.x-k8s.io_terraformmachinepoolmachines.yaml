@@ -88,7 +88,7 @@ spec:
                     maxItems: 100
                     x-kubernetes-list-type: atomic
                   moduleHash:
-                    description: A hash of the module's image and variables.
+                    description: A hash of the module's image and of the variables that are not from a Secret.
                     type: string
                     maxLength: 64
                     minLength: 1
@@ -208,6 +208,12 @@ spec:
                 description: Set while the creation or the destroy of the member's instance is retried.
                 type: object
                 properties:
+                  attemptHash:
+                    description: A keyed hash of the image and the variables of the latest attempt. A change ends
+                      the backoff.
+                    type: string
+                    maxLength: 64
+                    minLength: 1
                   count:
                     description: The number of consecutive failures.
                     type: integer

@@ -21,7 +21,10 @@ class MemberOrigin(Wire, frozen=True):
         tuple[Annotated[str, text("The name of a failure domain.", 1, 256)], ...] | None,
         items("The failure domains that the MachinePool requested.", 100),
     ] = None
-    module_hash: Annotated[str | None, text("A hash of the module's image and variables.", 1, 64)] = None
+    module_hash: Annotated[
+        str | None,
+        text("A hash of the module's image and of the variables that are not from a Secret.", 1, 64),
+    ] = None
 
 
 class MemberFailure(Wire, frozen=True):
@@ -32,6 +35,14 @@ class MemberFailure(Wire, frozen=True):
     retry_time: Annotated[
         datetime | None,
         doc("The earliest time of the next attempt. Until then, applies do not repeat the failed change."),
+    ] = None
+    attempt_hash: Annotated[
+        str | None,
+        text(
+            "A keyed hash of the image and the variables of the latest attempt. A change ends the backoff.",
+            1,
+            64,
+        ),
     ] = None
 
 

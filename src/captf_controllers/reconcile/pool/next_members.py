@@ -34,6 +34,7 @@ class Member:
     """The facts about one member of a pool.
 
     Attributes:
+        created: the creation time of the member's object, in seconds since the epoch.
         failures: the number of consecutive failures to create or destroy the member's instance.
         undeletable: the last attempt to destroy the member has failed.
         ready: the Node of the member's Machine is Ready, and the instance is not terminated.
@@ -41,8 +42,9 @@ class Member:
         warming_up: the Node has been Ready for less than `minReadySeconds`.
         unhealthy: a MachineHealthCheck asks for the replacement of the Machine.
         needs_person: the Node has been down for a while, and only a user replaces the Machine.
+        protected: the Node is not Ready or the instance is in doubt, but the member may have data to keep.
         marked: the Machine has the annotation `cluster.x-k8s.io/delete-machine`.
-        outdated: the setting of the MachinePool whose change requires the member's replacement, or "".
+        outdated: the setting whose change requires the member's replacement, or "".
         removable: the member has a Machine through which it can be drained, or it has no instance.
         waiting_for: what the member waits for, as a sentence, or "" if it is ready.
     """
@@ -50,6 +52,7 @@ class Member:
     name: str
     stage: Stage = "active"
     failure_domain: str | None = None
+    created: float = 0.0
     failures: int = 0
     undeletable: bool = False
     has_instance: bool = True
@@ -58,6 +61,7 @@ class Member:
     warming_up: bool = False
     unhealthy: bool = False
     needs_person: bool = False
+    protected: bool = False
     marked: bool = False
     outdated: str = ""
     removable: bool = True
@@ -65,7 +69,7 @@ class Member:
 
     @property
     def available(self) -> bool:
-        return self.ready and not self.warming_up
+        return self.ready and not self.warming_up and not self.in_doubt
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,13 +88,19 @@ class Changes:
 
 
 def decide(
-    members: Sequence[Member], replicas: int, domains: Sequence[str], due: Collection[str] = ()
+    members: Sequence[Member],
+    replicas: int,
+    domains: Sequence[str],
+    due: Collection[str] = (),
+    *,
+    paused: bool = False,
 ) -> Changes:
     """Return the members to add and to remove, so that the pool has `replicas` healthy and up-to-date members.
 
     - Unhealthy members are removed. A member that is removed is replaced at once, so that its pods can move.
     - Outdated members are replaced one at a time. An extra member is added first, and the outdated one is removed
-      when the Nodes of all up-to-date members have been Ready for `minReadySeconds`.
+      when the Nodes of all up-to-date members have been Ready for `minReadySeconds`. While the rollout is
+      `paused`, neither step happens.
     - A held member is not replaced, because its instance keeps running.
     - A member whose instance could not be created is retried if it is in `due`. After repeated failures, it is
       replaced by a member in another failure domain.
@@ -102,12 +112,12 @@ def decide(
     never_created = [one for one in members if one.name in broken and one.failures]
     destroy_failed = [one for one in members if one.stage == "drained" and one.failures]
 
-    remove = broken | _surplus(active, replicas)
+    remove = broken | _surplus(active, replicas, paused=paused)
 
     missing = replicas - len(active) - len(held)
     # A rollout waits until the previous member is gone, but not for a member whose creation or destroy keeps failing.
     leaving = set(members).difference(active, never_created, destroy_failed)
-    if missing == 0 and not leaving and _needs_rollout(active, replicas):
+    if missing == 0 and not leaving and not paused and _needs_rollout(active, replicas):
         missing = 1  # The extra member of the rollout.
     add = _domains_of_new_members(missing, never_created, [*active, *held], domains)
 
@@ -132,11 +142,11 @@ def _needs_rollout(active: Sequence[Member], replicas: int) -> bool:
     return replicas > 0 and any(one.outdated for one in active)
 
 
-def _surplus(active: Sequence[Member], replicas: int) -> dict[str, str]:
+def _surplus(active: Sequence[Member], replicas: int, *, paused: bool) -> dict[str, str]:
     """Return the members to remove because there are more than `replicas`, each with the cause."""
     count = len(active) - replicas
     new_members_are_available = all(one.available for one in active if not one.outdated)
-    if _needs_rollout(active, replicas) and not new_members_are_available:
+    if _needs_rollout(active, replicas) and (paused or not new_members_are_available):
         count -= 1  # An outdated member stays until its replacement is available.
     if count <= 0:
         return {}
@@ -156,19 +166,34 @@ def _domains_of_new_members(
 
 
 def _removal_order(active: Sequence[Member], count: int) -> list[Member]:
-    """Return `count` members: marked ones, then those that work least, then outdated ones, from full domains."""
+    """Return `count` members by `_removal_priority`. Among equals, take the newest from the fullest failure domains.
 
-    def priority(one: Member) -> tuple[bool, ...]:
-        may_exist = one.has_instance or one.ready or one.in_doubt
-        problems = one.failures > 0, not may_exist, not one.ready, one.in_doubt, one.warming_up
-        return one.marked, *problems, bool(one.outdated)
-
+    The newest member has the least data. It is also the extra member of a rollout that has been stopped.
+    """
     sizes: Counter[str | None] = Counter()
     ranked = []
-    for one in sorted(active, key=lambda one: (priority(one), one.name)):
+    for one in sorted(active, key=lambda one: (_removal_priority(one), one.created, one.name)):
         sizes[one.failure_domain] += 1
-        ranked.append(((priority(one), sizes[one.failure_domain], one.name), one))
+        ranked.append(((_removal_priority(one), sizes[one.failure_domain], one.created, one.name), one))
     return [one for _, one in sorted(ranked, key=lambda pair: pair[0], reverse=True)[:count]]
+
+
+def _removal_priority(member: Member) -> tuple[bool, ...]:
+    """Return a higher value for a member to remove earlier: a marked one, one that works less, then an outdated one.
+
+    A silent Node is no reason to erase data. A protected member therefore comes last, unless it is outdated. It then
+    comes before the outdated members that work.
+    """
+    is_outdated = bool(member.outdated)
+    may_exist = member.has_instance or member.ready or member.in_doubt
+    problems = member.failures > 0, not may_exist, not member.ready, member.in_doubt, member.warming_up
+    return (
+        member.marked,
+        is_outdated or not member.protected,
+        *(problem and not member.protected for problem in problems),
+        is_outdated,
+        member.protected,
+    )
 
 
 def _following_domains(failed: Iterable[Member], domains: Sequence[str]) -> Iterator[str]:
@@ -194,11 +219,8 @@ def _spread(members: Iterable[Member], domains: Sequence[str], count: int) -> It
         yield chosen
 
 
-def observe(members: Sequence[Member], changes: Changes, replicas: int, stale: int) -> Observation:
-    """Return the `MembersReady` condition, which names the members that the pool waits for.
-
-    `stale` is the number of members that predate the current image or variables.
-    """
+def observe(members: Sequence[Member], changes: Changes, replicas: int) -> Observation:
+    """Return the `MembersReady` condition, which names the members that the pool waits for."""
     for stage, reason in _STAGE_REASONS.items():
         if waiting := [one for one in members if one.stage == stage]:
             return _waiting(reason, waiting)
@@ -212,7 +234,7 @@ def observe(members: Sequence[Member], changes: Changes, replicas: int, stale: i
         return Observation(types.MEMBERS_READY, types.FALSE, reasons.MEMBER_NOT_READY, text)
     if waiting := [one for one in members if one.needs_person]:
         return _waiting(reasons.MEMBER_NOT_READY, waiting)._replace(cause=causes.NOT_REPLACED)
-    if waiting := [one for one in members if one.in_doubt or not one.available]:
+    if waiting := [one for one in members if not one.available]:
         # One error is enough, because the Machine of each member has its own.
         failed = [one for one in waiting if one.failures]
         if failed[1:]:
@@ -220,10 +242,6 @@ def observe(members: Sequence[Member], changes: Changes, replicas: int, stale: i
             return Observation(types.MEMBERS_READY, types.FALSE, reasons.MEMBER_NOT_READY, text)
         return _waiting(reasons.MEMBER_NOT_READY, failed or waiting)
     text = f"{len(members)} of {replicas} members are ready"
-    if stale:
-        text += (
-            f". {stale} of them predate the current image or variables; delete their Machines to replace them"
-        )
     return Observation(types.MEMBERS_READY, types.TRUE, reasons.MEMBERS_READY, text)
 
 
