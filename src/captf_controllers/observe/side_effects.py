@@ -73,8 +73,8 @@ class Ownership:
         owner: kind and name of that owner, such as `Machine m1`.
         missing: no object has the UID in the reference.
         replaced: an object with that name and another UID exists, is not terminating, and refers to this object.
-        outdated_above: the owner is terminating in a live Cluster, and a reference above it names an earlier UID of
-            this object, such as `MachineSet workers`.
+        outdated_above: the owner is terminating in a live Cluster, and a reference above it may name an earlier UID
+            of this object, such as `MachineSet workers`.
         verified: the controller has seen this object together with its owner before.
         restored_secrets: the object's Secrets are owned by an earlier object with the same name.
     """
@@ -104,7 +104,8 @@ def caused_by_stale_owner(ownership: Ownership) -> SideEffect | None:
             "this object was deleted before its first reconcile, and its Secrets name an earlier UID of it"
         )
     elif ownership.outdated_above:
-        found = f"{owner} is being deleted, and an owner reference names an earlier UID of {ownership.outdated_above}"
+        above = ownership.outdated_above
+        found = f"{owner} is being deleted, and an owner reference may name an earlier UID of {above}"
     else:
         return None
     return SideEffect(

@@ -377,25 +377,64 @@ def test_a_reconciled_machine_is_held_only_if_a_reference_above_it_is_outdated(
         assert case.job("destroy")
 
 
-@pytest.mark.parametrize("restored", [True, False])
-def test_a_missing_machine_set_holds_only_a_restored_machine(machine_case: Case, restored: bool) -> None:
+def test_a_machine_whose_machine_set_is_not_restored_yet_is_held(machine_case: Case) -> None:
     case, harness = machine_case, machine_case.harness
     case.provision()
-    if restored:
-        dump = cluster_backup.dump(harness)
-        cluster_backup.wipe(harness)
-        harness.advance(60)
-        restore_owner(case, dump)
-        for kind in (TERRAFORM_MACHINE, SECRET):
-            cluster_backup.create_again(harness, kind, dump[kind])
-        repair_owner_reference(case)
     objects = add_machine_owners(case, WORKERS)
-    case.settle()
     harness.client.patch(MACHINE_SET, "workers", {"metadata": {"finalizers": None}}, TEAM)
     delete_from_the_top(case, objects[:2])
+    assert_held(case, "StaleOwnerReference")
+
+
+def join_talos_control_plane(harness: Harness, machine: str, uid: str) -> None:
+    """Give a Machine an owner of a kind that the manager may not read."""
+    reference = {
+        "apiVersion": "controlplane.cluster.x-k8s.io/v1alpha3",
+        "kind": "TalosControlPlane",
+        "name": "talos",
+        "uid": uid,
+    }
+    metadata = {
+        "finalizers": ["cluster.x-k8s.io/test"],
+        "labels": {"cluster.x-k8s.io/control-plane": ""},
+        "ownerReferences": [reference],
+    }
+    harness.client.patch(MACHINE, machine, {"metadata": metadata}, TEAM)
+
+
+@pytest.mark.parametrize(
+    ("machine", "other", "held"),
+    [
+        ("has a Node", "has the same owner", False),
+        ("has a Node", "has the owner's new UID", True),
+        ("has a Node", "is terminating", True),
+        ("was restored", "has the same owner", False),
+        ("was restored", "is terminating", True),
+        ("has never joined", "is terminating", False),
+    ],
+)
+def test_another_machine_confirms_the_reference_to_an_owner_of_any_kind(
+    machine_case: Case, machine: str, other: str, held: bool
+) -> None:
+    case, harness = machine_case, machine_case.harness
+    if machine == "was restored":
+        restore_with_stale_owner(case, with_owner=True)
+        repair_owner_reference(case)
+        case.settle()
+    else:
+        case.provision()
+    if machine == "has a Node":
+        node = {"status": {"nodeRef": {"name": case.name}}}
+        harness.client.patch(MACHINE, case.name, node, TEAM, subresource="status")
+    harness.add(case.kind, "other", cluster=case.cluster)
+    join_talos_control_plane(harness, case.name, "old")
+    join_talos_control_plane(harness, "other", "new" if other == "has the owner's new UID" else "old")
+    if other == "is terminating":
+        harness.client.delete(MACHINE, "other", TEAM, propagation_policy="Background")
+    delete_from_the_top(case, [(MACHINE, case.name)])
     case.settle()
-    assert case.status_and_reason("Paused") == ("True/StaleOwnerReference" if restored else "False/NotPaused")
-    assert bool(case.jobs("destroy")) != restored
+    assert case.status_and_reason("Paused") == ("True/StaleOwnerReference" if held else "False/NotPaused")
+    assert held or case.jobs("destroy") or case.status_and_reason("ApplyJobSucceeded").endswith("ForDrain")
 
 
 def test_a_paused_restore_is_still_held_after_the_pause(cluster_case: Case) -> None:
