@@ -9,17 +9,10 @@ from pathlib import Path
 
 import yaml
 
+from captf_runtime.kubectl_yaml import read_documents
 from captf_runtime.objects import CUSTOM_RESOURCE_DEFINITION, Object
 
 _SUFFIXES = (".json", ".yaml", ".yml")
-
-
-class _Loader(yaml.SafeLoader):
-    """Reads a date and a bare `=` as strings, as kubectl does. Both occur in the examples and enums of schemas."""
-
-
-for _tag in ("timestamp", "value"):
-    _Loader.add_constructor(f"tag:yaml.org,2002:{_tag}", lambda loader, node: node.value)
 
 
 def read_crds(sources: Iterable[str | PathLike[str] | Object]) -> list[Object]:
@@ -33,7 +26,7 @@ def read_crds(sources: Iterable[str | PathLike[str] | Object]) -> list[Object]:
         raise TypeError('crds: must be a list, as in ["config/crd/bases"]')
     crds = []
     for index, source in enumerate(sources):
-        documents = [deepcopy(source)] if isinstance(source, dict) else _read_documents(Path(source))
+        documents = [deepcopy(source)] if isinstance(source, dict) else _read_files(Path(source))
         found = [
             each
             for each in documents
@@ -46,12 +39,12 @@ def read_crds(sources: Iterable[str | PathLike[str] | Object]) -> list[Object]:
     return crds
 
 
-def _read_documents(path: Path) -> list[object]:
+def _read_files(path: Path) -> list[object]:
     files = sorted(each for each in path.iterdir() if each.suffix in _SUFFIXES) if path.is_dir() else [path]
     documents: list[object] = []
     for file in files:
         try:
-            documents += yaml.load_all(file.read_bytes(), _Loader)
+            documents += read_documents(file.read_bytes())
         except OSError as error:
             raise ValueError(f"crds: cannot read {file}: {error.strerror}") from None
         except yaml.YAMLError as error:
