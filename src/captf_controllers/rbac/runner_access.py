@@ -10,6 +10,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
+from tenacity import RetryError, Retrying, retry_if_not_result, stop_after_attempt
+
 from captf_controllers.api import labels, names
 from captf_controllers.api.workspace import DEFAULT_SERVICE_ACCOUNT_NAME
 from captf_runtime.client import AlreadyExists, Conflict, NotFound, retry_on_conflict
@@ -139,32 +141,39 @@ def _bind(client: Verbs, namespace: str, account: str, job_running: bool) -> Non
             return True
         return _opted_in(client, namespace, name)
 
-    for _ in range(_CREATE_TRIES):
+    retrying = Retrying(retry=retry_if_not_result(bool), stop=stop_after_attempt(_CREATE_TRIES))
+    try:
+        retrying(_try_to_bind, client, namespace, account, may_stay)
+    except RetryError:
+        raise Conflict(
+            f"RoleBinding {namespace}/{BINDING} is repeatedly created and deleted by another client"
+        ) from None
+
+
+def _try_to_bind(client: Verbs, namespace: str, account: str, may_stay: Callable[[str], bool]) -> bool:
+    """Create or update the RoleBinding. Return False if another client has just created or deleted it."""
+    try:
+        binding = client.get(ROLE_BINDING, BINDING, namespace)
+    except NotFound:
+        fresh = _binding(namespace, subjects_after((), namespace, account, may_stay))
         try:
-            binding = client.get(ROLE_BINDING, BINDING, namespace)
-        except NotFound:
-            fresh = _binding(namespace, subjects_after((), namespace, account, may_stay))
-            try:
-                client.create(ROLE_BINDING, fresh, namespace)
-            except AlreadyExists:
-                # Another reconcile has just created the binding.
-                continue
-            return
-        _require_managed(binding, namespace)
-        present = binding.get("subjects") or []
-        wanted = subjects_after(present, namespace, account, may_stay)
-        if binding.get("roleRef") != _ROLE:
-            try:
-                # roleRef is immutable, so the binding must be recreated.
-                delete_as_read(client, ROLE_BINDING, binding)
-                client.create(ROLE_BINDING, _binding(namespace, wanted), namespace)
-            except (NotFound, Conflict, AlreadyExists):
-                continue
-            return
-        if wanted != [_plain_subject(subject) for subject in present]:
-            client.update(ROLE_BINDING, {**binding, "subjects": wanted})
-        return
-    raise Conflict(f"RoleBinding {namespace}/{BINDING} is repeatedly created and deleted by another client")
+            client.create(ROLE_BINDING, fresh, namespace)
+        except AlreadyExists:
+            return False
+        return True
+    _require_managed(binding, namespace)
+    present = binding.get("subjects") or []
+    wanted = subjects_after(present, namespace, account, may_stay)
+    if binding.get("roleRef") != _ROLE:
+        try:
+            # roleRef is immutable, so the binding must be recreated.
+            delete_as_read(client, ROLE_BINDING, binding)
+            client.create(ROLE_BINDING, _binding(namespace, wanted), namespace)
+        except (NotFound, Conflict, AlreadyExists):
+            return False
+    elif wanted != [_plain_subject(subject) for subject in present]:
+        client.update(ROLE_BINDING, {**binding, "subjects": wanted})
+    return True
 
 
 def _unbind(client: Verbs, namespace: str, account: str) -> None:

@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 import msgspec
+from tenacity import RetryError, Retrying, retry_if_exception_type, stop_after_attempt
 
 from captf_controllers.api import labels, ledger_keys, names
 from captf_controllers.api.owner import Owner
@@ -32,23 +33,26 @@ def read_accepted_access(reader: Reader, cluster: Owner, source: str = "") -> tu
 
 def accept_access(client: Verbs, cluster: Owner, entry: TestedAccess) -> None:
     """Add an entry, unless the write keeps conflicting. The other writers then most likely add the same access."""
+    retrying = Retrying(
+        retry=retry_if_exception_type((AlreadyExists, Conflict, NotFound)), stop=stop_after_attempt(_ATTEMPTS)
+    )
+    with suppress(RetryError):
+        retrying(_add_entry, client, cluster, entry)
+
+
+def _add_entry(client: Verbs, cluster: Owner, entry: TestedAccess) -> None:
     name = names.accepted_access_secret(cluster.name)
-    for _ in range(_ATTEMPTS):
-        stored = _read(client, cluster)
-        entries = _with_entry(_entries(stored, cluster), entry)
-        secret = owned_secret(cluster, name, {})
-        # The owner labels would make this one of the Secrets that a deletion retains or waits for.
-        secret["metadata"]["labels"] = {labels.MANAGED: labels.TRUE}
-        secret["metadata"]["annotations"] = {
-            ledger_keys.ACCEPTED_ACCESS: msgspec.json.encode(entries).decode()
-        }
-        with suppress(AlreadyExists, Conflict, NotFound):
-            if stored:
-                metadata = secret["metadata"] | {"resourceVersion": resource_version_of(stored)}
-                client.patch(SECRET, name, {"metadata": metadata}, cluster.namespace)
-            else:
-                client.create(SECRET, secret, cluster.namespace)
-            return
+    stored = _read(client, cluster)
+    entries = _with_entry(_entries(stored, cluster), entry)
+    secret = owned_secret(cluster, name, {})
+    # The owner labels would make this one of the Secrets that a deletion retains or waits for.
+    secret["metadata"]["labels"] = {labels.MANAGED: labels.TRUE}
+    secret["metadata"]["annotations"] = {ledger_keys.ACCEPTED_ACCESS: msgspec.json.encode(entries).decode()}
+    if stored:
+        metadata = secret["metadata"] | {"resourceVersion": resource_version_of(stored)}
+        client.patch(SECRET, name, {"metadata": metadata}, cluster.namespace)
+    else:
+        client.create(SECRET, secret, cluster.namespace)
 
 
 def readopt_accepted_access(client: Verbs, cache: Reader, cluster: Owner, *, restored: bool) -> bool:

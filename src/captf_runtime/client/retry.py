@@ -8,7 +8,10 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import TypeVar
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+from tenacity import RetryCallState, Retrying, retry_if_exception, stop_after_attempt
 
 from captf_runtime.backoff import exponential
 from captf_runtime.client.errors import (
@@ -75,16 +78,56 @@ def call_with_retries(
     Raises:
         ApiError: The last error, if it is not retryable, the attempts or the time ran out, or the client stopped.
     """
-    for number in range(1, ATTEMPTS):
-        try:
-            return attempt()
-        except ApiError as error:
-            if not is_retryable(error, write=write):
-                raise
-            delay = retry_delay(number, error, random.uniform)
-            if delay >= remaining() or sleep(delay, error):
-                raise
-    return attempt()
+    return _RETRYING(_Request(attempt, write, sleep, remaining))
+
+
+@dataclass(frozen=True, slots=True)
+class _Request(Generic[T]):
+    """The arguments of one `call_with_retries`."""
+
+    attempt: Callable[[], T]
+    write: bool
+    sleep: Callable[[float, ApiError], bool]
+    remaining: Callable[[], float]
+
+    def __call__(self) -> T:
+        return self.attempt()
+
+
+def _request_of(state: RetryCallState) -> _Request[object]:
+    assert isinstance(state.fn, _Request)
+    return state.fn
+
+
+def _error_of(state: RetryCallState) -> BaseException | None:
+    return state.outcome.exception() if state.outcome else None
+
+
+def _should_retry(state: RetryCallState) -> bool:
+    error = _error_of(state)
+    return error is not None and is_retryable(error, write=_request_of(state).write)
+
+
+def _is_exhausted(state: RetryCallState) -> bool:
+    return state.attempt_number == ATTEMPTS or state.upcoming_sleep >= _request_of(state).remaining()
+
+
+def _pause(state: RetryCallState) -> None:
+    error = _error_of(state)
+    if isinstance(error, ApiError) and _request_of(state).sleep(state.upcoming_sleep, error):
+        raise error
+
+
+# All requests share this object. A `Retrying` is a reference cycle, so one for each request would keep the request's
+# data in memory until the next garbage collection.
+_RETRYING = Retrying(
+    retry=_should_retry,
+    wait=lambda state: retry_delay(state.attempt_number, _error_of(state), random.uniform),
+    stop=_is_exhausted,
+    before_sleep=_pause,
+    sleep=lambda _seconds: None,  # `_pause` sleeps, because this hook does not get the request.
+    reraise=True,
+)
 
 
 def retry_on_conflict(
@@ -109,12 +152,13 @@ def retry_on_conflict(
     Raises:
         Conflict: All five attempts conflicted.
     """
-
-    for _ in range(CONFLICT_ATTEMPTS - 1):
-        try:
-            return fn()
-        except Conflict as error:
-            if error.kind != "resource-version":
-                raise
-        clock.sleep(CONFLICT_DELAY + draw(0.0, CONFLICT_JITTER * CONFLICT_DELAY))
-    return fn()
+    retrying = Retrying(
+        retry=retry_if_exception(
+            lambda error: isinstance(error, Conflict) and error.kind == "resource-version"
+        ),
+        wait=lambda _state: CONFLICT_DELAY + draw(0.0, CONFLICT_JITTER * CONFLICT_DELAY),
+        stop=stop_after_attempt(CONFLICT_ATTEMPTS),
+        sleep=clock.sleep,
+        reraise=True,
+    )
+    return retrying(fn)

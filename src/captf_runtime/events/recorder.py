@@ -15,6 +15,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Literal, Protocol
 
+from tenacity import RetryError, Retrying, retry_if_exception, stop_after_attempt, stop_when_event_set
+
 from captf_runtime.client.errors import AlreadyExists, ApiError, Invalid, NotFound, Stopped
 from captf_runtime.client.retry import is_retryable
 from captf_runtime.clock import SYSTEM_CLOCK, Clock
@@ -273,20 +275,33 @@ class Recorder:
 
         If it does not succeed, count the Event as dropped.
         """
-        for attempt in range(1, TRIES + 1):
-            try:
-                timeout = self._time_to_flush() if stop.is_set() else WRITE_TIMEOUT
-                return write(series, timeout) if timeout > 0 else self._drop("stopped")
-            except ApiError as error:
-                # Event writes are idempotent, so they can be retried like reads.
-                if not is_retryable(error, write=False):
-                    return self._drop("stopped" if isinstance(error, Stopped) else "rejected", error)
-                if attempt == TRIES or stop.is_set():
-                    return self._drop("unavailable" if attempt == TRIES else "stopped", error)
-            except Exception as error:  # noqa: BLE001 - one malformed event must not stop the recorder
-                return self._drop_invalid(series.occurrence.reason, error)
-            self._clock.sleep(PAUSE_SECONDS * (1.0 + PAUSE_SPREAD * (2.0 * self._draw() - 1.0)), stop)
-        return None
+
+        def attempt() -> None:
+            timeout = self._time_to_flush() if stop.is_set() else WRITE_TIMEOUT
+            if timeout > 0:
+                write(series, timeout)
+            else:
+                self._drop("stopped")
+
+        def sleep(seconds: float) -> None:
+            self._clock.sleep(seconds, stop)
+
+        retrying = Retrying(
+            # Event writes are idempotent, so they can be retried like reads.
+            retry=retry_if_exception(partial(is_retryable, write=False)),
+            wait=lambda _state: PAUSE_SECONDS * (1.0 + PAUSE_SPREAD * (2.0 * self._draw() - 1.0)),
+            stop=stop_after_attempt(TRIES) | stop_when_event_set(stop),
+            sleep=sleep,
+        )
+        try:
+            retrying(attempt)
+        except RetryError as error:
+            why = "unavailable" if error.last_attempt.attempt_number == TRIES else "stopped"
+            self._drop(why, error.last_attempt.exception())
+        except ApiError as error:
+            self._drop("stopped" if isinstance(error, Stopped) else "rejected", error)
+        except Exception as error:  # noqa: BLE001 - one malformed event must not stop the recorder
+            self._drop_invalid(series.occurrence.reason, error)
 
     def _time_to_flush(self) -> float:
         if self._flush_until == 0.0:
