@@ -24,10 +24,11 @@ from typing import Annotated, Any, ClassVar, Final, TypeVar
 import msgspec
 
 from captf_controllers.api import names, reasons, storage_keys
+from captf_controllers.runner import keys
 from captf_controllers.runner.state.chunks import CHUNK_BYTES, unpack
 from captf_runtime.objects import Object, annotations_of, name_of
 
-DATA_KEY: Final = "tfstate"
+DATA_KEY: Final = keys.STATE_DATA
 MAX_SECRETS: Final = 32
 MAX_STATE_BYTES: Final = 16 * 1024 * 1024
 MAX_RESOURCES: Final = 250_000

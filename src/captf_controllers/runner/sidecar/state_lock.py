@@ -38,7 +38,9 @@ class StateLock:
     """The lock of one state. All locks of a pod have the same ID. Every method raises `ApiError` if a request fails."""
 
     def __init__(self, secrets: StateSecrets, environ: Mapping[str, str], lock_id: str) -> None:
-        self.id, self._secrets, self._name = lock_id, secrets, f"lock-{secrets.base}"
+        self.id = lock_id
+        self._secrets = secrets
+        self._name = keys.state_lock_lease(secrets.suffix)
         self._collection = path_of("/apis/coordination.k8s.io/v1", secrets.namespace, "leases")
         self._path = f"{self._collection}/{self._name}"
         self._pod = environ.get("HOSTNAME") or socket.gethostname()

@@ -35,22 +35,17 @@ class StateSecrets:
         values = dict(item.split("=", 1) for item in backend_config if "=" in item)
         if values.get("in_cluster_config") != "true" or not values.get("secret_suffix"):
             raise ApiError("--backend-config must set secret_suffix and in_cluster_config=true")
-        labels = dict(_LABEL.findall(values.get("labels", ""))) | {
-            "tfstate": "true",
-            "tfstateSecretSuffix": values["secret_suffix"],
-            "tfstateWorkspace": "default",
-            "app.kubernetes.io/managed-by": "terraform",
-        }
+        labels = dict(_LABEL.findall(values.get("labels", ""))) | keys.backend_labels(values["secret_suffix"])
         return cls(account, values.get("namespace") or "default", values["secret_suffix"], labels)
 
     @property
     def base(self) -> str:
         """The name of the first of the Secrets across which the state is split."""
-        return f"tfstate-default-{self.suffix}"
+        return keys.state_secret(self.suffix)
 
     def present(self) -> list[dict[str, Any]]:
         """List the Secrets with the state's labels. A single Secret without data counts as no state."""
-        selector = f"tfstate=true,tfstateSecretSuffix={self.suffix},tfstateWorkspace=default"
+        selector = keys.state_selector(self.suffix)
         found = self.request("GET", f"{self._path()}?labelSelector={quote(selector, safe='')}")
         return self._unless_empty(found.get("items") or [])
 
@@ -89,7 +84,7 @@ class StateSecrets:
         """Return the compressed chunks in order, or an empty list if the Secrets do not form one sequence."""
         data = {secret["metadata"]["name"]: secret.get("data") or {} for secret in secrets}
         try:
-            return [base64.b64decode(data[self._chunk(index)]["tfstate"]) for index in range(len(data))]
+            return [base64.b64decode(data[self._chunk(index)][keys.STATE_DATA]) for index in range(len(data))]
         except KeyError:
             return []
 
@@ -118,7 +113,7 @@ class StateSecrets:
         present = {str(secret["metadata"]["name"]): secret for secret in secrets}
         names = list(map(self._chunk, range(len(chunks))))
         for name, chunk in reversed(list(zip(names, chunks, strict=True))):
-            data = {"tfstate": base64.b64encode(chunk).decode()}
+            data = {keys.STATE_DATA: base64.b64encode(chunk).decode()}
             if found := present.get(name) or self.request("GET", self._path(name), missing_ok=True):
                 self.request("PUT", self._path(name), {**found, **_SECRET, "data": data})
             else:
@@ -151,4 +146,4 @@ class StateSecrets:
         return path_of("/api/v1", self.namespace, "secrets", *name)
 
     def _chunk(self, index: int) -> str:
-        return f"{self.base}-part-{index}" if index else self.base
+        return keys.chunk_name(self.base, index)
