@@ -99,7 +99,7 @@ def test_wrapped_and_scaffolded_modules_become_ready(tmp_path: Path, monkeypatch
         assert captf_module(f"init --role {role} {options} {role}").exit_code == 0
     write_files(
         ".",
-        {"cluster/override.tf": network_module.OUTPUTS, "vars.yaml": "cidr: 10.0.0.0/16".encode("utf-16")},
+        {"cluster/override.tf": network_module.OUTPUTS, "vars.yaml": "cidr: 10.0.0.0/16".encode("utf-8-sig")},
     )
     done = captf_module(
         "try cluster machine machinepool --var-file=vars.yaml --address=10.0.0.5/24,10.0.0.1 --address=fd00::5/64"

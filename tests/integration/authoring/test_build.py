@@ -212,7 +212,7 @@ def test_check_and_verification_can_be_skipped() -> None:
 def test_image_with_warnings_is_built_and_runs(runtime: Runtime) -> None:
     files: dict[str, str | bytes] = {
         "hook.tf": "variable n { default = 0 }\n" + LOCAL_EXEC % "count = var.n",
-        "kept.tf": 'resource "terraform_data" "kept" { input = var.bootstrap_data }'.encode("utf-16"),
+        "kept.tf": 'resource "terraform_data" "kept" { input = var.bootstrap_data }'.encode("utf-8-sig"),
         "version.tf": 'output "v" { value = /* pinned */ file("${path.module}/.k8s-version") }',
         ".k8s-version": "1.34",
     }

@@ -59,7 +59,7 @@ def test_yaml_is_read_as_kubectl_reads_it(runtime: Runtime) -> None:
     )
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize(
     ("name", "text"),
     [
@@ -68,11 +68,14 @@ def test_yaml_is_read_as_kubectl_reads_it(runtime: Runtime) -> None:
         ("a.tfvars.json", '{"window": "22:30", "for": ["ü", 1]}'),
     ],
 )
-def test_every_format_is_read_in_every_encoding(
+def test_every_format_may_have_a_byte_order_mark_but_is_not_utf16(
     runtime: Runtime, name: str, text: str, encoding: str
 ) -> None:
     Path(name).write_bytes(text.encode(encoding))
     assert read_values(Path(name), runtime) == {"window": "22:30", "for": ["ü", 1]}
+    Path(name).write_bytes(text.encode("utf-16"))
+    with pytest.raises(AuthoringError, match="the file is not UTF-8"):
+        read_values(Path(name), runtime)
 
 
 @pytest.mark.parametrize(

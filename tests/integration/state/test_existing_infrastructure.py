@@ -299,7 +299,7 @@ def test_invalid_state_file_is_rejected_without_quoting_it(content: bytes) -> No
         ('{\n  "lineage": "hunter2', "the file ends too early at line 2, column 22"),
     ],
 )
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_syntax_error_is_named_with_its_position(content: str, problem: str, encoding: str) -> None:
     for read in (StateDocument, lambda data: rewrite(data, "", serial=1, guarded=True)):
         with pytest.raises(InvalidStateFileError) as raised:

@@ -164,8 +164,7 @@ def test_valid_configuration_has_no_findings(tmp_path: Path, file: str, text: st
         ("z.tf", LOCAL_EXEC % "", "3 warning needs-shell"),
         ("z.tf", 'data external a { program = ["jq"] }', "1 warning needs-shell"),
         ("z.tofu", "resource terraform_data a {}", "1 warning tofu-file"),
-        ("z.tf", "locals {}".encode("utf-16"), "1 warning file-encoding"),
-        ("z.tf.json", "{}".encode("utf-8-sig"), "1 warning file-encoding"),
+        ("z.tf", "locals {}".encode("utf-16"), "1 error syntax"),
         ("a_override.tf", "output provider_id { value = var.bootstrap_data }", "1 warning output-sensitive"),
         ("a_override.tf", "output addresses { value = null }", "1 error output-type"),
         (

@@ -41,7 +41,7 @@ def test_good_backup_in_a_folder_has_status_0() -> None:
     assert "(Cluster prod; " in result.stdout
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-16-le"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("is_compressed", [False, True])
 def test_encoding_and_gzip_do_not_change_a_backup(encoding: str, is_compressed: bool) -> None:
     data = ON_WINDOWS.encode(encoding)
@@ -53,10 +53,11 @@ def test_encoding_and_gzip_do_not_change_a_backup(encoding: str, is_compressed: 
     ("data", "cause"),
     [
         (SAMPLE[:-5], "is damaged, truncated"),
-        (ON_WINDOWS.encode("utf-16")[:-1], "is damaged, truncated"),
+        (ON_WINDOWS.encode("utf-16"), "is not UTF-8"),
+        (gzip.compress(ON_WINDOWS.encode("utf-16")), "is not UTF-8"),
         (gzip.compress(SAMPLE)[:-5], "is a damaged or truncated gzip file"),
         (yaml.safe_dump(DOCUMENT).encode(), "is YAML"),
-        (f"# saved\n---\n{yaml.safe_dump(DOCUMENT)}".encode("utf-16"), "is YAML"),
+        (f"# saved\n---\n{yaml.safe_dump(DOCUMENT)}".encode("utf-8-sig"), "is YAML"),
         (bz2.compress(SAMPLE), "is compressed with bzip2"),
         (lzma.compress(SAMPLE), "is compressed with xz"),
         (json.dumps(DOCUMENT | {"items": []}).encode(), "has no Cluster and no Terraform state"),

@@ -227,10 +227,9 @@ def test_nulls_that_were_applied_stay_until_their_variable_changes() -> None:
     assert found == Variables({**same, "e": {"d": 2}})
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 @pytest.mark.parametrize(("text", "json"), [("größe", False), ('"größe"', True)])
-def test_byte_order_mark_is_not_a_part_of_the_value(encoding: str, text: str, json: bool) -> None:
-    source = secret({"a": text.encode(encoding)})
+def test_byte_order_mark_is_not_a_part_of_the_value(text: str, json: bool) -> None:
+    source = secret({"a": text.encode("utf-8-sig")})
     assert merged(msgspec.UNSET, (ref("Secret", json=json), source)).values == {"a": "größe"}
 
 

@@ -1,4 +1,4 @@
-"""Kubeconfigs, the files that they refer to, and states are read in every encoding that Windows tools write."""
+"""Kubeconfigs, the files that they refer to, and states are read as Windows tools write them."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from captf_controllers.state.pushed import rewrite
+from captf_controllers.state.pushed import InvalidStateFileError, rewrite
 from captf_runtime.client import ConfigError
 from captf_runtime.client.config import from_kubeconfig
 
@@ -26,14 +26,16 @@ def saved(text: str, encoding: str) -> bytes:
     return mark + text.replace("\n", "\r\n").encode(encoding)
 
 
-encodings = pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be", "utf-16-le"])
-
-
-@encodings
-def test_kubeconfig_is_decoded(tmp_path: Path, encoding: str) -> None:
+def write_files(directory: Path, **encodings: str) -> str:
+    """Write a kubeconfig and its files, by default as UTF-8 with a byte order mark. Return the value of KUBECONFIG."""
     for name, text in {"empty": "\n", "config": KUBECONFIG, "ca.pem": "CA", "token": "made-up\n"}.items():
-        (tmp_path / name).write_bytes(saved(text, encoding))
-    config = from_kubeconfig(f"{tmp_path}/empty:{tmp_path}/config")
+        (directory / name).write_bytes(saved(text, encodings.get(Path(name).stem, "utf-8-sig")))
+    return f"{directory}/empty:{directory}/config"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be"])
+def test_kubeconfig_is_read_in_the_encodings_that_kubectl_accepts(tmp_path: Path, encoding: str) -> None:
+    config = from_kubeconfig(write_files(tmp_path, empty=encoding, config=encoding))
     assert (config.server, config.namespace, config.ca_data) == ("https://example.test", "team-a", "CA")
     assert config.credentials.authorization() == "Bearer made-up"
 
@@ -41,12 +43,11 @@ def test_kubeconfig_is_decoded(tmp_path: Path, encoding: str) -> None:
 @pytest.mark.parametrize("content", [KUBECONFIG.encode("utf-16")[:-1], KUBECONFIG.encode("latin-1")])
 def test_undecodable_kubeconfig_is_a_config_error(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "config").write_bytes(content)
-    with pytest.raises(ConfigError, match="is not a text file in UTF-8 or UTF-16"):
+    with pytest.raises(ConfigError, match="is not UTF-8"):
         from_kubeconfig(str(tmp_path / "config"))
 
 
-@encodings
-def test_pushed_state_is_decoded(encoding: str) -> None:
+def test_pushed_state_may_have_a_byte_order_mark_but_is_not_utf16() -> None:
     resource = {"mode": "managed", "type": "a", "name": "größer", "provider": "p", "instances": [{}]}
     state = {
         "version": 4,
@@ -57,4 +58,6 @@ def test_pushed_state_is_decoded(encoding: str) -> None:
     }
     text = json.dumps(state, ensure_ascii=False) + "\n"
     expected = rewrite(text.encode(), "", serial=2, guarded=True)
-    assert rewrite(saved(text, encoding), "", serial=2, guarded=True) == expected
+    assert rewrite(saved(text, "utf-8-sig"), "", serial=2, guarded=True) == expected
+    with pytest.raises(InvalidStateFileError, match="not UTF-8"):
+        rewrite(saved(text, "utf-16"), "", serial=2, guarded=True)
