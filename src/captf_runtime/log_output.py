@@ -1,4 +1,4 @@
-"""Renders and writes the lines of all loggers. It does not import structlog, so that `lazy_log` can use it."""
+"""Renders and writes the lines of all loggers."""
 
 from __future__ import annotations
 
@@ -11,22 +11,20 @@ import traceback
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, TextIO
+from typing import Any, Final, TextIO
 
 import msgspec
+from structlog.typing import EventDict, Processor, WrappedLogger
 
 from captf_runtime.encoding import encodable
 from captf_runtime.forks import reset_in_child
-
-if TYPE_CHECKING:
-    from structlog.typing import EventDict, Processor, WrappedLogger
 
 _SECRET_KEYS: Final = frozenset(
     {"token", "password", "authorization", "body", "data", "stringdata", "secret", "kubeconfig"}
 )
 _REDACTED: Final = "[redacted]"
 _OWN_KEYS: Final = frozenset({"event", "level", "logger", "caller", "err", "stack"})
-_LOGGING_MODULES: Final = ("captf_runtime.log", "captf_runtime.lazy_log", "structlog")
+_LOGGING_MODULES: Final = ("captf_runtime.log", "structlog")
 
 
 class _Threshold:

@@ -28,7 +28,7 @@ from captf_controllers.ledger.storage import inputs_in_secret
 from captf_controllers.status.rejections import safe_message
 from captf_runtime.client import AlreadyExists, ApiError, Conflict, NotFound
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.lazy_log import lazy_logger
+from captf_runtime.log import get_logger
 from captf_runtime.objects import (
     CONFIG_MAP,
     SECRET,
@@ -43,7 +43,7 @@ from captf_runtime.objects import (
     uid_of,
 )
 
-logger = lazy_logger(__name__)
+logger = get_logger(__name__)
 
 #: The kubelet ignores an image pull Secret of another type. Every other copy is Opaque.
 _PULL_SECRET_TYPES: Final = ("kubernetes.io/dockerconfigjson", "kubernetes.io/dockercfg")

@@ -37,11 +37,11 @@ from captf_controllers.status.rejections import REJECTION_ADVICE, is_rejection, 
 from captf_runtime.client import ApiError, NotFound, Reader
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.clock import SYSTEM_CLOCK, Clock
-from captf_runtime.lazy_log import lazy_logger
+from captf_runtime.log import get_logger
 from captf_runtime.objects import SECRET, Object, generation_of, is_deleting, name_of, owner_references
 from captf_runtime.resources import spec_of, status_of
 
-logger = lazy_logger(__name__)
+logger = get_logger(__name__)
 
 REFUSALS = frozenset({reasons.NAMESPACE_NOT_ALLOWED, reasons.IDENTITY_NOT_FOUND})
 """The reasons of the IdentityAllowed condition that a blocked destroy reports as `IdentityNotAllowed`."""

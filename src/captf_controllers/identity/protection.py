@@ -13,7 +13,7 @@ from captf_controllers.api import labels
 from captf_controllers.api.commands import kubectl
 from captf_runtime.client import ApiError, Conflict, NotFound, retry_on_conflict
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.lazy_log import lazy_logger
+from captf_runtime.log import get_logger
 from captf_runtime.objects import (
     SECRET,
     Object,
@@ -25,7 +25,7 @@ from captf_runtime.objects import (
     resource_version_of,
 )
 
-logger = lazy_logger(__name__)
+logger = get_logger(__name__)
 
 
 def protect(client: Verbs, secret: Object, mark: str) -> None:

@@ -43,7 +43,7 @@ from captf_runtime.client.deletes import delete_as_read
 from captf_runtime.client.errors import AlreadyExists, ApiError, Conflict, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.clock import Clock
-from captf_runtime.lazy_log import lazy_logger
+from captf_runtime.log import get_logger
 from captf_runtime.objects import (
     LEASE,
     Object,
@@ -55,7 +55,7 @@ from captf_runtime.objects import (
     uid_of,
 )
 
-logger = lazy_logger(__name__)
+logger = get_logger(__name__)
 
 #: How long a lease stays held while its Job does not exist. The holder may be about to create the Job.
 GRACE: Final = timedelta(seconds=60)

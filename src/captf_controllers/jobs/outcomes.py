@@ -28,10 +28,10 @@ from captf_controllers.state.restore import StateEdit, parse_edit
 from captf_controllers.status.rejections import is_uid_mismatch
 from captf_runtime.client.errors import ApiError, Conflict, Invalid, NotFound
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.lazy_log import lazy_logger
+from captf_runtime.log import get_logger
 from captf_runtime.objects import JOB, SECRET, Object, owner_references, uid_of
 
-logger = lazy_logger(__name__)
+logger = get_logger(__name__)
 
 #: After this many interruptions in a row, a missing pod counts as a failure. A tool that deletes failed pods at once
 #: looks like an eviction, and it must not disable the backoff.

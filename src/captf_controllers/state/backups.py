@@ -32,7 +32,7 @@ from captf_controllers.state.protection import discard
 from captf_controllers.state.reader import fetch_state
 from captf_runtime.client.errors import AlreadyExists, ApiError, NotFound
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.lazy_log import lazy_logger
+from captf_runtime.log import get_logger
 from captf_runtime.objects import (
     SECRET,
     Object,
@@ -45,7 +45,7 @@ from captf_runtime.objects import (
     uid_of,
 )
 
-_log = lazy_logger(__name__)
+_log = get_logger(__name__)
 
 MAX_LISTED: Final = 16
 """The maximum number of backups in `status.stateBackups`."""

@@ -20,7 +20,7 @@ from captf_controllers.state.parsing import MAX_SECRETS
 from captf_controllers.state.protection import protection
 from captf_runtime.client.errors import ApiError, NotFound
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.lazy_log import lazy_logger
+from captf_runtime.log import get_logger
 from captf_runtime.objects import (
     SECRET,
     Object,
@@ -35,7 +35,7 @@ from captf_runtime.objects import (
 )
 from captf_runtime.resources.owners import references_with
 
-_log = lazy_logger(__name__)
+_log = get_logger(__name__)
 
 
 def misowned(secret: Mapping[str, Any], owner: Owner) -> bool:

@@ -10,7 +10,7 @@ from typing import Final
 from cachetools import LRUCache
 
 from captf_runtime.forks import reset_in_child
-from captf_runtime.lazy_log import lazy_logger
+from captf_runtime.log import get_logger
 
 WarningHandler = Callable[[str], None]
 """Receives the text of one warning. It is called in the thread that sent the request."""
@@ -20,7 +20,7 @@ _REMEMBERED_WARNINGS: Final = 1024
 _WARNING: Final = re.compile(r'(\d{3}) \S+ "((?:[^"\\]|\\.)*+)"')
 _KUBERNETES_CODE: Final = "299"
 
-_logger = lazy_logger(__name__)
+_logger = get_logger(__name__)
 
 
 class WarningLogger:

@@ -28,8 +28,8 @@ from typing import Final, Generic, NamedTuple, TypeVar
 import msgspec
 
 from captf_runtime.clock import SYSTEM_CLOCK, Clock
-from captf_runtime.lazy_log import lazy_logger
 from captf_runtime.locks import YieldingLock
+from captf_runtime.log import get_logger
 from captf_runtime.queue.ratelimit import RateLimiter, RateLimits
 from captf_runtime.queue.round_robin import RoundRobin
 from captf_runtime.queue_stats import QUEUE_DURATION_BUCKETS, DurationCounts, QueueStats
@@ -47,7 +47,7 @@ AGING_SECONDS: Final = 60.0
 
 K = TypeVar("K", bound=Hashable)
 
-_logger = lazy_logger(__name__)
+_logger = get_logger(__name__)
 
 
 class Item(NamedTuple, Generic[K]):

@@ -12,15 +12,7 @@ from tests.support.environment import Harness
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.localenv import manifests
 
-UNUSED = {
-    "asyncio",
-    "captf_runtime.cache",
-    "kubernetes",
-    "prometheus_client",
-    "rich",
-    "structlog",
-    "tenacity",
-}
+UNUSED = {"captf_runtime.cache", "kubernetes", "prometheus_client"}
 COMPLETION = {"_CAPTF_COMPLETE": "bash_complete", "COMP_WORDS": "captf\nwhy\ntfm\n", "COMP_CWORD": "3"}
 PROGRAM = "from captf_controllers.cli.captf import main; main(prog_name='captf')"
 

@@ -10,7 +10,6 @@ import pytest
 import structlog
 
 from captf_runtime import log
-from captf_runtime.lazy_log import lazy_logger
 
 
 @pytest.fixture
@@ -164,25 +163,6 @@ def test_logger_works_with_the_processors_of_structlog() -> None:
     capture = structlog.testing.LogCapture()
     log.Logger(None, [capture], {"name": "m-1"}).error("failed")
     assert capture.entries == [{"event": "failed", "name": "m-1", "log_level": "error"}]
-
-
-@pytest.mark.parametrize("method", ["debug", "info", "warning", "error", "exception"])
-def test_lazy_logger_writes_the_same_lines(stream: io.StringIO, method: str) -> None:
-    log.configure("info", "json", stream)
-    for logger in (log.get_logger("client"), lazy_logger("client"), lazy_logger("client").bind()):
-        with log.bound(name="a"):
-            getattr(logger, method)("failed", token="secret", err=ValueError("bad"))
-    written = [line | {"ts": 0} for line in lines(stream)]
-    assert written == ([] if method == "debug" else [written[0]] * 3)
-
-
-def test_lazy_logger_reports_its_name_and_its_caller(stream: io.StringIO) -> None:
-    logger = lazy_logger("client")
-    log.configure("info", "json", stream)
-    logger.info("connected")
-    (line,) = lines(stream)
-    assert (line["logger"], line["msg"]) == ("client", "connected")
-    assert str(line["caller"]).startswith("test_log.py:")
 
 
 @pytest.mark.parametrize("format_", ["json", "text"])
