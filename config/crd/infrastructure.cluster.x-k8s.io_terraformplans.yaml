@@ -177,8 +177,8 @@ spec:
                     format: int32
                     minimum: 0
                   vms:
-                    description: The VMs that the plan deletes, replaces or forgets although they may be in use.
-                      The last entry may count those that are not listed.
+                    description: The VMs and other resources that the plan deletes, replaces, reinstalls or forgets
+                      although they may be in use. The last entry may count those that are not listed.
                     type: array
                     items:
                       description: A resource address, its planned actions and their cause.

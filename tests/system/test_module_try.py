@@ -121,12 +121,11 @@ def test_module_that_never_converges_gets_a_warning(tmp_path: Path) -> None:
     assert re.search(r"Warning: the module would change .*terraform_data\.stamp", done.stdout), done.output
 
 
-# The VM depends on the bootstrap data, like a VM whose user data forces a replacement.
+# The VM depends on the bootstrap data, like a VM whose user data forces a replacement. It belongs to no member.
 POOL_VMS = """
 resource "terraform_data" "user_data" { input = sha256(var.bootstrap_data) }
-resource "hv_vm" "node" {
-  for_each = toset(%s)
-  name     = each.key
+resource "hv_vm" "gateway" {
+  name = "gateway"
   lifecycle { replace_triggered_by = [terraform_data.user_data] }
 }
 """
@@ -134,27 +133,19 @@ resource "hv_vm" "node" {
 
 @pytest.mark.slow
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("option", "names"),
-    [
-        ("--pool-machines", "keys(var.captf_members)"),
-        pytest.param("", '["a", "b"]', marks=pytest.mark.on_request),
-    ],
-    ids=["with-machines", "without-machines"],
-)
-def test_pool_fails_if_a_new_token_would_replace_its_vms(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, option: str, names: str
+def test_pool_without_machines_fails_if_a_new_token_would_stop_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
     platform = hypervisor.Hypervisor(tmp_path / "vms")
     hypervisor.write_mirror(tmp_path / "mirror")
     hypervisor.write_runtime_without_tls(tmp_path / "terraform", find_runtime())
-    assert captf_module(f"init --role machinepool {option} pool").exit_code == 0
-    write_files("pool", {"vms.tf": hypervisor.PROVIDER + POOL_VMS % names})
+    assert captf_module("init --role machinepool pool").exit_code == 0
+    write_files("pool", {"vms.tf": hypervisor.PROVIDER + POOL_VMS})
     done = captf_module(
         f"try pool --var hypervisor={platform.folder} --providers mirror --runtime ./terraform"
     )
-    assert re.search(r"would replace these VMs: \S*hv_vm.node.*forced by", done.stderr), done.output
+    assert re.search(r"would replace these resources: \S*hv_vm.gateway.*forced by", done.stderr), done.output
     assert (done.exit_code, done.stdout.count("was destroyed"), platform.vms()) == (1, 2, {})
 
 

@@ -66,8 +66,8 @@ class PlanSummary(Wire, frozen=True):
         tuple[Annotated[str, text("A resource address, its planned actions and their cause.", 1, 256)], ...]
         | None,
         items(
-            "The VMs that the plan deletes, replaces or forgets although they may be in use. The last entry may count "
-            "those that are not listed.",
+            "The VMs and other resources that the plan deletes, replaces, reinstalls or forgets although they may be "
+            "in use. The last entry may count those that are not listed.",
             10,
         ),
     ] = None

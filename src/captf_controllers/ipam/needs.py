@@ -149,6 +149,6 @@ def _lost(need: Need, what_happened: str) -> Gate:
         types.FALSE,
         reasons.IP_ADDRESS_LOST,
         f"{need} {what_happened}, so the pool may give this machine's {address} to another machine. Restore the "
-        "IPAddress and its claim, or delete the Machine to replace it, unless it is the only control plane machine. "
-        'For a control plane machine without a Node, first follow "Remove an etcd member" in the manual',
+        "IPAddress and its claim, or delete the Machine to replace it, which erases its disks. Never delete the only "
+        'control plane machine. For one without a Node, first follow "Remove an etcd member" in the manual',
     )

@@ -209,6 +209,10 @@ class Ledger:
         """The image digest that the last successful apply pinned for later Jobs, or ""."""
         return self.applied.image_digest if self.applied is not None else ""
 
+    def digest_of(self, reference: str) -> str:
+        """Return the pinned digest if the last successful apply ran this image reference, or else ""."""
+        return self.pinned_digest if self.applied is not None and self.applied.image == reference else ""
+
     @property
     def takes_over(self) -> bool:
         """Whether the latest apply takes over resources that CAPTF did not create."""

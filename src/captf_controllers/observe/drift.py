@@ -7,15 +7,20 @@ from datetime import datetime
 from typing import NamedTuple
 
 from captf_controllers.jobs.history import History
+from captf_controllers.jobs.outcomes import FinishedJob
 
 _RESOURCES_SHOWN = 3
 
 
 class Drift(NamedTuple):
-    """Whether the infrastructure differs from its configuration, and the sentence that describes the evidence."""
+    """Whether the infrastructure differs from its configuration, and the sentence that describes the evidence.
+
+    `leaves_members_out` means that running members of a pool differ. That is no drift, because no apply changes them.
+    """
 
     detected: bool
     finding: str
+    leaves_members_out: bool = False
 
 
 def find_drift(jobs: History, known: str | None, last_check: datetime | None) -> Drift | None:
@@ -31,7 +36,7 @@ def find_drift(jobs: History, known: str | None, last_check: datetime | None) ->
     if check is not None and check.is_new and check.result is not None:
         found = check.result.drift
         if found is None or not found.detected:
-            return Drift(False, f"Job {check.name} found no drift")
+            return _without_drift(check, "found no drift")
         known = (
             f"Job {check.name} found drift: {found.create} to create, {found.update} to update, "
             f"{found.replace} to replace, {found.delete} to delete"
@@ -43,8 +48,18 @@ def find_drift(jobs: History, known: str | None, last_check: datetime | None) ->
         return None
     apply = jobs.newest_success("apply")
     if apply and last_check and apply.finished_at > last_check:
-        return Drift(False, f"Job {apply.name} applied after the drift was found")
+        return _without_drift(apply, "applied after the drift was found")
     return Drift(True, known)
+
+
+def _without_drift(job: FinishedJob, outcome: str) -> Drift:
+    finding = f"Job {job.name} {outcome}"
+    if job.result is None or not job.result.omitted:
+        return Drift(False, finding)
+    kept = f"Running members keep their values until you replace them: {job.result.omitted}"
+    return Drift(
+        False, f"{finding}, apart from changes that CAPTF leaves out. {kept}", leaves_members_out=True
+    )
 
 
 def _first_resources(addresses: Sequence[str], total: int) -> str:

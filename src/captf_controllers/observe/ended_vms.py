@@ -1,4 +1,4 @@
-"""Explains a TerraformPlan that would end VMs which may be in use. All functions are pure."""
+"""Explains a TerraformPlan that would end VMs or other resources which may be in use. All functions are pure."""
 
 from __future__ import annotations
 
@@ -13,9 +13,7 @@ from captf_controllers.state.edits import is_address
 from captf_runtime.objects import labels_of
 
 _TAINTED_SUFFIX: Final = f" (replace, {TAINTED})"
-_CORRECT_MODULE: Final = (
-    "To keep the VMs, undo the change, or add the argument to the module's ignore_changes."
-)
+_UNDO: Final = "To keep the resources, undo the change or correct the module."
 
 
 def ends_vms(plan: PlanView) -> bool:
@@ -46,12 +44,12 @@ def ended_vms_message(evidence: Evidence, plan: PlanView, job: str) -> str:
     steps = (
         _machine_steps(evidence, plan) if evidence.kind == TERRAFORM_MACHINE else _pool_steps(evidence, plan)
     )
-    risk = "drains no Node"
+    risk = "erases their data and drains no Node"
     if is_control_plane_machine(evidence):
-        risk += " and removes no member from etcd"
+        risk = "erases their data, drains no Node and removes no member from etcd"
     return " ".join(
         [
-            f"{subject} stopped before a plan that ends VMs which may be in use; nothing was applied.",
+            f"{subject} stopped before a plan that ends resources which may be in use; nothing was applied.",
             f"Affected: {', '.join(plan.summary.vms or ())}.",
             *steps,
             f"An approval {risk}. To review and approve TerraformPlan {plan.name}:",
@@ -72,12 +70,8 @@ def _machine_steps(evidence: Evidence, plan: PlanView) -> list[str]:
 
 
 def _pool_steps(evidence: Evidence, plan: PlanView) -> list[str]:
-    if plan.reason == "ExportsChange":
-        return ["The pool keeps the cluster's earlier exports meanwhile.", _CORRECT_MODULE]
-    steps = ["The pool cannot scale meanwhile.", _CORRECT_MODULE]
-    if evidence.obj["spec"].get("machinePoolMachines"):
-        steps.append(
-            "To drain them instead, delete their Machines one at a time; the replacements are created only after the "
-            "last one is drained."
-        )
+    effect = "keeps the cluster's earlier exports" if plan.reason == "ExportsChange" else "cannot scale"
+    steps = [f"The pool {effect} meanwhile.", _UNDO]
+    if affected_members(evidence, plan):
+        steps.append("To drain a member first, delete its Machine, which erases its disks.")
     return steps

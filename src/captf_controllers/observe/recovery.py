@@ -320,22 +320,26 @@ KEEP_VMS = (
         when="is_provisioned",
     ),
     _safe(
-        "keep the VMs: undo the change, or add the argument to the module's ignore_changes and name the corrected "
-        "image in spec.source.image",
+        "keep the resources: undo the change, or correct the module and name its new image in spec.source.image. "
+        "A resource whose address has changed needs a moved block",
         when="is_pool",
     ),
     Option(
-        "drain the affected members, one at a time. Their VMs are destroyed and replaced only after the last one is "
-        "drained, so the other Nodes need room for all their pods",
+        "drain the affected members, one at a time. This erases their disks, including data disks. They are replaced "
+        "only after the last one is drained, so the other Nodes need room for all their pods",
         "kubectl delete machine.cluster.x-k8s.io -n $namespace $affected_member --wait=false",
     ),
 )
 END_VMS = (
     *_READ_PLAN,
-    Option("approve the plan, which ends the VMs and drains no Node", _APPROVE_PLAN, unless="in_etcd"),
+    Option(
+        "approve the plan, which ends the listed resources, erases their data and drains no Node",
+        _APPROVE_PLAN,
+        unless="in_etcd",
+    ),
     Option(
         'approve the plan, only if etcd does not list the VM: see "Remove an etcd member" in the manual. The approval '
-        "ends the VM, drains no Node and removes no member",
+        "ends the VM, erases its disks, drains no Node and removes no member",
         _APPROVE_PLAN,
         when="in_etcd",
     ),

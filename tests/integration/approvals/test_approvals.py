@@ -136,12 +136,14 @@ class TestGuard:
         assert "--guard-deletes" in given
         assert not [argument for argument in given if argument.startswith("--allow-deletes-hash")]
 
-    def test_pending_plan_requeues_after_ten_minutes_and_starts_no_job(self, harness: Harness) -> None:
+    def test_pending_plan_requeues_after_ten_minutes_and_starts_only_checks(self, harness: Harness) -> None:
         self.blocked(harness)
-        jobs = len(harness.jobs(NAME))
         assert harness.reconcile(KIND, NAME) == 600.0
         harness.advance(7200)
-        harness.reconcile(KIND, NAME)
+        harness.settle(KIND, NAME)
+        harness.finish_job(harness.running_job(NAME, op="drift"))
+        jobs = len(harness.jobs(NAME))
+        harness.settle(KIND, NAME)
         assert len(harness.jobs(NAME)) == jobs
         assert apply_condition(harness)["reason"] == "DestructivePlanBlocked"
 

@@ -630,7 +630,7 @@ class TestLiveObjects:
 
     def assert_nothing_runs_without_its_approval(self, snapshot, decided):
         plan = snapshot.approval.plan
-        if decided.plan is not None or decided.allow_deletes:
+        if decided.plan is not None:
             assert plan is not None
             assert plan.approved
             assert plan.inputs_hash == snapshot.approval.wanted_hash

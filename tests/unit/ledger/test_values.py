@@ -51,12 +51,20 @@ def test_restore_of_a_cluster_or_pool_may_fall_back_to_the_image_in_the_spec(kin
     assert (values.image, values.fallbacks) == (DIGEST, fallbacks)
 
 
-@pytest.mark.parametrize(("upgrade", "fallbacks"), [(OLD_IMAGE, (DIGEST,)), (NEW_IMAGE, ())])
-def test_destroy_falls_back_to_the_digest_only_if_the_failed_upgrade_has_reused_its_tag(upgrade, fallbacks):
+@pytest.mark.parametrize("operation", ["apply", "plan"])
+@pytest.mark.parametrize(("reference", "image"), [(OLD_IMAGE, DIGEST), (NEW_IMAGE, NEW_IMAGE)])
+def test_apply_runs_the_pinned_digest_until_the_reference_changes(operation, reference, image):
+    spec = replace(SPEC, image=reference, files=INPUTS.files)
+    values = choose_values(operation, applied(POOL), spec, SITUATION)
+    assert (values.image, values.image_reference, values.fallbacks) == (image, reference, ())
+
+
+@pytest.mark.parametrize(("upgrade", "image"), [(OLD_IMAGE, DIGEST), (NEW_IMAGE, NEW_IMAGE)])
+def test_destroy_tries_the_image_of_a_failed_apply_only_if_its_reference_is_new(upgrade, image):
     ledger = transitions.apply_started(applied(CLUSTER), replace(INPUTS, job="second", image=upgrade))
     ledger = transitions.resources_changed(ledger, "second")
     values = choose_values("destroy", ledger, SPEC, replace(SITUATION, tries_upgrade_image=True))
-    assert (values.image, values.fallbacks) == (upgrade, fallbacks)
+    assert values.image == image
 
 
 def test_image_that_a_user_gave_after_a_failed_upgrade_has_no_fallback():
@@ -66,7 +74,7 @@ def test_image_that_a_user_gave_after_a_failed_upgrade_has_no_fallback():
     obj = {"metadata": {"annotations": {annotations.USE_CURRENT: "source.image"}}}
     situation = replace(SITUATION, obj=obj, tries_upgrade_image=True)
     values = choose_values("destroy", ledger, replace(SPEC, image=OLD_IMAGE), situation)
-    assert (values.image, values.fallbacks) == (OLD_IMAGE, ())
+    assert (values.image, values.fallbacks) == (DIGEST, ())
 
 
 @pytest.mark.parametrize(("digest", "image"), [(DIGEST, DIGEST), ("", OLD_IMAGE)], ids=["pinned", "unpinned"])

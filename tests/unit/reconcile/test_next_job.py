@@ -165,7 +165,7 @@ class TestManual:
     def test_plan_job_starts_if_there_is_no_plan(self) -> None:
         assert self.manual().operation == "plan"
 
-    def test_an_unapproved_plan_waits_and_pauses_the_schedule(self) -> None:
+    def test_an_unapproved_plan_waits_while_checks_continue(self) -> None:
         decision = decide(
             snapshot(
                 current_hash="h2:b",
@@ -174,7 +174,7 @@ class TestManual:
             )
         )
         assert decision == Decision(
-            reason="PlanAwaitingApproval", requeue_after=600.0, waiting_reason="PlanAwaitingApproval"
+            reason="RefreshAfterApply", operation="refresh", waiting_reason="PlanAwaitingApproval"
         )
 
     def test_apply_expects_the_approved_plan(self) -> None:
@@ -210,11 +210,11 @@ class TestGuard:
 
     def test_approved_plan_of_the_manual_policy_is_ignored(self) -> None:
         decision = self.automatic(plan=plan(reason="Manual", approved=True))
-        assert (decision.operation, decision.expect_plan, decision.allow_deletes) == ("apply", None, False)
+        assert (decision.operation, decision.expect_plan) == ("apply", None)
 
-    def test_an_approved_exports_change_allows_deletes(self) -> None:
+    def test_an_approved_exports_change_covers_only_its_plan(self) -> None:
         decision = self.automatic(plan=plan(reason="ExportsChange", approved=True))
-        assert (decision.operation, decision.expect_plan, decision.allow_deletes) == ("apply", None, True)
+        assert (decision.operation, decision.expect_plan) == ("apply", plan().plan_hash)
 
     def test_blocked_apply_without_a_plan_is_retried_after_ten_minutes(self) -> None:
         early = self.automatic(blocked_hash="h2:b", blocked_at=NOW - timedelta(seconds=100))

@@ -55,9 +55,8 @@ resource "terraform_data" "vm" {
   input            = var.captf_tags
   triggers_replace = sha256(var.bootstrap_data)
 
-  # The pool is applied whenever it scales, and every few minutes for a new token in var.bootstrap_data.
-  # List every argument that forces a replacement, such as the user data, the image and the host. New values then
-  # reach only new members. Otherwise CAPTF stops the apply to keep the VMs, and the pool cannot scale.
+  # var.bootstrap_data gets a new token every few minutes. CAPTF leaves running members out of an apply in any case.
+  # Ignoring the user data saves a second plan, and keeps the token out of the drift check's report.
   lifecycle {
     ignore_changes = [triggers_replace]
   }

@@ -24,7 +24,8 @@ def check_image(scope: Scope) -> Blocker | Outcome | None:
 
     Without labels, for example because the registry is unreachable, nothing is blocked.
     """
-    image = scope.spec.source.image
+    reference = scope.spec.source.image
+    image = scope.ledger.digest_of(reference) or reference
     registry = scope.env.registries.get(split_reference(image)[0])
     if registry is None or not is_image_reference(image):
         return None

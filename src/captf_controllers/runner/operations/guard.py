@@ -7,22 +7,25 @@ from captf_controllers.runner.operations.commands import LIST_BYTES, VARIABLES_F
 from captf_controllers.runner.plan.apply_guard import ApplyGuard, Review
 from captf_controllers.runner.plan.ended_vms import Keep, describe
 from captf_controllers.runner.plan.resource_types import provisioned_blocks
+from captf_controllers.runner.plan.summary import Plan
 from captf_controllers.runner.terraform.workspace import configuration_texts
 from captf_controllers.text import join_limited
 
 
-def guard_of(run: Run) -> ApplyGuard:
+def review_plan(run: Run, plan: Plan) -> Review:
+    """Judge a plan by the Job's rule. A plan that only creates resources costs no read of the module."""
     keep = run.verification.keep
-    if keep is Keep.NOTHING:
-        return ApplyGuard(keep)
+    if keep is Keep.NOTHING or not any(change.exists and change.effective for change in plan.resources):
+        return Review(plan, (), ())
     variables = json_object((run.root / VARIABLES_FILE).read_bytes())
     texts = configuration_texts(run.settings.module, run.runtime.workspace)
-    return ApplyGuard(
+    guard = ApplyGuard(
         keep,
         members=mapping_at(variables, "captf_members"),
         bootstrap_data=text_at(variables, "bootstrap_data"),
         destroyers=set(provisioned_blocks(texts, at_destroy=True)),
     )
+    return guard.review(plan)
 
 
 def describe_omitted(run: Run, review: Review) -> str:

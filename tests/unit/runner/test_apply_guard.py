@@ -1,0 +1,169 @@
+"""What the apply of a pool leaves out, what its second plan may contain, and what an approval covers."""
+
+from __future__ import annotations
+
+import base64
+import json
+from typing import Any
+
+import pytest
+
+from captf_controllers.runner.plan.apply_guard import ApplyGuard, Review
+from captf_controllers.runner.plan.ended_vms import Keep
+from captf_controllers.runner.plan.listing import encode_listing, is_approved, listing_hash, listing_of
+from captf_controllers.runner.plan.second_plan import unexpected_changes
+from captf_controllers.runner.plan.summary import Plan, parse_plan
+
+OLD, NEW, REMOVED = "workers-bbbbb", "workers-ccccc", "workers-ddddd"
+VM, DISK, BOX = (f'{block}["{OLD}"]' for block in ("hv_vm.node", "hv_disk.data", "acme_box.node"))
+REPLACE = "delete,create"
+TOKEN = "#cloud-config\n# token\n"
+Item = dict[str, Any]
+
+
+def change(address: str, actions: str, reason: str = "", **details: Any) -> Item:
+    return {
+        "address": address,
+        "type": address.partition(".")[0],
+        "action_reason": reason,
+        "change": {"actions": actions.split(","), **details},
+    }
+
+
+def forced(address: str, value: str = "new", **details: Any) -> Item:
+    """Return a replacement that the argument `content` forces."""
+    return change(address, REPLACE, replace_paths=[["content"]], after={"content": value}, **details)
+
+
+def plan(*items: Item) -> Plan:
+    outputs = {"provider_id_list": {"actions": ["no-op"], "before": ["hv://100"], "after": ["hv://100"]}}
+    document = {"format_version": "1.2", "resource_changes": items, "output_changes": outputs}
+    return parse_plan(json.dumps(document).encode())
+
+
+def review(keep: Keep, *items: Item, members: tuple[str, ...] = (OLD, NEW)) -> Review:
+    guard = ApplyGuard(keep, members if keep.has_machines else (), base64.b64encode(TOKEN.encode()).decode())
+    return guard.review(plan(*items))
+
+
+def verdict(found: Review) -> tuple[list[str], list[str]]:
+    return [one.name for one in found.omitted], [one.name for one in found.ended]
+
+
+RUNS = change(VM, "no-op")
+JOINS = change(f'hv_vm.node["{NEW}"]', "create")
+#: The plan, the addresses that are left out, and those that need an approval.
+WITH_MACHINES: dict[str, tuple[list[Item], list[str], list[str]]] = {
+    "update of a VM": ([change(VM, "update")], [VM], []),
+    "replacement of a VM": ([forced(VM)], [VM], []),
+    "update of an unknown type": ([change(BOX, "update")], [BOX], []),
+    "replacement of an unknown type": ([forced(BOX, TOKEN)], [BOX], []),
+    "data disk of a VM that ignores changes": ([RUNS, forced(DISK)], [DISK], []),
+    "data disk that the module has dropped": ([RUNS, change(DISK, "delete")], [DISK], []),
+    "update of a disk alone": ([RUNS, change(DISK, "update")], [], []),
+    "tainted VM": ([change(VM, REPLACE, "replace_because_tainted")], [], []),
+    "data disk of a VM that is created again": ([change(VM, "create"), forced(DISK)], [DISK], []),
+    "seed of a VM that is created again": ([change(VM, "create"), forced(DISK, TOKEN)], [], []),
+    "renamed block": ([change(VM, "delete"), change(f'hv_vm.new["{OLD}"]', "create")], [], [VM]),
+    "removed member": ([RUNS, change(f'acme_box.node["{REMOVED}"]', "delete")], [], []),
+    "shared object with the token": ([RUNS, forced("acme_object.join", TOKEN)], [], []),
+    "shared disk with the token": ([RUNS, forced("hv_disk.shared", TOKEN)], [], ["hv_disk.shared"]),
+    "shared VM": ([RUNS, forced("hv_vm.gateway")], [], ["hv_vm.gateway"]),
+}
+
+
+@pytest.mark.parametrize("case", WITH_MACHINES)
+def test_running_member_keeps_its_resources(case: str) -> None:
+    items, omitted, ended = WITH_MACHINES[case]
+    assert verdict(review(Keep.MEMBERS, *items, JOINS)) == (omitted, ended)
+
+
+@pytest.mark.parametrize(("is_known", "waits"), [(True, True), (False, False)])
+def test_change_of_members_postpones_a_shared_replacement_unless_it_follows_another(
+    is_known: bool, waits: bool
+) -> None:
+    gateway = forced("hv_vm.gateway", after_unknown={"content": not is_known})
+    expected = (["hv_vm.gateway"], []) if waits else ([], ["hv_vm.gateway"])
+    assert verdict(review(Keep.UNEDITED_MEMBERS, RUNS, JOINS, gateway)) == expected
+
+
+@pytest.mark.parametrize("address", ["hv_vm.node[0]", "acme_box.node[0]"])
+@pytest.mark.parametrize(
+    ("keep", "actions", "is_omitted", "is_ended"),
+    [
+        (Keep.EXISTING, "update", True, False),
+        (Keep.EXISTING, REPLACE, True, False),
+        (Keep.REMAINING, REPLACE, True, False),
+        (Keep.EDITED, "update", False, False),
+        (Keep.EDITED, REPLACE, False, True),
+    ],
+)
+def test_only_an_edit_reaches_the_members_of_a_pool_without_machines(
+    address: str, keep: Keep, actions: str, is_omitted: bool, is_ended: bool
+) -> None:
+    found = review(keep, change(address, actions, before={"id": "100"}))
+    assert verdict(found) == ([address] * is_omitted, [address] * is_ended)
+
+
+@pytest.mark.parametrize("keep", [Keep.EXISTING, Keep.REMAINING, Keep.EDITED])
+def test_scaling_group_is_updated_but_not_replaced(keep: Keep) -> None:
+    """These are the changes of the included AWS pool for a new token and a new size."""
+    group = "aws_autoscaling_group.this[0]"
+    carriers = [
+        change("aws_launch_template.this", "update"),
+        change("aws_ssm_parameter.bootstrap[0]", "update"),
+        change("aws_ssm_parameter.bootstrap[1]", "delete", "delete_because_count_index"),
+    ]
+    assert verdict(review(keep, *carriers, change(group, "update"))) == ([], [])
+    assert verdict(review(keep, *carriers, forced(group, TOKEN))) == ([], [group])
+
+
+def test_changes_that_are_left_out_are_no_drift() -> None:
+    assert not review(Keep.MEMBERS, forced(VM), change(DISK, "update")).plan.drift()["detected"]
+
+
+@pytest.mark.parametrize(
+    ("second", "is_expected"),
+    [
+        (JOINS, True),
+        (change("hv_vm.gateway", "update"), True),
+        (change(VM, "update"), False),
+        (change(DISK, "create"), False),
+        (change("hv_network.main", REPLACE), False),
+        (change("hv_vm.router", "update", before={"image": "a"}, after={"image": "b"}), False),
+    ],
+)
+def test_second_plan_stays_within_the_review_of_the_first(second: Item, is_expected: bool) -> None:
+    updates = (change(address, "update") for address in (VM, "hv_network.main", "hv_vm.router"))
+    first = review(Keep.MEMBERS, *updates, change(DISK, "no-op"), JOINS, forced("hv_vm.gateway"))
+    ended = {one.key for one in review(Keep.MEMBERS, second).ended}
+    assert (not unexpected_changes(first, plan(second), ended)) == is_expected
+
+
+GATEWAY = forced("hv_vm.gateway", before={"id": "1"})
+ROUTER = forced("hv_vm.router", before={"id": "2"})
+
+
+@pytest.mark.parametrize(
+    ("items", "is_covered"),
+    [
+        pytest.param([GATEWAY, ROUTER, JOINS], True, id="with a new member"),
+        pytest.param(
+            [forced("hv_vm.gateway", TOKEN, before={"id": "1"}), ROUTER], True, id="with a new token"
+        ),
+        pytest.param([ROUTER], True, id="the rest after a failure"),
+        pytest.param([GATEWAY, ROUTER, forced("hv_disk.shared")], False, id="another resource"),
+        pytest.param([forced("hv_vm.gateway", before={"id": "3"})], False, id="the successor"),
+        pytest.param([change("hv_vm.gateway", "delete", before={"id": "1"})], False, id="another action"),
+    ],
+)
+def test_approval_covers_exactly_the_listed_resources(items: list[Item], is_covered: bool) -> None:
+    approved = listing_of(review(Keep.MEMBERS, GATEWAY, ROUTER), b"key")
+    lines = listing_of(review(Keep.MEMBERS, *items), b"key")
+    assert is_approved(lines, listing_hash(approved), encode_listing(approved)) == is_covered
+
+
+def test_saved_listing_counts_only_with_the_approved_hash() -> None:
+    approved = listing_of(review(Keep.MEMBERS, GATEWAY), b"key")
+    later = listing_of(review(Keep.MEMBERS, GATEWAY, ROUTER), b"key")
+    assert not is_approved(later, listing_hash(approved), encode_listing(later))
