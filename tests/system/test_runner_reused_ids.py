@@ -52,7 +52,7 @@ def original(tmp_path_factory: pytest.TempPathFactory, runtime: str) -> VmImage:
     vm = image.hypervisor.folder / "100.vm"
     vm.rename(image.directory / "deleted")
     assert image.run("refresh").exit == 0
-    assert image.outputs()["captf_missing"]["mayIncludeInstance"]
+    assert image.outputs()["captf_missing"]["addresses"] == [WEB]
     (image.directory / "deleted").rename(vm)
     image.hypervisor.edit(100, name="other")
     return image

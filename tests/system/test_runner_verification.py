@@ -308,7 +308,10 @@ def test_destroy_without_a_refresh_needs_the_verified_key_or_a_confirmation(modu
     state = module.state_file.read_bytes()
     module.use_key("staging:key-1")
     held = module.verify("destroy")
-    assert (held.steps[1:], module.state_file.read_bytes()) == ([("plan", 1), ("plan", 2)], state)
+    assert (held.steps[1:], module.state_file.read_bytes()) == (
+        [("plan", 1), ("plan", 1), ("plan", 2)],
+        state,
+    )
     assert "captf.io/destroy-infrastructure=<UID>/allow-missing" in held.error["tail"]
     module.use_key("prod:key-2")
     assert (module.verify("destroy", allowMissing=True).exit, module.cloud.servers()) == (0, [])

@@ -33,6 +33,8 @@ RENAMED: Final = "Renamed"
 
 # A failed destroy
 RESOURCES_MISSING: Final = "ResourcesMissing"
+#: The module fails before a VM is refreshed, so the state may not list the volumes that are attached to it.
+NOT_REFRESHED: Final = "NotRefreshed"
 WOULD_FORGET: Final = "WouldForget"
 PREVENT_DESTROY: Final = "PreventDestroy"
 PROTECTED: Final = "DeletionProtection"

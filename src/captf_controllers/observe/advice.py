@@ -125,6 +125,9 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (reasons.DESTROY_FAILED, causes.RESOURCES_MISSING): Advice(
         *_TRY_AGAIN, do.LIST_RESOURCES, do.ALLOW_MISSING, *_NO_DESTROY
     ),
+    (reasons.DESTROY_FAILED, causes.NOT_REFRESHED): Advice(
+        *_TRY_AGAIN, do.OTHER_IMAGE, do.SKIP_REFRESH, *_NO_DESTROY
+    ),
     (reasons.DESTROY_FAILED, causes.MOVED): Advice(
         do.LIST_RESOURCES, *do.DESTROY_MOVED, do.USE_CURRENT_EXPORTS, do.USE_APPLIED_EXPORTS, *_NO_DESTROY
     ),

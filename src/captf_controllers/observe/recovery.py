@@ -414,6 +414,12 @@ ALLOW_MISSING = _set(
     _ALLOW_MISSING,
     "(if they are deleted)",
 )
+SKIP_REFRESH = _set(
+    "destroy the VM and its disks without a refresh, if you have checked that the VM is yours and have detached "
+    "every volume that must survive",
+    _ALLOW_MISSING,
+    "(detach other volumes first)",
+)
 ALLOW_FORGET = Option(
     "continue the destroy and leave the resources that the module forgets running and untracked",
     _annotate(f"{keys.ALLOW_FORGET}=true"),
