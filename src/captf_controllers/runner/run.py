@@ -36,6 +36,7 @@ from captf_controllers.runner.terraform.arguments import declare_constants, reje
 from captf_controllers.runner.terraform.credential_variables import set_variables
 from captf_controllers.runner.terraform.encryption import encryption_warning
 from captf_controllers.runner.terraform.layout import LayoutError, check_module, check_role, check_runtime
+from captf_controllers.runner.terraform.missing_token import explain_missing_token
 from captf_controllers.runner.terraform.process import Interruption
 from captf_controllers.runner.terraform.runtime import Runtime
 from captf_controllers.runner.terraform.workspace import DEBUG_LOG_FILE, prepare
@@ -104,6 +105,7 @@ def _operate(run: Run) -> None:
             restore(run)
         _run_operation(run)
     except Failure as failure:
+        explain_missing_token(failure, run.environ)
         run.backend.explain(failure)
         raise
     finally:

@@ -10,14 +10,15 @@ No other attribute is returned. A name or an ID is hidden in each of these cases
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
 
-from captf_controllers.json_paths import at, members
+from captf_controllers.json_paths import at
 from captf_controllers.runner.plan.provider_table import STATE_ONLY_PROVIDERS
 from captf_controllers.runner.redaction import MIN_BULK_LINE_BYTES, REPLACEMENT, Redactor
+from captf_controllers.runner.state.sensitive_attributes import marked_texts
 from captf_controllers.state.addresses import deposed_suffix, instance_address, managed_addresses
 from captf_controllers.state.parsing import Entry, StateUnreadable, assemble, decode_limited, decompress
 from captf_controllers.text import elide_middle, printable
@@ -100,7 +101,7 @@ def _describe(resources: Sequence[_Resource]) -> Resources:
         is_shown = resource.mode == "managed" and resource.type.partition("_")[0] not in STATE_ONLY_PROVIDERS
         for instance in resource.instances:
             attributes = msgspec.json.decode(instance.attributes)
-            marked = set(_marked_texts(attributes, instance.sensitive_attributes or ()))
+            marked = set(marked_texts(attributes, instance.sensitive_attributes or ()))
             for text in marked:
                 redactor.add(text, line_minimum=MIN_BULK_LINE_BYTES)
             if not is_shown:
@@ -131,36 +132,3 @@ def _first_text(attributes: object, paths: Sequence[Sequence[str]]) -> str:
 def _text(value: object) -> str:
     """Return a string or an integer as text, and "" for any other value."""
     return str(value) if type(value) in (str, int) else ""
-
-
-def _marked_texts(attributes: object, paths: Sequence[Sequence[Mapping[str, Any]]]) -> Iterator[str]:
-    """Yield the strings and integers at or below the sensitive paths of an instance."""
-    pending = [_follow(attributes, path) for path in paths]
-    seen: set[int] = set()
-    while pending:
-        value = pending.pop()
-        if id(value) not in seen:
-            seen.add(id(value))
-            yield _text(value)
-            pending += members(value).values()
-
-
-def _follow(value: Any, path: Sequence[Mapping[str, Any]]) -> object:
-    """Return the value at a path. If a step cannot be followed, as in a set, return the whole collection instead."""
-    for step in path:
-        key = at(step, "value", "value") if step.get("type") == "index" else step.get("value")
-        # The state wraps the value of an attribute that may have any type, but the path has no step for that.
-        if isinstance(value, dict) and value.keys() == {"value", "type"}:
-            if key in ("value", "type"):
-                break  # It is unclear whether this is a wrapper.
-            value = value["value"]
-        if not _has_member(value, key):
-            break
-        value = value[key]
-    return value
-
-
-def _has_member(value: object, key: object) -> bool:
-    if isinstance(value, list):
-        return isinstance(key, int) and 0 <= key < len(value)
-    return isinstance(value, dict) and isinstance(key, str) and key in value

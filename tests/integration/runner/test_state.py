@@ -199,8 +199,8 @@ def test_destroy_succeeds_on_the_expected_lineage(pod: Pod) -> None:
     pod.put(f"{BASE}-part-1", second)
     pod.server.requests.clear()
     ran = destroy(pod)
-    # The lineage is checked before and after the run, and each chunk is labelled once.
-    assert [entry.verb for entry in pod.server.requests] == ["list", "update", "update", "list"]
+    # The lineage is checked before and after the run, each chunk is labelled once, and the secrets are read once.
+    assert [entry.verb for entry in pod.server.requests] == ["list", "update", "update", "list", "list"]
     assert (ran.exit, ran.steps) == (0, [("init", 0), ("plan", 0), ("destroy", 0)])
 
 

@@ -10,7 +10,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from captf_controllers.runner.redaction import REPLACEMENT, Redactor, add_environment, add_inputs, add_plan
+from captf_controllers.runner.redaction import (
+    REPLACEMENT,
+    Redactor,
+    add_credential,
+    add_environment,
+    add_inputs,
+    add_plan,
+)
 from captf_controllers.runner.search import Needles
 
 
@@ -69,6 +76,22 @@ def test_environment_is_registered_by_name_or_length() -> None:
     environ = secret | plain | {"PLAIN": "short3", "AUTH": "abc"}
     add_environment(known := Redactor(), environ)
     assert {name for name, value in environ.items() if known.redact(value) != value} == secret.keys()
+
+
+def test_every_value_of_a_secret_is_registered_except_short_settings() -> None:
+    secret = {"IPMI_PWD": "short1", "PIN": "4711", "ghost": "short2", "SECRET_NAME": "short3"}
+    secret["DATABASE_URL"] = "postgres://user:password@host"
+    plain = {"AWS_DEFAULT_REGION": "eu-west-1", "OS_USER_DOMAIN_ID": "default", "PM_TLS_INSECURE": "True"}
+    known = Redactor()
+    for name, value in (secret | plain).items():
+        add_credential(known, name, value)
+    assert {name for name, value in (secret | plain).items() if known.redact(value) != value} == secret.keys()
+
+
+def test_variable_of_the_job_from_a_secret_is_registered() -> None:
+    environ = {"IPMI_PWD": "short1", "FLAVOR": "short2", "CAPTF_SECRET_VARIABLES": "OTHER,IPMI_PWD"}
+    add_environment(known := Redactor(), environ)
+    assert known.redact("short1 short2") == "(sensitive) short2"
 
 
 def test_sensitive_variables_and_bootstrap_data_are_registered(tmp_path: Path) -> None:

@@ -96,6 +96,7 @@ def _service(settings: Settings, environ: Mapping[str, str], sidecar: Sidecar, l
         ("GET", "/reports/plan"): Endpoint(lambda _: records.read_report("plan")),
         ("POST", "/state/open"): Endpoint(lambda _: store.open()),
         ("GET", "/state/lineage"): Endpoint(lambda _: store.lineage()),
+        ("GET", "/state/copy"): Endpoint(lambda _: store.copy()),
         ("GET", "/state/errors"): Endpoint(lambda _: state_errors),
         ("POST", "/state/crashed"): Endpoint(store.write_after_crash, MAX_STORED_BYTES),
         # The protocol of Terraform's `http` backend.

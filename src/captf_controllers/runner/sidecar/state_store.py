@@ -115,6 +115,12 @@ class StateStore:
         self._seen = version
         return content
 
+    def copy(self) -> bytes:
+        """Return the JSON of the stored state. Unlike `read`, this has no effect on a later `write_after_crash`."""
+        if not (content := self.secrets.content(self._present())):
+            raise _conflict("the stored state is missing or cannot be read")
+        return content
+
     def write(self, content: bytes) -> None:
         """Store a state. The lock stays held. A missing or partly written state is replaced."""
         if (ours := _Version.of(parse_state(content))) is None:

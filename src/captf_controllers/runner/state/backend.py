@@ -14,9 +14,11 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
+from captf_controllers.json_paths import json_object
 from captf_controllers.runner.backoff import retry
 from captf_controllers.runner.errors import PrepareError
 from captf_controllers.runner.plan.summary import Number, canonical
+from captf_controllers.runner.redaction import add_state
 from captf_controllers.runner.report.document import Failure, Step
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
@@ -27,6 +29,7 @@ from captf_controllers.runner.terraform.workspace import drop_checksums, write_p
 from captf_controllers.text import encoded
 
 _EXPLAIN_TIMEOUT = 2.0
+_SECRETS_TIMEOUT = 20.0
 _SIDECAR_START_SECONDS = 120.0
 # Per operation: the verb for "nothing was ...", and the consequence of a run on the wrong state.
 _CONSEQUENCES = {
@@ -92,6 +95,22 @@ class Backend:
     def read(self) -> dict[str, Any]:
         """Return the stored state, with each fraction as a `Number`. Raise `ApiError` if it cannot be read."""
         return self._sidecar.call("GET", "/state", timeout=STATE_TIMEOUT, parse_float=Number)
+
+    def register_secrets(self) -> bool:
+        """Register the sensitive values of the newest state for redaction. Return whether it could be read.
+
+        A failure is not retried for long, because an interrupted Job must still save its state and its result.
+        """
+        timeout = _EXPLAIN_TIMEOUT if self.runtime.interruption else _SECRETS_TIMEOUT
+        try:
+            if unsaved := self.unsaved_file():
+                state = json_object(unsaved.read_bytes())
+            else:
+                state = self._sidecar.call("GET", "/state/copy", timeout=timeout)
+        except (ApiError, OSError):
+            return False
+        add_state(self.runtime.redactor, state or {})
+        return state is not None
 
     def stage(self, state: dict[str, Any]) -> None:
         """Make a state that the runner has built the `unsaved_file`. Each `Number` keeps all its digits."""

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, nullcontext
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
@@ -17,6 +18,7 @@ from captf_controllers.runner.redaction import MountedSecrets, Redactor
 from captf_controllers.runner.report.document import Failure, Step, round_seconds
 from captf_controllers.runner.terraform import diagnostics
 from captf_controllers.runner.terraform.diagnostics import Diagnostic, UiReader
+from captf_controllers.runner.terraform.held_output import HeldOutput
 from captf_controllers.runner.terraform.layout import check_role, exec_error, explain_unreadable
 from captf_controllers.runner.terraform.lines import Capture, LineSplitter, Tail
 from captf_controllers.runner.terraform.process import Companion, Exit, Interruption, run_child
@@ -38,6 +40,8 @@ class Runtime:
 
     Each step is appended to `steps`. `current` is the name of the latest step, and `ended` is its outcome.
     If `shared_provider` is set, it returns the provider process of each step. See `operations.shared_provider`.
+    `register_state_secrets` reads the state, so it is called only for output that may quote a value. A clean check
+    has none.
     """
 
     settings: Settings
@@ -50,6 +54,7 @@ class Runtime:
     current: str = "prepare"
     ended: Exit | None = None
     shared_provider: Callable[[], Companion | None] | None = None
+    register_state_secrets: Callable[[], bool] = lambda: False
 
     @property
     def crashed(self) -> bool:
@@ -111,7 +116,11 @@ class Runtime:
             self.steps.append(Step(name, 1, 0.0))
             raise Failure("interrupted", name, f"the run was interrupted before {name} started")
         self.log.info("step started", step=name)
-        stdout, stderr, errors = self.printer("stdout", ui), self.printer("stderr"), Tail()
+        held = HeldOutput(partial(self._print, "stdout", ui), self.log)
+        stdout = LineSplitter(held.add)
+        stderr = self.printer("stderr")
+        errors = Tail()
+        needs_state_secrets = arguments[0] in ("plan", "apply")
 
         def on_stdout(data: bytes) -> None:
             self.mounted_secrets.scan(self.redactor)
@@ -120,6 +129,10 @@ class Runtime:
                 ui.on_caught_up(ui.done, len(ui.planned))
 
         def on_stderr(data: bytes) -> None:
+            nonlocal needs_state_secrets
+            if needs_state_secrets:
+                needs_state_secrets = False
+                self.register_state_secrets()
             self.mounted_secrets.scan(self.redactor)
             errors.feed(data)
             stderr.feed(data)
@@ -130,6 +143,8 @@ class Runtime:
         with closing(provider) if provider else nullcontext():
             self.ended = ended = self._spawn(arguments, on_stdout, on_stderr, companion=provider)
         stdout.close()
+        # After a crash, the state may lack the resources that the command has created.
+        held.release(lambda: self.register_state_secrets() and not self.crashed)
         stderr.close()
         self.steps.append(Step(name, ended.recorded, ended.seconds))
         accepted = (0, 2) if "-detailed-exitcode" in arguments else (0,)
@@ -146,14 +161,13 @@ class Runtime:
         self.steps[-1] = self.steps[-1]._replace(exit=1)
         self._fail(why)
 
-    def printer(self, stream: str, ui: UiReader | None = None) -> LineSplitter:
+    def printer(self, stream: str) -> LineSplitter:
         """Return a consumer that redacts output line by line and writes it to `stdout` or `stderr`."""
+        return LineSplitter(partial(self._print, stream, None))
 
-        def on_line(line: str) -> None:
-            for to, text in ui.read(line) if ui is not None else [(stream, self.redactor.redact_line(line))]:
-                self.log.write_line(getattr(sys, to), text)
-
-        return LineSplitter(on_line)
+    def _print(self, stream: str, ui: UiReader | None, line: str) -> None:
+        for to, text in ui.read(line) if ui is not None else [(stream, self.redactor.redact_line(line))]:
+            self.log.write_line(getattr(sys, to), text)
 
     @contextmanager
     def deferred_diff(self) -> Iterator[LineSplitter]:
@@ -176,7 +190,10 @@ class Runtime:
         splitter.close()
         if diff.overflowed:
             self.log.warning("the text of the plan is too large to be logged")
-        printer.feed(diff.take())
+        text = diff.take()
+        if b"Warning: " in text:
+            self.register_state_secrets()
+        printer.feed(text)
 
     def _fail(self, tail: str, found: Sequence[Diagnostic] = (), errored: Sequence[str] = ()) -> NoReturn:
         name, status, seconds = self.steps[-1]
