@@ -37,6 +37,8 @@ Failure = Literal["rejected", "tainted", "plan"]
 NO_CAPACITY = "the zone has no capacity"
 #: A valid key of another cloud account.
 WRONG_KEY = "other-account"
+#: The value of the variable `os` with which an instance is created, but its Node never joins.
+BROKEN_OS = "broken"
 _DRAINED = "True/WaitingForInfrastructureDeletion"
 PROVIDER = "example/cloud"
 
@@ -57,6 +59,8 @@ class CloudPool(MemberPool):
         self.protected: set[str] = set()
         #: The settings of each running instance by member, in the order of creation.
         self.servers: dict[str, Object] = {}
+        #: The variable `os` with which each instance was created.
+        self.os: dict[str, str | None] = {}
         self.destroyed: list[str] = []
         self.applies = 0
         #: The members for which the cloud falsely responds "not found".
@@ -74,10 +78,10 @@ class CloudPool(MemberPool):
         self._state: Object = {"version": 4, "resources": []}
         self._tainted: set[str] = set()
 
-    def start(self, replicas: int, zones: str, **template: Any) -> None:
-        """Create the pool. Each letter of `zones` is a failure domain."""
+    def start(self, replicas: int, zones: str, *, fields: Object | None = None, **template: Any) -> None:
+        """Create the pool, with more `fields` in its spec. Each letter of `zones` is a failure domain."""
         self.harness.cached_setup("a cluster", self.harness.ensure_cluster)
-        self.harness.add(POOL, NAME, machinePoolMachines=True)
+        self.harness.add(POOL, NAME, machinePoolMachines=True, **(fields or {}))
         spec = {"version": "v1.33.0", **template}
         self.change(replicas=replicas, failureDomains=list(zones), template={"spec": spec})
         self.settle()
@@ -185,6 +189,7 @@ class CloudPool(MemberPool):
             del self.servers[name]
             self.destroyed.append(name)
         self.servers |= {name: wanted[name] for name in new if name not in failed}
+        self.os |= {name: self.inputs().get("os") for name in new if name not in failed}
         self._rejoin(name for name in new if name not in failed)
         self._tainted = set(failed if self.failure == "tainted" else ())
         self._in_state = {*self.servers, *self._tainted}
@@ -246,7 +251,8 @@ class CloudPool(MemberPool):
                         name, HealthCheckSucceeded="False/Marked", OwnerRemediated="False/Wait"
                     )
             elif name in self.servers and members[name]["spec"].get("providerID") and not known:
-                self.set_conditions(name, NodeReady="True/NodeReady")
+                if self.os.get(name) != BROKEN_OS:
+                    self.join(name)
             elif name not in {*self.servers, *self.stale_nodes} and is_node_ready(machine):
                 self.set_conditions(name, NodeReady="Unknown/NodeReadyUnknown")
 

@@ -41,6 +41,10 @@ class MemberPool:
         """Patch the spec of the MachinePool."""
         self.client.patch(MACHINE_POOL, NAME, {"spec": spec}, TEAM)
 
+    def edit(self, **spec: Any) -> None:
+        """Patch the spec of the TerraformMachinePool."""
+        self.harness.patch(POOL, NAME, {"spec": spec})
+
     def delete(self, kind: Kind, name: str) -> None:
         self.client.delete(kind, name, TEAM if kind.namespaced else "", propagation_policy="Background")
 
@@ -141,6 +145,13 @@ class MemberPool:
             for type_, value in conditions.items()
         ]
         self.client.patch(MACHINE, machine, {"status": {"conditions": items}}, TEAM, subresource="status")
+
+    def join(self, machine: str) -> None:
+        """Give a Machine a Ready Node."""
+        self.client.patch(
+            MACHINE, machine, {"status": {"nodeRef": {"name": machine}}}, TEAM, subresource="status"
+        )
+        self.set_conditions(machine, NodeReady="True/NodeReady")
 
     def finish_drain(self, machine: str) -> None:
         """End the drain of a terminating Machine, and delete its member."""

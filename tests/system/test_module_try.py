@@ -94,7 +94,7 @@ def test_wrapped_and_scaffolded_modules_become_ready(tmp_path: Path, monkeypatch
     for role, options in (
         ("cluster", f"--wrap {source}"),
         ("machine", ""),
-        ("machinepool", "--pool-machines"),
+        ("machinepool", ""),
     ):
         assert captf_module(f"init --role {role} {options} {role}").exit_code == 0
     write_files(
@@ -108,7 +108,7 @@ def test_wrapped_and_scaffolded_modules_become_ready(tmp_path: Path, monkeypatch
     assert re.findall(r"(?m)^[- ] address: (.+)", done.stdout) == ["10.0.0.5", "fd00::5"]
     assert "for the cluster\ncontrolPlaneEndpoint:\n  host: 10.0.0.10\n  port: 6443\n" in done.stdout
     assert done.stdout.count("health: Healthy") == done.stdout.count("was destroyed") == 3
-    assert (done.stdout.count("has no drift"), "replaced no VM" in done.stdout) == (3, True)
+    assert (done.stdout.count("has no drift"), "new bootstrap data" in done.stdout) == (3, False)
 
 
 @pytest.mark.slow
@@ -119,6 +119,19 @@ def test_module_that_never_converges_gets_a_warning(tmp_path: Path) -> None:
     done = captf_module(f"try {module}")
     assert done.exit_code == 0, done.output
     assert re.search(r"Warning: the module would change .*terraform_data\.stamp", done.stdout), done.output
+
+
+@pytest.mark.slow
+@pytest.mark.long
+def test_output_ends_with_the_error_of_a_member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert captf_module("init --role machinepool pool").exit_code == 0
+    main = Path("pool/main.tf")
+    failure = 'provisioner "local-exec" { command = "echo the storage is full >&2; exit 1" }\n  for_each ='
+    main.write_text(main.read_text().replace("for_each =", failure))
+    done = captf_module("try pool")
+    assert (done.exit_code, done.stdout.count("was destroyed")) == (1, 2), done.output
+    assert re.search(r"did not become Ready.\n.*the storage is full", done.stderr), done.stderr
 
 
 # The VM depends on the bootstrap data, like a VM whose user data forces a replacement. It belongs to no member.
@@ -140,7 +153,7 @@ def test_pool_without_machines_fails_if_a_new_token_would_stop_it(
     platform = hypervisor.Hypervisor(tmp_path / "vms")
     hypervisor.write_mirror(tmp_path / "mirror")
     hypervisor.write_runtime_without_tls(tmp_path / "terraform", find_runtime())
-    assert captf_module("init --role machinepool pool").exit_code == 0
+    assert captf_module("init --role machinepool --no-pool-machines pool").exit_code == 0
     write_files("pool", {"vms.tf": hypervisor.PROVIDER + POOL_VMS})
     done = captf_module(
         f"try pool --var hypervisor={platform.folder} --providers mirror --runtime ./terraform"

@@ -37,10 +37,14 @@ class Target:
     """The kind, in CamelCase, and the name of the object that a command acts on.
 
     `Connection.resolve` replaces a Cluster, Machine or MachinePool with its infrastructure.
+
+    Attributes:
+        member: the Machine through which the user has selected a pool, or "".
     """
 
     kind: str
     name: str
+    member: str = ""
 
     @property
     def resource(self) -> str:

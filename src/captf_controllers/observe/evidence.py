@@ -300,6 +300,12 @@ class Evidence:
         return bool(self.status.initialization and self.status.initialization.provisioned)
 
     @property
+    def has_adopted_state(self) -> bool:
+        """Whether the object may adopt a state, and has one that none of its own Jobs has applied."""
+        was_applied = bool(self.state_hash) or self.ledger.applied is not None
+        return bool(self.spec.adopt_retained_state) and was_applied and self.jobs.newest("apply") is None
+
+    @property
     def last_check_started(self) -> datetime | None:
         """The creation time of the newest successful check that still has a Job. It has read the resources later."""
         checks = filter(None, map(self.jobs.newest_success, BACKGROUND))

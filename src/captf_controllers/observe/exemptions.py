@@ -19,7 +19,7 @@ from captf_runtime.objects import Object, annotations_of, is_deleting, labels_of
 
 #: The Machine has data disks, and its Node has joined.
 HAS_DATA: Final = "captf.io/data-disks"
-#: The control plane Machine has lost its `nodeRef`, as in a move. A check would take it for a failed first boot.
+#: The instance has had a Node, but a move or an adoption has left no `nodeRef`. That is no failed first boot.
 LOST_NODE_REF: Final = "captf.io/lost-node-ref"
 #: An exempt Machine needs a person once its Node has been down for this long. A reboot usually takes less.
 EXEMPT_OUTAGE: Final = timedelta(minutes=5)
@@ -48,18 +48,22 @@ def is_protected(machine: Object, *, has_disks: bool) -> bool:
     return not is_deleting(machine) and (is_exempt(machine) or _keeps_data(machine, has_disks))
 
 
-def exemption_changes(machine: Object, *, has_disks: bool) -> dict[str, str | None]:
+def exemption_changes(machine: Object, *, has_disks: bool, is_adopted: bool = False) -> dict[str, str | None]:
     """Return the annotation changes that start or end the Machine's exemption.
 
     Args:
         has_disks: whether the applied inputs add a data disk.
+        is_adopted: whether the instance had an earlier Machine. Cluster API deleted the Node with it, and a running
+            kubelet does not register again.
     """
     if is_deleting(machine):
         return {}
     present = annotations_of(machine)
     changes: dict[str, str | None] = {}
-    if CONTROL_PLANE in labels_of(machine) and node_name(machine) and keys.HAD_NODE not in present:
+    needs_record = CONTROL_PLANE in labels_of(machine) if node_name(machine) else is_adopted
+    if needs_record and keys.HAD_NODE not in present:
         changes[keys.HAD_NODE] = keys.TRUE
+        machine = machine | {"metadata": machine["metadata"] | {"annotations": {**present, **changes}}}
     current = present.get(keys.SKIP_REMEDIATION)
     wanted = _wanted_exemption(machine, has_disks)
     if current in (None, HAS_DATA, LOST_NODE_REF) and wanted != current:

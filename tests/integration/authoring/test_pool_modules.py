@@ -13,7 +13,7 @@ from captf_controllers.authoring.runtime import Runtime
 
 
 def test_pool_module_for_machines_builds_and_must_name_its_members(runtime: Runtime) -> None:
-    assert captf_module("init --role machinepool --pool-machines new").exit_code == 0
+    assert "needs spec.machinePoolMachines: true" in captf_module("init --role machinepool new").stdout
     runtime.run(Path("new"), Path("data"), "fmt", "-check")
     result = build("--strict", "new")
     assert result.exit_code == 0, result.stderr
@@ -26,10 +26,10 @@ def test_pool_module_for_machines_builds_and_must_name_its_members(runtime: Runt
 
 
 def test_new_pool_module_reports_no_member_whose_creation_failed(runtime: Runtime) -> None:
-    assert captf_module("init --role machinepool --pool-machines new").exit_code == 0
+    assert captf_module("init --role machinepool new").exit_code == 0
     main = Path("new/main.tf")
-    failure = 'provisioner "local-exec" { command = "false" }\n  lifecycle {'
-    main.write_text(main.read_text().replace("lifecycle {", failure))
+    failure = 'provisioner "local-exec" { command = "false" }\n  for_each ='
+    main.write_text(main.read_text().replace("for_each =", failure))
     names = re.findall(r'variable "(\w+)"', Path("new/contract.tf").read_text())
     values = dict.fromkeys(names) | {
         "bootstrap_data": "",

@@ -47,7 +47,7 @@ def test_owner_with_other_infrastructure_is_explained(captf: CommandLine, harnes
     harness.client.patch(MACHINE, "m1", {"spec": {"infrastructureRef": {"kind": "DockerMachine"}}}, TEAM)
     assert "is a DockerMachine, not a TerraformMachine" in captf.run("why", "machine", "m1").text
     harness.client.patch(MACHINE, "m1", {"metadata": {"labels": {POOL_NAME: "blue"}}}, TEAM)
-    assert "specify machinepool blue" in captf.run("why", "machine", "m1").text
+    assert "specify machinepool blue" in captf.run("refresh", "machine", "m1").text
     harness.client.patch(CLUSTER, "prod", {"spec": {"infrastructureRef": None}}, TEAM)
     assert "has no infrastructureRef yet" in captf.run("why", "cluster", "prod").text
 

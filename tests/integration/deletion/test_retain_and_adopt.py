@@ -34,7 +34,7 @@ from tests.support.steps import (
 )
 
 from captf_controllers.api import labels, names
-from captf_controllers.api.annotations import REMEDIATION_REQUESTED
+from captf_controllers.api.annotations import REMEDIATION_REQUESTED, SKIP_REMEDIATION
 from captf_controllers.api.kinds import MACHINE
 from captf_runtime.client.errors import ApiError, Invalid
 from captf_runtime.objects import SECRET, annotations_of, finalizers_of, labels_of, owner_references
@@ -683,6 +683,39 @@ def _retain_result(case: Case) -> dict[str, Any]:
     }
 
 
+def is_exempt(case: Case) -> bool:
+    return SKIP_REMEDIATION in annotations_of(case.harness.client.get(MACHINE, case.name, TEAM))
+
+
+@pytest.mark.parametrize("adopts_cluster", [False, True], ids=["alone", "with its cluster"])
+def test_no_health_check_replaces_an_adopted_machine_until_its_node_returns(
+    captf: CommandLine, machine_case: Case, adopts_cluster: bool
+) -> None:
+    """Cluster API has deleted the Node with the earlier Machine, so the startup timeout would destroy the instance."""
+    case, harness = machine_case, machine_case.harness
+    retain(case, given.provisioned)
+    if adopts_cluster:
+        harness.patch("TerraformCluster", "prod", {"spec": {"deletionPolicy": "Retain"}})
+        harness.delete("TerraformCluster", "prod")
+        harness.settle("TerraformCluster", "prod")
+        harness.step()
+        harness.add("TerraformCluster", "prod", adoptRetainedState=True)
+    run_steps(case, ADOPTED)
+    assert is_exempt(case)
+    status: dict[str, Any] = {"phase": "Provisioned"}
+    harness.client.patch(MACHINE, case.name, {"status": status}, TEAM, subresource="status")
+    assert "Restart its kubelet" in " ".join(one["message"] for one in captf.why(case)["findings"])
+    status = {"nodeRef": {"name": case.name}}
+    harness.client.patch(MACHINE, case.name, {"status": status}, TEAM, subresource="status")
+    run_steps(case, do.settle)
+    assert not is_exempt(case)
+
+
+def test_machine_that_finds_no_state_to_adopt_keeps_its_health_check(machine_case: Case) -> None:
+    machine_case.provision(adoptRetainedState=True)
+    assert not is_exempt(machine_case)
+
+
 def adopt_half_destroyed_state(case: Case, refreshed_outputs: dict[str, Any]) -> None:
     """Adopt a state whose outputs a destroy has removed, and let a refresh write these outputs."""
     case.provision()
@@ -713,6 +746,7 @@ def test_adopted_state_without_its_instance_is_reported_and_not_remediated(
     adopt_half_destroyed_state(case := machine_case, outputs)
     run_steps(case, check.condition("InfrastructureHealthy", "False", "InstanceTerminated"))
     assert [finding["code"] for finding in captf.why(case)["findings"]] == ["InstanceTerminated"]
+    assert is_exempt(case)
     assert REMEDIATION_REQUESTED not in annotations_of(case.harness.client.get(MACHINE, case.name, TEAM))
     run_steps(case, do.delete, reconcile.starts("destroy"))
 

@@ -158,10 +158,25 @@ def test_missing_member_is_replaced_after_a_scheduled_second_check(pool: CloudPo
     del pool.servers[member]
     pool.hidden = set()
     pool.harness.patch(POOL, NAME, {"spec": {"membershipRefreshIntervalSeconds": 3600}})
-    assert pool.harness.settle(POOL, NAME) == pytest.approx(180, abs=5)
-    pool.harness.advance(180)
-    pool.run(2)
+    missed = pool.harness.clock.monotonic()
+    for _ in range(2):  # The silent Node starts a check before the second one is due.
+        assert member in pool.published()
+        pool.harness.advance(pool.harness.settle(POOL, NAME))
+        pool.run(2, seconds=0)
+    assert pool.harness.clock.monotonic() - missed == pytest.approx(180, abs=5)
     assert (member in pool.published(), len(pool.harness.events.of("RemediationRequested"))) == (False, 1)
+
+
+def test_silent_node_of_a_member_starts_a_refresh(pool: CloudPool) -> None:
+    pool.edit(membershipRefreshIntervalSeconds=3600)
+    pool.harness.advance(180)
+    member = max(pool.servers)
+    pool.set_conditions(member, NodeReady="False/NodeNotReady")
+    pool.settle()
+    assert pool.is_idle(), "a kubelet that reports a problem shows that the instance runs"
+    pool.set_conditions(member, NodeReady="Unknown/NodeReadyUnknown")
+    pool.settle()
+    assert pool.harness.running_job(NAME, op="refresh")
 
 
 def test_missing_member_is_neither_created_again_nor_spared_its_drain_before_the_second_check(
@@ -287,7 +302,9 @@ def test_member_that_is_restored_under_another_name_stays_tracked(harness: Harne
         pool.run(4)
     if while_ != "not found":
         pool.set_conditions(member, NodeReady="True/NodeReady")
-    pool.run(4, seconds=301)
+    pool.run(
+        10, seconds=301
+    )  # The Node must stay Ready for several minutes after a Job has seen the new name.
     assert (pool.published(), pool.destroyed) == (set(pool.servers), [])
 
 

@@ -12,6 +12,7 @@ from tests.support.pool_machines import MEMBER, NAME, POOL, MemberPool, pool_out
 from captf_controllers.api import names
 from captf_controllers.api.kinds import CLUSTER, MACHINE, MACHINE_POOL
 from captf_controllers.controllers.pool_machine import release_member
+from captf_controllers.observe.node_health import has_failed_check
 from captf_controllers.state.protection import discard
 from captf_runtime.client.errors import Invalid, NamespaceTerminating
 from captf_runtime.objects import CUSTOM_RESOURCE_DEFINITION, NAMESPACE, is_deleting, uid_of
@@ -207,6 +208,26 @@ def test_lagging_cache_creates_no_extra_member(pool: MemberPool) -> None:
     pool.change(replicas=3)
     pool.converge()
     assert len(pool.members()) == len(pool.instances()) == 3
+
+
+def test_update_of_a_machine_lists_no_members(pool: MemberPool) -> None:
+    member = max(pool.members())
+    pool.harness.forget_requests()
+    pool.set_conditions(member, NodeReady="False/NodeNotReady")
+    pool.settle()
+    assert f"Waiting for the Node of Machine {member}" in pool.condition()[1]
+    resources = {one.resource for one in pool.harness.requests() if one.verb == "list"}
+    assert resources.isdisjoint({MACHINE.plural, MEMBER.plural})
+
+
+def test_member_that_is_unhealthy_only_in_the_cache_is_kept(pool: MemberPool) -> None:
+    member = max(pool.members())
+    pool.set_conditions(member, HealthCheckSucceeded="False/Unhealthy", OwnerRemediated="False/Waiting")
+    pool.harness.cache.lag({MACHINE.kind: 600})
+    pool.set_conditions(member, NodeReady="True/NodeReady", HealthCheckSucceeded="True/Healthy")
+    assert has_failed_check(pool.harness.cache.get(MACHINE, member, TEAM))
+    pool.settle()
+    assert (pool.terminating(), len(pool.members())) == ([], 2)
 
 
 def test_size_annotations_are_left_to_the_cluster_autoscaler(pool: MemberPool) -> None:
@@ -435,6 +456,40 @@ def test_retained_pool_drains_nothing_and_is_adopted_with_its_members(pool: Memb
     assert not any(map(is_deleting, pool.members().values()))
 
 
+def test_adopted_members_outlast_the_startup_timeout_until_their_nodes_return(pool: MemberPool) -> None:
+    """Cluster API deletes the Nodes with the Machines, and a running kubelet does not register again."""
+    restarted, waiting = before = sorted(pool.instances())
+    pool.edit(deletionPolicy="Retain")
+    pool.harness.delete(POOL, NAME)
+    pool.settle()
+    pool.harness.step()
+    for name, member in pool.members().items():
+        release_member(pool.client, member)
+        pool.delete(MACHINE, name)
+        pool.remove_machine(name)
+    pool.harness.add(POOL, NAME, machinePoolMachines=True, adoptRetainedState=True)
+    pool.change(replicas=2, template={"spec": {"version": "v1.33.0"}})
+    pool.settle()
+    pool.settle()
+    pool.create_machines()
+    failed = {"HealthCheckSucceeded": "False/NodeStartupTimeout", "OwnerRemediated": "False/Waiting"}
+    for name in before:
+        pool.set_conditions(name, **failed)
+    pool.settle()
+    assert (sorted(pool.members()), pool.terminating()) == (before, [])
+    assert pool.condition()[1].count("Restart its kubelet") == 2
+
+    pool.join(restarted)
+    pool.set_conditions(restarted, NodeReady="True/NodeReady", **failed)
+    pool.settle()
+    assert pool.terminating() == [], "the health check reports the recovery later"
+    pool.set_conditions(restarted, NodeReady="True/NodeReady", HealthCheckSucceeded="True/Healthy")
+    pool.settle()
+    pool.set_conditions(restarted, NodeReady="Unknown/NodeReadyUnknown", **failed)
+    pool.settle()
+    assert (pool.terminating(), waiting in pool.members()) == ([restarted], True)
+
+
 @pytest.mark.parametrize("had_machines", [False, True])
 def test_adoption_does_not_convert_a_pool(harness: Harness, had_machines: bool) -> None:
     pool = MemberPool(harness)
@@ -465,6 +520,39 @@ def test_terminating_namespace_reports_the_rescue_instead_of_a_drain(pool: Membe
 
 
 # The command line and the API server
+
+
+def test_why_explains_a_member_and_its_pool(harness: Harness, captf: CommandLine) -> None:
+    pool = MemberPool(harness)
+    pool.create()
+    broken, working = pool.members()
+    pool.set_conditions(broken, "the disk is full", NodeReady="False/NodeNotReady")
+    pool.settle()
+    report = captf.run("why", "machine", broken, "-o", "json").json
+    first = report["findings"][0]
+    assert (report["kind"], report["name"], first["title"]) == (POOL, NAME, f"member {broken} is not ready")
+    assert "the disk is full" in first["message"]
+    assert f"member {working}" not in captf.run("why", "machine", working).text
+    pool.delete(MACHINE, working)
+    assert f"member {working} is being removed" in captf.run("why", "machine", working).text
+    assert f"specify machinepool {NAME}" in captf.run("retain", "machine", broken, "--yes").text
+
+
+def test_why_shows_outdated_members_and_the_progress_of_their_rollout(
+    harness: Harness, captf: CommandLine
+) -> None:
+    pool = MemberPool(harness)
+    pool.create()
+    pool.edit(variables={"os": "new"})
+    pool.converge()
+    report = captf.run("why", f"tfmp/{NAME}", "-o", "json").json
+    assert report["healthy"]
+    assert "has changed since the creation of 2 members" in report["notes"][0]
+    pool.edit(rolloutStrategy="RollingUpdate")
+    pool.settle()
+    assert (
+        captf.run("why", f"tfmp/{NAME}").text.count("Rolling out a new module configuration: 2 members") == 1
+    )
 
 
 def test_why_names_the_blocked_drain(harness: Harness, captf: CommandLine) -> None:

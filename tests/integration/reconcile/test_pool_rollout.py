@@ -67,7 +67,7 @@ def test_renewed_bootstrap_token_replaces_no_member(pool: CloudPool) -> None:
         SECRET, f"{NAME}-bootstrap", {"stringData": {"value": "#cloud-config\n# token\n"}}, TEAM
     )
     pool.run(3)
-    assert (pool.members().keys(), pool.applies) == (before, applies + 1)
+    assert (pool.members().keys(), pool.applies) == (before, applies)
     assert "staleMembers" not in pool.harness.get(POOL, NAME)["status"]
 
 
@@ -91,7 +91,7 @@ def test_status_counts_the_members_that_predate_a_change(pool: CloudPool, spec: 
     for stale, replaced in ((2, first), (1, second)):
         pool.run_until_ready()
         assert pool.harness.get(POOL, NAME)["status"]["staleMembers"] == stale
-        assert f"{stale} of them predate the current image or variables" in pool.condition()[1]
+        assert f"configuration has changed since the creation of {stale} member" in pool.condition()[1]
         pool.delete_machine(replaced)
     pool.run_until_ready()
     assert "staleMembers" not in pool.harness.get(POOL, NAME)["status"]

@@ -35,7 +35,11 @@ def test_wrapper_must_name_its_instance_or_replace_the_provider_id(
 
 @pytest.mark.parametrize(
     ("option", "expected"),
-    [("", ["provider_id_list"]), ("--pool-machines", ["provider_id_list", "instances"])],
+    [
+        ("--no-pool-machines", ["provider_id_list"]),
+        ("--pool-machines", ["provider_id_list", "instances"]),
+        ("", ["provider_id_list", "instances"]),
+    ],
 )
 def test_new_pool_module_has_placeholder_provider_ids(
     tmp_path: Path, option: str, expected: list[str]

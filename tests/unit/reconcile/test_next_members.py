@@ -51,6 +51,27 @@ def test_reverted_version_removes_the_member_that_never_became_ready() -> None:
     assert list(decide(members, 1, []).remove) == ["broken"]
 
 
+def test_silent_member_with_data_is_removed_last_unless_it_is_outdated_or_marked() -> None:
+    members = [
+        Member(name="marked", protected=True, marked=True),
+        Member(name="never joined", outdated="version"),
+        Member(name="silent and outdated", protected=True, has_instance=False, outdated="version"),
+        Member(name="outdated", ready=True, outdated="version"),
+        Member(name="newer", ready=True, created=2),
+        Member(name="older", ready=True, created=1),
+        Member(name="silent", protected=True, created=3),
+    ]
+    assert list(decide(members, 0, []).remove) == [one.name for one in members]
+
+
+def test_rollout_waits_while_the_instance_of_its_new_member_is_in_doubt() -> None:
+    members = [
+        Member(name="old", ready=True, outdated="version"),
+        Member(name="new", ready=True, in_doubt=True),
+    ]
+    assert decide(members, 1, []) == Changes((), {})
+
+
 def test_scale_to_zero_does_not_wait_for_a_rollout() -> None:
     members = [Member(name="old", ready=True, outdated="version"), Member(name="new")]
     assert decide(members, 0, []).remove.keys() == {"old", "new"}

@@ -155,6 +155,12 @@ def test_kind_specific_rules_apply_only_to_their_kinds(given: Object, expected: 
         assert created(kind, **given) == (expected if kind in of else ""), kind
 
 
+@pytest.mark.parametrize("kind", [POOL, POOL_TEMPLATE])
+def test_rollout_strategy_requires_machines(kind: Kind) -> None:
+    assert created(kind, rolloutStrategy="OnDelete") == "Forbidden rolloutStrategy"
+    assert created(kind, rolloutStrategy="OnDelete", machinePoolMachines=True) == ""
+
+
 @each_kind
 def test_stored_violation_is_rejected_only_when_the_spec_changes(kind: Kind) -> None:
     bad = {"source": {"image": "NOT VALID"}, "jobs": {"securityContext": {"privileged": True}}}

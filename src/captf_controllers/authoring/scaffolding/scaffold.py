@@ -48,6 +48,7 @@ resource "terraform_data" "name_placeholder" {
 _MEMBER_PLACEHOLDER = """\
 # Replace this placeholder with the VM of each member, and put var.captf_tags on everything that takes tags.
 # The VM needs var.bootstrap_data, which is base64-encoded, to join the cluster.
+# A new image or variable reaches only new members. spec.rolloutStrategy: RollingUpdate replaces the others.
 resource "terraform_data" "vm" {
   # Do not use count: the removal of one member would then replace others.
   for_each = var.captf_members
@@ -128,12 +129,13 @@ _MEMBER_OUTPUTS: Mapping[str, tuple[str, str]] = {
 
 
 def init_module(
-    directory: Path, role: Role, wrap: WrapOptions | None, *, pool_machines: bool = False
+    directory: Path, role: Role, wrap: WrapOptions | None, *, pool_machines: bool | None = None
 ) -> list[str]:
     """Write a module to a new or empty directory, and return the lines that report the result.
 
     Args:
-        pool_machines: Whether to write a pool module for `spec.machinePoolMachines`.
+        pool_machines: Whether to write a pool module for `spec.machinePoolMachines`. By default, every pool module is
+            one, unless it wraps another module.
 
     Raises:
         AuthoringError: The directory is not empty, or the wrapped module cannot be read.
@@ -142,10 +144,14 @@ def init_module(
         raise AuthoringError(
             f"{directory} is not empty. Specify a new directory, or delete this one if you have not edited it."
         )
-    if pool_machines and (role != "machinepool" or wrap is not None):
+    can_have_machines = role == "machinepool" and wrap is None
+    if pool_machines is None:
+        pool_machines = can_have_machines
+    if pool_machines and not can_have_machines:
         raise AuthoringError("--pool-machines needs --role machinepool and cannot be combined with --wrap.")
     if pool_machines:
         draft = Draft({"main.tf": _MEMBER_PLACEHOLDER})
+        draft.notes.append("Each TerraformMachinePool with this module needs spec.machinePoolMachines: true.")
     elif wrap is None:
         main = _PLACEHOLDER + (_BOOTSTRAP_PLACEHOLDER if "bootstrap_data" in CONTRACT_INPUTS[role] else "")
         main += _NAME_PLACEHOLDER if role == "machine" else ""

@@ -32,6 +32,10 @@ from captf_controllers.status.conditions import legible
 from captf_runtime.objects import Object, is_deleting, name_of, parse_time
 
 _NOT_REPLACED = "the Node recovers; nothing replaces this Machine while no other control plane Machine works"
+_RESTART_KUBELET = (
+    "The instance is adopted, and Cluster API has deleted its Node with the earlier Machine. Restart its kubelet, "
+    "which registers the Node again. Deleting the Machine instead erases the instance's disks."
+)
 
 
 def owner_findings(inspection: Inspection) -> Iterator[Finding]:
@@ -66,7 +70,7 @@ def _provisioned(inspection: Inspection, owner: Object) -> Iterator[Finding]:
 
 def _machine(inspection: Inspection, machine: Object) -> Iterator[Finding]:
     name, check = name_of(machine), owner_condition(machine, "HealthCheckSucceeded")
-    describe = _describe(inspection, "machine", name)
+    describe = describe_option(inspection, "machine", name)
     if node := unhealthy_node(machine):
         yield from missing_network_plugin(inspection, [machine])
         yield _unhealthy_node(inspection, machine, node, has_health_check=bool(check))
@@ -75,10 +79,11 @@ def _machine(inspection: Inspection, machine: Object) -> Iterator[Finding]:
         replaced = (
             ", or a MachineHealthCheck replaces the Machine after its startup timeout" if is_replaced else ""
         )
+        advice = missing_node_advice(inspection.obj, machine, inspection.owners.cluster or {})
         yield Finding(
             "WaitingForNode",
             f"the instance is provisioned, but Machine {name} has no Node",
-            "\n".join(missing_node_advice(inspection.obj, machine, inspection.owners.cluster or {})),
+            _RESTART_KUBELET if inspection.has_adopted_state else "\n".join(advice),
             since=provisioned_at(machine),
             ends=f"the Node joins{replaced}",
             options=(describe,),
@@ -87,10 +92,10 @@ def _machine(inspection: Inspection, machine: Object) -> Iterator[Finding]:
         yield Finding(
             "OwnerUnhealthy",
             f"Cluster API cannot reach the workload cluster to check the Node of Machine {name}",
-            _quote(unreachable),
+            quote_condition(unreachable),
             since=_since(unreachable),
             ends="the workload cluster's API server is reachable again",
-            options=(_describe(inspection, "cluster", inspection.cluster_name),),
+            options=(describe_option(inspection, "cluster", inspection.cluster_name),),
         )
     yield from component_findings(machine)
     if mismatch := kubelet_mismatch(machine):
@@ -110,7 +115,7 @@ def _machine(inspection: Inspection, machine: Object) -> Iterator[Finding]:
         yield Finding(
             "OwnerUnhealthy",
             f"Machine {name} failed its MachineHealthCheck",
-            "\n".join(map(_quote, filter(None, (check, remediation)))),
+            "\n".join(map(quote_condition, filter(None, (check, remediation)))),
             since=_since(check),
             ends=_NOT_REPLACED
             if is_irreplaceable(inspection)
@@ -123,7 +128,7 @@ def _unhealthy_node(
     inspection: Inspection, machine: Object, node: UnhealthyNode, *, has_health_check: bool
 ) -> Finding:
     refreshed, name = inspection.status.last_refresh, name_of(machine)
-    lines = [_quote(node.condition)]
+    lines = [quote_condition(node.condition)]
     if refreshed is not None and refreshed >= node.since:
         lines.append(f"The module last checked the instance at {when(refreshed, inspection.now)}.")
     else:
@@ -138,7 +143,7 @@ def _unhealthy_node(
         ends = "the Node recovers; no MachineHealthCheck replaces this Machine"
     elif not has_health_check:
         lines.append("No MachineHealthCheck has reported on this Machine. Without one, it is not replaced.")
-    describe = _describe(inspection, "machine", name)
+    describe = describe_option(inspection, "machine", name)
     return Finding(
         "NodeUnhealthy",
         f"Node {node_name(machine)} of Machine {name} is unhealthy",
@@ -157,10 +162,10 @@ def _cluster(inspection: Inspection, cluster: Object) -> Iterator[Finding]:
         yield Finding(
             "OwnerUnhealthy",
             f"the infrastructure is provisioned, but Cluster {name_of(cluster)} is not available",
-            _quote(available),
+            quote_condition(available),
             since=_since(available),
             ends="the control plane and the workers are available",
-            options=(_describe(inspection, "cluster", name_of(cluster)),),
+            options=(describe_option(inspection, "cluster", name_of(cluster)),),
         )
 
 
@@ -174,11 +179,12 @@ def _pool(inspection: Inspection, pool: Object) -> Iterator[Finding]:
             "OwnerUnhealthy",
             f"only {ready} of the {replicas} members of MachinePool {name_of(pool)} have a ready Node",
             ends="each member has a ready Node with its provider ID",
-            options=(_describe(inspection, "machinepool", name_of(pool)),),
+            options=(describe_option(inspection, "machinepool", name_of(pool)),),
         )
 
 
-def _quote(condition: Object) -> str:
+def quote_condition(condition: Object) -> str:
+    """Return the status, the reason and the message of a Cluster API condition."""
     summary = f"{condition.get('type')} is {condition.get('status')} ({condition.get('reason')})"
     message = legible(str(condition.get("message") or ""))
     return f"{summary}:\n{message}" if message else f"{summary}."
@@ -189,7 +195,8 @@ def _since(condition: Object) -> datetime | None:
     return parse_time(time) if time else None
 
 
-def _describe(inspection: Inspection, resource: str, name: str) -> RecoveryOption:
+def describe_option(inspection: Inspection, resource: str, name: str) -> RecoveryOption:
+    """Return the option to describe an object of Cluster API."""
     command = f"kubectl describe {resource}.cluster.x-k8s.io -n {inspection.namespace} {shlex.quote(name)}"
     return RecoveryOption("see the conditions and events of Cluster API", (command,))
 

@@ -1,0 +1,252 @@
+"""`spec.rolloutStrategy` selects the edits that replace the members of a pool."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from tests.support.environment import TEAM, Harness
+from tests.support.pool_cloud import BROKEN_OS, CloudPool
+from tests.support.pool_machines import MEMBER, NAME, POOL
+
+from captf_controllers.api import annotations as keys
+from captf_controllers.api.canonical import canonical
+from captf_controllers.jobs.views import fingerprint
+from captf_controllers.observe.node_health import is_node_ready
+from captf_runtime.objects import SECRET, annotations_of, is_deleting
+
+REPLICAS = 2
+NEW_IMAGE = {"source": {"image": "example.com/pool:v2"}}
+NEW_OS = {"variables": {"os": "new"}}
+DATA_DISKS = {"variables": {"data_disks_gib": [10]}}
+FROM_SECRET = {"variablesFrom": [{"secretRef": {"name": "platform"}}]}
+SILENT = "Unknown/NodeReadyUnknown"
+
+
+def start(harness: Harness, strategy: str | None = "RollingUpdate", **fields: Any) -> CloudPool:
+    pool = CloudPool(harness)
+    harness.cached_setup("a cluster", harness.ensure_cluster)
+    if "variablesFrom" in fields:
+        metadata = {"name": "platform", "labels": {"captf.io/variables": "true"}}
+        pool.client.create(SECRET, {"metadata": metadata, "stringData": {"password": "first"}}, TEAM)
+    pool.start(REPLICAS, "a", fields=fields | ({"rolloutStrategy": strategy} if strategy else {}))
+    pool.run_until_ready(seconds=1)
+    return pool
+
+
+def roll(pool: CloudPool, ticks: int = 18) -> None:
+    """Let time pass, and check that the pool keeps its capacity with at most one extra instance."""
+    for _ in range(ticks):
+        pool.tick()
+        ready = [one for one in pool.machines().values() if is_node_ready(one) and not is_deleting(one)]
+        assert len(ready) >= REPLICAS
+        assert len(pool.servers) <= REPLICAS + 1
+
+
+def add_extra_member(pool: CloudPool, **edit: Any) -> str:
+    """Start a rollout. Return its first member, whose Node has joined but is not Ready for `minReadySeconds` yet."""
+    old = set(pool.servers)
+    pool.harness.advance(600)
+    pool.change(template={"spec": {"minReadySeconds": 600}})
+    pool.edit(**edit)
+    pool.run(7)
+    (extra,) = pool.servers.keys() - old
+    return extra
+
+
+def outdated(pool: CloudPool) -> int:
+    return pool.harness.get(POOL, NAME)["status"].get("staleMembers", 0)
+
+
+def module_hashes(pool: CloudPool) -> set[str]:
+    return {member["spec"]["origin"]["moduleHash"] for member in pool.members().values()}
+
+
+@pytest.mark.parametrize("edit", [NEW_IMAGE, NEW_OS], ids=["image", "variable"])
+def test_edit_replaces_the_members_one_at_a_time(harness: Harness, edit: dict[str, Any]) -> None:
+    pool = start(harness)
+    old = set(pool.servers)
+    pool.edit(**edit)
+    roll(pool, 3)
+    assert outdated(pool) == 2
+    assert pool.condition()[1].startswith(
+        "Rolling out a new module configuration: 2 members left to replace. "
+    )
+    roll(pool)
+    assert (set(pool.destroyed), outdated(pool)) == (old, 0)
+    assert pool.condition() == ("True/MembersReady", "2 of 2 members are ready")
+
+
+@pytest.mark.parametrize("strategy", [None, "OnDelete"])
+def test_edit_waits_for_the_strategy(harness: Harness, strategy: str | None) -> None:
+    pool = start(harness, strategy)
+    old = set(pool.servers)
+    pool.edit(**NEW_OS)
+    roll(pool, 5)
+    assert (pool.members().keys(), outdated(pool), pool.condition()[0]) == (old, 2, "True/MembersReady")
+    assert "set spec.rolloutStrategy: RollingUpdate" in pool.condition()[1]
+    pool.edit(rolloutStrategy="RollingUpdate")
+    roll(pool)
+    assert [pool.os[name] for name in pool.servers] == ["new", "new"]
+
+
+def test_on_delete_keeps_the_members_in_an_upgrade(harness: Harness) -> None:
+    pool = start(harness, "OnDelete")
+    replaced, kept = pool.servers
+    pool.change(template={"spec": {"version": "v1.34.0"}})
+    roll(pool, 5)
+    assert (pool.members().keys(), outdated(pool)) == ({replaced, kept}, 2)
+    pool.delete_machine(replaced)
+    pool.run_until_ready()
+    assert [one["kubernetes_version"] for one in pool.servers.values()] == ["v1.33.0", "v1.34.0"]
+
+
+@pytest.mark.parametrize("remedy", [None, "new"], ids=["undone", "corrected"])
+def test_member_that_never_joins_stops_the_rollout(harness: Harness, remedy: str | None) -> None:
+    pool = start(harness)
+    old = set(pool.servers)
+    pool.edit(variables={"os": BROKEN_OS})
+    roll(pool, 6)
+    pool.run(4, seconds=3600)
+    (broken,) = pool.servers.keys() - old
+    assert (pool.terminating(), pool.destroyed) == ([], [])
+    assert f"Waiting for the Node of Machine {broken}" in pool.condition()[1]
+
+    pool.edit(variables={"os": remedy})
+    roll(pool, 26)
+    assert (pool.destroyed[0], set(pool.destroyed[1:])) == (broken, old if remedy else set())
+    assert ([pool.os[name] for name in pool.servers], outdated(pool)) == ([remedy, remedy], 0)
+
+
+def test_member_that_cannot_be_created_stops_the_rollout(harness: Harness) -> None:
+    pool = start(harness)
+    old = set(pool.servers)
+    pool.full_zones = {"a"}
+    pool.edit(**NEW_OS)
+    pool.run(12, seconds=120)
+    assert (pool.servers.keys(), len(pool.failing()), pool.terminating()) == (old, 1, [])
+    pool.edit(variables=None)
+    roll(pool, 8)
+    assert (pool.members().keys(), pool.condition()[0]) == (old, "True/MembersReady")
+
+
+def test_edit_whose_apply_fails_replaces_no_member(harness: Harness) -> None:
+    pool = start(harness)
+    old = set(pool.servers)
+    pool.edit(variables={"typo": "new"})
+    pool.settle()
+    harness.finish_job(harness.running_job(NAME, op="apply"), "failed", steps=("init", "validate", "plan"))
+    pool.settle()
+    assert (pool.members().keys(), outdated(pool)) == (old, 0)
+
+
+def test_old_member_stays_if_the_edit_is_undone_just_before_its_removal(harness: Harness) -> None:
+    pool = start(harness)
+    extra = add_extra_member(pool, **NEW_OS)
+    harness.advance(600)
+    pool.edit(variables=None)
+    harness.reconcile(POOL, NAME)
+    assert "The rollout waits until the pool's current spec is applied" in pool.condition()[1]
+    roll(pool, 10)
+    assert pool.destroyed == [extra]
+
+
+def test_rotated_secret_starts_no_rollout_and_changes_no_public_hash(harness: Harness) -> None:
+    pool = start(harness, **FROM_SECRET)
+    old, hashes, applies = set(pool.servers), module_hashes(pool), pool.applies
+    pool.client.patch(SECRET, "platform", {"stringData": {"password": "second"}}, TEAM)
+    roll(pool, 4)
+    assert (pool.members().keys(), pool.applies, outdated(pool)) == (old, applies + 1, 0)
+    pool.change(replicas=3)
+    pool.run_until_ready()
+    assert module_hashes(pool) == hashes
+
+
+def test_corrected_secret_ends_the_backoff_of_a_member(harness: Harness) -> None:
+    pool = start(harness, **FROM_SECRET)
+    pool.full_zones = {"a"}
+    pool.change(replicas=3)
+    pool.run(6)
+    pool.full_zones = set()
+    pool.run(3)
+    assert len(pool.failing()) == 1
+    pool.client.patch(SECRET, "platform", {"stringData": {"password": "second"}}, TEAM)
+    pool.run(5)
+    assert (pool.failing(), len(pool.servers)) == ([], 3)
+
+
+@pytest.mark.parametrize(
+    ("fields", "variables", "replaced"),
+    [
+        (NEW_OS, {"os": "new"}, False),
+        (NEW_OS, {"os": "old"}, True),
+        (FROM_SECRET, {"password": "first"}, False),
+        (FROM_SECRET, {"password": "rotated since"}, False),
+    ],
+)
+def test_module_hash_of_0_11_is_converted(
+    harness: Harness, fields: dict[str, Any], variables: dict[str, Any], replaced: bool
+) -> None:
+    """That hash covered the values from Secrets. Only a member that certainly predates an edit is outdated."""
+    pool = start(harness, **fields)
+    old, applies = set(pool.servers), pool.applies
+    earlier = fingerprint(NAME, harness.get(POOL, NAME)["spec"]["source"]["image"], canonical(variables))
+    for name in old:
+        pool.client.patch(MEMBER, name, {"spec": {"origin": {"moduleHash": earlier}}}, TEAM)
+    roll(pool, 18 if replaced else 3)
+    assert set(pool.destroyed) == (old if replaced else set())
+    assert replaced or (pool.members().keys(), pool.applies) == (old, applies)
+    assert earlier not in module_hashes(pool)
+
+
+def test_member_without_an_origin_counts_as_current(harness: Harness) -> None:
+    pool = start(harness, None)
+    old = set(pool.servers)
+    pool.edit(**NEW_OS)
+    roll(pool, 3)
+    for name in old:
+        pool.client.patch(MEMBER, name, {"spec": {"origin": None}}, TEAM)
+    pool.edit(rolloutStrategy="RollingUpdate")
+    roll(pool, 3)
+    assert (pool.members().keys(), outdated(pool)) == (old, 0)
+
+
+def test_new_member_with_data_disks_that_goes_silent_stalls_the_rollout(harness: Harness) -> None:
+    pool = start(harness, **DATA_DISKS)
+    old = set(pool.servers)
+    extra = add_extra_member(pool, **NEW_OS)
+    assert keys.SKIP_REMEDIATION in annotations_of(pool.machines()[extra])
+    pool.set_conditions(extra, NodeReady=SILENT)
+    pool.run(6, seconds=3600)
+    assert (pool.terminating(), pool.destroyed) == ([], [])
+    assert f"The Node of Machine {extra} is down" in pool.condition()[1]
+    pool.join(extra)
+    pool.run_until_ready(seconds=601)
+    assert set(pool.destroyed) == old
+
+
+@pytest.mark.parametrize(
+    "stop", [{"variables": {"os": None}}, {"rolloutStrategy": "OnDelete"}], ids=["undo", "pause"]
+)
+def test_stopped_rollout_keeps_an_old_member_with_data_disks_that_is_silent(
+    harness: Harness, stop: dict[str, Any]
+) -> None:
+    pool = start(harness, **DATA_DISKS)
+    silent = max(pool.servers)
+    extra = add_extra_member(pool, variables={"os": BROKEN_OS})
+    pool.set_conditions(silent, NodeReady=SILENT)
+    pool.run(4, seconds=3600)
+    pool.edit(**stop)
+    pool.run(8, seconds=3600)
+    pool.join(silent)
+    pool.run_until_ready(seconds=601)
+    assert pool.destroyed == [extra]
+
+
+def test_pause_removes_the_extra_member(harness: Harness) -> None:
+    pool = start(harness)
+    extra = add_extra_member(pool, **NEW_OS)
+    harness.advance(600)
+    pool.edit(rolloutStrategy="OnDelete")
+    roll(pool, 8)
+    assert pool.destroyed == [extra]
