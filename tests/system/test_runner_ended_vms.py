@@ -1,4 +1,7 @@
-"""With real Terraform, the runner stops before a plan that ends a VM which it must keep, and before no other."""
+"""With real Terraform and OpenTofu, an apply leaves running members out, and ends only what an approval lists.
+
+No documentation promises how either program treats the targets of the second plan, so each test runs with both.
+"""
 
 from __future__ import annotations
 
@@ -14,23 +17,54 @@ from tests.system.module_image import ModuleImage, contract_inputs
 from captf_controllers.inputs import rendering
 from captf_controllers.inputs.contract import MEMBERS_INPUT
 from captf_controllers.localenv.environment import find_runtime
+from captf_controllers.runner.plan.missing import resource_id
+from captf_controllers.runner.plan.summary import MISSING_OUTPUT
 from captf_controllers.runner.plan.verification import REQUEST_FILE
 from captf_runtime.testing.programs import require
 
-A, B, C = "pool-bbbbb", "pool-ccccc", "pool-ddddd"
-MODULE = """
+A, B, C, D = "pool-bbbbb", "pool-ccccc", "pool-ddddd", "pool-fffff"
+MARK = "203.0.113.1"
+BASE = """
 variable "captf_members" {}
 variable "os" { default = "debian" }
 variable "token" { default = 1 }
+variable "suffix" { default = "" }
 resource "terraform_data" "os" { input = var.os }
 resource "terraform_data" "token" { input = var.token }
-resource "hv_device" "launch_template" {
+resource "hv_device" "cloud_init" {
   name = "template"
   lifecycle { replace_triggered_by = [terraform_data.token] }
 }
+"""
+MEMBERS = """
 resource "hv_vm" "member" {
   for_each = var.captf_members
-  name     = each.key
+  name     = "${each.key}${var.suffix}"
+  lifecycle { replace_triggered_by = [terraform_data.os] }
+}
+"""
+#: Each member has a resource of an unknown type in a child module. A shared resource depends on all of them.
+NESTED = """
+module "member" {
+  source   = "./member"
+  for_each = var.captf_members
+  name     = "${each.key}${var.suffix}"
+}
+resource "terraform_data" "inventory" { input = [for member in module.member : member.name] }
+"""
+NESTED_MEMBER = """
+terraform {
+  required_providers {
+    hv = { source = "example.com/test/hv" }
+  }
+}
+variable "name" {}
+resource "hv_device" "box" { name = var.name }
+output "name" { value = hv_device.box.name }
+"""
+SHARED = """
+resource "hv_device" "%s" {
+  name = "%s"
   lifecycle { replace_triggered_by = [terraform_data.os] }
 }
 """
@@ -49,21 +83,40 @@ class PoolImage(ModuleImage):
         write_runtime_without_tls(self.runtime, binary)
         write_mirror(folder / "providers")
         self.write_module()
+        self.request: dict[str, Any] = {"salt": "s"}
 
-    def write_module(self, more: str = "") -> None:
-        (self.module / "vms.tf").write_text(PROVIDER + MODULE + more)
+    def write_module(self, more: str = "", members: str = MEMBERS) -> None:
+        (self.module / "vms.tf").write_text(PROVIDER + BASE + members + more)
 
-    def apply(self, members: list[str], *flags: str, keep: str = "members", **values: Any) -> RunnerResult:
+    def override_output(self, name: str, value: str) -> None:
+        (self.module / f"{name}_override.tf").write_text(f'output "{name}" {{ value = {value} }}')
+
+    def apply(
+        self, members: list[str], *flags: str, keep: str = "members", op: str = "apply", **values: Any
+    ) -> RunnerResult:
         """Apply as the manager asks a pool to. By default, the pool has Machines."""
         settings = {"failure_domain": None, "kubernetes_version": None}
         inputs = contract_inputs(self.role) | {MEMBERS_INPUT: dict.fromkeys(members, settings)}
         variables = {"hypervisor": str(self.hypervisor.folder), **values}
         main = json.loads(rendering.render(self.role, inputs, variables).main)
         self.write_root(main | {"terraform": {"backend": self.backend}}, inputs | variables)
-        if not self.state_file.exists():
-            return self.run("apply", *flags)
-        (self.config / REQUEST_FILE).write_text(json.dumps({"keep": keep, "allowMissing": True}))
-        return self.run("apply", self.existing_state(), *flags)
+        is_first = not self.state_file.exists()
+        request = {"allowMissing": True} if is_first else {"keep": keep}
+        (self.config / REQUEST_FILE).write_text(json.dumps(self.request | request))
+        if not is_first:
+            return self.run(op, self.existing_state(), *flags)
+        result = self.run(op, *flags)
+        self.request["credentials"] = result.result["verification"]["credentials"]
+        return result
+
+    def marked(self) -> set[str]:
+        """Return the names of the VMs that `mark` has found. A replacement gets the same ID, but not the mark."""
+        vms = (json.loads(path.read_text()) for path in self.hypervisor.folder.glob("*.vm"))
+        return {vm["name"] for vm in vms if vm["ips"] == [MARK]} - {"template"}
+
+    def mark(self) -> None:
+        for id_ in self.hypervisor.vms():
+            self.hypervisor.edit(id_, ips=[MARK])
 
     def vms(self) -> set[str]:
         return {*self.hypervisor.vms().values()} - {"template"}
@@ -74,33 +127,89 @@ def image(request: pytest.FixtureRequest, tmp_path: Path) -> PoolImage:
     return PoolImage(tmp_path, require("tofu") if request.param == "tofu" else find_runtime())
 
 
-def test_replacement_of_a_member_needs_the_approval_of_its_plan(image: PoolImage) -> None:
+def test_new_values_reach_only_new_members(image: PoolImage) -> None:
+    image.override_output("provider_id_list", '[for vm in hv_vm.member : "hv://${vm.name}"]')
+    image.override_output("replicas", "length(var.captf_members)")
     assert image.apply([A, B]).exit == 0
-    stopped = image.apply([A, C], os="ubuntu")
-    assert (stopped.error["kind"], image.vms()) == ("blocked", {A, B})
-    plan = stopped.result["plan"]
-    assert plan["vms"] == [f'module.role.hv_vm.member["{A}"] (replace, forced by replace_triggered_by)']
-    assert (image.apply([A, C], f"--expect-plan={plan['hash']}", os="ubuntu").exit, image.vms()) == (
-        0,
-        {A, C},
-    )
+    image.mark()
+    applied = image.apply([A, C, D], os="ubuntu", suffix="-new", token=2)
+    assert (applied.exit, image.vms(), image.marked()) == (0, {A, f"{C}-new", f"{D}-new"}, {A})
+    omitted = f'module.role.hv_vm.member["{A}"] (replace, forced by replace_triggered_by)'
+    assert applied.result["omitted"] == omitted
+    assert image.outputs()["provider_id_list"] == [f"hv://{A}", f"hv://{C}-new", f"hv://{D}-new"]
+    assert image.outputs()["replicas"] == 3
+
+
+@pytest.mark.long
+def test_dependency_drags_no_update_of_an_unknown_type_into_the_second_plan(image: PoolImage) -> None:
+    (image.module / "member").mkdir()
+    (image.module / "member" / "main.tf").write_text(NESTED_MEMBER)
+    image.write_module(members=NESTED)
+    assert image.apply([A]).exit == 0
+    assert (image.apply([A, B], suffix="-new").exit, image.vms()) == (0, {A, f"{B}-new"})
+    checked = image.apply([A, B], op="drift", suffix="-new")
+    assert A in checked.result["omitted"]
+    assert not checked.result["drift"]["detected"], checked.result["drift"]
+
+
+@pytest.mark.long
+def test_only_an_edit_updates_a_pool_without_machines_in_place(image: PoolImage) -> None:
+    assert image.apply([A]).exit == 0
+    assert (image.apply([A], keep="existing", suffix="-new").exit, image.vms()) == (0, {A})
+    assert (image.apply([A], keep="edited", suffix="-new").exit, image.vms()) == (0, {f"{A}-new"})
+    assert image.apply([A], keep="edited", os="ubuntu").error["kind"] == "blocked"
+
+
+@pytest.mark.long
+def test_approval_survives_a_token_and_covers_only_the_listed_resources(image: PoolImage) -> None:
+    image.write_module(SHARED % ("gateway", "gateway") + 'resource "hv_device" "router" { name = "router" }')
+    assert image.apply([A]).exit == 0
+    image.mark()
+    plan = image.apply([A], os="ubuntu").result["plan"]
+    assert plan["vms"] == ["module.role.hv_device.gateway (replace, forced by replace_triggered_by)"]
+    approval = f"--expect-plan={plan['hash']}"
+
+    image.write_module(SHARED % ("gateway", "gateway") + SHARED % ("router", "router"))
+    stopped = image.apply([A], approval, os="ubuntu")
+    assert (stopped.error["kind"], image.marked()) == ("blocked", {A, "gateway", "router"})
+
+    image.write_module(SHARED % ("gateway", "gateway") + 'resource "hv_device" "router" { name = "router" }')
+    assert (image.apply([A], approval, os="ubuntu", token=2).exit, image.marked()) == (0, {A, "router"})
+
+
+@pytest.mark.long
+def test_first_miss_offers_no_plan_and_the_retry_removes_the_vanished_member(image: PoolImage) -> None:
+    assert image.apply([A, B]).exit == 0
+    (vanished,) = (id_ for id_, name in image.hypervisor.vms().items() if name == B)
+    image.hypervisor.delete(vanished)
+    image.request["noted"] = []
+    stopped = image.apply([A], suffix="-new")
+    assert ("for the first time" in stopped.error["tail"], "plan" in stopped.result) == (True, False)
+
+    image.request["noted"] = [resource_id(f'module.role.hv_vm.member["{B}"]')]
+    assert (image.apply([A], suffix="-new").exit, image.vms()) == (0, {A})
+    assert B not in image.state_file.read_text()
+    assert MISSING_OUTPUT not in image.outputs()
 
 
 @pytest.mark.long
 def test_scale_in_deletes_no_vm_of_a_renamed_resource(image: PoolImage) -> None:
     assert image.apply([A, B, C]).exit == 0
     assert (image.apply([A, B], keep="remaining").exit, image.vms()) == (0, {A, B})
-    (image.module / "vms.tf").write_text(PROVIDER + MODULE.replace('"member"', '"node"'))
+    image.write_module(members=MEMBERS.replace('"member"', '"node"'))
     stopped = image.apply([A], keep="remaining")
     assert (stopped.exit != 0, image.vms()) == (True, {A, B})
     assert f'module.role.hv_vm.member["{A}"] (delete)' in stopped.result["plan"]["vms"]
 
 
 @pytest.mark.long
-def test_token_scaling_failed_creation_and_removed_block_need_no_approval(image: PoolImage) -> None:
+def test_token_scaling_and_failed_creation_need_no_approval_but_a_removed_block_does(
+    image: PoolImage,
+) -> None:
     image.write_module('resource "hv_device" "old" { name = "old" }')
     image.hypervisor.inject(B, "tainted")
     assert image.apply([A, B]).error["kind"] == "step"
     image.hypervisor.inject(B, None)
-    image.write_module(REMOVED)
     assert (image.apply([B, C], token=2).exit, image.vms()) == (0, {B, C, "old"})
+    image.write_module(REMOVED)
+    assert image.apply([B, C], token=2).result["plan"]["vms"] == ["module.role.hv_device.old (forget)"]
